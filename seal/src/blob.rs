@@ -77,7 +77,7 @@ pub(crate) fn unwrap_dek(
 }
 
 /// Encrypts a core parameter, bound to `path`. The seal key encrypts it directly if the mechanism and the length allow that; otherwise it gets its own data key.
-pub(crate) fn encrypt_core(
+pub(crate) fn encrypt_core_parameter(
     key: &dyn SealCipher,
     path: &str,
     plaintext: &[u8],
@@ -106,7 +106,7 @@ pub(crate) fn encrypt_core(
 /// Decrypts the output of [`encrypt_core_parameter`] for the same `path`.
 ///
 /// Rejects a form that [`encrypt_core_parameter`] would not have chosen: if the key could have encrypted the value directly, one under a data key is a forgery, made with a data key read from a node's memory.
-pub(crate) fn decrypt_core(
+pub(crate) fn decrypt_core_parameter(
     key: &dyn SealCipher,
     path: &str,
     blob: &SealBlob<'_>,
@@ -156,8 +156,8 @@ pub(crate) fn validate_header(key: &dyn SealCipher, header: BlobHeader) -> Resul
 pub(crate) fn self_test(key: &dyn SealCipher) -> Result<(), HsmFault> {
     let value = random_array::<32>()?;
     let aad = b"strongroom-self-test/1";
-    let sealed = key.encrypt(aad, value.as_slice())?;
-    if crate::constant_time_eq(&key.decrypt(aad, sealed.as_ref())?, value.as_slice()) {
+    let encrypted = key.encrypt(aad, value.as_slice())?;
+    if crate::constant_time_eq(&key.decrypt(aad, encrypted.as_ref())?, value.as_slice()) {
         Ok(())
     } else {
         Err(HsmFault::Module(Pkcs11Error::InvalidValue))
@@ -170,7 +170,7 @@ pub(crate) fn activate_with_canary(
     intent: &SealKey,
 ) -> Result<SealKey, HsmFault> {
     let plaintext = random_array::<32>()?;
-    let blob = encrypt_core(key, CANARY_PATH, plaintext.as_slice())?;
+    let blob = encrypt_core_parameter(key, CANARY_PATH, plaintext.as_slice())?;
     let active = SealKey {
         state: SealKeyState::Active,
         fingerprint: Some(fingerprint(plaintext.as_slice(), &blob)),
@@ -196,7 +196,7 @@ pub(crate) fn decrypts_canary(key: &dyn SealCipher, record: &SealKey) -> Result<
         .and_then(|canary| BASE64.decode(canary).ok())
         .ok_or_else(damaged)?;
     let parsed = envelope::parse(&blob).ok_or_else(damaged)?;
-    let plaintext = decrypt_core(key, CANARY_PATH, &parsed)?;
+    let plaintext = decrypt_core_parameter(key, CANARY_PATH, &parsed)?;
     let recorded_fingerprint = record.fingerprint.as_deref().unwrap_or_default();
     Ok(crate::constant_time_eq(
         fingerprint(&plaintext, &blob).as_bytes(),

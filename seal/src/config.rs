@@ -536,12 +536,12 @@ impl SealConfig {
     }
 
     /// Returns a copy in which each part is replaced by the record in `changed` with the same fingerprint, if there is one.
-    pub(crate) fn with_updated_parts(&self, changed: &[SealKey]) -> Self {
+    pub(crate) fn with_updated_parts(&self, updated_parts: &[SealKey]) -> Self {
         let updated_part = |key: &SealKey| {
-            let changed = changed
+            let updated_parts = updated_parts
                 .iter()
                 .find(|candidate| candidate.fingerprint == key.fingerprint);
-            changed.unwrap_or(key).without_other_parts()
+            updated_parts.unwrap_or(key).without_other_parts()
         };
         let updated_key = |key: &SealKey| SealKey {
             others: key.others.iter().map(updated_part).collect(),

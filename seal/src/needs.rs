@@ -21,7 +21,7 @@ use crate::{
 pub use crate::compat::needs::*;
 
 /// Maximum number of distinct [`Wrapping`]s that are counted. One more than a valid seal configuration allows: 256 versions, each with 16 combinations of slots.
-const MAX_GROUPS: usize = 4097;
+const MAX_WRAPPINGS: usize = 4097;
 
 /// The keys that can decrypt a stored value, according to its header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -71,9 +71,9 @@ impl Wrapping {
     pub fn keys(self, config: &SealConfig) -> Vec<&SealKey> {
         let mut keys = Vec::new();
         let mut seen = vec![self];
-        let mut pending = vec![self];
+        let mut unvisited = vec![self];
 
-        while let Some(wrapping) = pending.pop() {
+        while let Some(wrapping) = unvisited.pop() {
             for part in wrapping.parts(config) {
                 if part.protector_kind() != Some(KeyProtectorKind::SealKey) {
                     if !keys.contains(&part) {
@@ -92,7 +92,7 @@ impl Wrapping {
                     && !seen.contains(&parent_wrapping)
                 {
                     seen.push(parent_wrapping);
-                    pending.push(parent_wrapping);
+                    unvisited.push(parent_wrapping);
                 }
             }
         }
@@ -146,7 +146,7 @@ impl SealKeyRequirements {
             return;
         };
         // A full map already includes a wrapping that no key decrypts, so the data is known to be unreadable, and values with further wrappings need not be counted.
-        if self.0.len() < MAX_GROUPS || self.0.contains_key(&wrapping) {
+        if self.0.len() < MAX_WRAPPINGS || self.0.contains_key(&wrapping) {
             *self.0.entry(wrapping).or_default() += 1;
         }
     }
@@ -189,7 +189,7 @@ impl SealKeyRequirements {
     }
 
     pub(crate) fn count(&self, matches: impl Fn(Wrapping) -> bool) -> u64 {
-        let groups = self.0.iter().filter(|(wrapping, _)| matches(**wrapping));
-        groups.map(|(_, count)| count).sum()
+        let matching = self.0.iter().filter(|(wrapping, _)| matches(**wrapping));
+        matching.map(|(_, count)| count).sum()
     }
 }

@@ -24,8 +24,8 @@ pub use crate::compat::physical::*;
 
 /// The label of unseal keys.
 pub(crate) const UNSEAL_KEY_LABEL: &str = "unseal-key";
-const PKCS11: &str = "pkcs11";
-const SHAMIR: &str = "shamir";
+const PKCS11_SEAL_TYPE: &str = "pkcs11";
+const SHAMIR_SEAL_TYPE: &str = "shamir";
 
 /// Names a physical key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +55,12 @@ impl PhysicalKeyName {
     }
 
     fn unseal_keys(rekeys: u32) -> Self {
-        Self::new(SHAMIR, SHAMIR, UNSEAL_KEY_LABEL, &rekeys.to_string())
+        Self::new(
+            SHAMIR_SEAL_TYPE,
+            SHAMIR_SEAL_TYPE,
+            UNSEAL_KEY_LABEL,
+            &rekeys.to_string(),
+        )
     }
 
     /// Whether destroying one may destroy the other.
@@ -66,17 +71,17 @@ impl PhysicalKeyName {
         }
         self.seal_type == other.seal_type
             && self
-                .cloud()
+                .cloud_service()
                 .is_some_and(|cloud| cloud::is_same_key(cloud, &self.label, &other.label))
     }
 
     /// Whether it is in a cloud's key service.
     #[must_use]
     pub fn is_in_cloud(&self) -> bool {
-        self.cloud().is_some()
+        self.cloud_service().is_some()
     }
 
-    fn cloud(&self) -> Option<KeyProtectorKind> {
+    fn cloud_service(&self) -> Option<KeyProtectorKind> {
         let mut clouds = KeyProtectorKind::CLOUDS.into_iter();
         clouds.find(|cloud| cloud.seal_type() == self.seal_type)
     }
@@ -90,13 +95,13 @@ impl PhysicalKeyName {
     /// Whether it is an object in an HSM.
     #[must_use]
     pub fn is_in_hsm(&self) -> bool {
-        self.seal_type == PKCS11
+        self.seal_type == PKCS11_SEAL_TYPE
     }
 
     /// Whether operators hold it in shares.
     #[must_use]
     pub fn is_unseal_key(&self) -> bool {
-        self.seal_type == SHAMIR
+        self.seal_type == SHAMIR_SEAL_TYPE
     }
 }
 
@@ -148,7 +153,7 @@ impl ConfiguredKey {
         }
         self.key.seal_type == key.seal_type
             && key
-                .cloud()
+                .cloud_service()
                 .is_some_and(|cloud| cloud::may_resolve_to(cloud, &self.key.label, &key.label))
     }
 
@@ -165,7 +170,7 @@ impl ConfiguredKey {
         };
         let name = physical_key_name(part, config.rekeys());
         let is_resolved = |protected: &ProtectedSealKey| {
-            self.key.cloud() == Some(protected.by) && protected.is_named(&self.key.label)
+            self.key.cloud_service() == Some(protected.by) && protected.is_named(&self.key.label)
         };
         self.selects(&name)
             || part.kept.as_ref().is_some_and(is_resolved)
@@ -199,9 +204,12 @@ fn physical_key_name(part: &SealKey, rekeys: u32) -> PhysicalKeyName {
         && part.origin == KeyOrigin::Generated
         && part.cka_id.is_empty();
     match &part.kept {
-        None if !is_software_intent => {
-            PhysicalKeyName::new(part.seal_name(), PKCS11, &part.label, &part.cka_id)
-        }
+        None if !is_software_intent => PhysicalKeyName::new(
+            part.seal_name(),
+            PKCS11_SEAL_TYPE,
+            &part.label,
+            &part.cka_id,
+        ),
         Some(protected)
             if !matches!(
                 protected.by,
@@ -240,7 +248,7 @@ impl SealConfig {
             is_hmac: true,
             ..PhysicalKeyName::new(
                 part.seal_name(),
-                PKCS11,
+                PKCS11_SEAL_TYPE,
                 label,
                 part.hmac_id.as_deref().unwrap_or_default(),
             )

@@ -70,7 +70,7 @@ pub fn header(stored: &[u8]) -> ProtectionHeader {
             _ if slots.body.is_some() => OutermostLayer::Envelope,
             weakest => weakest.unwrap_or(OutermostLayer::Whole),
         };
-        return new_header(outer, slots.key_version, filled_slots(&slots.seals));
+        return new_header(outer, slots.key_version, filled_slot_mask(&slots.seals));
     }
 
     if let Some(blob) = envelope::parse(stored) {
@@ -85,7 +85,7 @@ pub fn header(stored: &[u8]) -> ProtectionHeader {
     }
 }
 
-fn filled_slots(slots: &[&[u8]]) -> u8 {
+fn filled_slot_mask(slots: &[&[u8]]) -> u8 {
     let last_first = slots.iter().rev();
     last_first.fold(0, |bits, slot| bits << 1 | u8::from(!slot.is_empty()))
 }

@@ -44,7 +44,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(15);
 pub struct SealWrapper {
     hsm: Hsm,
     /// The data key that writes use now.
-    current: Mutex<CurrentDek>,
+    current_dek: Mutex<CurrentDek>,
     /// SHA-256 of everything before the nonce → data key.
     dek_cache: SharedUnwrapCache<Arc<DataKey>>,
     /// SHA-256 of path and blob → barrier ciphertext.
@@ -94,7 +94,7 @@ impl SealWrapper {
         }
         Self {
             hsm,
-            current: Mutex::default(),
+            current_dek: Mutex::default(),
             dek_cache,
             value_cache: new_cache(),
         }
@@ -105,7 +105,7 @@ impl SealWrapper {
     /// # Errors
     /// As any HSM call, when a new data key is needed and cannot be wrapped.
     pub async fn wrap(&self, path: &str, barrier_ciphertext: &[u8]) -> Result<Vec<u8>, HsmError> {
-        let (dek, prefix) = self.write_key().await?;
+        let (dek, prefix) = self.next_write_dek().await?;
         dek.encrypt(&prefix, DataKeyPurpose::SealWrap, path, barrier_ciphertext)
             .ok_or_else(|| HsmError::Misconfigured {
                 why: "the value is too long to be wrapped".to_owned(),
@@ -193,16 +193,16 @@ impl SealWrapper {
 
     /// Wipes every data key and clears the caches. Used when the node is sealed and when its keys change.
     pub async fn clear(&self) {
-        *self.current.lock().await = CurrentDek::default();
+        *self.current_dek.lock().await = CurrentDek::default();
         self.dek_cache.invalidate_all();
         self.dek_cache.run_pending_tasks();
         self.value_cache.invalidate_all();
     }
 
     /// Returns the data key and envelope prefix for the next value. Generates a new key when the current one has reached its age or use limit.
-    async fn write_key(&self) -> Result<(Arc<DataKey>, Arc<[u8]>), HsmError> {
+    async fn next_write_dek(&self) -> Result<(Arc<DataKey>, Arc<[u8]>), HsmError> {
         let arrived = Instant::now();
-        let mut current = self.current.lock().await;
+        let mut current = self.current_dek.lock().await;
         if let Some(error) = failure_since(current.last_failure.as_ref(), arrived) {
             return Err(error);
         }

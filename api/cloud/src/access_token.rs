@@ -140,7 +140,7 @@ impl TokenResponse {
 
 /// Posts the `fields` of an OAuth 2.0 grant to the token endpoint at `url`. Empty fields are omitted. `source_name` names the endpoint in errors.
 pub(crate) async fn fetch_with_grant(
-    source: &str,
+    source_name: &str,
     url: &str,
     fields: &[(&str, &str)],
     now: u64,
@@ -150,13 +150,14 @@ pub(crate) async fn fetch_with_grant(
     let trust = ServerTrust::default();
     let content_type = "application/x-www-form-urlencoded";
     let request = OutboundRequest::post(url, &trust, content_type, form.into_bytes().into());
-    let response: TokenResponse = fetch_json(source, request.with_retry(Retry::DEFAULT)).await?;
+    let response: TokenResponse =
+        fetch_json(source_name, request.with_retry(Retry::DEFAULT)).await?;
     Ok(response.into_access_token(now))
 }
 
 /// Gets a token from a metadata service, never through a proxy.
 pub(crate) async fn fetch_from_metadata(
-    source: &str,
+    source_name: &str,
     url: &str,
     (header, value): (&str, &str),
     now: u64,
@@ -165,23 +166,24 @@ pub(crate) async fn fetch_from_metadata(
     let request = OutboundRequest::get(url, &trust)
         .header(header, value)
         .no_proxy();
-    let response: TokenResponse = fetch_json(source, request.with_retry(METADATA_RETRY)).await?;
+    let response: TokenResponse =
+        fetch_json(source_name, request.with_retry(METADATA_RETRY)).await?;
     Ok(response.into_access_token(now))
 }
 
 /// Sends a request to a service that issues credentials, and parses its JSON response.
 pub(crate) async fn fetch_json<T: DeserializeOwned>(
-    source: &str,
+    source_name: &str,
     request: OutboundRequest<'_>,
 ) -> Result<T, CredentialsError> {
     let response = Box::pin(request.max_response_bytes(MAX_INPUT_BYTES).send()).await;
-    let response = response.map_err(|error| Unavailable(format!("{source}: {error}")))?;
+    let response = response.map_err(|error| Unavailable(format!("{source_name}: {error}")))?;
     if response.is_success() {
-        let malformed = |_| Unavailable(format!("{source}: malformed response"));
+        let malformed = |_| Unavailable(format!("{source_name}: malformed response"));
         return serde_json::from_slice(&response.body).map_err(malformed);
     }
     let reason = format!(
-        "{source}: status {}{}",
+        "{source_name}: status {}{}",
         response.status,
         error_codes(&response.body)
     );

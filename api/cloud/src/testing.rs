@@ -48,14 +48,14 @@ pub(crate) fn verified_claims(jwt: &str, key: &rcgen::KeyPair) -> Value {
     json(claims)
 }
 
-static KEY: LazyLock<rcgen::KeyPair> =
+static SERVICE_ACCOUNT_KEY: LazyLock<rcgen::KeyPair> =
     LazyLock::new(|| rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap());
 
 pub(crate) fn key_file(server: &MockHttpServer) -> String {
     let key = json!({
         "type": "service_account",
         "client_email": "sa@x",
-        "private_key": KEY.serialize_pem(),
+        "private_key": SERVICE_ACCOUNT_KEY.serialize_pem(),
         "token_uri": format!("{}/token", server.url),
     });
     key.to_string()
@@ -81,7 +81,7 @@ pub(crate) fn token_services(request: &MockRequest) -> Option<MockResponse> {
             let assertion = field("assertion");
             let claims = match assertion.strip_prefix("signed:") {
                 Some(claims) => serde_json::from_str(claims).unwrap(),
-                None => verified_claims(&assertion, &KEY),
+                None => verified_claims(&assertion, &SERVICE_ACCOUNT_KEY),
             };
             assert_eq!(
                 claims["aud"],

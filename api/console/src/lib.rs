@@ -42,7 +42,7 @@ use self::{
     layout::page,
     pages::{
         access, assets, cluster, endpoints,
-        login::{logout, oidc, setup, unseal, welcome},
+        login::{handlers, logout, oidc, setup, unseal},
         namespace, secrets, tasks, wrapping,
     },
     request::cross_site,
@@ -56,9 +56,12 @@ pub fn router() -> Router {
     Router::new()
         .route("/", get(|| async { Redirect::temporary("/ui/") }))
         .route("/ui", get(|| async { Redirect::temporary("/ui/") }))
-        .route("/ui/", get(welcome::redirect_home))
+        .route("/ui/", get(handlers::redirect_home))
         .route("/ui/setup", get(setup::show_setup).post(setup::submit_step))
-        .route("/ui/login", get(welcome::show_login).post(welcome::log_in))
+        .route(
+            "/ui/login",
+            get(handlers::show_login).post(handlers::log_in),
+        )
         .route("/ui/unseal", post(unseal::submit_unseal_key))
         .route("/ui/logout", post(logout::log_out))
         .route(

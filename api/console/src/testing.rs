@@ -100,13 +100,13 @@ impl ConsoleApi for MockConsoleApi {
 }
 
 /// Sends a request as a logged-in browser. Returns the response, its body, and the API.
-pub(crate) async fn visit(
+pub(crate) async fn send_as_browser(
     api: MockConsoleApi,
     method: &str,
     uri: &str,
     form: &str,
 ) -> (Response, String, Arc<MockConsoleApi>) {
-    let session = ConsoleSession::new("hvs.mine", SessionKind::OwnToken, 1_000).unwrap();
+    let session = ConsoleSession::new("hvs.mine", SessionKind::DedicatedToken, 1_000).unwrap();
     let cookie = session.set_cookie_header(&api, &HeaderMap::new()).unwrap();
     let api = Arc::new(api);
     let shared: SharedApi = api.clone();

@@ -22,7 +22,7 @@ pub enum InitialWritesError {
 /// Returns the encrypted initial state of a cluster (its mounts and its root token), and the root token, which cannot be read again. That is `root_token` if it is given, and otherwise random.
 pub async fn initial_writes(
     barrier: &dyn Barrier,
-    wrap: &dyn SealWrap,
+    seal_wrap: &dyn SealWrap,
     now_ms: u64,
     root_token: Option<&str>,
 ) -> Result<(StoredBatch, Zeroizing<String>), InitialWritesError> {
@@ -31,6 +31,6 @@ pub async fn initial_writes(
     effective_policies::bump_version(&mut batch);
     let root_token = token::create_root_token(barrier, now_ms, root_token, &mut batch)?;
     let id = RequestId::random();
-    let encrypted = storage::encrypt(barrier, wrap, batch, &id).await?;
+    let encrypted = storage::encrypt(barrier, seal_wrap, batch, &id).await?;
     Ok((encrypted.batch, root_token))
 }

@@ -10,9 +10,10 @@ use strongroom_kit::{
 };
 
 use crate::{
-    details, drivers,
+    details,
+    driver_api::{rejected, with_database_timeout},
+    drivers,
     records::connection::DatabaseConnection,
-    server::{rejected, with_database_timeout},
 };
 
 /// Marks an unfinished root password rotation. Stored under the name of the connection.
@@ -202,7 +203,7 @@ pub(crate) async fn delete_connection(
 ) -> Result<(), Failure> {
     cx.store.remove::<DatabaseConnection>(&name);
     cx.store.remove::<PendingRootRotation>(&name);
-    drivers::evict(cx, &name);
+    drivers::evict_driver(cx, &name);
     Ok(())
 }
 
@@ -211,7 +212,7 @@ pub(crate) async fn reset_connection(
     NamePath { name }: NamePath,
 ) -> Result<(), Failure> {
     let connection = load_connection(cx, &name).await?;
-    drivers::evict(cx, &name);
+    drivers::evict_driver(cx, &name);
     with_database_timeout(drivers::cached_driver(cx, &name, &connection)?.ping()).await
 }
 
@@ -240,7 +241,7 @@ pub(crate) async fn reload_connections(
         if let Some(connection) =
             connection.filter(|candidate| candidate.plugin_name == request.plugin_name)
         {
-            drivers::evict(cx, &name);
+            drivers::evict_driver(cx, &name);
             matching.push((name, connection));
         }
     }
@@ -319,7 +320,7 @@ async fn store_root_password(
     connection.bump_revision()?;
     cx.store.put(name, &connection)?;
     cx.store.remove::<PendingRootRotation>(name);
-    drivers::evict(cx, name);
+    drivers::evict_driver(cx, name);
     Ok(())
 }
 
@@ -331,10 +332,10 @@ async fn resolve_pending_password(
 ) -> Result<DatabaseConnection, Failure> {
     let mut last_error = None;
     for password in connection.candidate_passwords() {
-        let mut candidate = connection.clone();
-        candidate.password = Some(password.clone());
-        candidate.next_password = None;
-        let driver = drivers::new_driver(cx, candidate.kind()?, &candidate)?;
+        let mut candidate_connection = connection.clone();
+        candidate_connection.password = Some(password.clone());
+        candidate_connection.next_password = None;
+        let driver = drivers::new_driver(cx, candidate_connection.kind()?, &candidate_connection)?;
         match with_database_timeout(driver.ping()).await {
             Ok(()) => {
                 store_root_password(cx, name, connection, password).await?;
@@ -348,9 +349,9 @@ async fn resolve_pending_password(
 }
 
 /// Finishes the root password rotations that were interrupted.
-pub(crate) async fn finish_rotations(cx: Cx<'_>) -> Result<(), Failure> {
+pub(crate) async fn finish_root_rotations(cx: Cx<'_>) -> Result<(), Failure> {
     for name in cx.store.names::<PendingRootRotation>("").await? {
-        match finish_rotation(cx, &name).await {
+        match finish_root_rotation(cx, &name).await {
             Err(Failure::Internal(error)) => {
                 tracing::warn!(error, "skipping an unfinished root password rotation");
             }
@@ -360,12 +361,12 @@ pub(crate) async fn finish_rotations(cx: Cx<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn finish_rotation(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
+async fn finish_root_rotation(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
     let Some(rotation) = cx.store.get::<PendingRootRotation>(name).await? else {
         return Ok(());
     };
     // The request that started the rotation may still be in flight.
-    let grace_period_ms = strongroom_kit::lease::PENDING_LEASE_TIMEOUT.as_secs() * 1000;
+    let grace_period_ms = strongroom_kit::lease::PROVISIONAL_LEASE_TIMEOUT.as_secs() * 1000;
     if cx.request.now_ms < rotation.since_ms + grace_period_ms {
         return Ok(());
     }

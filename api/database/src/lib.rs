@@ -36,6 +36,7 @@
 mod compat;
 mod connections;
 mod details;
+mod driver_api;
 mod drivers;
 pub mod import;
 mod locks;
@@ -43,7 +44,6 @@ mod records;
 mod roles;
 mod rotation;
 mod schedule;
-mod server;
 mod statements;
 mod static_roles;
 mod table;

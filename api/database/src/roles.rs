@@ -9,12 +9,12 @@ use strongroom_kit::{
 
 use crate::{
     connections::load_connection,
-    drivers, locks,
-    records::{connection::DatabaseConnection, role::DatabaseRole, static_role::StaticRole},
-    server::{
+    driver_api::{
         CreateUserError, DatabaseDriver, DatabaseUserRevocation, GENERATED_SQL_MARKER,
         NewDatabaseUser, rejected, with_database_timeout,
     },
+    drivers, locks,
+    records::{connection::DatabaseConnection, role::DatabaseRole, static_role::StaticRole},
     statements::sanitize_name,
 };
 
@@ -152,14 +152,14 @@ pub(crate) async fn issue_credentials(
     let driver = drivers::cached_driver(cx, &role.db_name, &connection)?;
     // Held from the existence check to the creation, so that two requests cannot both claim the same user.
     let lock = locks::for_user(cx, &username);
-    let (_guard, existed) = with_database_timeout(async {
+    let (_guard, user_existed) = with_database_timeout(async {
         Ok((lock.lock().await, driver.user_exists(&username).await?))
     })
     .await?;
 
     let mut revocation_statements = role.revocation_statements.clone();
     // The user may exist already, so the default revocation could drop accounts that this lease did not create.
-    if existed != Some(false) && is_blank(&revocation_statements) {
+    if user_existed != Some(false) && is_blank(&revocation_statements) {
         revocation_statements = driver.exact_revocation_statements(&role.creation_statements);
     }
     let leased_user = LeasedDatabaseUser {
@@ -175,7 +175,7 @@ pub(crate) async fn issue_credentials(
         password: &password,
         expiration: &expiration,
     };
-    if existed == Some(true) {
+    if user_existed == Some(true) {
         // The statements may be meant for an existing user. If they fail, that user must not be revoked, so no lease is committed in advance.
         let created = with_database_timeout(async {
             Ok(driver.create_user(&role.creation_statements, user).await)
@@ -201,7 +201,7 @@ async fn create_leased_user(
     lease: &Lease,
 ) -> Result<(), Failure> {
     let name = user.name;
-    cx.store.commit_pending_lease(lease).await?;
+    cx.store.commit_provisional_lease(lease).await?;
     let created = with_database_timeout(async {
         Ok(driver.create_user(&role.creation_statements, user).await)
     })
@@ -221,7 +221,7 @@ async fn create_leased_user(
             Ok(Some(false) | None)
         )
     {
-        cx.store.discard_pending_lease().await?;
+        cx.store.discard_provisional_lease().await?;
     }
     Err(failure)
 }
@@ -233,10 +233,10 @@ fn is_blank(statements: &[String]) -> bool {
 /// Generates a password with the role's password policy, or else the connection's.
 pub(crate) async fn generate_password(
     cx: Cx<'_>,
-    config: &StringMap,
+    credential_config: &StringMap,
     connection: &DatabaseConnection,
 ) -> Result<Secret, Failure> {
-    let policy = config
+    let policy = credential_config
         .get("password_policy")
         .filter(|policy| !policy.is_empty())
         .unwrap_or(&connection.password_policy);
@@ -276,12 +276,12 @@ pub(crate) async fn revoke(cx: Cx<'_>, leased_user: LeasedDatabaseUser) -> Resul
     // If the role now uses another connection, its statements are for another database.
     let role = role.filter(|role| role.db_name == leased_user.db_name);
     // The role's current statements apply, unless it has none and the lease has ones that the driver generated.
-    let is_generated = leased_user
+    let has_generated_statements = leased_user
         .revocation_statements
         .iter()
         .any(|text| text.starts_with(GENERATED_SQL_MARKER));
     let statements = match &role {
-        Some(role) if !(is_generated && is_blank(&role.revocation_statements)) => {
+        Some(role) if !(has_generated_statements && is_blank(&role.revocation_statements)) => {
             &role.revocation_statements
         }
         Some(_) | None => &leased_user.revocation_statements,

@@ -11,15 +11,15 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use strongroom_kit::{Cx, Failure, Secret, lease::PENDING_LEASE_TIMEOUT, store::empty_value};
+use strongroom_kit::{Cx, Failure, Secret, lease::PROVISIONAL_LEASE_TIMEOUT, store::empty_value};
 
 use crate::{
     connections::load_connection,
+    driver_api::{DatabaseDriver, map_rejection, rejected, with_database_timeout},
     drivers,
     locks::{self, NamedLockGuard},
     records::static_role::StaticRole,
     roles::{generate_password, require_allowed_role},
-    server::{DatabaseDriver, map_rejection, rejected, with_database_timeout},
 };
 
 /// Seconds after which a failed rotation is retried.
@@ -27,9 +27,9 @@ const RETRY_DELAY_SECONDS: u64 = 10;
 /// The stored name of the due index.
 const DUE_INDEX_FOLDER: &str = "turn";
 /// Concurrent rotations in one database: the default of `max_open_connections`.
-const MAX_PER_DATABASE: usize = 4;
+const MAX_CONCURRENT_PER_DATABASE: usize = 4;
 /// Concurrent rotations of one mount.
-const MAX_PER_MOUNT: usize = 128;
+const MAX_CONCURRENT_PER_MOUNT: usize = 128;
 
 fn due_index_path(due: u64, name: &str) -> String {
     format!("{DUE_INDEX_FOLDER}/{due:012}/{name}")
@@ -95,13 +95,13 @@ impl StaticRotationAttempt {
     }
 
     /// Commits the password as pending, with a due time at which the leader retries if this attempt is interrupted.
-    async fn commit_pending(&self, cx: Cx<'_>) -> Result<(), Failure> {
+    async fn commit_pending_password(&self, cx: Cx<'_>) -> Result<(), Failure> {
         let mut role = self.role.clone();
         role.account.next = Some(self.password.clone());
         let due = role
             .account
             .due
-            .min(cx.now() + PENDING_LEASE_TIMEOUT.as_secs());
+            .min(cx.now() + PROVISIONAL_LEASE_TIMEOUT.as_secs());
         store_role(cx, &self.name, role, due)?;
         cx.store.commit_now().await
     }
@@ -127,7 +127,7 @@ impl StaticRotationAttempt {
     }
 
     /// As [`StaticRotationAttempt::record_success`], for a stored role, which may have been changed or deleted since.
-    async fn finish(&self, cx: Cx<'_>) -> Result<(), Failure> {
+    async fn reload_and_record_success(&self, cx: Cx<'_>) -> Result<(), Failure> {
         match cx.store.get::<StaticRole>(&self.name).await? {
             Some(role) => self.record_success(cx, role),
             None => Ok(()),
@@ -163,9 +163,9 @@ pub(crate) async fn rotate_now(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
     let role = cx.store.get::<StaticRole>(name).await?;
     let role = role.ok_or_else(|| Failure::bad_request("no static role found for role name"))?;
     let attempt = StaticRotationAttempt::new(cx, name, role, guard).await?;
-    attempt.commit_pending(cx).await?;
+    attempt.commit_pending_password(cx).await?;
     attempt.set_password().await?;
-    attempt.finish(cx).await
+    attempt.reload_and_record_success(cx).await
 }
 
 /// The due roles of one database.
@@ -194,8 +194,8 @@ pub(crate) async fn rotate_due(cx: Cx<'_>) -> Result<(), Failure> {
     loop {
         // Start as many rotations as the limits allow.
         for (index, queue) in queues.iter_mut().enumerate() {
-            while queue.in_flight < MAX_PER_DATABASE
-                && in_flight.len() < MAX_PER_MOUNT
+            while queue.in_flight < MAX_CONCURRENT_PER_DATABASE
+                && in_flight.len() < MAX_CONCURRENT_PER_MOUNT
                 && let Some(name) = queue.role_names.pop_front()
             {
                 match begin_rotation(cx, &name, queue.is_unavailable).await {
@@ -220,7 +220,7 @@ pub(crate) async fn rotate_due(cx: Cx<'_>) -> Result<(), Failure> {
         }
         let recorded = async {
             outcome?;
-            attempt.finish(cx).await?;
+            attempt.reload_and_record_success(cx).await?;
             cx.store.commit_now().await
         };
         if let Err(failure) = recorded.await {
@@ -270,7 +270,7 @@ async fn due_roles(cx: Cx<'_>) -> Result<Vec<StaticRotationQueue>, Failure> {
 async fn begin_rotation(
     cx: Cx<'_>,
     name: &str,
-    is_unavailable: bool,
+    is_database_unavailable: bool,
 ) -> Result<Option<StaticRotationAttempt>, Failure> {
     let now = cx.now();
     let Ok(guard) = locks::for_static_role(cx, name).try_lock_owned() else {
@@ -284,11 +284,11 @@ async fn begin_rotation(
     let due = if !role.is_in_window(now)? {
         tracing::warn!("a static role missed its rotation window; waiting for the next one");
         role.next_rotation(now)?
-    } else if is_unavailable {
+    } else if is_database_unavailable {
         now + RETRY_DELAY_SECONDS
     } else {
         let attempt = StaticRotationAttempt::new(cx, name, role, guard).await?;
-        attempt.commit_pending(cx).await?;
+        attempt.commit_pending_password(cx).await?;
         return Ok(Some(attempt));
     };
     store_role(cx, name, role, due)?;

@@ -9,13 +9,13 @@ use strongroom_kit::{
 
 use crate::{
     connections::load_connection,
+    driver_api::map_rejection,
     records::{
         role::DatabaseRole,
         static_role::{StaticAccountState, StaticRole, is_zero},
     },
     roles::{normalize_credential_type, require_allowed_role, require_password_credential},
     rotation,
-    server::map_rejection,
 };
 
 /// The shortest `rotation_period`, as in Vault.
@@ -152,7 +152,7 @@ pub(crate) async fn write_static_role(
         ));
     }
 
-    normalize_timing(&change, &mut role)?;
+    normalize_rotation_settings(&change, &mut role)?;
     let is_scheduled = !role.rotation_schedule.is_empty();
     Feature::VaultSettings.require_for(
         "rotation_schedule",
@@ -183,7 +183,7 @@ pub(crate) async fn write_static_role(
 }
 
 /// Checks period, schedule and window. Setting a period removes the schedule, and the reverse; an empty value sets nothing.
-fn normalize_timing(
+fn normalize_rotation_settings(
     change: &PartialUpdate<StaticRole>,
     role: &mut StaticRole,
 ) -> Result<(), Failure> {

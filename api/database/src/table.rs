@@ -93,6 +93,6 @@ fn endpoints() -> Endpoints {
 
 /// Finishes interrupted root password rotations, and rotates the static roles that are due.
 async fn run_due_rotations(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
-    connections::finish_rotations(cx).await?;
+    connections::finish_root_rotations(cx).await?;
     rotation::rotate_due(cx).await
 }

@@ -60,9 +60,9 @@ fn find_program(name: &str) -> PathBuf {
     folders.sort();
     folders.reverse();
     folders.extend(["/usr/sbin", "/usr/bin"].map(PathBuf::from));
-    let mut candidate = folders.iter().map(|folder| folder.join(name));
-    let candidate = candidate.find(|path| path.exists());
-    candidate.unwrap_or_else(|| {
+    let mut program = folders.iter().map(|folder| folder.join(name));
+    let program = program.find(|path| path.exists());
+    program.unwrap_or_else(|| {
         panic!("{name} is missing: apt-get install postgresql mariadb-server redis-server")
     })
 }

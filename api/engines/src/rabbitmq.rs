@@ -93,8 +93,8 @@ impl RabbitMqConnection {
     }
 
     /// Sends `call` as the administrator and returns the status code. The response body is discarded, because it may echo the request.
-    async fn send(&self, call: OutboundRequest<'_>) -> Result<u16, Failure> {
-        let pending_response = call
+    async fn send(&self, request: OutboundRequest<'_>) -> Result<u16, Failure> {
+        let pending_response = request
             .basic_auth(&self.username, self.password.reveal())
             .send();
         let unreachable = |error| Failure::Away(format!("RabbitMQ cannot be reached: {error}"));
@@ -108,16 +108,16 @@ impl RabbitMqConnection {
         body: &(impl Serialize + Sync),
     ) -> Result<(), Failure> {
         let (url, trust) = self.url_and_trust(path);
-        let call = OutboundRequest::put(
+        let request = OutboundRequest::put(
             &url,
             &trust,
             "application/json",
             response::to_json_bytes(body)?,
         );
-        check_status(action, self.send(call).await?)
+        check_status(action, self.send(request).await?)
     }
 
-    async fn get_user_status(&self, user: &str) -> Result<u16, Failure> {
+    async fn look_up_user_status_code(&self, user: &str) -> Result<u16, Failure> {
         let (url, trust) = self.url_and_trust(&["users", user]);
         self.send(OutboundRequest::get(&url, &trust)).await
     }
@@ -125,7 +125,7 @@ impl RabbitMqConnection {
     async fn verify_login(&self) -> Result<(), Failure> {
         check_status(
             "log in as an administrator",
-            self.get_user_status(&self.username).await?,
+            self.look_up_user_status_code(&self.username).await?,
         )
     }
 
@@ -322,7 +322,7 @@ async fn generate_credentials(
         .parse_username_template()?
         .render(&fields, cx.request.now_ms)?;
 
-    let status = connection.get_user_status(&username).await?;
+    let status = connection.look_up_user_status_code(&username).await?;
     if status != NOT_FOUND {
         check_status("look up the user", status)?;
         return Err(Failure::bad_request(
@@ -338,7 +338,7 @@ async fn generate_credentials(
             .await?,
     };
     let lease = build_lease(cx, RabbitMqLeaseData { username }).await?;
-    cx.store.commit_pending_lease(&lease).await?;
+    cx.store.commit_provisional_lease(&lease).await?;
     with_external_timeout(connection.create_user(&user, &role)).await?;
     Ok(Response::from_data(&user)?.with_lease(lease))
 }

@@ -168,11 +168,12 @@ async fn update_alias(
             "the entity already has an alias for that mount_accessor",
         ));
     }
-    let name_owner = find_by_alias::<Entity>(cx.store, &new.mount_accessor, &new.name).await?;
-    if let Some(name_owner) = name_owner {
+    let entity_with_name =
+        find_by_alias::<Entity>(cx.store, &new.mount_accessor, &new.name).await?;
+    if let Some(entity_with_name) = entity_with_name {
         let is_conflicting =
             |alias: &AliasRecord| alias.mount_accessor == new.mount_accessor && alias.id != new.id;
-        if name_owner.aliases.iter().any(is_conflicting) {
+        if entity_with_name.aliases.iter().any(is_conflicting) {
             return Err(Failure::bad_request(
                 "alias with combination of mount accessor and name already exists",
             ));

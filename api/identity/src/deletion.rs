@@ -10,15 +10,16 @@ use strongroom_kit::{Failure, Transaction, fields::StringMap};
 use tokio::task::coop::consume_budget;
 
 use super::records::{
-    BATCH_BYTES, Entity, MAX_ENTRY_BYTES, PATH_BYTES, commit_if_fits, find_by_id, save_records,
+    BATCH_BYTES, ENCRYPTED_PATH_BYTES, Entity, MAX_RAFT_ENTRY_BYTES, commit_if_fits, find_by_id,
+    save_records,
 };
 
 /// The number of storage paths that one batch deletes or is conditional on.
-const MAX_PATHS_PER_BATCH: usize = BATCH_BYTES / PATH_BYTES;
+const MAX_PATHS_PER_BATCH: usize = BATCH_BYTES / ENCRYPTED_PATH_BYTES;
 /// The number of paths that fit a Raft entry under the default `max_entry_size`.
-const DEFAULT_ENTRY_PATHS: usize = 3 * MAX_PATHS_PER_BATCH;
+const PATHS_PER_DEFAULT_RAFT_ENTRY: usize = 3 * MAX_PATHS_PER_BATCH;
 /// More paths than this fit no Raft entry, however short they are.
-const MAX_ENTRY_PATHS: usize = MAX_ENTRY_BYTES / 64;
+const MAX_PATHS_PER_RAFT_ENTRY: usize = MAX_RAFT_ENTRY_BYTES / 64;
 
 /// Deletes those of `ids` that exist. The last batch is committed with the request's transaction.
 pub(super) async fn delete_entities(
@@ -70,7 +71,7 @@ async fn try_delete_atomically(store: &Transaction<'_>, ids: &[String]) -> Resul
         consume_budget().await;
         let entity = find_by_id::<Entity>(store, id).await?;
         paths += entity.as_ref().map_or(1, path_count);
-        if paths > MAX_ENTRY_PATHS {
+        if paths > MAX_PATHS_PER_RAFT_ENTRY {
             // Nothing has been written, so this commit only clears the transaction's read set.
             store.commit_now().await?;
             return Ok(false);
@@ -82,7 +83,7 @@ async fn try_delete_atomically(store: &Transaction<'_>, ids: &[String]) -> Resul
         }
     }
     save_records(store, &entities, &[])?;
-    Ok(paths <= DEFAULT_ENTRY_PATHS || commit_if_fits(store).await?)
+    Ok(paths <= PATHS_PER_DEFAULT_RAFT_ENTRY || commit_if_fits(store).await?)
 }
 
 fn link_count(entity: &Entity) -> usize {

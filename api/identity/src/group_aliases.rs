@@ -48,16 +48,16 @@ pub(crate) async fn write_group_alias(
         return Err(Failure::bad_request("missing mount_accessor"));
     }
 
-    let old = owner.as_ref().and_then(|owner| owner.alias.clone());
+    let old_alias = owner.as_ref().and_then(|owner| owner.alias.clone());
     let changes_owner = !params.canonical_id.is_empty()
         && owner.as_ref().map(|owner| &owner.id) != Some(&params.canonical_id);
-    let mut alias = match old.clone() {
-        Some(old) => old,
+    let mut alias = match old_alias.clone() {
+        Some(old_alias) => old_alias,
         None => AliasRecord::new(&params.mount_accessor, &params.name, now_ms)?,
     };
     alias.name = params.name;
     alias.mount_accessor = params.mount_accessor;
-    if old.as_ref() == Some(&alias) && !changes_owner {
+    if old_alias.as_ref() == Some(&alias) && !changes_owner {
         return Ok(None);
     }
     alias.changed = now_ms;
@@ -91,7 +91,7 @@ pub(crate) async fn write_group_alias(
     } else {
         (None, owner)
     };
-    let mut new = match &next_owner {
+    let mut updated_group = match &next_owner {
         Some(group) => group.clone(),
         None => Group {
             external: true,
@@ -100,12 +100,12 @@ pub(crate) async fn write_group_alias(
     };
     let response = WriteAliasResponse {
         id: alias.id.clone(),
-        canonical_id: new.id.clone(),
+        canonical_id: updated_group.id.clone(),
     };
-    new.alias = Some(alias);
-    new.touch(now_ms);
+    updated_group.alias = Some(alias);
+    updated_group.mark_updated(now_ms);
 
-    let mut after = vec![new];
+    let mut after = vec![updated_group];
     after.extend(
         previous_owner
             .clone()
@@ -118,7 +118,7 @@ pub(crate) async fn write_group_alias(
 
 fn without_alias(mut group: Group, now_ms: u64) -> Group {
     group.alias = None;
-    group.touch(now_ms);
+    group.mark_updated(now_ms);
     group
 }
 

@@ -66,7 +66,8 @@ pub(crate) async fn write_group(
 ) -> Result<Option<Data<CreateGroupResponse>>, Failure> {
     for attempt in 0..=MAX_RETRIES {
         let mut update = prepare_update(cx, params.clone()).await?;
-        if attempt == 0 && subgroups::convert_list_to_rows(cx.store, &update.new.id).await? {
+        if attempt == 0 && subgroups::convert_list_to_link_entries(cx.store, &update.new.id).await?
+        {
             update = prepare_update(cx, params.clone()).await?;
         }
         let GroupUpdate {
@@ -75,7 +76,7 @@ pub(crate) async fn write_group(
             member_changes,
         } = update;
 
-        let is_atomic = attempt == 0 && member_changes.might_fit_one_entry();
+        let is_atomic = attempt == 0 && member_changes.is_worth_atomic_attempt();
         if !is_atomic && member_changes.commit_removals_first(cx.store).await? {
             continue;
         }
@@ -178,7 +179,7 @@ async fn prepare_update(cx: Cx<'_>, mut params: WriteGroupRequest) -> Result<Gro
     if let Some(ids) = params.member_group_ids {
         member_changes.set_subgroups(store, &new, ids).await?;
     }
-    new.touch(now_ms);
+    new.mark_updated(now_ms);
     Ok(GroupUpdate {
         old,
         new,
@@ -310,7 +311,7 @@ async fn unlink_and_delete(cx: Cx<'_>, mut current: Option<Group>) -> Result<(),
     if let Some(group) = &current {
         let mut is_stale = false;
         for id in group.parents.iter().chain([&group.id]) {
-            is_stale |= subgroups::convert_list_to_rows(cx.store, id).await?;
+            is_stale |= subgroups::convert_list_to_link_entries(cx.store, id).await?;
         }
         if is_stale {
             current = find_by_id(cx.store, &group.id).await?;
@@ -323,11 +324,7 @@ async fn unlink_and_delete(cx: Cx<'_>, mut current: Option<Group>) -> Result<(),
         };
         let mut changes = GroupMembershipChanges::new(&group, cx.request.now_ms);
         changes.set_subgroups(cx.store, &group, Vec::new()).await?;
-        if attempt == 0
-            && changes
-                .deletion_might_fit_one_entry(cx.store, &group)
-                .await?
-        {
+        if attempt == 0 && changes.is_worth_atomic_deletion(cx.store, &group).await? {
             if changes.try_delete_atomically(cx.store, &group).await? {
                 return Ok(());
             }

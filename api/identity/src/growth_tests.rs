@@ -140,7 +140,7 @@ fn subgroups_that_exceed_an_entry_join_or_leave_in_steps_but_not_both() {
         changes
     };
     let joining = plan(&inner[..800]);
-    assert!(joining.might_fit_one_entry());
+    assert!(joining.is_worth_atomic_attempt());
     assert!(!now(joining.try_apply_atomically(&store)).unwrap());
     now(joining.apply(&store)).unwrap();
     assert!(steps.writes.lock().unwrap().len() <= 5);

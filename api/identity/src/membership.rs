@@ -17,14 +17,14 @@ use strongroom_kit::{Failure, Transaction};
 
 use super::{
     records::{
-        BATCH_BYTES, Entity, Group, MAX_ENTRY_BYTES, commit_if_fits, find_by_id, member_entity_ids,
-        save_records, stored_len,
+        BATCH_BYTES, Entity, Group, MAX_RAFT_ENTRY_BYTES, commit_if_fits, find_by_id,
+        member_entity_ids, save_records, stored_len,
     },
     subgroups,
 };
 
 /// The limit for a batch and the group's own links together: a little less than the default `max_entry_size`.
-const ENTRY_BUDGET_BYTES: usize = 896 << 10;
+const RAFT_ENTRY_BUDGET_BYTES: usize = 896 << 10;
 /// The size of a link to another group in a group's record.
 const LINK_BYTES: usize = 39;
 /// The estimated size of a member's change besides its record: encrypted paths, an index entry and a precondition.
@@ -45,7 +45,7 @@ pub(super) struct GroupMembershipChanges {
     /// Whether the group's record would outgrow an entry, so that a batch before the last would fail.
     exceeds_entry_size: bool,
     /// Whether subgroups that join get link entries, instead of being listed in the group's record.
-    uses_rows: bool,
+    uses_link_entries: bool,
     /// Removals come before additions.
     changes: Vec<GroupMemberChange>,
 }
@@ -69,9 +69,9 @@ impl GroupMembershipChanges {
         Self {
             group_id: group.id.clone(),
             now_ms,
-            available_bytes: ENTRY_BUDGET_BYTES,
+            available_bytes: RAFT_ENTRY_BUDGET_BYTES,
             exceeds_entry_size: false,
-            uses_rows: false,
+            uses_link_entries: false,
             changes: Vec::new(),
         }
     }
@@ -90,7 +90,7 @@ impl GroupMembershipChanges {
         {
             let is_addition = desired.contains(id);
             match stored_len::<Entity>(store, id).await? {
-                Some(len) => self.add(id, GroupMemberKind::Entity, is_addition, len),
+                Some(len) => self.add_change(id, GroupMemberKind::Entity, is_addition, len),
                 None if is_addition => {
                     return Err(Failure::bad_request_multierror("invalid entity ID"));
                 }
@@ -121,7 +121,7 @@ impl GroupMembershipChanges {
                 None if is_addition => {
                     return Err(Failure::bad_request_multierror("invalid member group ID"));
                 }
-                len => self.add(
+                len => self.add_change(
                     id,
                     GroupMemberKind::Subgroup,
                     is_addition,
@@ -131,10 +131,14 @@ impl GroupMembershipChanges {
         }
 
         // Each batch rewrites the group too.
-        self.uses_rows = subgroups::uses_rows(store, group);
-        let inline_count = if self.uses_rows { 0 } else { desired.len() };
+        self.uses_link_entries = subgroups::uses_link_entries(store, group);
+        let inline_count = if self.uses_link_entries {
+            0
+        } else {
+            desired.len()
+        };
         let link_count = group.parents.len() + group.members.len().max(inline_count);
-        self.available_bytes = ENTRY_BUDGET_BYTES.saturating_sub(link_count * LINK_BYTES);
+        self.available_bytes = RAFT_ENTRY_BUDGET_BYTES.saturating_sub(link_count * LINK_BYTES);
         let grows = inline_count > group.members.len();
         self.exceeds_entry_size = self.available_bytes == 0
             && grows
@@ -150,12 +154,12 @@ impl GroupMembershipChanges {
         store: &Transaction<'_>,
         group: &Group,
     ) -> Result<(), Failure> {
-        self.delete_in_batches(store, group, ENTRY_BUDGET_BYTES)
+        self.delete_in_batches(store, group, RAFT_ENTRY_BUDGET_BYTES)
             .await
     }
 
     /// As [`Self::is_worth_atomic_attempt`], for the deletion of `group`.
-    pub(super) async fn deletion_might_fit_one_entry(
+    pub(super) async fn is_worth_atomic_deletion(
         &self,
         store: &Transaction<'_>,
         group: &Group,
@@ -166,10 +170,8 @@ impl GroupMembershipChanges {
             bytes += len.unwrap_or_default() + MEMBER_OVERHEAD_BYTES;
         }
         let count = self.changes.len() + group.parents.len();
-        Ok(
-            (self.needs_batches() || bytes > ENTRY_BUDGET_BYTES)
-                && fits_largest_entry(bytes, count),
-        )
+        Ok((self.needs_batches() || bytes > RAFT_ENTRY_BUDGET_BYTES)
+            && fits_largest_raft_entry(bytes, count))
     }
 
     /// As [`Self::try_apply_atomically`], for the deletion of `group`.
@@ -186,16 +188,16 @@ impl GroupMembershipChanges {
         &self,
         store: &Transaction<'_>,
         group: &Group,
-        entry_bytes: usize,
+        max_batch_bytes: usize,
     ) -> Result<(), Failure> {
-        self.write(store, &self.changes).await?;
+        self.write_changes(store, &self.changes).await?;
         save_records(store, std::slice::from_ref(group), &[])?;
 
         let mut bytes = self.estimated_bytes(GroupMemberKind::Subgroup);
         for id in &group.parents {
             let len = stored_len::<Group>(store, id).await?;
             let parent_bytes = len.unwrap_or_default() + MEMBER_OVERHEAD_BYTES;
-            if bytes > 0 && bytes + parent_bytes > entry_bytes {
+            if bytes > 0 && bytes + parent_bytes > max_batch_bytes {
                 store.commit_now().await?;
                 bytes = 0;
             }
@@ -203,19 +205,25 @@ impl GroupMembershipChanges {
             if let Some(old) = find_by_id::<Group>(store, id).await? {
                 let mut new = old.clone();
                 subgroups::unlink(store, &mut new, &group.id);
-                new.touch(self.now_ms);
+                new.mark_updated(self.now_ms);
                 save_records(store, &[old], &[new])?;
             }
         }
         Ok(())
     }
 
-    fn add(&mut self, id: &str, kind: GroupMemberKind, is_addition: bool, len: usize) {
+    fn add_change(
+        &mut self,
+        id: &str,
+        kind: GroupMemberKind,
+        is_addition: bool,
+        record_len: usize,
+    ) {
         self.changes.push(GroupMemberChange {
             member_id: id.to_owned(),
             kind,
             is_addition,
-            estimated_bytes: len + MEMBER_OVERHEAD_BYTES,
+            estimated_bytes: record_len + MEMBER_OVERHEAD_BYTES,
         });
     }
 
@@ -231,10 +239,10 @@ impl GroupMembershipChanges {
     }
 
     /// Whether the changes seem to need batches, but could fit one entry. Only an attempt can decide: sizes are estimates, and the limit is a setting.
-    pub(super) fn might_fit_one_entry(&self) -> bool {
+    pub(super) fn is_worth_atomic_attempt(&self) -> bool {
         let bytes = self.estimated_bytes(GroupMemberKind::Entity)
             + self.estimated_bytes(GroupMemberKind::Subgroup);
-        self.needs_batches() && fits_largest_entry(bytes, self.changes.len())
+        self.needs_batches() && fits_largest_raft_entry(bytes, self.changes.len())
     }
 
     /// Commits the transaction with all changes. Returns `false` if that is too large: the transaction is then discarded.
@@ -242,7 +250,7 @@ impl GroupMembershipChanges {
         &self,
         store: &Transaction<'_>,
     ) -> Result<bool, Failure> {
-        self.write(store, &self.changes).await?;
+        self.write_changes(store, &self.changes).await?;
         commit_if_fits(store).await
     }
 
@@ -252,7 +260,7 @@ impl GroupMembershipChanges {
             return Err(Failure::EntryTooLarge(format!(
                 "member_group_ids: a group cannot have more than {} member and parent groups at \
                  feature level 1",
-                ENTRY_BUDGET_BYTES / LINK_BYTES
+                RAFT_ENTRY_BUDGET_BYTES / LINK_BYTES
             )));
         }
         let has_change = |is_addition: bool| {
@@ -296,7 +304,7 @@ impl GroupMembershipChanges {
     /// Adds the changes to the transaction or, if they need several batches, commits the transaction and then each batch.
     pub(super) async fn apply(&self, store: &Transaction<'_>) -> Result<(), Failure> {
         if !self.needs_batches() {
-            return self.write(store, &self.changes).await;
+            return self.write_changes(store, &self.changes).await;
         }
         store.commit_now().await?;
         self.commit_in_batches(store, &self.changes).await
@@ -311,13 +319,15 @@ impl GroupMembershipChanges {
             // A batch with subgroups rewrites the group. If its record lists them, the batch uses all the room that the record leaves.
             let len = stored_len::<Group>(store, &self.group_id).await;
             let len = len.map_err(|cause| self.partial_change_failure(&cause))?;
-            let available_bytes = ENTRY_BUDGET_BYTES.saturating_sub(len.unwrap_or_default());
+            let available_bytes = RAFT_ENTRY_BUDGET_BYTES.saturating_sub(len.unwrap_or_default());
             let mut bytes = 0;
             let fitting = changes.iter().take_while(|change| {
                 bytes += change.estimated_bytes + LINK_BYTES;
                 let limit = match change.kind {
                     GroupMemberKind::Entity => self.available_bytes.min(BATCH_BYTES),
-                    GroupMemberKind::Subgroup if self.uses_rows => available_bytes.min(BATCH_BYTES),
+                    GroupMemberKind::Subgroup if self.uses_link_entries => {
+                        available_bytes.min(BATCH_BYTES)
+                    }
                     GroupMemberKind::Subgroup => available_bytes,
                 };
                 bytes <= limit.max(BATCH_BYTES / 16)
@@ -359,7 +369,7 @@ impl GroupMembershipChanges {
                 }
                 return Ok(());
             }
-            self.write(store, changes).await?;
+            self.write_changes(store, changes).await?;
             match store.commit_now().await {
                 Err(Failure::Overtaken) => {}
                 outcome => return outcome,
@@ -369,7 +379,7 @@ impl GroupMembershipChanges {
     }
 
     /// Adds the writes for `changes` to the transaction.
-    async fn write(
+    async fn write_changes(
         &self,
         store: &Transaction<'_>,
         changes: &[GroupMemberChange],
@@ -394,12 +404,12 @@ impl GroupMembershipChanges {
             .iter()
             .any(|change| change.kind != GroupMemberKind::Entity)
         {
-            self.write_links(store, changes).await?;
+            self.write_subgroup_links(store, changes).await?;
         }
         save_records(store, &before, &after)
     }
 
-    async fn write_links(
+    async fn write_subgroup_links(
         &self,
         store: &Transaction<'_>,
         changes: &[GroupMemberChange],
@@ -430,7 +440,7 @@ impl GroupMembershipChanges {
             };
             let mut new = old.clone();
             set_membership(&mut new.parents, &self.group_id, change.is_addition);
-            new.touch(self.now_ms);
+            new.mark_updated(self.now_ms);
             before.push(old);
             after.push(new);
         }
@@ -442,8 +452,8 @@ impl GroupMembershipChanges {
 }
 
 /// Whether `count` records, estimated at `bytes`, could fit an entry under the highest `max_entry_size`.
-fn fits_largest_entry(bytes: usize, count: usize) -> bool {
-    bytes <= MAX_ENTRY_BYTES + count * OVERHEAD_MARGIN_BYTES
+fn fits_largest_raft_entry(bytes: usize, count: usize) -> bool {
+    bytes <= MAX_RAFT_ENTRY_BYTES + count * OVERHEAD_MARGIN_BYTES
 }
 
 fn set_membership(ids: &mut BTreeSet<String>, id: &str, is_member: bool) {
@@ -477,9 +487,9 @@ async fn check_no_cycle(
     let mut descendant_stack: Vec<_> = joining.iter().map(|id| ((*id).to_owned(), *id)).collect();
     let mut seen_ancestors = BTreeSet::new();
     let mut seen_descendants = BTreeSet::new();
-    let mut unexpanded = Vec::new();
+    let mut with_unlisted_subgroups = Vec::new();
     while let Some(parent) = ancestor_stack.pop() {
-        if descendant_stack.is_empty() && unexpanded.is_empty() {
+        if descendant_stack.is_empty() && with_unlisted_subgroups.is_empty() {
             break;
         }
 
@@ -502,10 +512,10 @@ async fn check_no_cycle(
                 && let Some(record) = store.get_cached::<Group>(&member).await?
                 && (record.has_subgroup_rows || !record.members.is_empty())
             {
-                unexpanded.push((record, joining_id));
+                with_unlisted_subgroups.push((record, joining_id));
             }
         } else if seen_ancestors.len() > ANCESTORS_BEFORE_DESCENT
-            && let Some((record, joining_id)) = unexpanded.pop()
+            && let Some((record, joining_id)) = with_unlisted_subgroups.pop()
         {
             let ids = subgroups::list_ids(store, &record).await?;
             descendant_stack.extend(ids.into_iter().map(|id| (id, joining_id)));

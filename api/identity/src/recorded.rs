@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use strongroom_kit::{Failure, Operation, Response, testing::TestMount};
 
 /// Runs a request line of a recording, and formats the response as a response line.
-pub(crate) fn answer(mount: &TestMount, request: &str) -> String {
+pub(crate) fn run_request_line(mount: &TestMount, request: &str) -> String {
     let mut parts = request.splitn(3, ' ');
     let operation = match parts.next().unwrap() {
         "GET" => Operation::Read,
@@ -29,7 +29,7 @@ pub(crate) fn answer(mount: &TestMount, request: &str) -> String {
 
 fn format_response(response: Result<Response, Failure>) -> String {
     let (status, body) = match response {
-        Ok(response) => body(&response),
+        Ok(response) => status_and_body(&response),
         Err(failure) => {
             let status = match failure {
                 Failure::BadRequest(_) => 400,
@@ -44,7 +44,7 @@ fn format_response(response: Result<Response, Failure>) -> String {
     format!("{status}{body}")
 }
 
-fn body(response: &Response) -> (u16, Option<Value>) {
+fn status_and_body(response: &Response) -> (u16, Option<Value>) {
     let status = response.status;
     if response.data.is_none() && response.warnings.is_empty() {
         return (status.unwrap_or(204), None);

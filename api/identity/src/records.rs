@@ -26,9 +26,9 @@ use tokio::task::coop::consume_budget;
 /// The approximate size of one batch of a large change in the Raft log: a quarter of the default `max_entry_size`.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
 /// The approximate size of an encrypted path in a Raft entry.
-pub(super) const PATH_BYTES: usize = 350;
+pub(super) const ENCRYPTED_PATH_BYTES: usize = 350;
 /// The highest value of `max_entry_size`.
-pub(super) const MAX_ENTRY_BYTES: usize = 4 << 20;
+pub(super) const MAX_RAFT_ENTRY_BYTES: usize = 4 << 20;
 
 /// One user or application across auth methods.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -269,11 +269,11 @@ impl IdentityNameKey<'_> {
         let folded = self.name.fold_case();
         let mut id = store.read(&self.index_path::<R>(), false).await?;
         if id.is_none() && folded != self.name.legacy_case() {
-            let lower = IdentityNameKey {
+            let folded_key = IdentityNameKey {
                 mount_accessor: self.mount_accessor,
                 name: &folded,
             };
-            id = store.read(&lower.index_path::<R>(), false).await?;
+            id = store.read(&folded_key.index_path::<R>(), false).await?;
         }
         if id.is_some() || !case::has_variants(&folded) {
             return Ok(id.map(|id| String::from_utf8_lossy(&id).into_owned()));
@@ -581,7 +581,7 @@ impl Group {
     }
 
     /// Records an update: sets its time, and increments `version`.
-    pub(crate) fn touch(&mut self, now_ms: u64) {
+    pub(crate) fn mark_updated(&mut self, now_ms: u64) {
         self.changed = now_ms;
         self.version += 1;
     }

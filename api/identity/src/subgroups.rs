@@ -17,7 +17,7 @@ use strongroom_kit::{
 };
 use tokio::task::coop::consume_budget;
 
-use super::records::{BATCH_BYTES, Group, PATH_BYTES, commit_if_fits};
+use super::records::{BATCH_BYTES, ENCRYPTED_PATH_BYTES, Group, commit_if_fits};
 
 /// Has a folder for each group, with a link entry for each of its subgroups.
 const SUBGROUP_FOLDER: &str = "subgroup";
@@ -29,13 +29,13 @@ pub(super) fn link_path(parent: &str, id: &str) -> String {
     [SUBGROUP_FOLDER, parent, id].join("/")
 }
 
-fn allows_rows(store: &Transaction<'_>) -> bool {
+fn allows_link_entries(store: &Transaction<'_>) -> bool {
     store.feature_level() >= Feature::SubgroupRows.level()
 }
 
 /// Whether new links from `group` are stored as link entries.
-pub(super) fn uses_rows(store: &Transaction<'_>, group: &Group) -> bool {
-    group.has_subgroup_rows || allows_rows(store)
+pub(super) fn uses_link_entries(store: &Transaction<'_>, group: &Group) -> bool {
+    group.has_subgroup_rows || allows_link_entries(store)
 }
 
 /// IDs of the direct subgroups. Link entries that this transaction has written are not visible.
@@ -52,7 +52,7 @@ pub(super) async fn list_ids(
 
 /// Adds the parent's side of a link. The caller writes `parent` in the same commit.
 pub(super) fn link(store: &Transaction<'_>, parent: &mut Group, id: &str) {
-    if uses_rows(store, parent) {
+    if uses_link_entries(store, parent) {
         parent.has_subgroup_rows = true;
         store.write(link_path(&parent.id, id), Some(empty_value()), false);
     } else {
@@ -69,11 +69,11 @@ pub(super) fn unlink(store: &Transaction<'_>, parent: &mut Group, id: &str) {
 }
 
 /// Moves a long list from the record of the group `id` into link entries, in commits that change no membership. Returns whether it has tried: the request's earlier reads are then no longer preconditions of its writes. The request must not have written anything.
-pub(super) async fn convert_list_to_rows(
+pub(super) async fn convert_list_to_link_entries(
     store: &Transaction<'_>,
     id: &str,
 ) -> Result<bool, Failure> {
-    if !allows_rows(store) || !has_long_list(store, id).await? {
+    if !allows_link_entries(store) || !has_long_list(store, id).await? {
         return Ok(false);
     }
 
@@ -83,19 +83,19 @@ pub(super) async fn convert_list_to_rows(
         let rest = group
             .members
             .range::<str, _>((Excluded(last_id.as_str()), Unbounded));
-        let batch: Vec<_> = rest.take(BATCH_BYTES / PATH_BYTES).collect();
+        let batch: Vec<_> = rest.take(BATCH_BYTES / ENCRYPTED_PATH_BYTES).collect();
         let is_done = batch.is_empty();
         match batch.last() {
-            Some(&end) if group.has_subgroup_rows => {
+            Some(&last_in_batch) if group.has_subgroup_rows => {
                 for member in &batch {
                     store.write(link_path(id, member), Some(empty_value()), false);
                 }
-                last_id.clone_from(end);
+                last_id.clone_from(last_in_batch);
             }
             Some(_) => {
-                let mut marked = Group::clone(&group);
-                marked.has_subgroup_rows = true;
-                store.put(id, &marked)?;
+                let mut flagged_group = Group::clone(&group);
+                flagged_group.has_subgroup_rows = true;
+                store.put(id, &flagged_group)?;
             }
             None if group.members.is_empty() => break,
             None => {

@@ -9,7 +9,7 @@ use strongroom_kit::{
     testing::{MemoryStorageView, TestMount},
 };
 
-use crate::recorded::answer;
+use crate::recorded::run_request_line;
 
 use super::{
     LoginEntity, effective_policies, endpoints,
@@ -62,7 +62,7 @@ fn answers_are_those_of_the_real_server() {
         let mut lines = recording.lines().filter(|line| !line.starts_with('#'));
         while let Some(request) = lines.next() {
             let wanted = lines.next().unwrap().trim();
-            let got = answer(&mount, &with_ids(request, &ids));
+            let got = run_request_line(&mount, &with_ids(request, &ids));
             let parse = |answer: &str| -> (String, Value) {
                 let (status, body) = answer.split_once(' ').unwrap_or((answer, "null"));
                 (status.to_owned(), serde_json::from_str(body).unwrap())

@@ -13,7 +13,7 @@ pub fn lengths_fit(encoded: &[u8]) -> bool {
 }
 
 /// `depth` is the number of nesting levels that are still allowed.
-fn check_lengths(mut rest: &[u8], depth: usize) -> Option<()> {
+fn check_lengths(mut rest: &[u8], remaining_depth: usize) -> Option<()> {
     while !rest.is_empty() {
         let (&[tag, first_length_byte], after) = rest.split_first_chunk()?;
         if tag & LONG_TAG == LONG_TAG {
@@ -24,17 +24,17 @@ fn check_lengths(mut rest: &[u8], depth: usize) -> Option<()> {
             ..0x80 => (usize::from(first_length_byte), after),
             0x80 => return None,
             _ => {
-                let (digits, after) =
+                let (length_bytes, after) =
                     after.split_at_checked(usize::from(first_length_byte & 0x7f))?;
                 let add =
                     |sum: usize, digit: &u8| Some(sum.checked_mul(256)? | usize::from(*digit));
-                (digits.iter().try_fold(0, add)?, after)
+                (length_bytes.iter().try_fold(0, add)?, after)
             }
         };
 
         let (contents, after) = after.split_at_checked(length)?;
         if tag & CONSTRUCTED != 0 {
-            check_lengths(contents, depth.checked_sub(1)?)?;
+            check_lengths(contents, remaining_depth.checked_sub(1)?)?;
         }
         rest = after;
     }

@@ -165,7 +165,7 @@ pub(crate) mod hcl_syntax {
 
 pub(crate) mod lease {
     deprecated! {
-        pub const ANNOUNCED: std::time::Duration = crate::lease::PENDING_LEASE_TIMEOUT; "use `PENDING_LEASE_TIMEOUT`"
+        pub const ANNOUNCED: std::time::Duration = crate::lease::PROVISIONAL_LEASE_TIMEOUT; "use `PROVISIONAL_LEASE_TIMEOUT`"
         pub const ELSEWHERE: std::time::Duration = crate::lease::EXTERNAL_CALL_TIMEOUT; "use `EXTERNAL_CALL_TIMEOUT`"
         pub type Lifetime = crate::lease::TtlCalculation; "use `TtlCalculation`"
         pub type Renewal = crate::lease::RenewalParams; "use `RenewalParams`"
@@ -473,14 +473,14 @@ impl Capabilities {
 
 impl<'a> Transaction<'a> {
     deprecated! {
-        pub async fn announce(&self, lease: &Lease) -> Result<(), Failure> { self.commit_pending_lease(lease).await } "use `commit_pending_lease`"
+        pub async fn announce(&self, lease: &Lease) -> Result<(), Failure> { self.commit_provisional_lease(lease).await } "use `commit_provisional_lease`"
         pub async fn glance(&self, path: &str, seal_wrap: bool) -> Result<Option<ZeroizingVec>, Failure> { self.read_untracked(path, seal_wrap).await } "use `read_untracked`"
         pub async fn has(&self, path: &str, seal_wrap: bool) -> Result<bool, Failure> { self.exists(path, seal_wrap).await } "use `exists`"
         pub async fn need<T: Storable>(&self, name: &str) -> Result<T, Failure> { self.get_or_not_found(name).await } "use `get_or_not_found`"
         pub async fn new_password(&self, policy: &str) -> Result<Secret, Failure> { self.generate_password(policy).await } "use `generate_password`"
         pub async fn save(&self) -> Result<(), Failure> { self.commit_now().await } "use `commit_now`"
         pub async fn shared<T: Storable>(&self, name: &str) -> Result<Option<Arc<T>>, Failure> { self.get_cached(name).await } "use `get_cached`"
-        pub async fn withdraw(&self) -> Result<(), Failure> { self.discard_pending_lease().await } "use `discard_pending_lease`"
+        pub async fn withdraw(&self) -> Result<(), Failure> { self.discard_provisional_lease().await } "use `discard_provisional_lease`"
     }
 }
 
@@ -536,7 +536,7 @@ impl UsernameTemplate {
 impl MemoryStorageView {
     deprecated! {
         #[must_use] pub fn all(&self) -> Vec<(String, bool)> { self.paths() } "use `paths`"
-        #[must_use] pub fn take_announced(&self) -> Vec<Lease> { self.take_pending_leases() } "use `take_pending_leases`"
+        #[must_use] pub fn take_announced(&self) -> Vec<Lease> { self.take_provisional_leases() } "use `take_provisional_leases`"
     }
 }
 

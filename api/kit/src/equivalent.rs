@@ -63,7 +63,7 @@ impl VaultEquivalents {
                 path.push('/');
             }
 
-            let entry = if for_each_entry { "entry" } else { "" };
+            let sample_entry = if for_each_entry { "entry" } else { "" };
             let flag = match flag {
                 "" => None,
                 name => Some((name.to_owned(), Value::Bool(true))),
@@ -76,7 +76,7 @@ impl VaultEquivalents {
 
             Some(EquivalentRequest {
                 operation,
-                needs_sudo: needs_sudo(operation, &format!("{path}{entry}")),
+                needs_sudo: needs_sudo(operation, &format!("{path}{sample_entry}")),
                 path,
                 for_each_entry,
                 fields: own_fields,

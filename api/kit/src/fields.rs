@@ -65,8 +65,8 @@ pub(crate) fn is_large(raw_fields: &[RawField<'_>]) -> bool {
         RawFieldValue::Json(value) => Some(value),
         RawFieldValue::Path(_)
         | RawFieldValue::Text(_)
-        | RawFieldValue::Empty
-        | RawFieldValue::Absent => None,
+        | RawFieldValue::NullAsEmptyValue
+        | RawFieldValue::NullAsAbsent => None,
     }))
 }
 
@@ -147,9 +147,9 @@ enum RawFieldValue<'a> {
     /// An item of a list, or the value of a `name=value`.
     Text(Cow<'a, str>),
     /// A `null` that also stands for an empty string or 0.
-    Empty,
+    NullAsEmptyValue,
     /// A `null` that stands for no value, whatever the type.
-    Absent,
+    NullAsAbsent,
 }
 
 impl<'a> RawField<'a> {
@@ -173,7 +173,7 @@ impl<'a> RawField<'a> {
 
     /// Creates a field from data that this server has stored, where `null` means `None`.
     pub(crate) fn from_stored(name: &'a str, value: &'a Value) -> Self {
-        Self::from_json(name, value).null_as(RawFieldValue::Absent)
+        Self::from_json(name, value).null_as(RawFieldValue::NullAsAbsent)
     }
 }
 
@@ -214,11 +214,11 @@ fn decode_struct<T: DeserializeOwned>(
 
 /// Whether the type of this field of `T` has a value for `null`. Serde reveals a field's type only by decoding it.
 fn accepts_null<T: DeserializeOwned>(field: &RawField<'_>) -> bool {
-    is_accepted(field, |deserializer| T::deserialize(deserializer).err())
+    decodes_single_field(field, |deserializer| T::deserialize(deserializer).err())
 }
 
 /// The part of [`accepts_null`] that is not generic. `decode_error` decodes the struct, and returns its error.
-fn is_accepted(
+fn decodes_single_field(
     field: &RawField<'_>,
     decode_error: fn(StructDeserializer<'_, '_>) -> Option<FieldDecodeError>,
 ) -> bool {
@@ -305,7 +305,7 @@ impl UpdatedFields {
     ) -> Result<(String, Self), Failure> {
         let raw_fields = raw_fields
             .iter()
-            .map(|field| field.clone().null_as(RawFieldValue::Empty));
+            .map(|field| field.clone().null_as(RawFieldValue::NullAsEmptyValue));
         let raw_fields: Vec<_> = raw_fields.collect();
         let mut fields = normalize(&raw_fields, unknown_fields)?;
         let names = accepted_field_names(&raw_fields, unknown_fields, accepts_null);
@@ -336,7 +336,7 @@ fn accepted_field_names(
     let recognized = raw_fields
         .iter()
         .filter(|field| !field.is_in_path() && !unknown_fields.contains(&*field.name));
-    let accepted = recognized.filter(|field| field.has_value(accepts_null));
+    let accepted = recognized.filter(|field| field.counts_as_sent(accepts_null));
     accepted.map(|field| field.name.to_string()).collect()
 }
 
@@ -456,7 +456,7 @@ impl<'a> StructDeserializer<'_, 'a> {
                 if !field.is_in_path() {
                     unknown_fields.push(field.name.to_string());
                 }
-            } else if field.has_value(accepts_null)
+            } else if field.counts_as_sent(accepts_null)
                 && !selected
                     .iter()
                     .any(|(selected_name, _)| *selected_name == field.name)
@@ -498,7 +498,7 @@ impl<'a> RawField<'a> {
     fn is_null(&self) -> bool {
         matches!(
             self.value,
-            RawFieldValue::Json(Value::Null) | RawFieldValue::Empty
+            RawFieldValue::Json(Value::Null) | RawFieldValue::NullAsEmptyValue
         )
     }
 
@@ -512,8 +512,9 @@ impl<'a> RawField<'a> {
     }
 
     /// Whether the field counts as sent.
-    fn has_value(&self, accepts_null: AcceptsNullFn) -> bool {
-        !matches!(self.value, RawFieldValue::Absent) && (!self.is_null() || accepts_null(self))
+    fn counts_as_sent(&self, accepts_null: AcceptsNullFn) -> bool {
+        !matches!(self.value, RawFieldValue::NullAsAbsent)
+            && (!self.is_null() || accepts_null(self))
     }
 
     fn is_in_path(&self) -> bool {
@@ -537,9 +538,9 @@ impl<'a> RawField<'a> {
             RawFieldValue::Json(Value::Bool(flag)) => {
                 Ok((if *flag { "true" } else { "false" }).into())
             }
-            RawFieldValue::Empty => Ok("".into()),
+            RawFieldValue::NullAsEmptyValue => Ok("".into()),
             RawFieldValue::Json(Value::Null | Value::Array(_) | Value::Object(_))
-            | RawFieldValue::Absent => Err(self.type_error(expected)),
+            | RawFieldValue::NullAsAbsent => Err(self.type_error(expected)),
         }
     }
 
@@ -559,7 +560,7 @@ impl<'a> RawField<'a> {
     }
 
     /// The entries of a map: an object, `name=value`, or an array of either. As in Vault, a comma in a value is part of it.
-    fn entries(&self, expected: &dyn Expected) -> Result<Vec<Self>, FieldDecodeError> {
+    fn map_entries(&self, expected: &dyn Expected) -> Result<Vec<Self>, FieldDecodeError> {
         if self.is_null() {
             return Ok(Vec::new());
         }
@@ -570,9 +571,10 @@ impl<'a> RawField<'a> {
                 .collect());
         }
         if let RawFieldValue::Json(Value::Array(items)) = self.value {
-            let items = items
-                .iter()
-                .map(|item| self.with_value(RawFieldValue::Json(item)).entries(expected));
+            let items = items.iter().map(|item| {
+                self.with_value(RawFieldValue::Json(item))
+                    .map_entries(expected)
+            });
             return Ok(items.collect::<Result<Vec<_>, _>>()?.concat());
         }
 
@@ -589,7 +591,7 @@ impl<'a> RawField<'a> {
     }
 
     /// The items of an array or of a comma-separated string, each trimmed.
-    fn items(&self, expected: &dyn Expected) -> Result<Vec<Self>, FieldDecodeError> {
+    fn list_items(&self, expected: &dyn Expected) -> Result<Vec<Self>, FieldDecodeError> {
         if self.is_null() {
             return Ok(Vec::new());
         }
@@ -672,11 +674,11 @@ impl<'de> Deserializer<'de> for RawField<'de> {
                 return Err(self.type_error(&visitor));
             }
             "NullAsEmpty" => {
-                return visitor.visit_newtype_struct(self.null_as(RawFieldValue::Empty));
+                return visitor.visit_newtype_struct(self.null_as(RawFieldValue::NullAsEmptyValue));
             }
             "CommaPairs" if matches!(self.value, RawFieldValue::Json(Value::String(_))) => {
-                let items = self.items(&visitor)?;
-                let pairs = items.iter().map(|pair| pair.entries(&visitor));
+                let items = self.list_items(&visitor)?;
+                let pairs = items.iter().map(|pair| pair.map_entries(&visitor));
                 let fields = pairs.collect::<Result<Vec<_>, _>>()?.concat();
                 let entries = fields.into_iter().map(|entry| (entry.name.clone(), entry));
                 return visitor.visit_newtype_struct(MapDeserializer::new(entries));
@@ -696,12 +698,12 @@ impl<'de> Deserializer<'de> for RawField<'de> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldDecodeError> {
-        let items = self.items(&visitor)?;
+        let items = self.list_items(&visitor)?;
         visitor.visit_seq(SeqDeserializer::new(items.into_iter()))
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldDecodeError> {
-        let entries = self.entries(&visitor)?.into_iter();
+        let entries = self.map_entries(&visitor)?.into_iter();
         visitor.visit_map(MapDeserializer::new(
             entries.map(|entry| (entry.name.clone(), entry)),
         ))
@@ -719,14 +721,14 @@ impl<'de> Deserializer<'de> for RawField<'de> {
             RawFieldValue::Json(value) => value.is_object(),
             RawFieldValue::Path(_)
             | RawFieldValue::Text(_)
-            | RawFieldValue::Empty
-            | RawFieldValue::Absent => false,
+            | RawFieldValue::NullAsEmptyValue
+            | RawFieldValue::NullAsAbsent => false,
         };
         if !is_object {
             return Err(self.type_error(&"an object"));
         }
 
-        let fields = self.entries(&visitor)?;
+        let fields = self.map_entries(&visitor)?;
         let deserializer = StructDeserializer {
             raw_fields: &fields,
             unknown_fields: &mut Vec::new(),
@@ -761,7 +763,7 @@ impl<'de> Deserializer<'de> for RawField<'de> {
             RawFieldValue::Json(json) => json
                 .deserialize_any(visitor)
                 .map_err(FieldDecodeError::custom),
-            RawFieldValue::Empty | RawFieldValue::Absent => visitor.visit_unit(),
+            RawFieldValue::NullAsEmptyValue | RawFieldValue::NullAsAbsent => visitor.visit_unit(),
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A handler attaches a lease to its response with [`Response::with_lease`](super::Response::with_lease). The lease stores the data that the engine needs to renew it ([`Endpoints::on_lease_renewal`](super::Endpoints::on_lease_renewal)) or revoke it ([`Endpoints::on_lease_revocation`](super::Endpoints::on_lease_revocation)).
 //!
-//! A handler that creates a credential in an external system, such as a database user, first commits a *provisional* lease with [`Transaction::commit_pending_lease`](super::Transaction::commit_pending_lease). The credential is then revoked even if the request is interrupted. Names in this crate call that lease "pending"; it is not a pending revocation.
+//! A handler that creates a credential in an external system, such as a database user, first commits a *provisional* lease with [`Transaction::commit_provisional_lease`](super::Transaction::commit_provisional_lease). The credential is then revoked even if the request is interrupted. Names in this crate call that lease "pending"; it is not a pending revocation.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use super::{Failure, ZeroizingVec, duration, json_text};
 #[allow(deprecated)]
 pub use crate::compat::lease::*;
 
-/// Total time limit for a request's calls to an external system. It is shorter than [`PENDING_LEASE_TIMEOUT`], so that the request has stopped calling before its provisional lease times out.
+/// Total time limit for a request's calls to an external system. It is shorter than [`PROVISIONAL_LEASE_TIMEOUT`], so that the request has stopped calling before its provisional lease times out.
 pub const EXTERNAL_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a provisional lease may wait for its response to be committed before it is revoked.
-pub const PENDING_LEASE_TIMEOUT: Duration = Duration::from_secs(60);
+pub const PROVISIONAL_LEASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The lease that a handler requests for the secret in its response.
 #[derive(Clone, Debug)]

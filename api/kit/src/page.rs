@@ -96,10 +96,10 @@ impl Page {
         };
 
         // Skip re-encoding if the handler has already paginated.
-        let is_page = all_keys.first().is_some_and(|first| *first > self.after)
+        let is_already_paginated = all_keys.first().is_some_and(|first| *first > self.after)
             && self.limit.is_none_or(|limit| all_keys.len() <= limit)
             && all_keys.is_sorted();
-        if is_page {
+        if is_already_paginated {
             return Ok(response);
         }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - No path can refer to data outside the mount.
-//! - A transaction's writes are committed atomically, and only if no value in its read set has changed. A request is one transaction, unless it calls [`Transaction::commit_now`] or [`Transaction::commit_pending_lease`].
+//! - A transaction's writes are committed atomically, and only if no value in its read set has changed. A request is one transaction, unless it calls [`Transaction::commit_now`] or [`Transaction::commit_provisional_lease`].
 //! - Untracked reads are not in the read set, and neither are listings, except for whole listings of a [versioned](StoredRecord::VERSIONED) folder.
 
 mod pages;
@@ -28,7 +28,7 @@ use super::{
 pub use crate::compat::store::*;
 
 /// The folder that holds the version of each versioned folder: see [`StoredRecord::VERSIONED`].
-const FOLDER_VERSIONS: &str = "folder-version";
+const FOLDER_VERSION_FOLDER: &str = "folder-version";
 
 /// A stored value and its version.
 #[derive(Debug)]
@@ -132,7 +132,7 @@ pub trait StorageView: Send + Sync {
         false
     }
 
-    /// Commits `read_write_set` before the request completes, together with a provisional `lease` if one is given: see [`Transaction::commit_now`] and [`Transaction::commit_pending_lease`].
+    /// Commits `read_write_set` before the request completes, together with a provisional `lease` if one is given: see [`Transaction::commit_now`] and [`Transaction::commit_provisional_lease`].
     async fn commit(
         &self,
         read_write_set: ReadWriteSet,
@@ -144,7 +144,7 @@ pub trait StorageView: Send + Sync {
         ))
     }
 
-    /// Deletes the request's provisional lease without revoking its credential: see [`Transaction::discard_pending_lease`].
+    /// Deletes the request's provisional lease without revoking its credential: see [`Transaction::discard_provisional_lease`].
     async fn withdraw(&self) -> Result<(), Failure> {
         Ok(())
     }
@@ -255,7 +255,7 @@ impl RecordFolder {
 
     /// The path of the entry whose `mod_index` is the folder's version.
     fn version_path(self) -> String {
-        [FOLDER_VERSIONS, "/", self.name].concat()
+        [FOLDER_VERSION_FOLDER, "/", self.name].concat()
     }
 }
 
@@ -299,14 +299,14 @@ impl<'a> Transaction<'a> {
 
     /// Like [`Transaction::commit_now`], and also commits `lease` as a provisional lease: one whose credential may not exist yet. Call it at most once per request, before creating the credential in an external system.
     ///
-    /// Unless a response with this lease is committed within [`PENDING_LEASE_TIMEOUT`](super::lease::PENDING_LEASE_TIMEOUT), the lease is revoked. The credential must therefore be created within [`EXTERNAL_CALL_TIMEOUT`](super::lease::EXTERNAL_CALL_TIMEOUT), and revoking a credential that was never created must succeed.
-    pub async fn commit_pending_lease(&self, lease: &Lease) -> Result<(), Failure> {
+    /// Unless a response with this lease is committed within [`PROVISIONAL_LEASE_TIMEOUT`](super::lease::PROVISIONAL_LEASE_TIMEOUT), the lease is revoked. The credential must therefore be created within [`EXTERNAL_CALL_TIMEOUT`](super::lease::EXTERNAL_CALL_TIMEOUT), and revoking a credential that was never created must succeed.
+    pub async fn commit_provisional_lease(&self, lease: &Lease) -> Result<(), Failure> {
         let read_write_set = std::mem::take(&mut *self.read_write_set());
         self.storage.commit(read_write_set, Some(lease)).await
     }
 
-    /// Deletes the [provisional lease](Transaction::commit_pending_lease) without revoking its credential. Call it when the request knows that it has created nothing, because the revocation could hit another object of the same name.
-    pub async fn discard_pending_lease(&self) -> Result<(), Failure> {
+    /// Deletes the [provisional lease](Transaction::commit_provisional_lease) without revoking its credential. Call it when the request knows that it has created nothing, because the revocation could hit another object of the same name.
+    pub async fn discard_provisional_lease(&self) -> Result<(), Failure> {
         self.storage.withdraw().await
     }
 
@@ -339,7 +339,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Returns this transaction's last write to `path`, which is `Some(None)` for a deletion.
-    fn pending_write(&self, path: &str) -> Option<Option<ZeroizingVec>> {
+    fn buffered_write(&self, path: &str) -> Option<Option<ZeroizingVec>> {
         let read_write_set = self.read_write_set();
         let last = read_write_set
             .writes
@@ -351,8 +351,8 @@ impl<'a> Transaction<'a> {
 
     /// Reads the value at `path` and adds it to the read set. The transaction's own writes are visible.
     pub async fn read(&self, path: &str, seal_wrap: bool) -> Result<Option<ZeroizingVec>, Failure> {
-        if let Some(pending) = self.pending_write(path) {
-            return Ok(pending);
+        if let Some(buffered) = self.buffered_write(path) {
+            return Ok(buffered);
         }
         let stored = self.storage.get(path, seal_wrap).await?;
         let mod_index = stored.as_ref().map(|stored| stored.written_at);
@@ -374,8 +374,8 @@ impl<'a> Transaction<'a> {
 
     /// Whether there is a value at `path`. Adds the path to the read set, like [`Transaction::read`].
     pub async fn exists(&self, path: &str, seal_wrap: bool) -> Result<bool, Failure> {
-        if let Some(pending) = self.pending_write(path) {
-            return Ok(pending.is_some());
+        if let Some(buffered) = self.buffered_write(path) {
+            return Ok(buffered.is_some());
         }
         let mod_index = self.storage.written_at(path, seal_wrap).await?;
         self.read_write_set()
@@ -438,8 +438,8 @@ impl<'a> Transaction<'a> {
         };
 
         // The outer `Option` is whether the record exists, and the inner one whether it is valid.
-        let record = match self.pending_write(&path) {
-            Some(pending) => pending.map(|stored| parse(&stored).ok().map(|(parsed, _)| parsed)),
+        let record = match self.buffered_write(&path) {
+            Some(buffered) => buffered.map(|stored| parse(&stored).ok().map(|(parsed, _)| parsed)),
             None => {
                 let cached = self.storage.parsed(&path, parse, name.is_empty()).await?;
                 let (parsed, mod_index) = cached.unzip();

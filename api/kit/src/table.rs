@@ -786,10 +786,12 @@ impl<E: Sync + 'static> Endpoints<E> {
         };
 
         // For a write, `has_capability` means `update`. `create` alone passes provisionally, until the existence check.
-        let has_capability = capabilities.contains(Capabilities::for_operation(request.operation));
+        let has_operation_capability =
+            capabilities.contains(Capabilities::for_operation(request.operation));
         let can_create =
             request.operation == Operation::Write && capabilities.contains(Capabilities::CREATE);
-        let is_authorized = (has_capability || can_create) && capabilities.contains(also_required);
+        let is_authorized =
+            (has_operation_capability || can_create) && capabilities.contains(also_required);
         if !is_authorized && !request.wants_help {
             return Err(Failure::Denied);
         }
@@ -810,18 +812,19 @@ impl<E: Sync + 'static> Endpoints<E> {
         match &endpoint.existence_check {
             // The check is skipped if the token has both `create` and `update`. It runs in the request's transaction, so its reads are preconditions of the commit, and can cause a write conflict even if the handler reads nothing.
             Some(exists)
-                if request.operation == Operation::Write && has_capability != can_create =>
+                if request.operation == Operation::Write
+                    && has_operation_capability != can_create =>
             {
                 Ok(Box::pin(async move {
                     // `update` alone requires that the object exists, and `create` alone that it does not.
-                    if exists(cx, &raw_fields).await? != has_capability {
+                    if exists(cx, &raw_fields).await? != has_operation_capability {
                         return Err(Failure::Denied);
                     }
                     endpoint.invoke(cx, &raw_fields)?.await
                 }))
             }
             // `create` alone is not sufficient without an existence check.
-            _ if !has_capability => Err(Failure::Denied),
+            _ if !has_operation_capability => Err(Failure::Denied),
             _ => endpoint.invoke(cx, &raw_fields),
         }
     }
@@ -842,15 +845,18 @@ impl<E: Sync + 'static> Endpoint<E> {
         let warnings = unsupported::check(&self.row.unsupported, cx.request.fields)?;
         let page = cx.page()?;
 
-        let mut pending = (self.handler)(cx, raw_fields);
+        let mut response_future = (self.handler)(cx, raw_fields);
         if !page.is_unbounded() {
-            pending = Box::pin(pending.map(move |response| page.apply_to_response(response?)));
+            response_future =
+                Box::pin(response_future.map(move |response| page.apply_to_response(response?)));
         }
         if warnings.is_empty() {
-            return Ok(pending);
+            return Ok(response_future);
         }
         let add_warnings = |response| warnings.into_iter().fold(response, Response::with_warning);
-        Ok(Box::pin(pending.map(|response| response.map(add_warnings))))
+        Ok(Box::pin(
+            response_future.map(|response| response.map(add_warnings)),
+        ))
     }
 }
 

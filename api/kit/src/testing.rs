@@ -294,7 +294,7 @@ struct MemoryStorageState {
     values: BTreeMap<String, MemoryStorageEntry>,
     /// `None` means the highest level.
     feature_level: Option<u32>,
-    pending_leases: Vec<Lease>,
+    provisional_leases: Vec<Lease>,
 }
 
 struct MemoryStorageEntry {
@@ -311,8 +311,8 @@ impl MemoryStorageView {
 
     /// Returns the provisional leases that were committed since the last call and not discarded.
     #[must_use]
-    pub fn take_pending_leases(&self) -> Vec<Lease> {
-        std::mem::take(&mut self.state().pending_leases)
+    pub fn take_provisional_leases(&self) -> Vec<Lease> {
+        std::mem::take(&mut self.state().provisional_leases)
     }
 
     fn state(&self) -> MutexGuard<'_, MemoryStorageState> {
@@ -414,7 +414,7 @@ impl StorageView for MemoryStorageView {
         lease: Option<&Lease>,
     ) -> Result<(), Failure> {
         if Self::commit(self, read_write_set) {
-            self.state().pending_leases.extend(lease.cloned());
+            self.state().provisional_leases.extend(lease.cloned());
             Ok(())
         } else {
             Err(Failure::Overtaken)
@@ -422,7 +422,7 @@ impl StorageView for MemoryStorageView {
     }
 
     async fn withdraw(&self) -> Result<(), Failure> {
-        self.state().pending_leases.pop();
+        self.state().provisional_leases.pop();
         Ok(())
     }
 }

@@ -40,17 +40,18 @@ pub(crate) fn environment(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-const NO_ROTATION: &str = "the mount's credentials are not rotated automatically";
-pub(crate) const NO_FEDERATION: &str = "plugin workload identity federation is not implemented";
+const NO_ROTATION_REASON: &str = "the mount's credentials are not rotated automatically";
+pub(crate) const NO_FEDERATION_REASON: &str =
+    "plugin workload identity federation is not implemented";
 /// Vault Enterprise's settings for the credentials of the mount itself.
 pub(crate) const UNSUPPORTED_ENTERPRISE_FIELDS: &[UnsupportedField] = &[
-    UnsupportedField::ignored("disable_automated_rotation", NO_ROTATION),
-    UnsupportedField::refused("identity_token_audience", NO_FEDERATION),
-    UnsupportedField::ignored("identity_token_ttl", NO_FEDERATION).with_default("1h"),
-    UnsupportedField::refused("rotation_period", NO_ROTATION),
-    UnsupportedField::refused("rotation_policy", NO_ROTATION),
-    UnsupportedField::refused("rotation_schedule", NO_ROTATION),
-    UnsupportedField::refused("rotation_window", NO_ROTATION),
+    UnsupportedField::ignored("disable_automated_rotation", NO_ROTATION_REASON),
+    UnsupportedField::refused("identity_token_audience", NO_FEDERATION_REASON),
+    UnsupportedField::ignored("identity_token_ttl", NO_FEDERATION_REASON).with_default("1h"),
+    UnsupportedField::refused("rotation_period", NO_ROTATION_REASON),
+    UnsupportedField::refused("rotation_policy", NO_ROTATION_REASON),
+    UnsupportedField::refused("rotation_schedule", NO_ROTATION_REASON),
+    UnsupportedField::refused("rotation_window", NO_ROTATION_REASON),
 ];
 /// A deprecated field name that Vault does not have on every role, so it is accepted but never returned.
 pub(crate) const NUM_USES_ALIAS: &[(&str, &str)] = &[("num_uses", "token_num_uses")];
@@ -59,7 +60,7 @@ pub(crate) const NUM_USES_ALIAS: &[(&str, &str)] = &[("num_uses", "token_num_use
 macro_rules! older_names {
     ($cx:ident, $change:ident, $settings:ident: $($old:ident $new:ident),+) => {
         renamed!($change, $settings: $($old $new),+);
-        let stores_older_names = $crate::cloud::has_feature_level_2($cx);
+        let stores_older_names = $crate::cloud::has_vault_settings_feature($cx);
         $($settings.$old.take_if(|value| !stores_older_names || $crate::cloud::is_default(value));)+
     };
 }
@@ -70,18 +71,18 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// Whether the cluster's feature level includes `Feature::VaultSettings`, which is level 2.
-pub(crate) fn has_feature_level_2(cx: Cx<'_>) -> bool {
+pub(crate) fn has_vault_settings_feature(cx: Cx<'_>) -> bool {
     cx.store.feature_level() >= Feature::VaultSettings.level()
 }
 
 /// Without `Feature::VaultSettings`, clears `value` and adds a warning. Only for settings that restrict nothing and cannot be stored at feature level 1.
-pub(crate) fn drop_below_feature_level_2<T>(
+pub(crate) fn drop_unless_vault_settings_feature<T>(
     cx: Cx<'_>,
     name: &str,
     value: &mut Option<T>,
     response: &mut Response,
 ) {
-    if !has_feature_level_2(cx) && value.take().is_some() {
+    if !has_vault_settings_feature(cx) && value.take().is_some() {
         let warning = format!("{name} is ignored: it needs feature level 2");
         response.warnings.push(warning);
     }
@@ -193,14 +194,14 @@ pub(crate) fn authorize_login<R: CloudRole>(
         return Err(Failure::Denied);
     }
     role.check_bounds(principal)?;
-    let internal = string_map([
+    let renewal_data = string_map([
         ("role", name),
         ("client", &json!(principal).to_string()),
         ("policies", &policies_as_text(&token.policies)),
     ]);
     Ok(LoginGrant {
         token,
-        internal,
+        internal: renewal_data,
         ..LoginGrant::default()
     })
 }
@@ -242,10 +243,10 @@ pub(crate) fn reject_unknown_bounds<R: CloudRole>(
 }
 
 /// Whether `bound` is empty, or contains the non-empty `value` ignoring case.
-pub(crate) fn satisfies_bound(bound: &[String], value: &str) -> bool {
-    bound.is_empty()
+pub(crate) fn satisfies_bound(allowed_values: &[String], value: &str) -> bool {
+    allowed_values.is_empty()
         || (!value.is_empty()
-            && bound
+            && allowed_values
                 .iter()
                 .any(|allowed| allowed.eq_ignore_ascii_case(value)))
 }

@@ -251,10 +251,10 @@ pub(crate) async fn store_key_if_new(
     key: &PkiPrivateKey,
     name: &str,
 ) -> Result<(String, bool), Failure> {
-    let public = BASE64_STANDARD.encode(key.public_key_der()?);
+    let public_key_base64 = BASE64_STANDARD.encode(key.public_key_der()?);
     for id in registry.keys.keys() {
         let existing = cx.store.get::<PkiKeyMetadata>(id).await?;
-        if existing.is_some_and(|existing| existing.public == public) {
+        if existing.is_some_and(|existing| existing.public == public_key_base64) {
             if key.managed_id().is_some()
                 && load_managed_key_id(cx, id).await?.as_deref() != key.managed_id()
             {
@@ -460,7 +460,7 @@ pub(crate) async fn store_issuer_if_new(
 }
 
 /// Marks an imported issuer as revoked if this mount has revoked its certificate before. `registry` must already contain the other issuers of the imported PEM bundle.
-pub(crate) async fn restore_revocation(
+pub(crate) async fn apply_existing_revocation(
     cx: Cx<'_>,
     registry: &PkiRegistry,
     id: &str,
@@ -538,20 +538,21 @@ pub(crate) async fn relink_issuers(
             issuers.push((id.clone(), issuer.certificate_der()?, issuer));
         }
     }
-    let ders: Vec<_> = issuers
+    let certificates: Vec<_> = issuers
         .iter()
         .map(|(id, der, _)| (id.clone(), der.clone()))
         .collect();
-    let chains = cpu_work::run_on_pool_if(ders.len() >= MIN_ISSUERS_FOR_CPU_POOL, move || {
-        build_chains(&ders)
-    })
-    .await??;
+    let chains =
+        cpu_work::run_on_pool_if(certificates.len() >= MIN_ISSUERS_FOR_CPU_POOL, move || {
+            build_chains(&certificates)
+        })
+        .await??;
 
     for ((id, der, issuer), chain) in issuers.iter().zip(chains) {
         let certificate = x509::parse_certificate(der)?;
-        let public = BASE64_STANDARD.encode(certificate.public_key().raw);
+        let public_key_base64 = BASE64_STANDARD.encode(certificate.public_key().raw);
         let key_id = key_ids_by_public_key
-            .get(&public)
+            .get(&public_key_base64)
             .cloned()
             .unwrap_or_default();
         if (&key_id, &chain) != (&issuer.key_id, &issuer.chain) {
@@ -565,8 +566,8 @@ pub(crate) async fn relink_issuers(
     }
 
     if let Some(new_issuer_id) = new_issuer_id {
-        let is_first = registry.default_issuer.is_empty();
-        if is_first || registry.default_follows_latest_issuer {
+        let has_no_default = registry.default_issuer.is_empty();
+        if has_no_default || registry.default_follows_latest_issuer {
             new_issuer_id.clone_into(&mut registry.default_issuer);
         }
     }

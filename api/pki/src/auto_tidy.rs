@@ -47,7 +47,7 @@ pub(crate) async fn update_config(
 
     let mut warnings = Vec::new();
     if cx.store.feature_level() < Feature::VaultSettings.level() {
-        warnings = config.clear_level_2_settings();
+        warnings = config.clear_feature_gated_settings();
     }
     cx.store.put("", &config)?;
     Ok(Response {
@@ -72,7 +72,7 @@ pub(crate) async fn run_periodic_tasks(cx: Cx<'_>, (): ()) -> Result<(), Failure
     let deadline = Instant::now() + MAX_POLL_DURATION;
     // A failure here must not hold up tidy, so it is returned at the end.
     let nonce_result = acme::remove_expired_nonces(cx).await;
-    Box::pin(tidy::resume_pending(cx, deadline)).await?;
+    Box::pin(tidy::resume_background_operation(cx, deadline)).await?;
     Box::pin(tidy_if_due(cx, deadline)).await?;
     cx.store.commit_now().await?;
     nonce_result
@@ -83,12 +83,12 @@ async fn tidy_if_due(cx: Cx<'_>, deadline: Instant) -> Result<(), Failure> {
     // The startup backoff counts from this process's first poll, of any mount.
     static FIRST_POLL_MS: OnceLock<u64> = OnceLock::new();
     let now_ms = cx.request.now_ms;
-    let uptime_secs = FIRST_POLL_MS.get_or_init(|| now_ms).abs_diff(now_ms) / 1000;
+    let secs_since_first_poll = FIRST_POLL_MS.get_or_init(|| now_ms).abs_diff(now_ms) / 1000;
     let config = cx.store.get::<PkiAutoTidyConfig>("").await?;
     let Some(config) = config.filter(|config| config.enabled) else {
         return Ok(());
     };
-    if uptime_secs < config.startup_backoff_secs(cx.request.mount.accessor) {
+    if secs_since_first_poll < config.startup_backoff_secs(cx.request.mount.accessor) {
         return Ok(());
     }
     let last_run = cx.store.get::<LastAutoTidyTime>("").await?;

@@ -387,8 +387,8 @@ async fn create_root(
 
     let (key_id, key, is_exported) =
         resolve_ca_key(cx, &mut registry, params.key_request()).await?;
-    let public = key.public_key_der()?;
-    extensions.extend(root_key_extensions(&role, &public)?);
+    let public_key_der = key.public_key_der()?;
+    extensions.extend(root_key_extensions(&role, &public_key_der)?);
     let urls = cx.store.get::<PkiUrlsConfig>("").await?.unwrap_or_default();
     // A URL template may contain the issuer ID, which does not exist yet, and a root certificate does not need these URLs.
     if !urls.enable_templating {
@@ -397,14 +397,14 @@ async fn create_root(
     extensions.extend(template.san_extension()?);
 
     let serial = x509::generate_serial()?;
-    let subject = ca_subject::subject_der_for_key(cx, &template.subject, &public).await?;
+    let subject = ca_subject::subject_der_for_key(cx, &template.subject, &public_key_der).await?;
     let certificate = x509::TbsCertificate {
         serial: &serial,
         issuer: &subject,
         subject: &subject,
         not_before: template.not_before,
         not_after: template.not_after,
-        public_key_der: &public,
+        public_key_der: &public_key_der,
         extensions: &extensions,
     };
     let scheme = key.signature_scheme(role.signature_bits, role.use_pss);
@@ -418,7 +418,7 @@ async fn create_root(
     cx.store.put(&issuer_id, &issuer)?;
     relink_issuers(cx, &mut registry, Some(&issuer_id)).await?;
     registry.save(cx)?;
-    revocation::rebuild_crl(cx, &issuer.crl).await?;
+    revocation::record_crl_rebuild(cx, &issuer.crl).await?;
 
     if default_name.is_some() && issuer_name.is_empty() {
         template.warnings.push(NAME_IN_USE_WARNING.to_owned());
@@ -760,22 +760,23 @@ pub(crate) async fn sign_self_issued(
 ) -> Result<Data<SignSelfIssuedResponse>, Failure> {
     let der = x509::first_certificate_der(&params.certificate)
         .ok_or_else(|| Failure::bad_request("certificate could not be PEM-decoded"))?;
-    let root = x509::parse_certificate(&der)?;
-    x509::check_subject_and_key(root.subject(), root.public_key())?;
-    if x509::ca_path_length(&root).is_none() {
+    let self_issued = x509::parse_certificate(&der)?;
+    x509::check_subject_and_key(self_issued.subject(), self_issued.public_key())?;
+    if x509::ca_path_length(&self_issued).is_none() {
         return Err(Failure::bad_request(
             "given certificate is not a CA certificate",
         ));
     }
-    if root.subject().as_raw() != root.issuer().as_raw() {
+    if self_issued.subject().as_raw() != self_issued.issuer().as_raw() {
         return Err(Failure::bad_request("given certificate is not self-issued"));
     }
 
     let issuer_ref = authorities::issuer_in_path(cx).unwrap_or(&params.issuer_ref);
     let signer = SigningIssuer::load(cx, issuer_ref, "issuing-certificates").await?;
     let issuer = x509::parse_certificate(&signer.certificate_der)?;
-    let kind = PkiKeyType::from_spki(root.public_key()).map(PkiKeyType::name);
-    if params.require_matching_certificate_algorithms && kind != Some(signer.key.key_type().name())
+    let key_type = PkiKeyType::from_spki(self_issued.public_key()).map(PkiKeyType::name);
+    if params.require_matching_certificate_algorithms
+        && key_type != Some(signer.key.key_type().name())
     {
         return Err(Failure::bad_request(
             "the certificate and the issuer have different key types, and \
@@ -785,7 +786,10 @@ pub(crate) async fn sign_self_issued(
 
     let urls = effective_urls(cx, &signer.id, &signer.issuer).await?;
     let from_issuer = template::issuer_extensions(&signer, &urls)?;
-    let from_certificate = root.extensions().iter().filter_map(x509::copy_extension);
+    let from_certificate = self_issued
+        .extensions()
+        .iter()
+        .filter_map(x509::copy_extension);
     let mut extensions: Vec<_> = from_certificate
         .filter(|extension| {
             from_issuer
@@ -796,12 +800,12 @@ pub(crate) async fn sign_self_issued(
     extensions.extend(from_issuer);
 
     let certificate = x509::TbsCertificate {
-        serial: root.raw_serial(),
+        serial: self_issued.raw_serial(),
         issuer: issuer.subject().as_raw(),
-        subject: root.subject().as_raw(),
-        not_before: root.validity().not_before.timestamp(),
-        not_after: root.validity().not_after.timestamp(),
-        public_key_der: root.public_key().raw,
+        subject: self_issued.subject().as_raw(),
+        not_before: self_issued.validity().not_before.timestamp(),
+        not_after: self_issued.validity().not_after.timestamp(),
+        public_key_der: self_issued.public_key().raw,
         extensions: &extensions,
     };
     let der = certificate

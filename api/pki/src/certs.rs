@@ -241,14 +241,14 @@ fn certificate_details(der: &[u8]) -> Result<Value, Failure> {
     let certificate = x509::parse_certificate(der)?;
     let extensions = certificate.extensions().iter();
     let names = x509::parse_sans(extensions.map(|extension| extension.parsed_extension()))?;
-    let kind = PkiKeyType::from_spki(certificate.public_key());
+    let key_type = PkiKeyType::from_spki(certificate.public_key());
     let validity = certificate.validity();
     Ok(json!({
         "common_name": x509::first_attribute(certificate.subject(), asn1::COMMON_NAME).unwrap_or_default(),
         "dns_names": names.dns,
         "issuer": certificate.issuer().to_string(),
-        "key_type": kind.map(PkiKeyType::name),
-        "key_bits": kind.map(PkiKeyType::bits),
+        "key_type": key_type.map(PkiKeyType::name),
+        "key_bits": key_type.map(PkiKeyType::bits),
         "not_before": time::secs_to_rfc3339(validity.not_before.timestamp()),
         "not_after": time::secs_to_rfc3339(validity.not_after.timestamp()),
     }))

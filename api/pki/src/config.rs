@@ -18,14 +18,14 @@ pub(crate) async fn update_urls_config(
     let mut urls = change.apply_to(cx.store.get("").await?)?;
     urls.validate()?;
     cx.store.put("", &urls)?;
-    rebuild_crls_with_urls(cx).await?;
+    rebuild_crls_after_url_change(cx).await?;
     Ok(Data(urls))
 }
 
 /// Rebuilds the CRLs after a change of URLs if delta CRLs are enabled, because a complete CRL contains the URLs of its delta.
-async fn rebuild_crls_with_urls(cx: Cx<'_>) -> Result<(), Failure> {
+async fn rebuild_crls_after_url_change(cx: Cx<'_>) -> Result<(), Failure> {
     if CrlConfig::load(cx).await?.enable_delta {
-        revocation::rebuild_all_crls(cx).await?;
+        revocation::record_rebuild_of_all_crls(cx).await?;
     }
     Ok(())
 }
@@ -47,7 +47,7 @@ pub(crate) async fn update_cluster_config(
         }
     }
     cx.store.put("", &cluster)?;
-    rebuild_crls_with_urls(cx).await?;
+    rebuild_crls_after_url_change(cx).await?;
     Ok(Data(cluster))
 }
 
@@ -87,7 +87,7 @@ pub(crate) async fn update_crl_config(
     config.validate(level)?;
 
     cx.store.put("", &config)?;
-    revocation::rebuild_all_crls(cx).await?;
+    revocation::record_rebuild_of_all_crls(cx).await?;
     Ok(Response {
         warnings,
         ..Response::from_data(&config.with_response_defaults())?
@@ -157,7 +157,8 @@ async fn set_default_issuer(
     })?;
     if id != registry.default_issuer {
         // The endpoint `crl` now returns another issuer's CRL. A rebuild gives it a new `Last-Modified`, so that `If-Modified-Since` does not keep a client on the old one.
-        revocation::rebuild_crl(cx, &cx.store.get_or_not_found::<PkiIssuer>(id).await?.crl).await?;
+        revocation::record_crl_rebuild(cx, &cx.store.get_or_not_found::<PkiIssuer>(id).await?.crl)
+            .await?;
         registry.default_issuer = id.to_owned();
     }
     Ok(())

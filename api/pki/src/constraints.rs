@@ -170,10 +170,10 @@ pub(crate) fn check_chain(
 
     let names = constrained_names(subject, extensions)?;
     let mut violation = None;
-    let mut pending = Vec::from_iter(chain.first());
-    let mut seen = vec![0];
-    while let Some(ca) = pending.pop() {
-        if let Err(reason) = check_ca(ca, &names) {
+    let mut unvisited = Vec::from_iter(chain.first());
+    let mut seen_indexes = vec![0];
+    while let Some(ca) = unvisited.pop() {
+        if let Err(reason) = check_ca_constraints(ca, &names) {
             violation.get_or_insert(reason);
             continue;
         }
@@ -185,9 +185,9 @@ pub(crate) fn check_chain(
             return Ok(());
         }
         for (index, parent) in parents {
-            if !seen.contains(&index) {
-                seen.push(index);
-                pending.push(parent);
+            if !seen_indexes.contains(&index) {
+                seen_indexes.push(index);
+                unvisited.push(parent);
             }
         }
     }
@@ -232,7 +232,7 @@ fn constrained_names(
     Ok(names)
 }
 
-fn check_ca(ca: &X509Certificate<'_>, names: &SubjectAltNames) -> Result<(), String> {
+fn check_ca_constraints(ca: &X509Certificate<'_>, names: &SubjectAltNames) -> Result<(), String> {
     let constraints = ca.name_constraints();
     let Some(constraints) = constraints.map_err(|_| "its name constraints are malformed")? else {
         return Ok(());

@@ -34,34 +34,35 @@ pub(crate) enum CrlKind {
 }
 
 /// The stored state and settings of a CRL at one moment, without its entries.
-struct CrlSnapshot {
+struct CrlBuildInputs {
     state: CrlStateRecord,
     config: CrlConfig,
     version: CrlVersion,
     span: CrlEntrySpan,
 }
 
-impl CrlSnapshot {
+impl CrlBuildInputs {
     /// Reads the state and settings. If the complete CRL is about to expire, it records a rebuild in the request's transaction, even for a read request.
     async fn load(cx: Cx<'_>, crl_id: &str, kind: CrlKind) -> Result<Self, Failure> {
         let (mut state, config) = load_state_and_config(cx, crl_id).await?;
-        let expiry = duration_secs(&config.expiry);
-        let grace = duration_secs(&config.auto_rebuild_grace_period).min(expiry / 2);
-        let is_due = cx.request.now_ms >= add_seconds(state.complete_at, expiry - grace);
+        let validity_secs = duration_secs(&config.expiry);
+        let grace_secs = duration_secs(&config.auto_rebuild_grace_period).min(validity_secs / 2);
+        let needs_rebuild =
+            cx.request.now_ms >= add_seconds(state.complete_at, validity_secs - grace_secs);
 
         // Take the entries from committed positions only, because this request's rebuild may fail to commit.
-        let base = if is_due {
+        let complete_position = if needs_rebuild {
             state.delta_position()
         } else {
             state.complete_position()
         };
         let (since, until) = match kind {
-            CrlKind::Complete => (None, base),
-            CrlKind::Delta => (Some(base), state.delta_position()),
+            CrlKind::Complete => (None, complete_position),
+            CrlKind::Delta => (Some(complete_position), state.delta_position()),
         };
         let total_revocations = state.size;
 
-        if is_due {
+        if needs_rebuild {
             state = state.record_rebuild(cx, crl_id)?;
         }
         let version = CrlVersion {
@@ -69,7 +70,7 @@ impl CrlSnapshot {
                 CrlKind::Complete => state.complete_position(),
                 CrlKind::Delta => state.delta_position(),
             },
-            is_committed: !is_due,
+            is_committed: !needs_rebuild,
         };
         Ok(Self {
             state,
@@ -91,10 +92,10 @@ async fn load_state_and_config(
 ) -> Result<(CrlStateRecord, CrlConfig), Failure> {
     const MAX_ATTEMPTS: usize = 4;
     for _ in 0..MAX_ATTEMPTS {
-        let before = CrlConfig::load(cx).await?;
+        let config_before = CrlConfig::load(cx).await?;
         let state = CrlStateRecord::load(cx, crl_id).await?;
         let config = CrlConfig::load(cx).await?;
-        if config == before {
+        if config == config_before {
             return Ok((state, config));
         }
     }
@@ -106,22 +107,22 @@ pub(crate) async fn current_crl(cx: Cx<'_>, issuer_ref: &str, kind: CrlKind) -> 
     let registry = PkiRegistry::load(cx).await?;
     let id = registry.resolve_issuer(issuer_ref)?;
     let crl_id = &cx.store.get_or_not_found::<PkiIssuer>(id).await?.crl;
-    let mut snapshot = CrlSnapshot::load(cx, crl_id, kind).await?;
+    let mut inputs = CrlBuildInputs::load(cx, crl_id, kind).await?;
 
     let cache_key = format!("{}/{crl_id}/{kind:?}", cx.request.mount.accessor);
-    let mut cache = crl_cache::lock(cache_key).await;
-    if snapshot.version.is_committed && cache.get(&snapshot.version).is_none() {
+    let mut cache = crl_cache::lock_slot(cache_key).await;
+    if inputs.version.is_committed && cache.get(&inputs.version).is_none() {
         // Reload under the lock, so that the newest version is built and also serves all waiting requests.
-        snapshot = CrlSnapshot::load(cx, crl_id, kind).await?;
+        inputs = CrlBuildInputs::load(cx, crl_id, kind).await?;
     }
-    if let Some(built) = cache.get(&snapshot.version) {
-        return built;
+    if let Some(result) = cache.get(&inputs.version) {
+        return result;
     }
 
     let signer = Box::pin(load_crl_signer(cx, &registry, id, crl_id)).await?;
-    let built = Box::pin(build_crl(cx, &signer, &snapshot, kind, &mut cache)).await?;
-    cache.store(snapshot.version, built.clone());
-    built
+    let result = Box::pin(build_crl(cx, &signer, &inputs, kind, &mut cache)).await?;
+    cache.store(inputs.version, result.clone());
+    result
 }
 
 /// Adds `seconds` to a time in milliseconds.
@@ -162,26 +163,26 @@ async fn load_crl_signer(
 async fn build_crl(
     cx: Cx<'_>,
     signer: &SigningIssuer,
-    snapshot: &CrlSnapshot,
+    inputs: &CrlBuildInputs,
     kind: CrlKind,
     cache: &mut CrlCacheGuard,
 ) -> Result<CrlBuildResult, Failure> {
-    let CrlSnapshot {
+    let CrlBuildInputs {
         state: crl_state,
         config,
         version,
         span,
-    } = snapshot;
+    } = inputs;
     let mut entries = Arc::<EncodedCrlEntries>::default();
     if !config.disable {
         entries = EncodedCrlEntries::load(cx, &signer.issuer.crl, span, cache.entries()).await?;
         cache.store_entries(Arc::clone(&entries));
     }
-    if let Err(too_large) = config.check_size(entries.count()) {
+    if let Err(too_large) = config.check_entry_count(entries.count()) {
         return Ok(Err(too_large));
     }
 
-    let (base_number, modified) = match kind {
+    let (base_number, last_modified) = match kind {
         CrlKind::Complete => (None, crl_state.complete_last_modified()),
         CrlKind::Delta => (
             Some(crl_state.complete_position().number),
@@ -192,7 +193,7 @@ async fn build_crl(
     if kind == CrlKind::Complete && config.enable_delta {
         extensions.extend(freshest_crl_extension(cx, signer).await?);
     }
-    let crl = CrlHeader {
+    let header = CrlHeader {
         issuer: x509::parse_certificate(&signer.certificate_der)?
             .subject()
             .as_raw()
@@ -208,28 +209,29 @@ async fn build_crl(
 
     let scheme = signer.revocation_scheme();
     let is_heavy = entries.der().len() >= cpu_work::MIN_POOL_BYTES;
-    let unsigned =
-        cpu_work::run_on_pool_if(is_heavy, move || crl.tbs_der(scheme, entries.der())).await?;
+    let tbs =
+        cpu_work::run_on_pool_if(is_heavy, move || header.tbs_der(scheme, entries.der())).await?;
     let der = signer
         .key
-        .sign_tbs_in_queue::<{ cpu_work::CRL_QUEUE }>(scheme, unsigned)
+        .sign_tbs_in_queue::<{ cpu_work::CRL_QUEUE }>(scheme, tbs)
         .await?;
-    Ok(Ok(Arc::new(SignedCrl::new(der, modified))))
+    Ok(Ok(Arc::new(SignedCrl::new(der, last_modified))))
 }
 
 /// The extensions of every CRL. For a delta CRL, `base_number` is the number of its complete CRL.
 pub(crate) fn standard_extensions(
     signer: &SigningIssuer,
     number: u64,
-    base: Option<u64>,
+    base_number: Option<u64>,
 ) -> Result<Vec<DerExtension>, Failure> {
     let issuer = x509::parse_certificate(&signer.certificate_der)?;
     let mut extensions = vec![
         asn1::authority_key_id(&x509::subject_key_id(&issuer)),
         x509::crl_number_extension(asn1::CRL_NUMBER, false, number),
     ];
-    extensions
-        .extend(base.map(|base| x509::crl_number_extension(asn1::DELTA_CRL_INDICATOR, true, base)));
+    extensions.extend(base_number.map(|base_number| {
+        x509::crl_number_extension(asn1::DELTA_CRL_INDICATOR, true, base_number)
+    }));
     Ok(extensions)
 }
 

@@ -16,11 +16,11 @@ use tokio::sync::{OnceCell, OwnedMutexGuard};
 use crate::{cpu_work, crl_entries::EncodedCrlEntries, crl_log::CrlPosition, x509};
 
 const MAX_CACHED_CRLS: usize = 4096;
-const MAX_BYTES: usize = 128 << 20;
+const MAX_CACHED_BYTES: usize = 128 << 20;
 
 static CACHE: Mutex<CrlCache> = Mutex::new(CrlCache {
     entries: BTreeMap::new(),
-    use_count: 0,
+    tick: 0,
 });
 
 /// A signed CRL.
@@ -65,9 +65,9 @@ pub(crate) struct CrlVersion {
 /// What is cached for one CRL, complete or delta.
 #[derive(Default)]
 struct CrlCacheSlot {
-    built: Option<(CrlVersion, CrlBuildResult)>,
+    last_build: Option<(CrlVersion, CrlBuildResult)>,
     /// [`CrlCache::tick`] before the version of `last_build` was read from storage.
-    read_at_use: u64,
+    read_tick: u64,
     entries: Option<Arc<EncodedCrlEntries>>,
 }
 
@@ -75,14 +75,14 @@ struct CrlCache {
     /// By mount accessor, CRL ID and kind of CRL.
     entries: BTreeMap<String, CrlCacheEntry>,
     /// A logical clock, which advances whenever a request arrives at the cache.
-    use_count: u64,
+    tick: u64,
 }
 
 #[derive(Default)]
 struct CrlCacheEntry {
     slot: Arc<tokio::sync::Mutex<CrlCacheSlot>>,
     bytes: usize,
-    last_use: u64,
+    last_use_tick: u64,
 }
 
 /// Exclusive access to the cache slot of one CRL.
@@ -90,31 +90,31 @@ pub(crate) struct CrlCacheGuard {
     cache_key: String,
     slot: OwnedMutexGuard<CrlCacheSlot>,
     /// [`CrlCache::tick`] when the request began to wait, and when it got the lock.
-    arrived_at_use: u64,
-    locked_at_use: u64,
+    arrival_tick: u64,
+    lock_tick: u64,
 }
 
 /// Locks the slot of `cache_key`. Waits if another request is building that CRL.
-pub(crate) async fn lock(cache_key: String) -> CrlCacheGuard {
-    let (slot, arrived_at_use) = lock_cache().touch_slot(&cache_key);
+pub(crate) async fn lock_slot(cache_key: String) -> CrlCacheGuard {
+    let (slot, arrival_tick) = lock_cache().touch_slot(&cache_key);
     let slot = slot.lock_owned().await;
-    let locked_at_use = lock_cache().use_count;
+    let lock_tick = lock_cache().tick;
     CrlCacheGuard {
         cache_key,
         slot,
-        arrived_at_use,
-        locked_at_use,
+        arrival_tick,
+        lock_tick,
     }
 }
 
 impl CrlCacheGuard {
     /// The CRL of this version, or a newer one that was built while the request waited.
     pub(crate) fn get(&self, version: &CrlVersion) -> Option<CrlBuildResult> {
-        let (cached_version, built) = self.slot.built.as_ref()?;
+        let (cached_version, result) = self.slot.last_build.as_ref()?;
         let is_newer = cached_version.is_committed
             && cached_version.position.number > version.position.number
-            && self.slot.read_at_use >= self.arrived_at_use;
-        (cached_version == version || is_newer).then(|| built.clone())
+            && self.slot.read_tick >= self.arrival_tick;
+        (cached_version == version || is_newer).then(|| result.clone())
     }
 
     /// The entries of the last build.
@@ -129,16 +129,16 @@ impl CrlCacheGuard {
     }
 
     /// Caches a CRL. A committed `version` must have been read while this lock was held.
-    pub(crate) fn store(&mut self, version: CrlVersion, built: CrlBuildResult) {
-        self.slot.built = Some((version, built));
-        self.slot.read_at_use = self.locked_at_use;
+    pub(crate) fn store(&mut self, version: CrlVersion, result: CrlBuildResult) {
+        self.slot.last_build = Some((version, result));
+        self.slot.read_tick = self.lock_tick;
         self.update_size();
     }
 
     fn update_size(&self) {
-        let crl = self.slot.built.as_ref();
-        let der_len = crl.map_or(0, |(_, built)| {
-            built.as_ref().map_or(0, |value| value.der.len())
+        let crl = self.slot.last_build.as_ref();
+        let der_len = crl.map_or(0, |(_, result)| {
+            result.as_ref().map_or(0, |value| value.der.len())
         });
         let entries_size = self
             .slot
@@ -160,10 +160,10 @@ impl CrlCache {
         if !self.entries.contains_key(cache_key) && self.entries.len() >= MAX_CACHED_CRLS {
             self.evict_other_than(cache_key);
         }
-        self.use_count += 1;
+        self.tick += 1;
         let entry = self.entries.entry(cache_key.to_owned()).or_default();
-        entry.last_use = self.use_count;
-        (Arc::clone(&entry.slot), self.use_count)
+        entry.last_use_tick = self.tick;
+        (Arc::clone(&entry.slot), self.tick)
     }
 
     fn resize(&mut self, cache_key: &str, bytes: usize) {
@@ -171,7 +171,7 @@ impl CrlCache {
             entry.bytes = bytes;
         }
         let mut total: usize = self.entries.values().map(|entry| entry.bytes).sum();
-        while total > MAX_BYTES
+        while total > MAX_CACHED_BYTES
             && let Some(evicted) = self.evict_other_than(cache_key)
         {
             total -= evicted.bytes;
@@ -181,7 +181,10 @@ impl CrlCache {
     /// Evicts the least recently used entry, except that of `cache_key`.
     fn evict_other_than(&mut self, cache_key: &str) -> Option<CrlCacheEntry> {
         let others = self.entries.iter().filter(|(other, _)| *other != cache_key);
-        let oldest = others.min_by_key(|(_, entry)| entry.last_use)?.0.clone();
+        let oldest = others
+            .min_by_key(|(_, entry)| entry.last_use_tick)?
+            .0
+            .clone();
         self.entries.remove(&oldest)
     }
 }
@@ -202,7 +205,7 @@ mod tests {
                 is_committed: true,
             }
         };
-        let mut guard = lock(cache_key.to_owned()).await;
+        let mut guard = lock_slot(cache_key.to_owned()).await;
         if guard.get(&version(seen)).is_none() {
             tokio::task::yield_now().await;
             builds.fetch_add(1, Relaxed);

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Reading one change costs about as much as listing this many revocations.
-const NAMES_PER_CHANGE: u64 = 4;
+const LISTED_REVOCATIONS_PER_CHANGE: u64 = 4;
 /// Up to this many changes are read even if a listing would cost less.
 const MIN_CHANGES_BEFORE_LISTING: u64 = 1000;
 
@@ -24,7 +24,7 @@ pub(crate) struct EncodedCrlEntries {
     until: CrlPosition,
     der: Vec<u8>,
     /// For each entry in `der`, its time in milliseconds since the Unix epoch and its length.
-    index: Vec<(u64, usize)>,
+    times_and_lengths: Vec<(u64, usize)>,
 }
 
 /// Which entries a CRL has: the revocations after `since`, up to and including `until`.
@@ -38,12 +38,12 @@ pub(crate) struct CrlEntrySpan {
 
 impl EncodedCrlEntries {
     pub(crate) fn count(&self) -> usize {
-        self.index.len()
+        self.times_and_lengths.len()
     }
 
     /// The heap memory in use, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.der.capacity() + self.index.capacity() * size_of::<(u64, usize)>()
+        self.der.capacity() + self.times_and_lengths.capacity() * size_of::<(u64, usize)>()
     }
 
     /// Returns the entries of `span`. Applies the logged changes to `cached` or to an empty delta if possible, and lists all revocations otherwise.
@@ -63,9 +63,12 @@ impl EncodedCrlEntries {
             if start.until == span.until {
                 return Ok(start);
             }
-            let lag = span.until.number.saturating_sub(start.until.number);
-            let listing_cost = span.total_revocations.map(|total| total / NAMES_PER_CHANGE);
-            if listing_cost.is_some_and(|cost| lag > cost.max(MIN_CHANGES_BEFORE_LISTING)) {
+            let change_count = span.until.number.saturating_sub(start.until.number);
+            let listing_cost = span
+                .total_revocations
+                .map(|total| total / LISTED_REVOCATIONS_PER_CHANGE);
+            if listing_cost.is_some_and(|cost| change_count > cost.max(MIN_CHANGES_BEFORE_LISTING))
+            {
                 break;
             }
             if let Some(changes) =
@@ -145,7 +148,7 @@ impl EncodedCrlEntries {
         };
 
         let mut rest = self.der.as_slice();
-        for (revoked_at_ms, len) in &self.index {
+        for (revoked_at_ms, len) in &self.times_and_lengths {
             let (der, remaining) = rest.split_at(*len);
             push_unless_removed(*revoked_at_ms, der);
             rest = remaining;
@@ -162,12 +165,12 @@ impl EncodedCrlEntries {
 
     fn push(&mut self, revoked_at_ms: u64, der: &[u8]) {
         self.der.extend_from_slice(der);
-        self.index.push((revoked_at_ms, der.len()));
+        self.times_and_lengths.push((revoked_at_ms, der.len()));
     }
 
     fn shrink_to_fit(mut self) -> Self {
         self.der.shrink_to_fit();
-        self.index.shrink_to_fit();
+        self.times_and_lengths.shrink_to_fit();
         self
     }
 

@@ -229,13 +229,13 @@ fn append_change(
 
     if cx.store.feature_level() >= Feature::VaultSettings.level() {
         let position = old.delta_position().followed_by(&change)?;
-        let stamp = |previous| CrlChangeStamp {
+        let new_stamp = |previous| CrlChangeStamp {
             digest: position.digest.clone(),
             modified: next_last_modified(previous, change.at),
         };
-        state.stamp = Some(stamp(old.delta_last_modified()));
+        state.stamp = Some(new_stamp(old.delta_last_modified()));
         state.complete_stamp = if rebuilds_complete {
-            Some(stamp(old.complete_last_modified()))
+            Some(new_stamp(old.complete_last_modified()))
         } else {
             old.complete_stamp
         };

@@ -289,7 +289,7 @@ impl CrlSigningOptions {
                 "delta_crl_base_number parameter must be -1 or greater",
             ));
         }
-        let Seconds(lifetime @ 1..) = next_update.unwrap_or(Seconds(72 * 3600)) else {
+        let Seconds(validity_secs @ 1..) = next_update.unwrap_or(Seconds(72 * 3600)) else {
             return Err(Failure::bad_request(
                 "next_update parameter must be greater than 0",
             ));
@@ -304,7 +304,7 @@ impl CrlSigningOptions {
             crl_number,
             delta_base_number: delta_base_number
                 .and_then(|delta_base_number| u64::try_from(delta_base_number).ok()),
-            validity_secs: i64::try_from(lifetime).unwrap_or(i64::MAX),
+            validity_secs: i64::try_from(validity_secs).unwrap_or(i64::MAX),
             is_der,
         })
     }
@@ -330,19 +330,18 @@ impl CrlSigningOptions {
 
         let scheme = signer.revocation_scheme();
         let is_heavy = entries.len() >= cpu_work::MIN_POOL_BYTES;
-        let unsigned =
-            cpu_work::run_on_pool_if(is_heavy, move || crl.tbs_der(scheme, &entries)).await?;
-        let der = signer.key.sign_tbs(scheme, unsigned).await?;
+        let tbs = cpu_work::run_on_pool_if(is_heavy, move || crl.tbs_der(scheme, &entries)).await?;
+        let der = signer.key.sign_tbs(scheme, tbs).await?;
 
         let is_der = self.is_der;
-        let format = move || {
+        let encode_output = move || {
             if is_der {
                 BASE64_STANDARD.encode(der)
             } else {
                 x509::encode_pem("X509 CRL", &der)
             }
         };
-        let crl = cpu_work::run_on_pool_if(is_heavy, format).await?;
+        let crl = cpu_work::run_on_pool_if(is_heavy, encode_output).await?;
         Response::from_data(&CrlResponse { crl })
     }
 }

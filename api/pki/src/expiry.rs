@@ -49,7 +49,7 @@ pub(crate) struct ExpiredCertificateSweep {
     /// No candidate is accepted after this time.
     deadline: Option<Instant>,
     /// The stored operation that this sweep continues in the background, if any. Each step commits only if that has not been cancelled or replaced.
-    pending: Option<TidyCutoffs>,
+    background_operation: Option<TidyCutoffs>,
     is_cancelled: bool,
     candidate_count: u64,
     /// The candidates of the next step.
@@ -80,11 +80,11 @@ impl ExpiredCertificateSweep {
     pub(crate) fn with_bounds(
         self,
         deadline: Option<Instant>,
-        pending: Option<TidyCutoffs>,
+        background_operation: Option<TidyCutoffs>,
     ) -> Self {
         Self {
             deadline,
-            pending,
+            background_operation,
             ..self
         }
     }
@@ -98,13 +98,13 @@ impl ExpiredCertificateSweep {
             return self.run_by_scan(cx, limits.max_removals).await;
         }
 
-        let is_indexed = backfill(cx, limits.max_backfill).await?;
+        let is_backfill_complete = backfill(cx, limits.max_backfill).await?;
         for (index, cutoff) in [(UNREVOKED, self.cutoff), (REVOKED, self.revoked_cutoff)] {
             let Some(cutoff) = cutoff else {
                 continue;
             };
-            let mut due = index.entries_before(cutoff);
-            while let Some((serial, indexed_at)) = due.next(cx).await? {
+            let mut due_entries = index.entries_before(cutoff);
+            while let Some((serial, indexed_at)) = due_entries.next(cx).await? {
                 let candidate =
                     ExpiryCandidate::load(cx, serial, Some((index, indexed_at))).await?;
                 if !self
@@ -116,7 +116,7 @@ impl ExpiredCertificateSweep {
             }
             self.commit_batch(cx).await?;
         }
-        Ok(is_indexed && !self.is_cancelled)
+        Ok(is_backfill_complete && !self.is_cancelled)
     }
 
     /// Like [`ExpiredCertificateSweep::run`], at feature level 1, which has no index.
@@ -172,7 +172,7 @@ impl ExpiredCertificateSweep {
     async fn commit_batch(&mut self, cx: Cx<'_>) -> Result<(), Failure> {
         let _guard = crl_lock::acquire(cx).await;
         for _ in 0..MAX_COMMIT_ATTEMPTS {
-            if tidy_bounds::is_cancelled(cx, self.pending).await? {
+            if tidy_bounds::is_cancelled(cx, self.background_operation).await? {
                 self.is_cancelled = true;
                 self.batch.clear();
                 return Ok(());
@@ -194,8 +194,8 @@ impl ExpiredCertificateSweep {
 
     /// Removes the candidates that are due, indexes the others again, and records a rebuild of each CRL that loses entries. Returns the counts of removed certificates and revocations.
     async fn write_batch(&self, cx: Cx<'_>) -> Result<(u64, u64), Failure> {
-        let mut certificates = 0;
-        let mut revocations = 0;
+        let mut removed_certificates = 0;
+        let mut removed_revocations = 0;
         let mut removed_by_crl = BTreeMap::<String, Vec<CrlLogEntry>>::new();
         for candidate in &self.batch {
             let serial = candidate.serial.as_str();
@@ -217,16 +217,16 @@ impl ExpiredCertificateSweep {
                     .entry(revocation.crl)
                     .or_default()
                     .push(entry);
-                revocations += 1;
+                removed_revocations += 1;
             }
             cert_store::remove(cx, serial);
-            certificates += 1;
+            removed_certificates += 1;
         }
 
         for (crl_id, removed) in removed_by_crl {
             crl_log::record_change(cx, &crl_id, None, removed, true).await?;
         }
-        Ok((certificates, revocations))
+        Ok((removed_certificates, removed_revocations))
     }
 }
 

@@ -191,8 +191,8 @@ impl PkiMountImport {
         };
         let is_orphan = signer.is_none() && self.issuers.values().all(|issuer| issuer.der != der);
         let default_issuer = self.issuers.get(&self.registry.default_issuer);
-        let publisher = if is_orphan { default_issuer } else { signer };
-        let crl_id = publisher
+        let crl_issuer = if is_orphan { default_issuer } else { signer };
+        let crl_id = crl_issuer
             .map_or(UNASSIGNED_CRL_ID, |issuer| issuer.crl_id.as_str())
             .to_owned();
 

@@ -286,7 +286,7 @@ pub(crate) async fn issue_certificate(
     let format = params.output_format()?;
     let role = load_role(cx, &params.role).await?;
     let mut warnings = Vec::new();
-    let kind = if role.key_type != "any" {
+    let key_type = if role.key_type != "any" {
         if !params.key_type.is_empty() || params.key_bits > 0 {
             let warning = "key_type and key_bits are ignored, because the role sets them";
             warnings.push(warning.to_owned());
@@ -307,21 +307,21 @@ pub(crate) async fn issue_certificate(
         ..params.requested_fields()
     };
     let mut template = build_template(cx, &role, &requested, None, &signer)?;
-    let key = PkiPrivateKey::generate(kind).await?;
+    let key = PkiPrivateKey::generate(key_type).await?;
     template.warnings.extend(warnings);
-    let public = key.public_key_der()?;
+    let public_key_der = key.public_key_der()?;
 
     let draft = CertificateDraft {
         role: &role,
         signer: &signer,
         template,
-        public_key_der: &public,
+        public_key_der: &public_key_der,
         extra_extensions: Vec::new(),
         subject_override: None,
     };
     let options = IssueResponseOptions {
         format,
-        without_roots: params.remove_roots_from_chain,
+        remove_roots_from_chain: params.remove_roots_from_chain,
         private_key: Some(&key),
     };
     draft.sign_and_respond(cx, options).await
@@ -352,10 +352,10 @@ pub(crate) fn decode_csr_pem(text: &str) -> Result<Vec<u8>, Failure> {
     let blocks =
         pem::blocks(text).map_err(|reason| Failure::BadRequest(format!("csr: {reason}")))?;
     // In a bundle, the CSR follows its private key.
-    let labelled = blocks
+    let csr_block = blocks
         .iter()
         .find(|block| block.label.ends_with("CERTIFICATE REQUEST"));
-    match labelled.or(blocks.first()) {
+    match csr_block.or(blocks.first()) {
         Some(block) => Ok(block.der.to_vec()),
         None => Err(Failure::bad_request("csr contains no data")),
     }
@@ -363,27 +363,27 @@ pub(crate) fn decode_csr_pem(text: &str) -> Result<Vec<u8>, Failure> {
 
 /// Checks the type and size of the CSR's key against the role.
 pub(crate) fn check_csr_key(role: &PkiRole, csr: &VerifiedCsr<'_>) -> Result<(), Failure> {
-    let kind = csr
+    let key_type = csr
         .key_type()
         .ok_or_else(|| Failure::bad_request("could not parse CSR's public key"))?;
 
-    if role.key_type != "any" && role.key_type != kind.name() {
+    if role.key_type != "any" && role.key_type != key_type.name() {
         return Err(Failure::BadRequest(format!(
             "role requires keys of type {}",
             role.key_type
         )));
     }
 
-    let min_bits = match (kind, role.key_type.as_str()) {
+    let min_bits = match (key_type, role.key_type.as_str()) {
         (PkiKeyType::Rsa(_), "any") => 2048,
         (PkiKeyType::Rsa(_), _) => role.key_bits.max(2048),
         (PkiKeyType::Ec(_), "any") | (PkiKeyType::Ed25519, _) => 0,
         (PkiKeyType::Ec(_), _) => role.key_bits,
     };
-    if kind.bits() < min_bits {
+    if key_type.bits() < min_bits {
         return Err(Failure::BadRequest(format!(
             "the role needs a key of at least {min_bits} bits, and the CSR has {}",
-            kind.bits()
+            key_type.bits()
         )));
     }
     Ok(())
@@ -426,7 +426,7 @@ pub(crate) async fn sign_csr(cx: Cx<'_>, params: SignCsrRequest) -> Result<Respo
     };
     let options = IssueResponseOptions {
         format,
-        without_roots: params.remove_roots_from_chain,
+        remove_roots_from_chain: params.remove_roots_from_chain,
         private_key: None,
     };
     draft.sign_and_respond(cx, options).await
@@ -529,7 +529,7 @@ pub(crate) async fn sign_verbatim(
     };
     let options = IssueResponseOptions {
         format,
-        without_roots: params.remove_roots_from_chain,
+        remove_roots_from_chain: params.remove_roots_from_chain,
         private_key: None,
     };
     draft.sign_and_respond(cx, options).await
@@ -562,7 +562,7 @@ pub(crate) struct CertificateDraft<'a> {
 /// What the response contains besides the certificate, and how it is encoded.
 pub(crate) struct IssueResponseOptions<'a> {
     pub(crate) format: PkiOutputFormat,
-    pub(crate) without_roots: bool,
+    pub(crate) remove_roots_from_chain: bool,
     pub(crate) private_key: Option<&'a PkiPrivateKey>,
 }
 
@@ -670,7 +670,7 @@ impl CertificateDraft<'_> {
         let mut chain = self.signer.chain_der(cx).await?;
         let (serial_number, der) = self.sign_and_store_with_chain(cx, &chain).await?;
 
-        if options.without_roots {
+        if options.remove_roots_from_chain {
             chain.retain(|der| !is_self_signed(der));
         }
         let ca_chain: Vec<_> = chain

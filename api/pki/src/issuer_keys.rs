@@ -164,7 +164,7 @@ pub(crate) async fn generate_key(
     cx: Cx<'_>,
     params: GeneratePkiKeyRequest,
 ) -> Result<Data<PkiKeyResponse>, Failure> {
-    let kind = PkiKeyType::parse(&params.key_type, params.key_bits)?;
+    let key_type = PkiKeyType::parse(&params.key_type, params.key_bits)?;
     let mut registry = PkiRegistry::load(cx).await?;
     check_name(&registry.keys, &params.key_name, "", "key")?;
 
@@ -175,7 +175,7 @@ pub(crate) async fn generate_key(
         &params.managed_key_id,
     )? {
         Some(reference) => PkiPrivateKey::from_managed_key(cx, reference).await?,
-        None => PkiPrivateKey::generate(kind).await?,
+        None => PkiPrivateKey::generate(key_type).await?,
     };
 
     let (key_id, _) = store_key_if_new(cx, &mut registry, &key, &params.key_name).await?;

@@ -12,8 +12,8 @@ use strongroom_kit::{
 
 use crate::{
     authorities::{
-        ISSUER_USAGES, LeafNotAfterBehavior, PkiIssuer, PkiRegistry, chain_pem, check_name,
-        relink_issuers, restore_revocation, store_issuer_if_new, store_key_if_new,
+        ISSUER_USAGES, LeafNotAfterBehavior, PkiIssuer, PkiRegistry, apply_existing_revocation,
+        chain_pem, check_name, relink_issuers, store_issuer_if_new, store_key_if_new,
     },
     ca_subject, cpu_work,
     keys::{PkiKeyType, PkiPrivateKey, PkiSignatureScheme},
@@ -314,7 +314,7 @@ async fn apply_issuer_settings(
     cx.store.put(&id, &issuer)?;
     registry.save(cx)?;
     // The new settings may change the CRL's signature algorithm, or which issuer signs it.
-    revocation::rebuild_crl(cx, &issuer.crl).await?;
+    revocation::record_crl_rebuild(cx, &issuer.crl).await?;
     issuer_settings(cx, &registry, &id, &issuer).await.map(Data)
 }
 
@@ -349,9 +349,9 @@ fn validate_signature_algorithm(issuer: &PkiIssuer, name: &str) -> Result<String
     }
     let scheme = PkiSignatureScheme::from_name(name)
         .ok_or_else(|| Failure::BadRequest(format!("Unknown signature algorithm: {name}")))?;
-    let kind =
+    let key_type =
         PkiKeyType::from_spki(x509::parse_certificate(&issuer.certificate_der()?)?.public_key());
-    if !kind.is_some_and(|kind| kind.supports(scheme)) {
+    if !key_type.is_some_and(|key_type| key_type.supports(scheme)) {
         return Err(Failure::BadRequest(format!(
             "the issuer's key cannot sign with {}",
             scheme.name()
@@ -571,8 +571,8 @@ pub(crate) async fn import_issuers(
             first_signing_id = Some(id);
         }
         if *is_new {
-            restore_revocation(cx, &registry, id).await?;
-            revocation::rebuild_crl(cx, &issuer.crl).await?;
+            apply_existing_revocation(cx, &registry, id).await?;
+            revocation::record_crl_rebuild(cx, &issuer.crl).await?;
             warnings.extend(import_warnings(cx, &registry, id, &issuer).await?);
         }
         imported.mapping.insert(id.clone(), issuer.key_id);

@@ -141,7 +141,7 @@ impl PkiCurve {
     }
 
     /// Hashes `message`, and truncates or left-pads the digest to the length of the curve's own hash. ECDSA uses only as many leading bits of a digest as the curve has, so any hash can take the place of the curve's own.
-    fn fitted_digest(
+    fn digest_fitted_to_curve(
         &self,
         hash: &'static digest::Algorithm,
         message: &[u8],
@@ -330,8 +330,8 @@ impl PkiPrivateKey {
     }
 
     /// Generates a key.
-    pub(crate) async fn generate(kind: PkiKeyType) -> Result<Self, Failure> {
-        let pair = match kind {
+    pub(crate) async fn generate(key_type: PkiKeyType) -> Result<Self, Failure> {
+        let pair = match key_type {
             PkiKeyType::Rsa(bits) => {
                 let size = match bits {
                     2048 => KeySize::Rsa2048,
@@ -405,15 +405,15 @@ impl PkiPrivateKey {
     }
 
     /// Restores a key of known type from the output of [`PkiPrivateKey::to_pkcs8`]. An RSA key is left unparsed.
-    pub(crate) fn from_stored(kind: &str, bits: u32, der: &[u8]) -> Result<Self, Failure> {
+    pub(crate) fn from_stored(key_type_name: &str, bits: u32, der: &[u8]) -> Result<Self, Failure> {
         let curve = CURVES
             .iter()
-            .find(|curve| kind == "ec" && curve.bits == bits);
+            .find(|curve| key_type_name == "ec" && curve.bits == bits);
         match curve {
             Some(curve) => EcdsaKeyPair::from_pkcs8(curve.signing, der)
                 .map(|pair| Self::new(PkiKeyPair::Ec(curve, pair)))
                 .map_err(crypto_failure),
-            None if kind == "rsa" => {
+            None if key_type_name == "rsa" => {
                 let der = Zeroizing::new(der.to_vec());
                 Ok(Self::new(PkiKeyPair::UnparsedRsa(bits, der)))
             }
@@ -501,11 +501,11 @@ impl PkiPrivateKey {
     }
 
     /// The signature scheme for this key. `bits` (the hash size, 0 for the default) and `pss` apply only to RSA keys.
-    pub(crate) fn signature_scheme(&self, bits: u32, pss: bool) -> PkiSignatureScheme {
+    pub(crate) fn signature_scheme(&self, bits: u32, use_pss: bool) -> PkiSignatureScheme {
         match self.key_type() {
             PkiKeyType::Rsa(_) => {
                 let hash = PkiHash::from_bits(bits).unwrap_or(PkiHash::Sha256);
-                if pss {
+                if use_pss {
                     PkiSignatureScheme::Pss(hash)
                 } else {
                     PkiSignatureScheme::Rsa(hash)
@@ -559,7 +559,8 @@ impl PkiPrivateKey {
                 Ok(result.map_err(crypto_failure)?.as_ref().to_vec())
             }
             (PkiKeyPair::Ec(curve, pair), PkiSignatureScheme::Ecdsa(hash)) => {
-                let result = pair.sign_digest(&curve.fitted_digest(hash.algorithm(), message)?);
+                let result =
+                    pair.sign_digest(&curve.digest_fitted_to_curve(hash.algorithm(), message)?);
                 Ok(result.map_err(crypto_failure)?.as_ref().to_vec())
             }
             (PkiKeyPair::Ed25519(pair), PkiSignatureScheme::Ed25519) => {
@@ -601,9 +602,12 @@ impl PkiPrivateKey {
             && self.supports(scheme)
         {
             let hashing = move || (digest(hash.algorithm(), &tbs).as_ref().to_vec(), tbs);
-            let (hashed, tbs) = cpu_work::run_on_pool_if(is_large, hashing).await?;
+            let (message_digest, tbs) = cpu_work::run_on_pool_if(is_large, hashing).await?;
             let signature = key
-                .sign_asn1(&hashed, matches!(scheme, PkiSignatureScheme::Pss(_)))
+                .sign_asn1(
+                    &message_digest,
+                    matches!(scheme, PkiSignatureScheme::Pss(_)),
+                )
                 .await?;
             return cpu_work::run_on_pool_if(is_large, move || {
                 encode_signed(&tbs, scheme, &signature)
@@ -664,10 +668,11 @@ pub(crate) fn verify_signature(
         if hash.is_some_and(|hash| curve.hashes_in_fips_module(hash)) {
             return verify_with(curve.verification);
         }
-        let hashed = hash.and_then(|hash| curve.fitted_digest(hash.algorithm(), message).ok());
-        return hashed.is_some_and(|hashed| {
+        let message_digest =
+            hash.and_then(|hash| curve.digest_fitted_to_curve(hash.algorithm(), message).ok());
+        return message_digest.is_some_and(|message_digest| {
             UnparsedPublicKey::new(curve.verification, key)
-                .verify_digest(&hashed, signature)
+                .verify_digest(&message_digest, signature)
                 .is_ok()
         });
     }
@@ -717,8 +722,10 @@ pub(crate) fn verify_csr_signature(
         && let Some(curve) = named_curve(&spki.algorithm)
     {
         let key = UnparsedPublicKey::new(curve.verification, key);
-        let hashed = curve.fitted_digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, message);
-        return hashed.is_ok_and(|hashed| key.verify_digest(&hashed, signature).is_ok());
+        let message_digest =
+            curve.digest_fitted_to_curve(&digest::SHA1_FOR_LEGACY_USE_ONLY, message);
+        return message_digest
+            .is_ok_and(|message_digest| key.verify_digest(&message_digest, signature).is_ok());
     }
     verify_signature(spki, algorithm, message, signature)
 }

@@ -129,9 +129,9 @@ impl RoleNameRules<'_> {
         if domain.is_empty() {
             return false;
         }
-        let is_bare = name.full_name.eq_ignore_ascii_case(domain)
+        let is_bare_domain = name.full_name.eq_ignore_ascii_case(domain)
             || (name.is_email && name.host.eq_ignore_ascii_case(domain));
-        (role.allow_bare_domains && is_bare)
+        (role.allow_bare_domains && is_bare_domain)
             || (role.allow_subdomains && name.is_subdomain_of(domain))
             || (role.allow_glob_domains
                 && domain.contains('*')
@@ -257,13 +257,13 @@ impl RoleNameRules<'_> {
     }
 
     /// Checks the subject's `serialNumber` attribute.
-    pub(crate) fn check_serial_number(&self, number: &str) -> Result<(), Failure> {
+    pub(crate) fn check_serial_number(&self, serial_number: &str) -> Result<(), Failure> {
         let allowed = &self.role.allowed_serial_numbers;
-        if glob::any_matches(allowed, number) {
+        if glob::any_matches(allowed, serial_number) {
             return Ok(());
         }
         Err(Failure::BadRequest(format!(
-            "serial_number {number} not allowed by this role"
+            "serial_number {serial_number} not allowed by this role"
         )))
     }
 

@@ -225,8 +225,8 @@ async fn respond(cx: Cx<'_>, der: &[u8]) -> Result<Response, Failure> {
     }
 
     let now = time::ms_to_secs(cx.request.now_ms);
-    let expiry = i64::try_from(duration_secs(&config.ocsp_expiry)).unwrap_or(i64::MAX);
-    let next_update = (expiry > 0).then(|| now.saturating_add(expiry));
+    let validity_secs = i64::try_from(duration_secs(&config.ocsp_expiry)).unwrap_or(i64::MAX);
+    let next_update = (validity_secs > 0).then(|| now.saturating_add(validity_secs));
     ocsp_http_response(sign_response(&signer, &statuses, now, next_update, nonce.as_deref()).await?)
 }
 

@@ -18,13 +18,13 @@ use crate::{
 };
 
 /// Records a rebuild of a complete CRL. The CRL is built and signed when it is next requested.
-pub(crate) async fn rebuild_crl(cx: Cx<'_>, crl_id: &str) -> Result<(), Failure> {
+pub(crate) async fn record_crl_rebuild(cx: Cx<'_>, crl_id: &str) -> Result<(), Failure> {
     crl_log::record_change(cx, crl_id, None, Vec::new(), true).await?;
     Ok(())
 }
 
 /// Records a rebuild of the complete CRL of every issuer.
-pub(crate) async fn rebuild_all_crls(cx: Cx<'_>) -> Result<(), Failure> {
+pub(crate) async fn record_rebuild_of_all_crls(cx: Cx<'_>) -> Result<(), Failure> {
     let mut crl_ids = Vec::new();
     for id in PkiRegistry::load(cx).await?.issuers.keys() {
         let issuer = cx.store.get::<PkiIssuer>(id).await?;
@@ -33,7 +33,7 @@ pub(crate) async fn rebuild_all_crls(cx: Cx<'_>) -> Result<(), Failure> {
     crl_ids.sort_unstable();
     crl_ids.dedup();
     for crl_id in crl_ids {
-        rebuild_crl(cx, &crl_id).await?;
+        record_crl_rebuild(cx, &crl_id).await?;
     }
     Ok(())
 }
@@ -47,7 +47,7 @@ pub(crate) struct RotateCrlResponse {
 
 /// Handles `crl/rotate`.
 pub(crate) async fn rotate_crls(cx: Cx<'_>, (): ()) -> Result<Data<RotateCrlResponse>, Failure> {
-    rebuild_all_crls(cx).await?;
+    record_rebuild_of_all_crls(cx).await?;
     Ok(Data(RotateCrlResponse { success: true }))
 }
 
@@ -186,7 +186,7 @@ pub(crate) async fn revoke_lease(cx: Cx<'_>, lease_data: PkiLeaseData) -> Result
     let Some(der) = cert_store::get(cx, &lease_data.serial_number).await? else {
         return Ok(());
     };
-    if has_expired(cx, &der)? {
+    if is_expired_or_expiring(cx, &der)? {
         return Ok(());
     }
     match revoke_and_commit(cx, &lease_data.serial_number, &der).await {
@@ -197,7 +197,7 @@ pub(crate) async fn revoke_lease(cx: Cx<'_>, lease_data: PkiLeaseData) -> Result
 }
 
 /// Whether a certificate has expired, or will within two seconds, before a client would read the CRL.
-fn has_expired(cx: Cx<'_>, der: &[u8]) -> Result<bool, Failure> {
+fn is_expired_or_expiring(cx: Cx<'_>, der: &[u8]) -> Result<bool, Failure> {
     Ok(x509::not_after(der)? < time::ms_to_secs(cx.request.now_ms) + 2)
 }
 
@@ -266,19 +266,19 @@ async fn revoke_and_respond(
     certificate: (String, Vec<u8>),
 ) -> Result<Response, Failure> {
     let _guard = crl_lock::acquire(cx).await;
-    let response = Box::pin(stage_revocation(cx, certificate)).await?;
+    let response = Box::pin(buffer_revocation(cx, certificate)).await?;
     cx.store.commit_now().await?;
     Ok(response)
 }
 
 /// Buffers the writes of a revocation and builds the response. The caller holds the CRL lock, and commits.
-async fn stage_revocation(
+async fn buffer_revocation(
     cx: Cx<'_>,
     (serial, der): (String, Vec<u8>),
 ) -> Result<Response, Failure> {
     let config = CrlConfig::load(cx).await?;
     let is_new = !cx.store.contains::<CertificateRevocation>(&serial).await?;
-    if is_new && has_expired(cx, &der)? && !config.allow_expired_cert_revocation {
+    if is_new && is_expired_or_expiring(cx, &der)? && !config.allow_expired_cert_revocation {
         return Ok(Response::default().with_warning(format!(
             "certificate {serial} has already expired, so it is not added to the CRL"
         )));
@@ -292,9 +292,9 @@ async fn stage_revocation(
         expiry_index::mark_revoked(cx, &serial, not_after);
     }
 
-    if config.size_limit().is_some() && !config.auto_rebuild && !config.disable {
+    if config.max_entries().is_some() && !config.auto_rebuild && !config.disable {
         let size = count_revocations(cx, &revocation.crl, usize::from(is_new)).await?;
-        if let Err(reason) = config.check_size(size) {
+        if let Err(reason) = config.check_entry_count(size) {
             // As in Vault, the revocation is stored, and the client learns that it is not published: a response with a `refusal` is an error, but still commits.
             let reason =
                 format!("the certificate is revoked, but the CRL cannot be published: {reason}");

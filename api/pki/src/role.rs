@@ -239,9 +239,9 @@ impl PkiRole {
             // `key_bits` has no effect on these, and reads back as it was written.
             "any" | "ed25519" => {}
             name => {
-                let kind = PkiKeyType::parse(name, self.key_bits)?;
-                self.key_type = kind.name().to_owned();
-                self.key_bits = kind.bits();
+                let key_type = PkiKeyType::parse(name, self.key_bits)?;
+                self.key_type = key_type.name().to_owned();
+                self.key_bits = key_type.bits();
             }
         }
         if !matches!(self.signature_bits, 0 | 256 | 384 | 512) {
@@ -306,7 +306,7 @@ impl PkiRole {
     }
 
     fn normalize_cn_validations(&mut self) -> Result<(), Failure> {
-        let mut seen = Vec::new();
+        let mut normalized = Vec::new();
         for validation in &self.cn_validations {
             let validation = validation.to_ascii_lowercase();
             if !matches!(validation.as_str(), "disabled" | "email" | "hostname") {
@@ -314,19 +314,19 @@ impl PkiRole {
                     "invalid cn_validations: unknown type: `{validation}`"
                 )));
             }
-            if !seen.contains(&validation) {
-                seen.push(validation);
+            if !normalized.contains(&validation) {
+                normalized.push(validation);
             }
         }
-        if seen.len() > 1 && seen.iter().any(|value| value == "disabled") {
+        if normalized.len() > 1 && normalized.iter().any(|value| value == "disabled") {
             return Err(Failure::bad_request(
                 "invalid cn_validations: `disabled` must be the only value",
             ));
         }
-        if seen.is_empty() {
-            seen = Self::default().cn_validations;
+        if normalized.is_empty() {
+            normalized = Self::default().cn_validations;
         }
-        self.cn_validations = seen;
+        self.cn_validations = normalized;
         Ok(())
     }
 

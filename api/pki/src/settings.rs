@@ -168,13 +168,13 @@ impl CrlConfig {
     }
 
     /// `max_crl_entries`, if it is a limit.
-    pub(crate) fn size_limit(&self) -> Option<usize> {
+    pub(crate) fn max_entries(&self) -> Option<usize> {
         usize::try_from(self.max_crl_entries?).ok()
     }
 
     /// Fails if a CRL may not have this many entries.
-    pub(crate) fn check_size(&self, entry_count: usize) -> Result<(), Failure> {
-        match self.size_limit().filter(|limit| entry_count > *limit) {
+    pub(crate) fn check_entry_count(&self, entry_count: usize) -> Result<(), Failure> {
+        match self.max_entries().filter(|limit| entry_count > *limit) {
             Some(limit) => Err(Failure::Refused(format!(
                 "revocation list size ({entry_count}) exceeds configured maximum ({limit}); raise \
                  max_crl_entries in config/crl, or run tidy"

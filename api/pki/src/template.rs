@@ -197,12 +197,12 @@ fn requested_names(
         ));
     }
 
-    let san_csr = if role.use_csr_sans { csr } else { None };
-    let mut names = match san_csr {
+    let csr_for_sans = if role.use_csr_sans { csr } else { None };
+    let mut names = match csr_for_sans {
         Some(csr) => csr.sans()?,
         None => SubjectAltNames::default(),
     };
-    let requested_sans: Vec<&str> = match san_csr {
+    let requested_sans: Vec<&str> = match csr_for_sans {
         Some(_) => Vec::new(),
         None => params.alt_names.split(',').map(str::trim).collect(),
     };
@@ -237,7 +237,7 @@ fn requested_names(
         Failure::BadRequest(format!("could not parse requested other SAN: {reason}"))
     })?;
     names.other_names.extend(other_sans);
-    if san_csr.is_none() {
+    if csr_for_sans.is_none() {
         for text in &params.ip_sans {
             let ip = text.parse::<IpAddr>().map_err(|_| {
                 Failure::BadRequest(format!("the value {text:?} is not a valid IP address"))
@@ -311,12 +311,12 @@ fn resolve_not_after(
         ));
     }
 
-    let explicit = match (role.not_after.as_str(), params.not_after.as_str()) {
+    let explicit_not_after = match (role.not_after.as_str(), params.not_after.as_str()) {
         ("", "") => None,
         ("", from_request) => Some(time::parse_rfc3339(from_request)?),
         (from_role, _) => Some(time::parse_rfc3339(from_role)?),
     };
-    if params.ttl > 0 && explicit.is_some() {
+    if params.ttl > 0 && explicit_not_after.is_some() {
         return Err(Failure::bad_request(
             "ttl and not_after are mutually exclusive",
         ));
@@ -330,13 +330,13 @@ fn resolve_not_after(
             time::secs_to_rfc3339(not_after)
         )))
     };
-    let mut not_after = explicit.unwrap_or(ttl_limit);
+    let mut not_after = explicit_not_after.unwrap_or(ttl_limit);
     if bound == "ttl-limited" && not_after > ttl_limit {
         let ttl = duration::format_go(Duration::from_secs(ttl));
         return reject(not_after, &format!("the TTL of {ttl}"));
     }
 
-    let requested = not_after;
+    let untruncated_not_after = not_after;
     if let Some(issuer_certificate) = issuer_certificate {
         let issuer_not_after = issuer_certificate.validity().not_after.timestamp();
         match behavior {
@@ -362,7 +362,7 @@ fn resolve_not_after(
     {
         return reject(not_after, &format!("the maximum timestamp of {bound}"));
     }
-    Ok((not_after, not_after < requested))
+    Ok((not_after, not_after < untruncated_not_after))
 }
 
 /// The TTL of the request, or else of the role or the mount. It is capped at the maximum TTL, with a warning.

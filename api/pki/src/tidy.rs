@@ -121,7 +121,7 @@ pub(crate) async fn read_status(cx: Cx<'_>, (): ()) -> Result<Data<PkiTidyStatus
 
 /// Handles `tidy`. It replaces an operation that continues in the background.
 pub(crate) async fn start_tidy(cx: Cx<'_>, options: PkiTidyOptions) -> Result<Response, Failure> {
-    if !options.has_operation() {
+    if !options.selects_anything() {
         let warning = format!("Manual tidy requested but {NOTHING_TO_TIDY_MESSAGE}");
         return Ok(accepted_response().with_warning(warning));
     }
@@ -229,7 +229,7 @@ async fn run_first_round(
 /// The result of one round of tidy, for certificates and for ACME.
 struct PkiTidyRound {
     sweep: ExpiredCertificateSweep,
-    acme: acme::AcmeTidyRun,
+    acme: acme::AcmeTidyRound,
     is_complete: bool,
 }
 
@@ -239,7 +239,7 @@ impl PkiTidyRound {
         cutoffs: TidyCutoffs,
         limits: TidyLimits,
         deadline: Instant,
-        pending: Option<TidyCutoffs>,
+        background_operation: Option<TidyCutoffs>,
     ) -> Result<Self, Failure> {
         // Without the index there is no deadline, because the next round would start from the beginning.
         let deadline = if time_index::is_enabled(cx) {
@@ -248,11 +248,11 @@ impl PkiTidyRound {
             None
         };
         let mut sweep = ExpiredCertificateSweep::new(cutoffs.certificates, cutoffs.revoked)
-            .with_bounds(deadline, pending);
+            .with_bounds(deadline, background_operation);
         let mut is_complete = Box::pin(sweep.run(cx, limits)).await?;
-        let mut acme = acme::AcmeTidyRun {
-            pending,
-            ..acme::AcmeTidyRun::default()
+        let mut acme = acme::AcmeTidyRound {
+            background_operation,
+            ..acme::AcmeTidyRound::default()
         };
         if let Some(cutoff) = cutoffs.acme {
             is_complete &= Box::pin(acme.run(cx, cutoff, limits)).await?;
@@ -299,7 +299,10 @@ impl PkiTidyStatus {
 }
 
 /// Continues the operation that a request left unfinished until `deadline`, unless it is cancelled or replaced meanwhile.
-pub(crate) async fn resume_pending(cx: Cx<'_>, deadline: Instant) -> Result<(), Failure> {
+pub(crate) async fn resume_background_operation(
+    cx: Cx<'_>,
+    deadline: Instant,
+) -> Result<(), Failure> {
     while Instant::now() < deadline
         && let Some(cutoffs) = cx.store.get::<TidyCutoffs>("").await?
     {

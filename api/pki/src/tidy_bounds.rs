@@ -30,7 +30,8 @@ impl StoredRecord for TidyCutoffs {
 /// Whether `background_operation` has been cancelled or replaced. The transaction becomes conditional on that. Always `false` for `None`.
 pub(crate) async fn is_cancelled(
     cx: Cx<'_>,
-    pending: Option<TidyCutoffs>,
+    background_operation: Option<TidyCutoffs>,
 ) -> Result<bool, Failure> {
-    Ok(pending.is_some() && cx.store.get::<TidyCutoffs>("").await? != pending)
+    Ok(background_operation.is_some()
+        && cx.store.get::<TidyCutoffs>("").await? != background_operation)
 }

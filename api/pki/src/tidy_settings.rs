@@ -85,7 +85,7 @@ impl PkiTidyOptions {
         }
     }
 
-    pub(crate) fn has_operation(&self) -> bool {
+    pub(crate) fn selects_anything(&self) -> bool {
         self.tidy_cert_store
             || self.tidy_revoked_certs
             || self.tidy_revocation_list
@@ -250,7 +250,7 @@ impl PkiAutoTidyConfig {
     }
 
     pub(crate) fn validate(&self) -> Result<(), Failure> {
-        let has_operation = self.tidy_options().has_operation()
+        let has_operation = self.tidy_options().selects_anything()
             || self.tidy_revocation_queue
             || self.tidy_cross_cluster_revoked_certs;
         if self.enabled && !has_operation {
@@ -271,28 +271,28 @@ impl PkiAutoTidyConfig {
     }
 
     /// Clears the settings that need [`Feature::VaultSettings`], none of which is a restriction. Returns a warning for each that differed from its default.
-    pub(crate) fn clear_level_2_settings(&mut self) -> Vec<String> {
-        let take = |value: &mut Option<Seconds>, default| {
+    pub(crate) fn clear_feature_gated_settings(&mut self) -> Vec<String> {
+        let clear_and_was_custom = |value: &mut Option<Seconds>, default| {
             value.take().is_some_and(|value| value.0 != default)
         };
         let settings = [
             (
                 "min_startup_backoff_duration",
-                take(
+                clear_and_was_custom(
                     &mut self.min_startup_backoff_duration,
                     DEFAULT_MIN_BACKOFF_SECS,
                 ),
             ),
             (
                 "max_startup_backoff_duration",
-                take(
+                clear_and_was_custom(
                     &mut self.max_startup_backoff_duration,
                     DEFAULT_MAX_BACKOFF_SECS,
                 ),
             ),
             (
                 "revocation_queue_safety_buffer",
-                take(
+                clear_and_was_custom(
                     &mut self.revocation_queue_safety_buffer,
                     DEFAULT_QUEUE_BUFFER_SECS,
                 ),

@@ -366,11 +366,11 @@ pub(crate) async fn build_csr(
     key: &PkiPrivateKey,
     scheme: PkiSignatureScheme,
 ) -> Result<Vec<u8>, Failure> {
-    let public = key.public_key_der()?;
+    let public_key_der = key.public_key_der()?;
     let tbs = sequence(|der| {
         der.next().write_u8(0);
         der.next().write_der(subject);
-        der.next().write_der(&public);
+        der.next().write_der(&public_key_der);
         asn1::write_extension_request(der.next(), extensions);
     });
     key.sign_tbs(scheme, tbs).await

@@ -80,7 +80,7 @@ async fn make(cx: Cx<'_>, wanted: Wanted) -> Result<Response, Failure> {
     let name = strongroom_kit::random::uuid()?;
     let thing = Thing { name };
     let lease = Lease::new(&thing)?.with_ttl(wanted.ttl.or(100), 1000);
-    cx.store.commit_pending_lease(&lease).await?;
+    cx.store.commit_provisional_lease(&lease).await?;
     let accessor = cx.request.mount.accessor;
     outside(accessor, |outside| outside.things.push(thing.name.clone()));
     Ok(Response::from_data(&thing)?.with_lease(lease))

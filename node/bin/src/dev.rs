@@ -64,7 +64,7 @@ pub(crate) struct DevFlags {
 
 /// The settings of a development server, from its flags and the environment.
 pub(crate) struct DevServerSettings {
-    address: String,
+    listen_address: String,
     pub(crate) root_token: Option<Zeroizing<String>>,
     pub(crate) stores_token: bool,
     pub(crate) kv_version: &'static str,
@@ -106,7 +106,7 @@ impl DevFlags {
         }
 
         Ok(Some(DevServerSettings {
-            address: setting(self.dev_listen_address, "DEV_LISTEN_ADDRESS")
+            listen_address: setting(self.dev_listen_address, "DEV_LISTEN_ADDRESS")
                 .unwrap_or_else(|| DEFAULT_LISTEN_ADDRESS.to_owned()),
             root_token,
             stores_token: !self.dev_no_store_token,
@@ -124,7 +124,7 @@ impl DevServerSettings {
             None => None,
             Some(directory) => {
                 let directory = directory.as_deref().unwrap_or(temp_dir);
-                let host = self.address.rsplit_once(':').map(|(host, _)| host);
+                let host = self.listen_address.rsplit_once(':').map(|(host, _)| host);
                 generate_certificates(directory, host.unwrap_or_default()).map_err(|error| {
                     CliError::Local(format!(
                         "generating certificates in {}: {}",
@@ -139,7 +139,7 @@ impl DevServerSettings {
         let file = |name| cert_dir.map(|directory| directory.join(name));
         let settings = json!({
             "listener": {"tcp": {
-                "address": self.address,
+                "address": self.listen_address,
                 // No node joins a development server, so any free port will do.
                 "cluster_address": "127.0.0.1:0",
                 "tls_disable": cert_dir.is_none(),
@@ -201,7 +201,7 @@ impl DevServerSettings {
             "Api Address",
             config.api_addr,
             "Listener 1",
-            self.address,
+            self.listen_address,
             if tls.is_some() { "enabled" } else { "disabled" },
             "Log Level",
             config.log_level.as_str(),

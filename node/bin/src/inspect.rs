@@ -14,7 +14,7 @@ use strongroom_raft::{LogContent, Op, OpenError, ReadOnlyStores, Stores};
 use strongroom_seal::inspect::{StoredKeyName, ValueLayer, describe, describe_key};
 
 /// The column family of the replicated keys. The other one holds Raft's own bookkeeping.
-const REPLICATED_FAMILY: &str = "kv";
+const REPLICATED_COLUMN_FAMILY: &str = "kv";
 
 /// The reason that a data directory could not be printed.
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +52,7 @@ pub(crate) fn run(path: &Path, format: OutputFormat) -> ExitCode {
 }
 
 /// A stored value, with the descriptions of its key and encryption layer.
-struct InspectedRow {
+struct InspectedValue {
     /// Where the value was found: `state` or `log`.
     location: &'static str,
     key: Vec<u8>,
@@ -62,7 +62,7 @@ struct InspectedRow {
     value: Vec<u8>,
 }
 
-impl InspectedRow {
+impl InspectedValue {
     fn new(location: &'static str, key: &[u8], index: u64, value: &[u8]) -> Self {
         Self {
             location,
@@ -76,22 +76,22 @@ impl InspectedRow {
 }
 
 /// Calls `visit` for every key-value pair of the state, then for every newer put in the log. Memory use does not depend on the size of the data.
-fn for_each_row(
+fn for_each_value(
     stores: &ReadOnlyStores,
-    mut visit: impl FnMut(InspectedRow) -> Result<(), StorageInspectError>,
+    mut visit: impl FnMut(InspectedValue) -> Result<(), StorageInspectError>,
 ) -> Result<(), StorageInspectError> {
     let mut newest_index = 0;
-    for row in stores.state()? {
-        let row = row?;
-        if row.family != REPLICATED_FAMILY {
+    for stored in stores.state()? {
+        let stored = stored?;
+        if stored.family != REPLICATED_COLUMN_FAMILY {
             continue;
         }
-        newest_index = newest_index.max(row.mod_index);
-        visit(InspectedRow::new(
+        newest_index = newest_index.max(stored.mod_index);
+        visit(InspectedValue::new(
             "state",
-            &row.key,
-            row.mod_index,
-            &row.value,
+            &stored.key,
+            stored.mod_index,
+            &stored.value,
         ))?;
     }
 
@@ -105,7 +105,7 @@ fn for_each_row(
         }
         for op in command.ops {
             if let Op::Put { key, value } = op {
-                visit(InspectedRow::new("log", &key, entry.index, &value))?;
+                visit(InspectedValue::new("log", &key, entry.index, &value))?;
             }
         }
     }
@@ -115,8 +115,8 @@ fn for_each_row(
 fn print_text(stores: &ReadOnlyStores, out: &mut impl Write) -> Result<(), StorageInspectError> {
     let mut state_count = 0_u64;
     let mut log_count = 0_u64;
-    for_each_row(stores, |row| {
-        if row.location == "state" {
+    for_each_value(stores, |stored| {
+        if stored.location == "state" {
             state_count += 1;
         } else {
             log_count += 1;
@@ -124,17 +124,17 @@ fn print_text(stores: &ReadOnlyStores, out: &mut impl Write) -> Result<(), Stora
         writeln!(
             out,
             "{}\n  layer    {}\n  length   {} bytes\n  written  log entry {}{}",
-            row.name,
-            row.layer,
-            row.value.len(),
-            row.log_index,
-            if row.location == "log" {
+            stored.name,
+            stored.layer,
+            stored.value.len(),
+            stored.log_index,
+            if stored.location == "log" {
                 ", not yet in the state"
             } else {
                 ""
             },
         )?;
-        print_hex_dump(&row.value, out)?;
+        print_hex_dump(&stored.value, out)?;
         Ok(writeln!(out)?)
     })?;
 
@@ -147,15 +147,15 @@ fn print_text(stores: &ReadOnlyStores, out: &mut impl Write) -> Result<(), Stora
 
 fn print_json(stores: &ReadOnlyStores, out: &mut impl Write) -> Result<(), StorageInspectError> {
     let mut separator = "[\n";
-    for_each_row(stores, |row| {
+    for_each_value(stores, |stored| {
         let object = json!({
-            "place": row.location,
-            "key": row.name,
-            "key_hex": hex::encode(&row.key),
-            "layer": row.layer,
-            "length": row.value.len(),
-            "log_index": row.log_index,
-            "value_hex": hex::encode(&row.value),
+            "place": stored.location,
+            "key": stored.name,
+            "key_hex": hex::encode(&stored.key),
+            "layer": stored.layer,
+            "length": stored.value.len(),
+            "log_index": stored.log_index,
+            "value_hex": hex::encode(&stored.value),
         });
         write!(out, "{separator}{object}")?;
         separator = ",\n";

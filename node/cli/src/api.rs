@@ -137,7 +137,7 @@ impl std::fmt::Display for CliRequestError {
                 }
             }
             Self::NotJson { url } => write!(f, "the response from {url} is not JSON"),
-            Self::Preview(line) => f.write_str(line),
+            Self::Preview(preview) => f.write_str(preview),
         }
     }
 }
@@ -146,7 +146,7 @@ impl CliRequestError {
     /// Converts this into a command's error, with `context` before the message, as in `Error reading x: …`.
     pub fn with_context(self, context: &str) -> CliError {
         match self {
-            Self::Preview(line) => CliError::Preview(line),
+            Self::Preview(preview) => CliError::Preview(preview),
             Self::Client { .. } | Self::Status { .. } | Self::NotJson { .. } => {
                 let separator = if context.is_empty() { "" } else { ": " };
                 CliError::Remote(format!("{context}{separator}{self}"))
@@ -318,15 +318,15 @@ impl CliClient {
             source,
         };
         let headers = self.request_headers(&method).map_err(client_error)?;
-        let bytes = Bytes::from(body.unwrap_or_default());
+        let request_body = Bytes::from(body.unwrap_or_default());
 
         if let Some(last) = self.last_sent_at {
             std::thread::sleep(self.min_request_interval.saturating_sub(last.elapsed()));
         }
         self.last_sent_at = Some(Instant::now());
 
-        let sending = Box::pin(self.client.send(&method, &url, &headers, &bytes));
-        let response = self.runtime.block_on(sending).map_err(client_error)?;
+        let request = Box::pin(self.client.send(&method, &url, &headers, &request_body));
+        let response = self.runtime.block_on(request).map_err(client_error)?;
         let body = response.body().clone();
         check_status(method, url, response).map(|()| body)
     }
@@ -360,8 +360,8 @@ impl CliClient {
             source,
         };
         let headers = self.request_headers(&Method::GET).map_err(client_error)?;
-        let receiving = Box::pin(self.client.tail(&url, &headers, sink));
-        match self.runtime.block_on(stop.run_until_cancelled(receiving)) {
+        let request = Box::pin(self.client.tail(&url, &headers, sink));
+        match self.runtime.block_on(stop.run_until_cancelled(request)) {
             Some(response) => {
                 check_status(Method::GET, url.clone(), response.map_err(client_error)?)
             }
@@ -386,8 +386,8 @@ impl CliClient {
             source,
         };
         let headers = self.request_headers(&Method::GET).map_err(client_error)?;
-        let receiving = Box::pin(self.client.download(&url, &headers, sink));
-        let response = self.runtime.block_on(receiving).map_err(client_error)?;
+        let request = Box::pin(self.client.download(&url, &headers, sink));
+        let response = self.runtime.block_on(request).map_err(client_error)?;
         check_status(Method::GET, url.clone(), response)
     }
 
@@ -411,8 +411,8 @@ impl CliClient {
             source,
         };
         let headers = self.request_headers(&Method::POST).map_err(client_error)?;
-        let sending = Box::pin(self.client.upload(&url, &headers, file));
-        let response = self.runtime.block_on(sending).map_err(client_error)?;
+        let request = Box::pin(self.client.upload(&url, &headers, file));
+        let response = self.runtime.block_on(request).map_err(client_error)?;
         check_status(Method::POST, url.clone(), response.clone()).map(|()| response)
     }
 
@@ -420,7 +420,7 @@ impl CliClient {
     pub(crate) fn upload_stream(
         &mut self,
         target: &str,
-        open: &(dyn Fn() -> Receiver<std::io::Result<Bytes>> + Sync),
+        open_body: &(dyn Fn() -> Receiver<std::io::Result<Bytes>> + Sync),
         on_progress: &mut dyn FnMut(),
     ) -> Result<http::Response<Bytes>, CliRequestError> {
         let url = self.url(target);
@@ -431,10 +431,10 @@ impl CliClient {
         };
         let headers = self.request_headers(&Method::POST).map_err(client_error)?;
 
-        let mut sending = Box::pin(self.client.upload_stream(&url, &headers, open));
+        let mut request = Box::pin(self.client.upload_stream(&url, &headers, open_body));
         let response = self.runtime.block_on(async {
             loop {
-                let outcome = tokio::time::timeout(PROGRESS_INTERVAL, &mut sending).await;
+                let outcome = tokio::time::timeout(PROGRESS_INTERVAL, &mut request).await;
                 on_progress();
                 if let Ok(response) = outcome {
                     break response;
@@ -455,8 +455,8 @@ impl CliClient {
             source,
         };
         let headers = self.request_headers(&Method::POST).map_err(client_error)?;
-        let sending = Box::pin(self.client.send(&Method::POST, &url, &headers, body));
-        let response = self.runtime.block_on(sending).map_err(client_error)?;
+        let request = Box::pin(self.client.send(&Method::POST, &url, &headers, body));
+        let response = self.runtime.block_on(request).map_err(client_error)?;
         let body = response.body().clone();
         check_status(Method::POST, url, response).map(|()| body)
     }

@@ -97,7 +97,7 @@ pub struct AuthHelpCommand {
 
 impl RunCommand for AuthHelpCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        if let Some(text) = login::usage(&self.named) {
+        if let Some(text) = login::login_help(&self.named) {
             return cx.print(&text);
         }
 
@@ -117,7 +117,7 @@ impl RunCommand for AuthHelpCommand {
             )));
         };
 
-        match login::usage(kind) {
+        match login::login_help(kind) {
             Some(text) => cx.print(&text),
             None => Err(login::unknown_method_error(kind)),
         }

@@ -190,11 +190,11 @@ impl RunCommand for AutopilotStateCommand {
         if cx.format == OutputFormat::Table {
             return cx.print(&render_state(&state));
         }
-        response::print_structured(cx, &state_fields(&state))
+        response::print_structured(cx, &structured_state(&state))
     }
 }
 
-fn state_fields(state: &Value) -> OrderedObject {
+fn structured_state(state: &Value) -> OrderedObject {
     let field = |name: &str| state.get(name).cloned().unwrap_or_default();
     let mut servers = OrderedObject::default();
     for (name, server) in state

@@ -89,12 +89,16 @@ impl RunCommand for OperatorInitCommand {
             .unwrap_or_default();
         let is_auto_unseal = seal_status.get("recovery_seal") == Some(&Value::Bool(true));
         // The default split applies to the recovery key with auto-unseal, and otherwise to the unseal key.
-        let only_if = |applies: bool, number: u32| if applies { number } else { 0 };
-        let shares = self.key_shares.unwrap_or(only_if(!is_auto_unseal, 5));
-        let threshold = self.key_threshold.unwrap_or(only_if(!is_auto_unseal, 3));
-        let recovery_shares = self.recovery_shares.unwrap_or(only_if(is_auto_unseal, 5));
+        let default_if = |applies: bool, number: u32| if applies { number } else { 0 };
+        let shares = self.key_shares.unwrap_or(default_if(!is_auto_unseal, 5));
+        let threshold = self.key_threshold.unwrap_or(default_if(!is_auto_unseal, 3));
+        let recovery_shares = self
+            .recovery_shares
+            .unwrap_or(default_if(is_auto_unseal, 5));
         let has_recovery = is_auto_unseal && recovery_shares > 0;
-        let recovery_threshold = self.recovery_threshold.unwrap_or(only_if(has_recovery, 3));
+        let recovery_threshold = self
+            .recovery_threshold
+            .unwrap_or(default_if(has_recovery, 3));
 
         let mut body = json!({
             "secret_shares": shares,
@@ -157,7 +161,7 @@ impl RunCommand for OperatorInitCommand {
 fn render_init_response(
     response: &Value,
     [shares, threshold]: [u32; 2],
-    recovery: [u32; 2],
+    recovery_split: [u32; 2],
 ) -> String {
     let mut text = String::new();
     let keys = |name: &str| -> Vec<String> {
@@ -182,14 +186,14 @@ fn render_init_response(
         "\nInitial Root Token: {token}\n\nSuccess! Vault is initialized\n\n"
     ));
 
-    if unseal_keys.is_empty() && recovery == [0, 0] {
+    if unseal_keys.is_empty() && recovery_split == [0, 0] {
         text.push_str(
             "No recovery shares were generated. Generate them with \
              \"strongroom operator rotate-keys -target=recovery -init\"\n\
              before the root token is lost or revoked.\n",
         );
     } else if unseal_keys.is_empty() {
-        let [shares, threshold] = recovery;
+        let [shares, threshold] = recovery_split;
         text.push_str(&format!(
             "The recovery key is split into {shares} shares, \
              of which any {threshold} reconstruct it.\n\

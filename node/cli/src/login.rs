@@ -158,7 +158,7 @@ fn find_login_method(name: &str) -> Option<&'static LoginMethod> {
 }
 
 /// Returns the login instructions for the auth method of type `name`; `None` if it is not supported.
-pub(crate) fn usage(name: &str) -> Option<String> {
+pub(crate) fn login_help(name: &str) -> Option<String> {
     let method = find_login_method(name)?;
     let mut text = format!("Usage: strongroom login -method={name} [K=V...]\n\nParameters:\n");
     for (parameter, description) in method.parameters {

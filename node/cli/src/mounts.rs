@@ -28,7 +28,7 @@ pub(crate) enum MountCommandKind {
 }
 
 impl MountCommandKind {
-    fn name(self) -> &'static str {
+    fn display_name(self) -> &'static str {
         match self {
             Self::Secrets => "secrets engine",
             Self::Auth => "auth method",
@@ -193,7 +193,7 @@ pub(crate) fn enable(
         .map_err(|error| error.with_context(&context))?;
     response::print_warnings(cx, &response.unwrap_or_default());
 
-    let name = kind.name();
+    let name = kind.display_name();
     // Vault's wording: "the kv secrets engine", but "userpass auth method".
     let article = if kind == MountCommandKind::Secrets {
         "the "
@@ -260,7 +260,7 @@ pub(crate) fn send_tune(
     body: &Value,
 ) -> Result<(), CliError> {
     let path = sanitize_path(path);
-    let name = kind.name();
+    let name = kind.display_name();
     let endpoint = format!("sys/mounts/{}/tune", kind.qualified_path(&path));
     let response = cx
         .api()?
@@ -288,7 +288,7 @@ pub(crate) fn disable(
     args: &DisableMountArgs,
 ) -> Result<(), CliError> {
     let path = sanitize_path(&args.path);
-    let name = kind.name();
+    let name = kind.display_name();
     cx.api()?
         .call(Method::DELETE, &format!("{}/{path}", kind.endpoint()), None)
         .map_err(|error| error.with_context(&format!("Error disabling {name} at {path}/")))?;
@@ -318,7 +318,7 @@ pub(crate) fn remount(
 ) -> Result<(), CliError> {
     let [from, to] = [&args.source, &args.destination]
         .map(|path| format!("{}/", kind.qualified_path(&sanitize_path(path))));
-    let operation = format!("moving {} {from} to {to}", kind.name());
+    let operation = format!("moving {} {from} to {to}", kind.display_name());
     let mut api = cx.api()?;
     let response = api
         .call(
@@ -414,7 +414,7 @@ pub(crate) fn list(
     let response = cx
         .api()?
         .get(kind.endpoint())
-        .map_err(|error| error.with_context(&format!("Error listing {}s", kind.name())))?
+        .map_err(|error| error.with_context(&format!("Error listing {}s", kind.display_name())))?
         .unwrap_or_default();
     let mounts: BTreeMap<&String, &Value> = response
         .get("data")
@@ -457,7 +457,7 @@ pub(crate) fn list(
 
 fn ordered_mount_fields(mount: &Value) -> OrderedObject {
     let mut fields = OrderedObject::pick(mount, MOUNT_FIELDS);
-    fields.reorder_nested("config", CONFIG_FIELDS);
+    fields.pick_nested("config", CONFIG_FIELDS);
     if mount.get("deprecation_status").is_none() {
         fields.push("deprecation_status", "");
     }

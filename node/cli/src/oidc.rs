@@ -217,7 +217,7 @@ fn accept_before(listener: &TcpListener, deadline: Instant) -> Option<TcpStream>
 struct CallbackRequest {
     method: Method,
     /// The query or the form, with a leading `?`.
-    target: String,
+    query: String,
 }
 
 /// Reads a request to the callback path. Any other request, and an incomplete one, yields `None`.
@@ -238,21 +238,21 @@ fn read_request(stream: impl Read) -> io::Result<Option<CallbackRequest>> {
 
     if line.starts_with("POST /oidc/callback ") {
         // The response mode `form_post`. A form is encoded like a query.
-        let mut target = "?".to_owned();
-        let form_length = reader.take(length).read_to_string(&mut target)?;
+        let mut form = "?".to_owned();
+        let form_length = reader.take(length).read_to_string(&mut form)?;
         if form_length as u64 != length {
             return Ok(None);
         }
         return Ok(Some(CallbackRequest {
             method: Method::POST,
-            target,
+            query: form,
         }));
     }
     let rest = line.strip_prefix("GET /oidc/callback?");
     let query = rest.and_then(|rest| rest.split(' ').next());
     Ok(query.map(|query| CallbackRequest {
         method: Method::GET,
-        target: format!("?{query}"),
+        query: format!("?{query}"),
     }))
 }
 
@@ -261,15 +261,18 @@ fn parse_callback(
     request: CallbackRequest,
     state: &str,
 ) -> Option<(Method, Vec<(String, String)>)> {
-    let CallbackRequest { method, target } = request;
+    let CallbackRequest {
+        method,
+        query: raw_query,
+    } = request;
     let names = ["state", "code", "error", "id_token"];
     let query: Vec<_> = names
         .iter()
         .filter(|name| method == Method::POST || **name != "id_token")
-        .map(|name| ((*name).to_owned(), query_parameter(&target, name)))
+        .map(|name| ((*name).to_owned(), query_parameter(&raw_query, name)))
         .filter(|(_, value)| !value.is_empty())
         .collect();
-    if query_parameter(&target, "state") != state || query.len() <= 1 {
+    if query_parameter(&raw_query, "state") != state || query.len() <= 1 {
         return None;
     }
     Some((method, query))

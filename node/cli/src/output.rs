@@ -48,7 +48,7 @@ impl OrderedObject {
     }
 
     /// If the field `name` is an object, reduces it to the fields `names`, in that order.
-    pub(crate) fn reorder_nested(&mut self, name: &str, names: &[&str]) {
+    pub(crate) fn pick_nested(&mut self, name: &str, names: &[&str]) {
         for (field, node) in &mut self.0 {
             if let OrderedValue::Plain(value) = node
                 && field == name

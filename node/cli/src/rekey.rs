@@ -35,14 +35,14 @@ impl RunCommand for OperatorRotateKeysCommand {
             RekeyTargetArg::Recovery => "sys/rotate/recovery/",
         };
         let backup_path = format!("{path_prefix}backup");
-        let flavor = RekeyFlavor {
+        let variant = RekeyCommandVariant {
             command: self.args.command_with_target("rotate-keys"),
             operation_noun: "rotation",
             operation_verb: "rotation",
             path_prefix,
             backup_path,
         };
-        self.args.run(cx, &flavor)
+        self.args.run(cx, &variant)
     }
 }
 
@@ -54,14 +54,14 @@ impl RunCommand for OperatorRekeyCommand {
                 ("sys/rekey-recovery-key/", "sys/rekey/recovery-key-backup")
             }
         };
-        let flavor = RekeyFlavor {
+        let variant = RekeyCommandVariant {
             command: self.args.command_with_target("rekey"),
             operation_noun: "rekey",
             operation_verb: "rekeying",
             path_prefix,
             backup_path: backup_path.to_owned(),
         };
-        self.args.run(cx, &flavor)
+        self.args.run(cx, &variant)
     }
 }
 
@@ -118,7 +118,7 @@ struct RekeyArgs {
 }
 
 /// The wording and API paths in which `rotate-keys` and `rekey` differ.
-struct RekeyFlavor {
+struct RekeyCommandVariant {
     /// The command as the user types it after `operator`, for messages.
     command: String,
     /// As in "No rekey is in progress".
@@ -129,7 +129,7 @@ struct RekeyFlavor {
     backup_path: String,
 }
 
-impl RekeyFlavor {
+impl RekeyCommandVariant {
     fn endpoint_path(&self, endpoint: &str) -> String {
         format!("{}{endpoint}", self.path_prefix)
     }
@@ -170,17 +170,21 @@ impl RekeyArgs {
         }
     }
 
-    fn run(self, cx: &mut CommandContext<'_>, flavor: &RekeyFlavor) -> Result<(), CliError> {
-        let operation = flavor.operation_noun;
+    fn run(
+        self,
+        cx: &mut CommandContext<'_>,
+        variant: &RekeyCommandVariant,
+    ) -> Result<(), CliError> {
+        let operation = variant.operation_noun;
         if self.backup_delete {
-            let deleted = cx.api()?.call(Method::DELETE, &flavor.backup_path, None);
+            let deleted = cx.api()?.call(Method::DELETE, &variant.backup_path, None);
             deleted.map_err(|error| {
                 error.with_context(&format!("Error deleting {operation} backed up keys"))
             })?;
             return cx.print("Success! Deleted backed up keys (if they existed)\n");
         }
         if self.backup_retrieve {
-            let backed_up_shares = cx.api()?.get(&flavor.backup_path);
+            let backed_up_shares = cx.api()?.get(&variant.backup_path);
             let backed_up_shares = backed_up_shares
                 .map_err(|error| {
                     error.with_context(&format!("Error retrieving {operation} backed up keys"))
@@ -190,21 +194,25 @@ impl RekeyArgs {
         }
 
         if self.cancel {
-            return self.cancel(cx, flavor);
+            return self.cancel(cx, variant);
         }
         if self.init {
-            return self.start(cx, flavor);
+            return self.start(cx, variant);
         }
 
         let mut api = cx.api()?;
         if self.status {
-            let status = read_status(&mut api, flavor, self.phase())?;
+            let status = read_status(&mut api, variant, self.phase())?;
             return print_status(cx, &status, self.phase());
         }
-        self.submit_share(cx, api, flavor)
+        self.submit_share(cx, api, variant)
     }
 
-    fn cancel(&self, cx: &mut CommandContext<'_>, flavor: &RekeyFlavor) -> Result<(), CliError> {
+    fn cancel(
+        &self,
+        cx: &mut CommandContext<'_>,
+        variant: &RekeyCommandVariant,
+    ) -> Result<(), CliError> {
         let (endpoint, nonce) = match self.phase() {
             RekeyPhase::Authorization => ("init", self.nonce.as_ref()),
             RekeyPhase::Verification => ("verify", None),
@@ -212,28 +220,32 @@ impl RekeyArgs {
         let body = nonce.map(|nonce| json!({ "nonce": nonce }));
         let canceled = cx.api()?.call(
             Method::DELETE,
-            &flavor.endpoint_path(endpoint),
+            &variant.endpoint_path(endpoint),
             body.as_ref(),
         );
         canceled.map_err(|error| {
-            error.with_context(&format!("Error canceling {}", flavor.operation_verb))
+            error.with_context(&format!("Error canceling {}", variant.operation_verb))
         })?;
 
         cx.print(&if self.verify {
             format!(
                 "Success! Discarded the shares provided for verification. \
                  The {} continues with a new verification nonce.\n",
-                flavor.operation_noun
+                variant.operation_noun
             )
         } else {
             format!(
                 "Success! Canceled {} (if it was started)\n",
-                flavor.operation_verb
+                variant.operation_verb
             )
         })
     }
 
-    fn start(&self, cx: &mut CommandContext<'_>, flavor: &RekeyFlavor) -> Result<(), CliError> {
+    fn start(
+        &self,
+        cx: &mut CommandContext<'_>,
+        variant: &RekeyCommandVariant,
+    ) -> Result<(), CliError> {
         let body = json!({
             "secret_shares": self.key_shares,
             "secret_threshold": self.key_threshold,
@@ -243,9 +255,9 @@ impl RekeyArgs {
         });
         let response = cx
             .api()?
-            .call(Method::PUT, &flavor.endpoint_path("init"), Some(&body))
+            .call(Method::PUT, &variant.endpoint_path("init"), Some(&body))
             .map_err(|error| {
-                error.with_context(&format!("Error initializing {}", flavor.operation_verb))
+                error.with_context(&format!("Error initializing {}", variant.operation_verb))
             })?;
         let response = response_data(response);
 
@@ -262,7 +274,7 @@ impl RekeyArgs {
         }
 
         if response.get("complete") == Some(&Value::Bool(true)) {
-            return print_new_shares(cx, &response, flavor);
+            return print_new_shares(cx, &response, variant);
         }
         print_status(cx, &response, RekeyPhase::Authorization)
     }
@@ -272,18 +284,18 @@ impl RekeyArgs {
         self,
         cx: &mut CommandContext<'_>,
         mut api: CliClient,
-        flavor: &RekeyFlavor,
+        variant: &RekeyCommandVariant,
     ) -> Result<(), CliError> {
         let phase = self.phase();
         let status = if api.preview_only {
             Value::Null
         } else {
-            read_status(&mut api, flavor, phase)?
+            read_status(&mut api, variant, phase)?
         };
         if status.get("started") == Some(&Value::Bool(false)) {
             return Err(CliError::Local(format!(
                 "No {} is in progress. Start one by running \"strongroom operator {} -init\".",
-                flavor.operation_noun, flavor.command
+                variant.operation_noun, variant.command
             )));
         }
 
@@ -306,7 +318,7 @@ impl RekeyArgs {
         let body = json!({ "key": share.trim(), "nonce": nonce });
         let endpoint = if self.verify { "verify" } else { "update" };
         let response = api
-            .call(Method::PUT, &flavor.endpoint_path(endpoint), Some(&body))
+            .call(Method::PUT, &variant.endpoint_path(endpoint), Some(&body))
             .map_err(|error| error.with_context("Error posting the share"))?;
         let response = response_data(response);
         if response.get("complete") != Some(&Value::Bool(true)) {
@@ -318,7 +330,7 @@ impl RekeyArgs {
             cx.print_stderr(&format!("WARNING! {}", display_value(warning)));
         }
         if !self.verify {
-            return print_new_shares(cx, &response, flavor);
+            return print_new_shares(cx, &response, variant);
         }
         if cx.format != OutputFormat::Table {
             return response::print_structured(
@@ -329,23 +341,23 @@ impl RekeyArgs {
         cx.print(&format!(
             "Success! The {} is complete: \
              the new shares are valid, and the old ones are invalid.\n",
-            flavor.operation_noun
+            variant.operation_noun
         ))
     }
 }
 
 fn read_status(
     api: &mut CliClient,
-    flavor: &RekeyFlavor,
+    variant: &RekeyCommandVariant,
     phase: RekeyPhase,
 ) -> Result<Value, CliError> {
     let endpoint = match phase {
         RekeyPhase::Authorization => "init",
         RekeyPhase::Verification => "verify",
     };
-    let status = api.get(&flavor.endpoint_path(endpoint));
+    let status = api.get(&variant.endpoint_path(endpoint));
     let status = status.map_err(|error| {
-        error.with_context(&format!("Error getting {} status", flavor.operation_noun))
+        error.with_context(&format!("Error getting {} status", variant.operation_noun))
     })?;
     Ok(response_data(status))
 }
@@ -425,7 +437,7 @@ fn print_status(
 fn print_new_shares(
     cx: &mut CommandContext<'_>,
     response: &Value,
-    flavor: &RekeyFlavor,
+    variant: &RekeyCommandVariant,
 ) -> Result<(), CliError> {
     if cx.format != OutputFormat::Table {
         return response::print_structured(cx, &OrderedObject::pick(response, NEW_SHARES_FIELDS));
@@ -461,7 +473,7 @@ fn print_new_shares(
             "The server has stored a backup of these encrypted shares. \
              Print it with \"strongroom operator {0} -backup-retrieve\",\n\
              or delete it with \"strongroom operator {0} -backup-delete\".\n\n",
-            flavor.command
+            variant.command
         ));
     }
 
@@ -480,7 +492,7 @@ fn print_new_shares(
              The new shares replace the old ones \
              when a threshold of them has been verified with:\n\n  \
              strongroom operator {} -verify -nonce={nonce}\n",
-            flavor.command
+            variant.command
         ));
     }
     cx.print(&text)

@@ -65,7 +65,7 @@ impl RunCommand for OperatorReplaceCommand {
                 cx.print(&format!("Starting {new}\n"))?;
                 run_shell_command(&self.start, new)?;
             }
-            self.wait_until(|| check_can_unseal(api, new))?;
+            self.wait_until(|| check_restart(api, new))?;
         }
 
         for (old, new) in self
@@ -75,7 +75,7 @@ impl RunCommand for OperatorReplaceCommand {
         {
             self.wait_until(|| {
                 self.check_can_retire(&read_members(api)?, old, new)
-                    .and_then(|()| check_can_unseal(api, new))
+                    .and_then(|()| check_restart(api, new))
             })?;
             cx.print(&format!(
                 "Retiring {old}: {new} has taken over and can unseal\n"
@@ -123,10 +123,10 @@ impl OperatorReplaceCommand {
         let successor_is_voter = members
             .get(new)
             .is_some_and(|new| new.status != "non-voter");
-        let is_read_replica = members
+        let is_permanent_non_voter = members
             .get(old)
             .is_some_and(|old| old.node_type == "read-replica");
-        if successor_is_voter || is_read_replica {
+        if successor_is_voter || is_permanent_non_voter {
             return Ok(());
         }
         Err(format!(
@@ -181,7 +181,7 @@ fn read_members(api: &mut CliClient) -> Result<ReplacementMemberMap, String> {
 }
 
 /// Fails unless `node` has joined and passes its restart check. A node that is unsealed manually passes without proving that it can unseal.
-fn check_can_unseal(api: &mut CliClient, node: &str) -> Result<(), String> {
+fn check_restart(api: &mut CliClient, node: &str) -> Result<(), String> {
     if !read_members(api)?.contains_key(node) {
         return Err(format!("{node} has not joined; check its log"));
     }

@@ -66,8 +66,8 @@ pub(crate) fn ordered_envelope(response: &Value) -> OrderedObject {
             fields.push(name, value);
         }
     }
-    fields.reorder_nested("auth", AUTH_FIELDS);
-    fields.reorder_nested("wrap_info", WRAP_INFO_FIELDS);
+    fields.pick_nested("auth", AUTH_FIELDS);
+    fields.pick_nested("wrap_info", WRAP_INFO_FIELDS);
     fields
 }
 

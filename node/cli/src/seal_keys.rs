@@ -114,17 +114,17 @@ impl RunCommand for SealCancelCommand {
 }
 
 fn read_seal_keys(cx: &mut CommandContext<'_>) -> Result<Value, CliError> {
-    const CONTEXT: &str = "Error listing the seal keys";
+    const ERROR_CONTEXT: &str = "Error listing the seal keys";
     let mut api = cx.api()?;
     api.disable_wrapping();
     let response = api
         .get(SEAL_KEYS_PATH)
-        .map_err(|error| error.with_context(CONTEXT))?;
+        .map_err(|error| error.with_context(ERROR_CONTEXT))?;
     let data = response.and_then(|mut response| response.get_mut("data").map(Value::take));
     data.filter(|data| data.get("keys").is_some())
         .ok_or_else(|| {
             CliError::Remote(format!(
-                "{CONTEXT}: the node has no {SEAL_KEYS_PATH}. \
+                "{ERROR_CONTEXT}: the node has no {SEAL_KEYS_PATH}. \
              Either it runs version 0.1.0, or the request was sent to a namespace"
             ))
         })

@@ -125,17 +125,17 @@ fn render_report(report: &Value) -> String {
     let mounts = array_field(report, "mounts").iter().flat_map(mount_rows);
     let key_columns = ["Seal", "Label", "Version", "State", "Mechanism", "Location"];
     let algorithms = array_field(report, "algorithms").iter().map(|algorithm| {
-        let users: Vec<_> = array_field(algorithm, "used_by")
+        let used_by: Vec<_> = array_field(algorithm, "used_by")
             .iter()
             .map(display_value)
             .collect();
-        let mut users = users.join(", ");
-        if users.is_empty() {
-            users = "every cluster".to_owned();
+        let mut used_by = used_by.join(", ");
+        if used_by.is_empty() {
+            used_by = "every cluster".to_owned();
         }
         vec![
             display_field(algorithm, "name"),
-            users,
+            used_by,
             display_field(algorithm, "purpose"),
         ]
     });

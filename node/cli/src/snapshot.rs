@@ -286,7 +286,7 @@ impl SnapshotRestoreCommand {
     }
 
     fn verify(&self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        const FAILED: &str = "Error verifying the snapshot";
+        const ERROR_CONTEXT: &str = "Error verifying the snapshot";
         let target = format!(
             "{SNAPSHOT_VERIFY_PATH}?force={}&allow_data_loss={}",
             self.force, self.allow_data_loss
@@ -299,12 +299,12 @@ impl SnapshotRestoreCommand {
                     "The node or its leader runs version 0.1.0, which cannot verify snapshots",
                 );
             }
-            error.with_context(FAILED)
+            error.with_context(ERROR_CONTEXT)
         })?;
 
         let response: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         let Some(nodes) = response.pointer("/data/nodes") else {
-            let reason = format!("{FAILED}: the server's response is not a report");
+            let reason = format!("{ERROR_CONTEXT}: the server's response is not a report");
             return Err(CliError::Remote(reason));
         };
         if cx.format != OutputFormat::Table {
@@ -389,7 +389,7 @@ impl RunCommand for SnapshotInspectCommand {
         let file = File::open(&self.file).map_err(|error| read_error(&error))?;
         let mut collector = Collector::new();
         let (snapshot, categories) =
-            count_keys(file, &mut collector).map_err(|error| read_error(&error))?;
+            count_entries(file, &mut collector).map_err(|error| read_error(&error))?;
 
         // The needed keys of a newer version's snapshot may be unknown, but the rest is still printed.
         let needs = collector.finish();
@@ -415,41 +415,45 @@ impl RunCommand for SnapshotInspectCommand {
 
 /// The number and total size in bytes of a snapshot's entries of one kind.
 #[derive(Default)]
-struct SnapshotKeyCategory {
+struct SnapshotEntryCategory {
     name: &'static str,
     count: u64,
     size: u64,
 }
 
 /// Reads and verifies the whole snapshot, and counts its entries by category. `collector` records which seal keys their values need.
-fn count_keys(
+fn count_entries(
     file: File,
     collector: &mut Collector,
-) -> Result<(Whole, Vec<SnapshotKeyCategory>), ArchiveError> {
-    let kind = |name| SnapshotKeyCategory {
+) -> Result<(Whole, Vec<SnapshotEntryCategory>), ArchiveError> {
+    let category = |name| SnapshotEntryCategory {
         name,
-        ..SnapshotKeyCategory::default()
+        ..SnapshotEntryCategory::default()
     };
-    let mut encrypted = kind("(encrypted names)");
-    let mut core = kind("core");
-    let snapshot = archive::read(file, |_, row| {
-        collector.add(&row.key, &row.value);
-        let kind = match describe_key(&row.key) {
+    let mut encrypted = category("(encrypted names)");
+    let mut core = category("core");
+    let snapshot = archive::read(file, |_, entry| {
+        collector.add(&entry.key, &entry.value);
+        let category = match describe_key(&entry.key) {
             StoredKeyName::Core(_) => &mut core,
             StoredKeyName::Encrypted(_) | StoredKeyName::Unknown => &mut encrypted,
         };
-        kind.count += 1;
-        kind.size += (row.key.len() + row.value.len()) as u64;
+        category.count += 1;
+        category.size += (entry.key.len() + entry.value.len()) as u64;
         Ok(())
     })?;
     Ok((snapshot, vec![encrypted, core]))
 }
 
-fn inspection_json(snapshot: &Whole, categories: &[SnapshotKeyCategory], keys: &Value) -> Value {
+fn inspection_json(
+    snapshot: &Whole,
+    categories: &[SnapshotEntryCategory],
+    needed_keys: &Value,
+) -> Value {
     let meta = &snapshot.meta;
     let stats: Vec<Value> = categories
         .iter()
-        .map(|kind| json!({ "Name": kind.name, "Count": kind.count, "Size": kind.size }))
+        .map(|category| json!({ "Name": category.name, "Count": category.count, "Size": category.size }))
         .collect();
     json!({
         "Meta": {
@@ -460,14 +464,18 @@ fn inspection_json(snapshot: &Whole, categories: &[SnapshotKeyCategory], keys: &
             "Version": meta.version,
         },
         "StatsKV": stats,
-        "TotalCountKV": categories.iter().map(|kind| kind.count).sum::<u64>(),
-        "TotalSizeKV": categories.iter().map(|kind| kind.size).sum::<u64>(),
+        "TotalCountKV": categories.iter().map(|category| category.count).sum::<u64>(),
+        "TotalSizeKV": categories.iter().map(|category| category.size).sum::<u64>(),
         "Strongroom": meta.strongroom,
-        "NeededKeys": keys,
+        "NeededKeys": needed_keys,
     })
 }
 
-fn inspection_text(snapshot: &Whole, categories: &[SnapshotKeyCategory], keys: &Value) -> String {
+fn inspection_text(
+    snapshot: &Whole,
+    categories: &[SnapshotEntryCategory],
+    needed_keys: &Value,
+) -> String {
     let meta = &snapshot.meta;
     let cluster_meta = &meta.strongroom;
     let mut summary = vec![
@@ -488,7 +496,7 @@ fn inspection_text(snapshot: &Whole, categories: &[SnapshotKeyCategory], keys: &
     ];
 
     for key in &cluster_meta.seal_keys {
-        let is_unneeded = keys.as_array().is_some_and(|needed| {
+        let is_unneeded = needed_keys.as_array().is_some_and(|needed| {
             let is_same =
                 |needed_key: &Value| needed_key.get("version") == Some(&key.version.into());
             !needed.iter().any(is_same)
@@ -513,16 +521,16 @@ fn inspection_text(snapshot: &Whole, categories: &[SnapshotKeyCategory], keys: &
         row([" Key Name", "Count", "Size"]),
         row([" ----", "----", "----"]),
     ];
-    for kind in categories {
-        let name = format!(" {}", kind.name);
+    for category in categories {
+        let name = format!(" {}", category.name);
         rows.push(row([
             &name,
-            &kind.count.to_string(),
-            &format_size(kind.size),
+            &category.count.to_string(),
+            &format_size(category.size),
         ]));
     }
     rows.push(row([" ----", "----", " "]));
-    let total = categories.iter().map(|kind| kind.size).sum();
+    let total = categories.iter().map(|category| category.size).sum();
     rows.push(row([" Total Size", " ", &format_size(total)]));
     text.push('\n');
     text.push_str(&render_columns(&rows));

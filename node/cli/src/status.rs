@@ -116,11 +116,11 @@ fn is_true(object: &Value, field: &str) -> bool {
 fn status_fields(seal_status: &Value, leader: &Value) -> OrderedObject {
     let mut fields = OrderedObject::pick(seal_status, SEAL_FIELDS);
     let highly_available = ha_enabled(seal_status, leader);
-    let mut cluster = OrderedObject::pick(leader, LEADER_FIELDS);
-    if cluster.0.is_empty() {
-        cluster.push("ha_enabled", highly_available);
+    let mut leader_fields = OrderedObject::pick(leader, LEADER_FIELDS);
+    if leader_fields.0.is_empty() {
+        leader_fields.push("ha_enabled", highly_available);
     }
-    fields.0.extend(cluster.0);
+    fields.0.extend(leader_fields.0);
     fields
 }
 
@@ -138,14 +138,14 @@ fn status_rows(seal_status: &Value, leader: &Value) -> Vec<(String, String)> {
     let mut rows: Vec<(String, String)> = Vec::new();
     let mut add = |name: &str, value: String| rows.push((name.to_owned(), value));
 
-    let recovery = is_true(seal_status, "recovery_seal");
+    let has_recovery_seal = is_true(seal_status, "recovery_seal");
     add("Seal Type", field("type"));
-    if recovery {
+    if has_recovery_seal {
         add("Recovery Seal Type", field("recovery_seal_type"));
     }
     add("Initialized", field("initialized"));
     add("Sealed", field("sealed"));
-    let shares = if recovery {
+    let shares = if has_recovery_seal {
         "Total Recovery Shares"
     } else {
         "Total Shares"

@@ -200,10 +200,10 @@ fn is_transient_failure(response: &Response<Bytes>) -> bool {
     let status = response.status();
     let is_transient = status == StatusCode::PRECONDITION_FAILED
         || (status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED);
-    is_transient && !contains(response.body(), b"Vault is sealed")
+    is_transient && !contains_bytes(response.body(), b"Vault is sealed")
 }
 
-fn contains(haystack: &[u8], needle: &[u8]) -> bool {
+fn contains_bytes(haystack: &[u8], needle: &[u8]) -> bool {
     haystack
         .windows(needle.len())
         .any(|window| window == needle)

@@ -67,7 +67,7 @@ impl OutboundProxies {
     }
 
     /// Drops `VAULT_PROXY_ADDR`, for requests to a server other than the one at `VAULT_ADDR`.
-    pub fn standard_only(self) -> Self {
+    pub fn without_vault_proxy(self) -> Self {
         Self {
             all_requests: None,
             ..self

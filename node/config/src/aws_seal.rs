@@ -12,18 +12,18 @@ use crate::{AwsKmsKey, seal_reader::SealStanzaReader};
 settings! {
     table:
     /// ID, ARN or alias (`alias/NAME`) of a symmetric KMS key
-    KMS_KEY_ID = Setting::described("kms_key_id", "required").plain_env(&["AWSKMS_WRAPPER_KEY_ID"]).env("AWSKMS_SEAL_KEY_ID");
+    KMS_KEY_ID = Setting::described("kms_key_id", "required").unprefixed_env(&["AWSKMS_WRAPPER_KEY_ID"]).env("AWSKMS_SEAL_KEY_ID");
     /// Region of the key
     REGION = Setting::described("region", "that of the ARN, the profile or the instance, else `us-east-1`")
-        .plain_env(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
+        .unprefixed_env(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
     /// URL of the KMS API, such as a VPC endpoint or a FIPS endpoint
-    ENDPOINT = Setting::described("endpoint", "that of the region").plain_env(&["AWSKMS_ENDPOINT", "AWS_KMS_ENDPOINT"]);
+    ENDPOINT = Setting::described("endpoint", "that of the region").unprefixed_env(&["AWSKMS_ENDPOINT", "AWS_KMS_ENDPOINT"]);
     /// Access key ID, or `file://PATH` or `env://NAME`
-    ACCESS_KEY = Setting::described("access_key", "the machine's credentials").plain_env(&["AWS_ACCESS_KEY_ID"]);
+    ACCESS_KEY = Setting::described("access_key", "the machine's credentials").unprefixed_env(&["AWS_ACCESS_KEY_ID"]);
     /// Secret access key, or `file://PATH` or `env://NAME`
-    SECRET_KEY = Setting::described("secret_key", "none").plain_env(&["AWS_SECRET_ACCESS_KEY"]);
+    SECRET_KEY = Setting::described("secret_key", "none").unprefixed_env(&["AWS_SECRET_ACCESS_KEY"]);
     /// Session token of a temporary access key, or `file://PATH` or `env://NAME`
-    SESSION_TOKEN = Setting::described("session_token", "none").plain_env(&["AWS_SESSION_TOKEN"]);
+    SESSION_TOKEN = Setting::described("session_token", "none").unprefixed_env(&["AWS_SESSION_TOKEN"]);
     /// Shared credentials file. It is reread for every request
     SHARED_CREDS_FILENAME = Setting::described("shared_creds_filename", "`~/.aws/credentials`");
     /// Profile in the shared credentials file
@@ -75,8 +75,8 @@ fn configure_credentials(cloud: &mut CloudSealReader<'_>) -> Option<String> {
         cloud.add_error("access_key and secret_key must be set together");
     }
 
-    let has_source = access_key.is_some() || file.is_some() || profile.is_some();
-    let has_token = token_file.is_some()
+    let has_explicit_source = access_key.is_some() || file.is_some() || profile.is_some();
+    let has_token_file = token_file.is_some()
         || cloud
             .reader
             .section
@@ -84,18 +84,18 @@ fn configure_credentials(cloud: &mut CloudSealReader<'_>) -> Option<String> {
             .get(TOKEN_FILE_VARIABLE)
             .is_some();
     let is_web_identity =
-        !has_source && (token_file.is_some() || (has_token && role_arn.is_some()));
+        !has_explicit_source && (token_file.is_some() || (has_token_file && role_arn.is_some()));
 
-    cloud.set_variable("AWS_ACCESS_KEY_ID", access_key);
-    cloud.set_variable("AWS_SECRET_ACCESS_KEY", secret_key);
-    cloud.set_variable("AWS_SESSION_TOKEN", session_token);
-    cloud.set_variable("AWS_SHARED_CREDENTIALS_FILE", file);
-    cloud.set_variable("AWS_PROFILE", profile);
-    cloud.set_variable("AWS_ROLE_SESSION_NAME", session_name);
-    cloud.set_variable(TOKEN_FILE_VARIABLE, token_file);
+    cloud.override_variable("AWS_ACCESS_KEY_ID", access_key);
+    cloud.override_variable("AWS_SECRET_ACCESS_KEY", secret_key);
+    cloud.override_variable("AWS_SESSION_TOKEN", session_token);
+    cloud.override_variable("AWS_SHARED_CREDENTIALS_FILE", file);
+    cloud.override_variable("AWS_PROFILE", profile);
+    cloud.override_variable("AWS_ROLE_SESSION_NAME", session_name);
+    cloud.override_variable(TOKEN_FILE_VARIABLE, token_file);
 
     // Hide the process's own credentials, which the chain would otherwise prefer.
-    if has_source || is_web_identity {
+    if has_explicit_source || is_web_identity {
         cloud.hide_variables(&["AWS_ACCESS_KEY_ID", "AWS_ACCESS_KEY", "AWS_SESSION_TOKEN"]);
     }
     if !is_web_identity {
@@ -110,6 +110,6 @@ fn configure_credentials(cloud: &mut CloudSealReader<'_>) -> Option<String> {
         "AWS_SHARED_CREDENTIALS_FILE",
         "HOME",
     ]);
-    cloud.set_variable("AWS_ROLE_ARN", role_arn);
+    cloud.override_variable("AWS_ROLE_ARN", role_arn);
     None
 }

@@ -93,7 +93,11 @@ impl<'a> CloudSealReader<'a> {
     }
 
     /// Sets a variable for the credential chain, if there is a `value`.
-    pub(super) fn set_variable(&mut self, name: &'static str, value: Option<impl Into<Secret>>) {
+    pub(super) fn override_variable(
+        &mut self,
+        name: &'static str,
+        value: Option<impl Into<Secret>>,
+    ) {
         self.variables
             .extend(value.map(|value| (name, Some(value.into()))));
     }

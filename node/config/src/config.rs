@@ -68,7 +68,7 @@ impl ServerConfig {
     /// All seals as configured at load time. A running node may have reloaded different ones since.
     pub fn seals(&self) -> SealStanzas {
         SealStanzas {
-            first: NamedSealSettings {
+            preferred: NamedSealSettings {
                 name: self.seal_name.clone(),
                 seal: self.seal.clone(),
                 disabled: false,

@@ -292,7 +292,7 @@ fn parse_http_settings(
         timeouts,
         metrics_access,
         hides_replication_status: hides_replication_status.unwrap_or_default(),
-        unauthenticated_recovery: UnauthenticatedShareAccess {
+        unauthenticated_share_access: UnauthenticatedShareAccess {
             for_root_token,
             for_rekey,
         },

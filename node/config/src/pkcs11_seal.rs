@@ -84,12 +84,12 @@ pub(super) fn parse_stanza(
         })
         .unwrap_or(CALL_DEADLINE.default);
 
-    let pin_guard_file = reader.section.with_seal_name(PIN_GUARD_FILE);
+    let pin_guard_file = reader.section.append_seal_name(PIN_GUARD_FILE);
     reader
         .section
         .finish(ignored_settings::PKCS11_SEAL, reader.report);
     Some(SealSettings::Pkcs11(Box::new(HsmSeal {
-        lib: lib?,
+        module_path: lib?,
         module_parameters: module_parameters.map(|text| text.value),
         slot,
         token_label: token_label.map(|label| label.value),

@@ -13,12 +13,12 @@ use super::{pkcs11_seal, pkcs11_settings::LIB};
 
 /// Parses one `seal` stanza of the type `seal_type`. `data_dir` is the directory for the PIN guard; without it, a PKCS#11 seal yields `None` and no error of its own.
 pub(super) fn parse_by_type(
-    label: &str,
+    seal_type: &str,
     section: ConfigSection,
     data_dir: Option<&Path>,
     report: &mut ConfigReport,
 ) -> Option<SealSettings> {
-    match label {
+    match seal_type {
         "pkcs11" => pkcs11_seal::parse_stanza(SealStanzaReader { section, report }, data_dir),
         "static" => static_seal::parse_stanza(SealStanzaReader { section, report })
             .map(SealSettings::Static),

@@ -25,7 +25,9 @@ impl SealStanzaReader<'_> {
         &mut self,
         setting: Setting,
     ) -> Option<WithOrigin<Zeroizing<String>>> {
-        let configured = self.section.take_text(setting.verbatim(), self.report);
+        let configured = self
+            .section
+            .take_secret_text(setting.verbatim(), self.report);
         configured.filter(|text| !text.value.is_empty())
     }
 

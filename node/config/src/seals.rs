@@ -41,7 +41,7 @@ pub struct NamedSealSettings {
 #[derive(Clone, PartialEq)]
 pub struct SealStanzas {
     /// The enabled seal with the lowest `priority` number.
-    pub first: NamedSealSettings,
+    pub preferred: NamedSealSettings,
     /// The other enabled seals by priority, then the disabled ones.
     pub(super) others: Vec<NamedSealSettings>,
     /// See [`crate::ServerConfig::break_glass`].
@@ -50,7 +50,7 @@ pub struct SealStanzas {
 
 impl SealStanzas {
     pub fn iter_named(&self) -> impl Iterator<Item = &NamedSealSettings> {
-        std::iter::once(&self.first).chain(&self.others)
+        std::iter::once(&self.preferred).chain(&self.others)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &SealSettings> {
@@ -120,7 +120,7 @@ pub(super) fn parse_stanzas(
         );
     }
     Some(SealStanzas {
-        first,
+        preferred: first,
         others: named.collect(),
         break_glass,
     })
@@ -243,10 +243,11 @@ fn share_a_library(first: &HsmSeal, second: &HsmSeal) -> bool {
         return false;
     }
     let file_id = |seal: &HsmSeal| {
-        seal.lib
+        seal.module_path
             .metadata()
             .ok()
             .map(|file| (file.dev(), file.ino()))
     };
-    first.lib == second.lib || file_id(first).is_some_and(|id| Some(id) == file_id(second))
+    first.module_path == second.module_path
+        || file_id(first).is_some_and(|id| Some(id) == file_id(second))
 }

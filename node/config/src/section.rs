@@ -73,7 +73,7 @@ impl ConfigSection {
     }
 
     /// Appends `_NAME` to `text` if this section is a named seal.
-    pub(super) fn with_seal_name(&self, text: &str) -> String {
+    pub(super) fn append_seal_name(&self, text: &str) -> String {
         let name = self.seal_name.as_ref();
         name.map_or_else(|| text.to_owned(), |name| format!("{text}_{name}"))
     }
@@ -148,12 +148,12 @@ impl ConfigSection {
         setting: Setting<impl Copy>,
     ) -> Option<WithOrigin<Zeroizing<String>>> {
         let unprefixed = setting.unprefixed_variables.iter().find_map(|name| {
-            let name = self.with_seal_name(name);
+            let name = self.append_seal_name(name);
             self.environment.get(&name).map(|value| (name, value))
         });
         let prefixed = || {
             self.environment
-                .find_prefixed(&self.with_seal_name(setting.variable?))
+                .find_prefixed(&self.append_seal_name(setting.variable?))
         };
         let (name, value) = unprefixed.or_else(prefixed)?;
         Some(WithOrigin::new(
@@ -190,7 +190,7 @@ impl ConfigSection {
                 Zeroizing::new(boolean.to_string()),
                 node.origin,
             )),
-            ConfigValue::Null | ConfigValue::List(_) | ConfigValue::Table(_) => {
+            ConfigValue::Null | ConfigValue::List(_) | ConfigValue::Block(_) => {
                 self.report_type_mismatch(key, &node, "a string", report);
                 None
             }
@@ -198,7 +198,7 @@ impl ConfigSection {
     }
 
     /// Takes a possibly secret string from the file or the environment. Both are always read, so that neither hides an error in the other.
-    pub(super) fn take_text(
+    pub(super) fn take_secret_text(
         &mut self,
         setting: Setting<impl Copy>,
         report: &mut ConfigReport,
@@ -215,7 +215,7 @@ impl ConfigSection {
         setting: Setting<impl Copy>,
         report: &mut ConfigReport,
     ) -> Option<WithOrigin<String>> {
-        self.take_text(setting, report)
+        self.take_secret_text(setting, report)
             .map(|text| WithOrigin::new((*text.value).clone(), text.origin))
             .filter(|text| !text.value.is_empty())
     }
@@ -326,7 +326,7 @@ impl ConfigSection {
         for entry in self.take_all(key) {
             for node in flatten(entry.node) {
                 match node.value {
-                    ConfigValue::Table(entries) => {
+                    ConfigValue::Block(entries) => {
                         blocks.push(WithOrigin::new(entries, node.origin))
                     }
                     ConfigValue::Null => {}
@@ -418,7 +418,7 @@ fn collect_labelled_blocks(
 ) {
     for node in flatten(entry.node) {
         match node.value {
-            ConfigValue::Table(entries) => blocks.push(LabelledBlock {
+            ConfigValue::Block(entries) => blocks.push(LabelledBlock {
                 label: entry.name.clone(),
                 origin: entry.origin.clone(),
                 entries,
@@ -445,7 +445,7 @@ fn flatten(node: ConfigNode) -> Vec<ConfigNode> {
         | ConfigValue::Bool(_)
         | ConfigValue::Number(_)
         | ConfigValue::Text(_)
-        | ConfigValue::Table(_) => {
+        | ConfigValue::Block(_) => {
             vec![node]
         }
     }

@@ -57,7 +57,7 @@ impl<T: Copy> Setting<T> {
     }
 
     /// Adds variables by their full names. They take precedence over the file.
-    pub(super) const fn plain_env(mut self, variables: &'static [&'static str]) -> Self {
+    pub(super) const fn unprefixed_env(mut self, variables: &'static [&'static str]) -> Self {
         self.unprefixed_variables = variables;
         self
     }

@@ -341,7 +341,7 @@ fn take_redundancy_zone(section: &mut ConfigSection, report: &mut ConfigReport) 
     let Some(configured) = section.take_string(AUTOPILOT_REDUNDANCY_ZONE, report) else {
         return String::new();
     };
-    if let Err(reason) = validate_name(&configured.value) {
+    if let Err(reason) = validate_node_id_or_zone(&configured.value) {
         report.add_error(
             &configured.origin,
             format!("{}: autopilot_redundancy_zone {reason}", section.title),
@@ -398,7 +398,7 @@ fn resolve_node_id(
     report: &mut ConfigReport,
 ) -> Option<ResolvedNodeId> {
     if let Some(configured) = section.take_string(NODE_ID, report) {
-        if let Err(reason) = validate_name(&configured.value) {
+        if let Err(reason) = validate_node_id_or_zone(&configured.value) {
             report.add_error(
                 &configured.origin,
                 format!("{}: node_id {reason}", section.title),
@@ -413,7 +413,7 @@ fn resolve_node_id(
 
     let id_file = data_dir?.join(NODE_ID_FILE);
     match std::fs::read_to_string(&id_file) {
-        Ok(text) if validate_name(text.trim()).is_ok() => Some(ResolvedNodeId {
+        Ok(text) if validate_node_id_or_zone(text.trim()).is_ok() => Some(ResolvedNodeId {
             id: text.trim().to_owned(),
             needs_persisting: false,
         }),
@@ -446,7 +446,7 @@ fn resolve_node_id(
     }
 }
 
-fn validate_name(name: &str) -> Result<(), &'static str> {
+fn validate_node_id_or_zone(name: &str) -> Result<(), &'static str> {
     if name.is_empty() || name.len() > MAX_NODE_ID_BYTES {
         return Err("must be 1 to 256 characters long");
     }
@@ -481,7 +481,7 @@ fn take_join_target(
     report: &mut ConfigReport,
 ) -> Option<RetryJoinTarget> {
     let address = section.take_string(LEADER_API_ADDR, report);
-    let auto_join = section.take_text(AUTO_JOIN, report);
+    let auto_join = section.take_secret_text(AUTO_JOIN, report);
 
     let scheme = section.take_string(AUTO_JOIN_SCHEME, report);
     if let Some(scheme) = &scheme
@@ -583,7 +583,7 @@ fn take_pem(
     report: &mut ConfigReport,
 ) -> Option<WithOrigin<PemSource>> {
     let inline = section
-        .take_text(inline_setting, report)
+        .take_secret_text(inline_setting, report)
         .filter(|text| !text.value.is_empty());
     let file = section.take_string(file_setting, report);
 

@@ -42,7 +42,7 @@ pub(super) enum ConfigValue {
     Number(ConfigNumber),
     Text(Zeroizing<String>),
     List(Vec<ConfigNode>),
-    Table(Vec<ConfigEntry>),
+    Block(Vec<ConfigEntry>),
 }
 
 /// A number, kept as zeroizing text because it may be a secret.
@@ -69,7 +69,7 @@ impl ConfigValue {
             Self::Number(_) => "a number",
             Self::Text(_) => "a string",
             Self::List(_) => "a list",
-            Self::Table(_) => "a block",
+            Self::Block(_) => "a block",
         }
     }
 }
@@ -153,9 +153,9 @@ impl HclTreeConverter<'_, '_> {
                 ConfigValue::List(nodes.collect())
             }
             hcl::HclValue::Block(entries) if is_attribute && !self.is_json => {
-                ConfigValue::Table(self.convert_entries(last_of_each_key(entries)))
+                ConfigValue::Block(self.convert_entries(last_of_each_key(entries)))
             }
-            hcl::HclValue::Block(entries) => ConfigValue::Table(self.convert_entries(entries)),
+            hcl::HclValue::Block(entries) => ConfigValue::Block(self.convert_entries(entries)),
         };
         ConfigNode { origin, value }
     }

@@ -55,15 +55,15 @@ fn count_records(
     namespaces: &[SourceNamespace],
 ) -> ConversionReport {
     // The path of the mount that each storage folder counts under.
-    let mut owners = std::collections::HashMap::new();
+    let mut mount_path_by_folder = std::collections::HashMap::new();
     for namespace in namespaces {
         let system = namespace.built_in_mount("system");
-        owners
+        mount_path_by_folder
             .extend(system.map(|source_mount| {
                 (namespace.folder.as_str(), source_mount.target.path.as_str())
             }));
         let mounts = namespace.mounts.iter();
-        owners.extend(mounts.map(|source_mount| {
+        mount_path_by_folder.extend(mounts.map(|source_mount| {
             (
                 source_mount.folder.as_str(),
                 source_mount.target.path.as_str(),
@@ -78,7 +78,8 @@ fn count_records(
         // The longest matching folder owns the record.
         let prefix_ends = record.path.rmatch_indices('/').map(|(index, _)| index + 1);
         let mut splits = prefix_ends.filter_map(|end| record.path.split_at_checked(end));
-        let owner = splits.find_map(|(folder, rest)| Some((*owners.get(folder)?, rest)));
+        let owner =
+            splits.find_map(|(folder, rest)| Some((*mount_path_by_folder.get(folder)?, rest)));
         let (mount, path) = owner.unwrap_or(("sys/", &record.path));
 
         if record.status() == ConversionStatus::Pending {

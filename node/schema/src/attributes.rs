@@ -15,17 +15,19 @@ impl AttributeOptions {
             .filter(|candidate| candidate.path().is_ident(name))
         {
             if let Meta::List(list) = &attribute.meta {
-                options.add("", list.tokens.clone());
+                options.add_options("", list.tokens.clone());
             }
         }
         options
     }
 
-    fn add(&mut self, prefix: &str, tokens: TokenStream) {
+    fn add_options(&mut self, prefix: &str, tokens: TokenStream) {
         let tokens: Vec<_> = tokens.into_iter().collect();
         for option in tokens.split(|token| is_punct(token, ',')) {
             match option {
-                [name, TokenTree::Group(inner)] => self.add(&format!("{name}."), inner.stream()),
+                [name, TokenTree::Group(inner)] => {
+                    self.add_options(&format!("{name}."), inner.stream())
+                }
                 [name, equals, value] if is_punct(equals, '=') => {
                     let value = value.to_string().trim_matches('"').to_owned();
                     self.0.push((format!("{prefix}{name}"), value));

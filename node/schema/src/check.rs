@@ -111,19 +111,19 @@ fn rule_violation(
     }
 
     // The flags that `json.rs` writes: `default` (may be absent when read), `omitted` (has `skip_serializing_if`) and `read-only` (never written).
-    let has = |flag| {
+    let has_flag = |flag| {
         declaration
             .value
             .split([',', '('])
             .any(|part| part.trim() == flag)
     };
     match kind {
-        "json" if !has("default") || !(has("omitted") || has("read-only")) => Some(
+        "json" if !has_flag("default") || !(has_flag("omitted") || has_flag("read-only")) => Some(
             "an added field must be absent at its default: use `#[serde(default, \
              skip_serializing_if = …)]`"
                 .to_owned(),
         ),
-        "proto" if has("required") => {
+        "proto" if has_flag("required") => {
             Some("an added field must be absent at its default: it cannot be `required`".to_owned())
         }
         _ => None,
@@ -140,32 +140,36 @@ fn parent_item(item: &str) -> &str {
 fn differences(expected: &SchemaSections, actual: &StoredFormatSchema) -> Vec<String> {
     let mut unpaired: BTreeMap<_, _> = actual.sections.iter().collect();
     let mut pairs = BTreeMap::new();
-    let mut pair = |is_match: &dyn Fn(&str, &SectionItems, &str, &SectionItems) -> bool| {
-        for (name, items) in expected {
-            let mut candidates = unpaired.iter();
-            let matched = candidates.find(|(other, others)| {
-                section_kind(name) == section_kind(other) && is_match(name, items, other, others)
-            });
-            if let Some((&other, &others)) = matched
-                && !pairs.contains_key(name)
-            {
-                pairs.insert(name, others);
-                unpaired.remove(other);
+    let mut pair_sections =
+        |is_match: &dyn Fn(&str, &SectionItems, &str, &SectionItems) -> bool| {
+            for (name, items) in expected {
+                let mut candidates = unpaired.iter();
+                let matched = candidates.find(|(other_name, other_items)| {
+                    section_kind(name) == section_kind(other_name)
+                        && is_match(name, items, other_name, other_items)
+                });
+                if let Some((&other_name, &other_items)) = matched
+                    && !pairs.contains_key(name)
+                {
+                    pairs.insert(name, other_items);
+                    unpaired.remove(other_name);
+                }
             }
-        }
-    };
+        };
 
     // A section that was renamed or moved is recognized by its content; its name is only for readers. The passes go from the strictest match to the loosest, which needs more than two thirds of the items to be equal.
-    pair(&|name, items, other, others| name == other && items == others);
-    pair(&|name, items, other, others| {
-        name_without_number(name) == name_without_number(other) && items == others
+    pair_sections(&|name, items, other_name, other_items| {
+        name == other_name && items == other_items
     });
-    pair(&|name, _, other, _| name == other);
-    pair(&|_, items, _, others| items == others);
-    pair(&|_, items, _, others| {
+    pair_sections(&|name, items, other_name, other_items| {
+        name_without_number(name) == name_without_number(other_name) && items == other_items
+    });
+    pair_sections(&|name, _, other_name, _| name == other_name);
+    pair_sections(&|_, items, _, other_items| items == other_items);
+    pair_sections(&|_, items, _, other_items| {
         let same = items
             .iter()
-            .filter(|(item, value)| others.get(*item) == Some(value));
+            .filter(|(item, value)| other_items.get(*item) == Some(value));
         3 * same.count() > 2 * items.len().max(2)
     });
 

@@ -41,9 +41,9 @@ pub(crate) fn extract(workspace: &ParsedWorkspace, schema: &mut StoredFormatSche
             words.entry(list).or_default().extend(new);
         };
         if !literals.mount_types.is_empty() {
-            add_words(scope::MOUNT_TYPES, &literals.mount_types);
+            add_words(scope::MOUNT_TYPES_LIST, &literals.mount_types);
         }
-        for (list, sources) in scope::WORDS {
+        for (list, sources) in scope::WORD_LISTS {
             if definition.is_listed(sources) {
                 add_words(list, &literals.words);
             }
@@ -52,8 +52,8 @@ pub(crate) fn extract(workspace: &ParsedWorkspace, schema: &mut StoredFormatSche
 
         let module = definition.location.module.get(1..).and_then(<[_]>::last);
         let module = module.map_or("crate", String::as_str);
-        let member = definition.location.crate_label();
-        let name = format!("{member} {module}::{}", definition.qualified_name());
+        let crate_name = definition.location.listed_crate_name();
+        let name = format!("{crate_name} {module}::{}", definition.qualified_name());
         if let Some(value) = constant_value(workspace, definition)
             && is_format_constant(definition, &value)
         {
@@ -106,8 +106,8 @@ pub(crate) fn constant_value(
 
 fn is_format_constant(constant: &ItemDefinition, value: &str) -> bool {
     let mut name = constant.name.split('_');
-    let has_format_name = name.any(|part| scope::CONSTANT_NAMES.contains(&part));
-    let mut prefixes = scope::CONSTANT_PREFIXES.iter();
+    let has_format_name = name.any(|part| scope::CONSTANT_NAME_WORDS.contains(&part));
+    let mut prefixes = scope::CONSTANT_VALUE_PREFIXES.iter();
     // The value must be a single string literal, possibly as the argument of a constructor.
     let string = match value.split('"').collect::<Vec<_>>()[..] {
         [_, string, "" | ")"] => string,
@@ -115,17 +115,17 @@ fn is_format_constant(constant: &ItemDefinition, value: &str) -> bool {
     };
     let matches_rule = (has_format_name && !value.contains("env!"))
         || prefixes.any(|prefix| string.starts_with(prefix));
-    (matches_rule || constant.is_listed(scope::CONSTANTS))
+    (matches_rule || constant.is_listed(scope::EXTRA_CONSTANTS))
         && constant.trait_name.is_empty()
-        && !constant.is_listed(scope::NOT_CONSTANTS)
+        && !constant.is_listed(scope::EXCLUDED_CONSTANTS)
 }
 
 fn is_encoding(function: &ItemDefinition, body: &[String]) -> bool {
     let is_conversion = |token: &String| scope::BYTE_CONVERSIONS.contains(&token.as_str());
     let matches_rule =
         scope::ENCODER_NAMES.contains(&function.name.as_str()) || body.iter().any(is_conversion);
-    function.is_listed(scope::ENCODINGS)
-        || (matches_rule && !function.is_listed(scope::NOT_ENCODINGS))
+    function.is_listed(scope::EXTRA_ENCODINGS)
+        || (matches_rule && !function.is_listed(scope::EXCLUDED_ENCODINGS))
 }
 
 /// Hashes a function's body and the values of the constants that it uses. The names of modules and of the workspace's types are left out, so that renaming them changes nothing.

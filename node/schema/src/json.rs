@@ -46,35 +46,38 @@ pub(crate) fn extract(
 
     // First the types that declare a storage folder, then all other types that are stored or sent between nodes.
     let mut stored_records = Vec::new();
-    for folder in &workspace.definitions {
-        let Some((record, mut items)) = stored_record(workspace, folder)? else {
+    for candidate in &workspace.definitions {
+        let Some((record, mut items)) = stored_record(workspace, candidate)? else {
             continue;
         };
         let path = items.get("folder").cloned().unwrap_or_default();
         items.append(&mut writer.build_section(record)?);
-        schema.add(&format!("json {} {path}", folder.component()), items);
+        schema.add(
+            &format!("json {} {path}", candidate.crate_and_engine()),
+            items,
+        );
         stored_records.push(record);
     }
 
     let handler_data = handler_data_types(workspace);
-    let mut others = Vec::new();
+    let mut other_types = Vec::new();
     for definition in &workspace.definitions {
-        let is_record = contains(&handler_data, definition)
-            || definition.is_listed(scope::JSON)
+        let is_record = contains_definition(&handler_data, definition)
+            || definition.is_listed(scope::EXTRA_JSON_TYPES)
             || (derives(&definition.attributes, "Serialize")
                 && derives(&definition.attributes, "Deserialize"));
         if is_record
             && definition.is_type()
-            && !contains(&stored_records, definition)
+            && !contains_definition(&stored_records, definition)
             && !definition.is_ignored(scope::NOT_STORED)
         {
-            others.push((definition, writer.build_section(definition)?));
+            other_types.push((definition, writer.build_section(definition)?));
         }
     }
 
-    for (definition, items) in others {
-        let name = format!("json {} {}", definition.component(), definition.name);
-        if contains(&writer.nested, definition) {
+    for (definition, items) in other_types {
+        let name = format!("json {} {}", definition.crate_and_engine(), definition.name);
+        if contains_definition(&writer.nested, definition) {
             schema.nested.insert(name, items);
         } else {
             schema.add(&name, items);
@@ -84,7 +87,10 @@ pub(crate) fn extract(
 }
 
 /// Whether `definitions` contains `target` itself, compared by address.
-pub(crate) fn contains(definitions: &[&ItemDefinition], target: &ItemDefinition) -> bool {
+pub(crate) fn contains_definition(
+    definitions: &[&ItemDefinition],
+    target: &ItemDefinition,
+) -> bool {
     definitions
         .iter()
         .any(|candidate| ptr::eq(*candidate, target))
@@ -93,32 +99,40 @@ pub(crate) fn contains(definitions: &[&ItemDefinition], target: &ItemDefinition)
 /// If `folder_constant` is the `FOLDER` of an `impl StoredRecord` (`Kept` in earlier releases) or `impl Storable`, returns the type, and two items: `folder`, its storage folder, and `wrapped`, whether it is seal-wrapped.
 fn stored_record<'w>(
     workspace: &'w ParsedWorkspace,
-    folder: &ItemDefinition,
+    folder_constant: &ItemDefinition,
 ) -> Result<Option<(&'w ItemDefinition, SectionItems)>, String> {
-    let (Some(owner), "FOLDER", "Kept" | "StoredRecord" | "Storable") =
-        (&folder.owner, &*folder.name, &*folder.trait_name)
-    else {
+    let (Some(owner), "FOLDER", "Kept" | "StoredRecord" | "Storable") = (
+        &folder_constant.impl_type,
+        &*folder_constant.name,
+        &*folder_constant.trait_name,
+    ) else {
         return Ok(None);
     };
 
     let constant = |name: &str| {
         let definition = workspace.definitions.iter().find(|candidate| {
-            (&*candidate.name, &candidate.owner, &candidate.trait_name)
-                == (name, &folder.owner, &folder.trait_name)
-                && candidate.location.module == folder.location.module
+            (
+                &*candidate.name,
+                &candidate.impl_type,
+                &candidate.trait_name,
+            ) == (
+                name,
+                &folder_constant.impl_type,
+                &folder_constant.trait_name,
+            ) && candidate.location.module == folder_constant.location.module
         });
         definition.and_then(|definition| crate::code::constant_value(workspace, definition))
     };
 
     let path = constant("FOLDER").unwrap_or_default();
     // Skip the blanket `impl<T: StoredRecord> Storable for T`.
-    if path.ends_with("::FOLDER") && folder.trait_name == "Storable" {
+    if path.ends_with("::FOLDER") && folder_constant.trait_name == "Storable" {
         return Ok(None);
     }
 
-    let record = workspace.resolve(&folder.location.module, owner);
-    let record =
-        record.ok_or_else(|| format!("{}: cannot find {owner:?}", folder.location.file))?;
+    let record = workspace.resolve(&folder_constant.location.module, owner);
+    let record = record
+        .ok_or_else(|| format!("{}: cannot find {owner:?}", folder_constant.location.file))?;
     let wrapped = constant("WRAPPED").unwrap_or_else(|| "false".to_owned());
     let items = [("folder".to_owned(), path), ("wrapped".to_owned(), wrapped)];
     Ok(Some((record, items.into())))
@@ -131,7 +145,9 @@ fn handler_data_types(workspace: &ParsedWorkspace) -> Vec<&ItemDefinition> {
 
     impl Visit<'_> for HandlerPathCollector {
         fn visit_expr_method_call(&mut self, call: &syn::ExprMethodCall) {
-            if scope::HANDLERS.iter().any(|name| call.method == name)
+            if scope::HANDLER_REGISTRATION_METHODS
+                .iter()
+                .any(|name| call.method == name)
                 && let Some(syn::Expr::Path(handler)) = call.args.first()
             {
                 self.0.push(path_segments(&handler.path));
@@ -189,7 +205,7 @@ impl<'w> JsonSectionWriter<'w> {
         definition: &'w ItemDefinition,
         path: &str,
     ) -> Result<String, String> {
-        if contains(&self.in_progress, definition) {
+        if contains_definition(&self.in_progress, definition) {
             return Ok("recursive".to_owned());
         }
         if !self.in_progress.is_empty() {

@@ -4,7 +4,7 @@ use syn::Type;
 
 use crate::{
     attributes::{AttributeOptions, derives, path_segments, source_text, type_arguments},
-    json::contains,
+    json::contains_definition,
     schema::{SectionItems, StoredFormatSchema},
     workspace::{DefinitionBody, ItemDefinition, ParsedWorkspace},
 };
@@ -36,8 +36,12 @@ pub(crate) fn extract(
     }
 
     for (definition, items) in messages {
-        let name = format!("proto {} {}", definition.component(), definition.name);
-        if contains(&writer.nested, definition) {
+        let name = format!(
+            "proto {} {}",
+            definition.crate_and_engine(),
+            definition.name
+        );
+        if contains_definition(&writer.nested, definition) {
             schema.nested.insert(name, items);
         } else {
             schema.add(&name, items);
@@ -58,7 +62,7 @@ struct ProtoSectionWriter<'w> {
 impl<'w> ProtoSectionWriter<'w> {
     /// Adds the fields of a message, the variants of a oneof or the values of an enumeration.
     fn add_definition(&mut self, definition: &'w ItemDefinition, path: &str) -> Result<(), String> {
-        if contains(&self.in_progress, definition) {
+        if contains_definition(&self.in_progress, definition) {
             return Ok(());
         }
         if !self.in_progress.is_empty() {

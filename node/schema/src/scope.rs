@@ -3,9 +3,9 @@
 //! An entry of a list is a path prefix, or `CRATE NAME`. `CRATE` is the last part of the crate's directory, or the part before any `/` of a name in [`SECTION_OWNERS`]. `NAME` may be `Type::name`.
 
 /// Workspace members that are not part of the server.
-pub(crate) const NOT_PRODUCT: &[&str] = &["jepsen-tests", "node/schema"];
+pub(crate) const NON_SERVER_MEMBERS: &[&str] = &["jepsen-tests", "node/schema"];
 /// Pairs of a path prefix and the crate, or crate and engine, under which the level files list its formats.
-pub(crate) const OWNERS: &[(&str, &str)] = &[
+pub(crate) const SECTION_OWNERS: &[(&str, &str)] = &[
     ("api/cloud/", "methods"),
     ("api/core/", "api"),
     ("api/identity/", "engines/identity"),
@@ -13,9 +13,9 @@ pub(crate) const OWNERS: &[(&str, &str)] = &[
     ("node/", "node"),
 ];
 /// Crates in which each top-level module is an engine or auth method with storage of its own.
-pub(crate) const COLLECTIONS: &[&str] = &["engines", "methods"];
+pub(crate) const MULTI_ENGINE_CRATES: &[&str] = &["engines", "methods"];
 /// Methods of `Endpoints` that register a handler which gets data that was stored with a token or a lease.
-pub(crate) const HANDLERS: &[&str] = &[
+pub(crate) const HANDLER_REGISTRATION_METHODS: &[&str] = &[
     "on_lease_renewal",
     "on_lease_revocation",
     "on_token_renewal",
@@ -27,9 +27,9 @@ pub(crate) const HANDLERS: &[&str] = &[
     "revokes_by",
 ];
 /// A constant with one of these words in its name is part of a format.
-pub(crate) const CONSTANT_NAMES: &[&str] = &["ALPN", "FORMAT", "MAGIC", "PROTOCOL", "VERSION"];
+pub(crate) const CONSTANT_NAME_WORDS: &[&str] = &["ALPN", "FORMAT", "MAGIC", "PROTOCOL", "VERSION"];
 /// A constant whose string starts with one of these is part of a format: storage paths, and headers between nodes.
-pub(crate) const CONSTANT_PREFIXES: &[&str] = &["core/", "sys/", "x-strongroom-"];
+pub(crate) const CONSTANT_VALUE_PREFIXES: &[&str] = &["core/", "sys/", "x-strongroom-"];
 /// A function with one of these names is a hand-written encoding.
 pub(crate) const ENCODER_NAMES: &[&str] = &["decode", "deserialize", "encode", "serialize"];
 /// A function that calls one of these is a hand-written encoding.
@@ -55,7 +55,7 @@ pub(crate) const ROCKSDB_OPTIONS: &[&str] = &[
 ];
 
 /// Nothing in these paths defines a format that must stay compatible between releases.
-pub(crate) const EXCLUDED: &[&str] = &[
+pub(crate) const EXCLUDED_PATHS: &[&str] = &[
     "api/kit/src/testing.rs",
     "node/bin/",
     "node/cli/",
@@ -74,7 +74,7 @@ pub(crate) const EXCLUDED: &[&str] = &[
 ];
 
 /// Types that derive only one of `Serialize` and `Deserialize`, and are stored or sent between nodes.
-pub(crate) const JSON: &[&str] = &["raft IdentityFileVersion"];
+pub(crate) const EXTRA_JSON_TYPES: &[&str] = &["raft IdentityFileVersion"];
 
 /// Types that derive both `Serialize` and `Deserialize`, and are neither stored nor sent between nodes.
 pub(crate) const NOT_STORED: &[&str] = &[
@@ -104,7 +104,7 @@ pub(crate) const NOT_STORED: &[&str] = &[
 ];
 
 /// Constants that are part of a format, although the rules do not find them.
-pub(crate) const CONSTANTS: &[&str] = &[
+pub(crate) const EXTRA_CONSTANTS: &[&str] = &[
     "api REVOCATION_RETRY_TAG",
     "api BATCH_PREFIX",
     "api EXPIRY_BUCKET_SECS",
@@ -116,7 +116,7 @@ pub(crate) const CONSTANTS: &[&str] = &[
     "engines MERGED_PREFIX",
     "engines SUBGROUP_FOLDER",
     "engines SEAL_WRAPPED",
-    "kit FOLDER_VERSIONS",
+    "kit FOLDER_VERSION_FOLDER",
     "methods EXPIRY_INDEX_FOLDER",
     "methods USED_STATE_FOLDER",
     "node FILE",
@@ -135,7 +135,7 @@ pub(crate) const CONSTANTS: &[&str] = &[
 ];
 
 /// Constants that the rules find, and that are no part of a stored format.
-pub(crate) const NOT_CONSTANTS: &[&str] = &[
+pub(crate) const EXCLUDED_CONSTANTS: &[&str] = &[
     // Routes.
     "api FORCE_RESTORE_PATH",
     "api QUOTAS_API_PREFIX",
@@ -151,14 +151,14 @@ pub(crate) const NOT_CONSTANTS: &[&str] = &[
     "methods IDENTITY_API_VERSION",
     "methods PROVIDERS_API_VERSION",
     "node FORMAT0_SOFTWARE_VERSION",
-    "node VOTE_WITHHOLDING_VERSION",
+    "node NON_PROMOTING_VERSION",
     "seal FIRST_KEY_VERSION",
     // X.509.
     "api/engines/src/transit/certificates.rs",
 ];
 
 /// Functions that determine stored bytes or storage paths, although the rules do not find them.
-pub(crate) const ENCODINGS: &[&str] = &[
+pub(crate) const EXTRA_ENCODINGS: &[&str] = &[
     // Storage paths.
     "api PendingRevocation::queue_path",
     "api Mount::folder",
@@ -210,7 +210,7 @@ pub(crate) const ENCODINGS: &[&str] = &[
 ];
 
 /// Functions that the rules find, and that implement no format of Strongroom's own.
-pub(crate) const NOT_ENCODINGS: &[&str] = &[
+pub(crate) const EXCLUDED_ENCODINGS: &[&str] = &[
     // Formats that a standard, Vault or RocksDB defines.
     "api/identity/src/oidc/",
     "api/engines/src/ssh/",
@@ -241,12 +241,12 @@ pub(crate) const NOT_ENCODINGS: &[&str] = &[
 ];
 
 /// The entry of [`WORD_LISTS`] that also gets the mount type in every `Endpoints::new`.
-pub(crate) const MOUNT_TYPES: &str = "mount types and options";
+pub(crate) const MOUNT_TYPES_LIST: &str = "mount types and options";
 
 /// Lists of names that are stored as strings. Each has a title, and the functions and constants whose one-word string literals are its names.
-pub(crate) const WORDS: &[(&str, &[&str])] = &[
+pub(crate) const WORD_LISTS: &[(&str, &[&str])] = &[
     (
-        MOUNT_TYPES,
+        MOUNT_TYPES_LIST,
         &["database table", "engines table", "methods TABLES"],
     ),
     (

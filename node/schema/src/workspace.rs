@@ -36,7 +36,7 @@ pub(crate) struct ItemDefinition {
     pub(crate) attributes: Vec<Attribute>,
     pub(crate) location: DefinitionLocation,
     /// The path of the type whose `impl` block it is in.
-    pub(crate) owner: Option<Vec<String>>,
+    pub(crate) impl_type: Option<Vec<String>>,
     /// The trait of that block; empty if there is none.
     pub(crate) trait_name: String,
 }
@@ -44,23 +44,23 @@ pub(crate) struct ItemDefinition {
 #[derive(Clone)]
 pub(crate) struct DefinitionLocation {
     /// The last part of the crate's directory.
-    directory: String,
+    crate_directory: String,
     pub(crate) file: String,
     pub(crate) module: ModulePath,
 }
 
 impl DefinitionLocation {
     /// The entry of [`scope::SECTION_OWNERS`] for the file, or else the last part of the crate's directory.
-    fn owner(&self) -> &str {
-        let listed = scope::OWNERS
+    fn section_owner(&self) -> &str {
+        let listed = scope::SECTION_OWNERS
             .iter()
             .find(|(path, _)| self.file.starts_with(path));
-        listed.map_or(&self.directory, |(_, owner)| owner)
+        listed.map_or(&self.crate_directory, |(_, owner)| owner)
     }
 
     /// The name of the crate in the level files.
-    pub(crate) fn crate_label(&self) -> &str {
-        self.owner().split('/').next().unwrap_or_default()
+    pub(crate) fn listed_crate_name(&self) -> &str {
+        self.section_owner().split('/').next().unwrap_or_default()
     }
 }
 
@@ -68,8 +68,8 @@ impl ItemDefinition {
     /// Whether an entry of `list`, one of the lists in [`scope`], matches the item.
     pub(crate) fn is_listed(&self, list: &[&str]) -> bool {
         list.iter().any(|entry| match entry.split_once(' ') {
-            Some((member, name)) => {
-                member == self.location.crate_label() && name == self.qualified_name()
+            Some((crate_name, name)) => {
+                crate_name == self.location.listed_crate_name() && name == self.qualified_name()
             }
             None => self.location.file.starts_with(entry),
         })
@@ -77,22 +77,28 @@ impl ItemDefinition {
 
     /// Whether the item is in `list`, or in a path that is excluded altogether.
     pub(crate) fn is_ignored(&self, list: &[&str]) -> bool {
-        self.is_listed(scope::EXCLUDED) || self.is_listed(list)
+        self.is_listed(scope::EXCLUDED_PATHS) || self.is_listed(list)
     }
 
     /// `name`, or `Type::name`.
     pub(crate) fn qualified_name(&self) -> String {
-        match self.owner.as_ref().and_then(|owner| owner.last()) {
-            Some(owner) => format!("{owner}::{}", self.name),
+        match self
+            .impl_type
+            .as_ref()
+            .and_then(|impl_type| impl_type.last())
+        {
+            Some(impl_type) => format!("{impl_type}::{}", self.name),
             None => self.name.clone(),
         }
     }
 
     /// The crate's name in the level files, with the engine or auth method if the crate has several: `engines/transit`.
-    pub(crate) fn component(&self) -> String {
-        let owner = self.location.owner();
+    pub(crate) fn crate_and_engine(&self) -> String {
+        let owner = self.location.section_owner();
         match self.location.module.get(1) {
-            Some(first) if scope::COLLECTIONS.contains(&owner) => format!("{owner}/{first}"),
+            Some(first) if scope::MULTI_ENGINE_CRATES.contains(&owner) => {
+                format!("{owner}/{first}")
+            }
             _ => owner.to_owned(),
         }
     }
@@ -145,14 +151,14 @@ impl ParsedWorkspace {
         };
 
         for member in sources.members() {
-            if scope::NOT_PRODUCT.contains(&member.as_str()) {
+            if scope::NON_SERVER_MEMBERS.contains(&member.as_str()) {
                 continue;
             }
             let name = sources.crate_name(&member);
             let name = name.ok_or_else(|| format!("{member}: the package has no name"))?;
             for root in ["lib.rs", "main.rs"] {
                 let location = DefinitionLocation {
-                    directory: member.rsplit('/').next().unwrap_or_default().to_owned(),
+                    crate_directory: member.rsplit('/').next().unwrap_or_default().to_owned(),
                     file: format!("{member}/src/{root}"),
                     module: vec![name.clone()],
                 };
@@ -274,13 +280,13 @@ impl ParsedWorkspace {
             body,
             attributes,
             location: location.clone(),
-            owner: None,
+            impl_type: None,
             trait_name: String::new(),
         });
     }
 
     fn add_impl(&mut self, block: syn::ItemImpl, location: &DefinitionLocation) {
-        let syn::Type::Path(owner) = &*block.self_ty else {
+        let syn::Type::Path(impl_type) = &*block.self_ty else {
             return;
         };
         let trait_name = block
@@ -302,7 +308,7 @@ impl ParsedWorkspace {
                     body,
                     attributes,
                     location: location.clone(),
-                    owner: Some(path_segments(&owner.path)),
+                    impl_type: Some(path_segments(&impl_type.path)),
                     trait_name: trait_name.clone().unwrap_or_default(),
                 });
             }

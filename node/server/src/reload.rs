@@ -61,7 +61,7 @@ async fn reload_seals(shared: &SharedNodeState) -> Result<(), ReloadError> {
     }
 
     let is_manual_unseal =
-        |seals: &SealStanzas| seals.break_glass || seals.first.seal.needs_unseal_keys();
+        |seals: &SealStanzas| seals.break_glass || seals.preferred.seal.needs_unseal_keys();
     if is_manual_unseal(&before) || is_manual_unseal(&after) {
         return Err(ReloadError::ManualUnseal);
     }

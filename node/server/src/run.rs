@@ -137,7 +137,7 @@ async fn serve(
     ));
     let reload_task = tokio::spawn(reload::run(Arc::clone(&shared)));
     let outcome = tokio::select! {
-        outcome = lifecycle::drive(Arc::clone(&shared), request_receiver, stop.clone()) => outcome,
+        outcome = lifecycle::run_lifecycle(Arc::clone(&shared), request_receiver, stop.clone()) => outcome,
         // A listener exits only when `stop_listeners` is cancelled, below.
         Some(_) = listener_tasks.join_next() => Err(FatalError::Task("a listener")),
         error = development::prepare(&shared, development) => Err(error),
@@ -186,7 +186,7 @@ fn build_shared_state(
         hsm,
         phase: ArcSwap::from_pointee(initial_phase(config)),
         lifecycle_requests,
-        restorer: Arc::default(),
+        restore_coordinator: Arc::default(),
         unseal_attempt: SharedUnsealAttempt::default(),
         init_attempt_id: ArcSwapOption::empty(),
         has_joined: AtomicBool::new(false),
@@ -273,7 +273,7 @@ fn initial_phase(config: &ServerConfig) -> NodePhase {
     // After an interrupted join, or after leaving, a node may have a seal file without being a member. The lifecycle task reports files that do not parse.
     let is_member =
         matches!(RaftIdentity::load(dir), Ok(Some(_))) && matches!(leave::has_left(dir), Ok(false));
-    match SealBundle::load(dir) {
+    match SealBundle::load_file(dir) {
         Ok(Some(bundle)) if is_member => NodePhase::Sealed {
             config: bundle.config,
             reason: shared::STARTING_MESSAGE.to_owned(),

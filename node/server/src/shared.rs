@@ -133,7 +133,7 @@ pub(crate) struct SharedNodeState {
     /// The unseal keys that operators have provided so far.
     pub(crate) unseal_attempt: SharedUnsealAttempt,
     /// Allows only one restore and one verification at a time, in any phase.
-    pub(crate) restorer: Arc<RestoreCoordinator>,
+    pub(crate) restore_coordinator: Arc<RestoreCoordinator>,
     /// Identifies this node's attempt to initialize a cluster, while it runs and after it has succeeded.
     pub(crate) init_attempt_id: ArcSwapOption<String>,
     /// Whether this process has joined a cluster, as opposed to having started as a member.
@@ -180,8 +180,8 @@ impl SharedNodeState {
     pub(crate) fn prover(&self) -> KeyProver {
         KeyProver {
             host: Arc::new(self.host()),
-            restorer: Arc::clone(&self.restorer),
-            seal_token: self.unsealed().map(|unsealed| unsealed.seal_token.clone()),
+            restore_coordinator: Arc::clone(&self.restore_coordinator),
+            seal_signal: self.unsealed().map(|unsealed| unsealed.seal_signal.clone()),
         }
     }
 
@@ -288,8 +288,8 @@ impl SharedNodeState {
     }
 
     /// The reason if this unsealed node's seal responds, but does not decrypt with the cluster's key (a *failed proof*).
-    pub(crate) fn proof_failure(&self) -> Option<String> {
-        self.unsealed()?.key_store.proof_failure()
+    pub(crate) fn seal_proof_failure(&self) -> Option<String> {
+        self.unsealed()?.key_store.seal_proof_failure()
     }
 
     /// The warnings for `sys/seal-status`: what keeps the node from serving, and the state of its seals.
@@ -340,7 +340,7 @@ impl SharedNodeState {
         if let Some(ShareProgress {
             provided,
             threshold,
-        }) = self.restorer.unseal_keys.progress()
+        }) = self.restore_coordinator.snapshot_unseal_keys.progress()
         {
             warnings.push(format!(
                 "a restore is waiting for the snapshot's unseal keys (`operator unseal`): \
@@ -365,7 +365,7 @@ impl SharedNodeState {
             }
         }
 
-        if let Some(reason) = self.proof_failure() {
+        if let Some(reason) = self.seal_proof_failure() {
             warnings.push(format!(
                 "the seal key failed its proof, so seal-wrapped writes are refused: {reason}"
             ));
@@ -401,7 +401,9 @@ pub(crate) async fn create_cluster_from_snapshot(
     upload: BodyStream,
     options: RestoreOptions,
 ) -> Result<SnapshotReport, SnapshotError> {
-    let permit = shared.restorer.try_acquire(RestoreKind::of(options))?;
+    let permit = shared
+        .restore_coordinator
+        .try_acquire(RestoreKind::from_options(options))?;
     let options = RestoreOptions {
         creates_cluster: true,
         ..options

@@ -51,7 +51,7 @@ pub(crate) struct UnsealedNode {
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) join_gate: JoinGate,
     /// Cancelled to seal this node. It then waits for unseal keys or, with auto-unseal, for a restart.
-    pub(crate) seal_token: CancellationToken,
+    pub(crate) seal_signal: CancellationToken,
 }
 
 impl UnsealedNode {
@@ -60,7 +60,7 @@ impl UnsealedNode {
         host: &Arc<HostHandle>,
         cluster: NodeClusterHandle,
         key_store: KeyStore,
-        restorer: &Arc<RestoreCoordinator>,
+        restore_coordinator: &Arc<RestoreCoordinator>,
         readiness: Readiness,
     ) -> Self {
         let cluster = Arc::new(cluster);
@@ -86,7 +86,7 @@ impl UnsealedNode {
             health: ArcSwapOption::empty(),
         });
 
-        let seal_token = CancellationToken::new();
+        let seal_signal = CancellationToken::new();
         let restore_context = Arc::new(RestoreContext {
             cluster: Arc::clone(&cluster),
             key_store: Arc::clone(&key_store),
@@ -94,8 +94,8 @@ impl UnsealedNode {
             backup: Arc::clone(&backup),
             prover: KeyProver {
                 host: Arc::clone(host),
-                restorer: Arc::clone(restorer),
-                seal_token: Some(seal_token.clone()),
+                restore_coordinator: Arc::clone(restore_coordinator),
+                seal_signal: Some(seal_signal.clone()),
             },
         });
 
@@ -104,7 +104,7 @@ impl UnsealedNode {
             cluster: Arc::clone(&cluster),
             key_store: Arc::clone(&key_store),
             serving: Arc::clone(&serving),
-            restorer: Arc::clone(restorer),
+            restore_coordinator: Arc::clone(restore_coordinator),
             snapshots: Arc::clone(&snapshots),
             chains: RetainedChains::default(),
             basic_reports: BasicReportCache::default(),
@@ -124,7 +124,7 @@ impl UnsealedNode {
             cluster: Arc::clone(&cluster),
             key_store: Arc::clone(&key_store),
             serving: Arc::clone(&serving),
-            restorer: Arc::clone(restorer),
+            restorer: Arc::clone(restore_coordinator),
             snapshots: Arc::clone(&snapshots),
             backup: Arc::clone(&backup),
             log_hold,
@@ -147,7 +147,7 @@ impl UnsealedNode {
             usage_counts: Arc::default(),
             readiness: Arc::new(readiness),
             join_gate: JoinGate::default(),
-            seal_token,
+            seal_signal,
         }
     }
 

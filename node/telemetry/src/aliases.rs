@@ -13,7 +13,7 @@ struct MetricAlias {
 }
 
 impl MetricAlias {
-    const fn only_with_label(mut self, value: &'static str) -> Self {
+    const fn only_with_label_value(mut self, value: &'static str) -> Self {
         self.label_value = Some(value);
         self
     }
@@ -69,19 +69,19 @@ const COUNTER_ALIASES: &[MetricAlias] = &[
         "vault.raft.state.leader",
         "Times that this node became the leader",
     )
-    .only_with_label("leader"),
+    .only_with_label_value("leader"),
     alias(
         "strongroom.role_changes_total",
         "vault.raft.state.follower",
         "Times that this node began to follow a leader",
     )
-    .only_with_label("follower"),
+    .only_with_label_value("follower"),
     alias(
         "strongroom.role_changes_total",
         "vault.raft.transition.heartbeat_timeout",
         "Times that this node was left without a leader",
     )
-    .only_with_label("none"),
+    .only_with_label_value("none"),
     alias(
         "strongroom.audit_missed_total",
         "vault.audit.sink.failure",
@@ -136,11 +136,11 @@ pub(super) fn with_aliases(snapshot: &MetricsSnapshot) -> MetricsSnapshot {
             .iter()
             .filter(|alias| series.name == alias.source)
         {
-            let sum = aliased
+            let merged = aliased
                 .distributions
                 .entry(MetricSeries::unlabelled(alias.name))
                 .or_default();
-            *sum = sum.merged_with(distribution);
+            *merged = merged.merged_with(distribution);
         }
         if series.name == RAFT_APPLY_ALIAS.source {
             *aliased

@@ -77,7 +77,7 @@ pub fn current_levels() -> Vec<(&'static str, Level)> {
 }
 
 /// Sets the level of one logger, or of all if `logger` is `None`. A `level` of `None` restores the configured level.
-pub fn set(logger: Option<&str>, level: Option<Level>) -> Result<(), String> {
+pub fn set_level(logger: Option<&str>, level: Option<Level>) -> Result<(), String> {
     let mut levels = lock();
     let levels = levels.as_mut().ok_or("the log was not started")?;
     let mut current = levels.current;
@@ -132,7 +132,7 @@ mod tests {
                 ),
                 (None, Some(Level::ERROR), [false, false, false, false]),
             ] {
-                set(logger, level).unwrap();
+                set_level(logger, level).unwrap();
                 assert_eq!(speaks(), want, "{logger:?} {level:?}");
             }
         });

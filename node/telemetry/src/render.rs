@@ -307,11 +307,11 @@ pub fn render_json(gauges: &[GaugeSample], naming: &MetricNaming, now_ms: u64) -
 fn json_page(
     gauges: &[GaugeSample],
     naming: &MetricNaming,
-    begin: &MetricsSnapshot,
-    end: &MetricsSnapshot,
+    interval_start: &MetricsSnapshot,
+    interval_end: &MetricsSnapshot,
 ) -> Value {
-    let begin = aliases::with_aliases(begin);
-    let end = aliases::with_aliases(end);
+    let interval_start = aliases::with_aliases(interval_start);
+    let interval_end = aliases::with_aliases(interval_end);
     let labels = |series: &MetricSeries| -> Value {
         let pairs = series.labels.iter();
         pairs
@@ -321,7 +321,10 @@ fn json_page(
     };
 
     let sampled_gauges = gauges.iter().map(|gauge| (&gauge.series, gauge.value));
-    let registered_gauges = end.gauges.iter().map(|(series, value)| (series, *value));
+    let registered_gauges = interval_end
+        .gauges
+        .iter()
+        .map(|(series, value)| (series, *value));
     let all_gauges: Vec<Value> = sampled_gauges
         .chain(registered_gauges)
         .map(|(series, value)| {
@@ -330,10 +333,15 @@ fn json_page(
         })
         .collect();
 
-    let seconds =
-        count_as_f64(end.timestamp_ms.saturating_sub(begin.timestamp_ms)).max(1.0) / 1000.0;
-    let deltas = end.counters.iter().map(|(series, count)| {
-        let before = begin.counters.get(series).copied().unwrap_or(0);
+    let seconds = count_as_f64(
+        interval_end
+            .timestamp_ms
+            .saturating_sub(interval_start.timestamp_ms),
+    )
+    .max(1.0)
+        / 1000.0;
+    let deltas = interval_end.counters.iter().map(|(series, count)| {
+        let before = interval_start.counters.get(series).copied().unwrap_or(0);
         (series.clone(), count.saturating_sub(before))
     });
     let counters: Vec<Value> = deltas
@@ -348,10 +356,13 @@ fn json_page(
         })
         .collect();
 
-    let deltas = end.distributions.iter().map(|(series, cumulative)| {
-        let delta = cumulative.since(begin.distributions.get(series));
-        (series.clone(), delta, unit_scale(series))
-    });
+    let deltas = interval_end
+        .distributions
+        .iter()
+        .map(|(series, cumulative)| {
+            let delta = cumulative.since(interval_start.distributions.get(series));
+            (series.clone(), delta, unit_scale(series))
+        });
     let samples: Vec<Value> = deltas
         .filter(|(_, delta, _)| delta.count > 0)
         .map(|(series, delta, scale)| {
@@ -367,7 +378,7 @@ fn json_page(
         .collect();
 
     json!({
-        "Timestamp": format_go_timestamp(begin.timestamp_ms),
+        "Timestamp": format_go_timestamp(interval_start.timestamp_ms),
         "Gauges": all_gauges,
         "Points": [],
         "Counters": counters,

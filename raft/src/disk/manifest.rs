@@ -25,13 +25,13 @@ const FRAGMENT_LAST: u8 = 4;
 
 /// How the database is about to be opened.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
+pub(crate) enum ManifestAccess {
     ReadOnly,
     ReadWrite,
 }
 
-/// Refuses a database at `path` whose manifest has lost synced data. A new database passes. With [`Access::ReadWrite`], a torn write is truncated and the rest is synced, because any later record is taken as proof of that sync.
-pub(crate) fn check(path: &Path, access: Access) -> Result<(), OpenError> {
+/// Refuses a database at `path` whose manifest has lost synced data. A new database passes. With [`ManifestAccess::ReadWrite`], a torn write is truncated and the rest is synced, because any later record is taken as proof of that sync.
+pub(crate) fn check(path: &Path, access: ManifestAccess) -> Result<(), OpenError> {
     let Some(file) = current_manifest_path(path) else {
         return Ok(());
     };
@@ -51,7 +51,7 @@ pub(crate) fn check(path: &Path, access: Access) -> Result<(), OpenError> {
                 why: reason,
             });
         }
-        _ if access == Access::ReadOnly => return Ok(()),
+        _ if access == ManifestAccess::ReadOnly => return Ok(()),
         ManifestState::Torn(offset) => truncate_torn_write(&file, offset).map_err(io_error)?,
         ManifestState::Empty | ManifestState::Intact => {}
     }
@@ -157,7 +157,7 @@ pub(crate) mod tests {
     use super::*;
 
     /// Returns the offset of every fragment in `log`.
-    pub(crate) fn places(log: &[u8]) -> Vec<usize> {
+    pub(crate) fn fragment_offsets(log: &[u8]) -> Vec<usize> {
         let mut places = Vec::new();
         for (number, block) in log.chunks(BLOCK_BYTES).enumerate() {
             let mut at = 0;

@@ -131,10 +131,10 @@ impl Stores {
         identity: &RaftIdentity,
         open_log: impl FnOnce(&Path, &RaftIdentity) -> Result<LogStore, OpenError>,
     ) -> Result<Self, OpenError> {
-        Self::open_parts(dir, identity, open_log, RaftState::open)
+        Self::open_log_and_state(dir, identity, open_log, RaftState::open)
     }
 
-    fn open_parts(
+    fn open_log_and_state(
         dir: &Path,
         identity: &RaftIdentity,
         open_log: impl FnOnce(&Path, &RaftIdentity) -> Result<LogStore, OpenError>,
@@ -170,7 +170,7 @@ impl Stores {
             lock,
         };
         if let Err(error) = stores
-            .finish_install()
+            .finish_snapshot_install()
             .and_then(|()| stores.check_log_matches_state())
         {
             stores.close_blocking();
@@ -180,12 +180,12 @@ impl Stores {
     }
 
     /// Completes a snapshot installation that a crash has interrupted: the snapshot becomes the state, and a log that ends before it is purged up to it.
-    fn finish_install(&self) -> Result<(), OpenError> {
+    fn finish_snapshot_install(&self) -> Result<(), OpenError> {
         let io_error = |source| OpenError::Read {
             path: self.log.path().to_owned(),
             source,
         };
-        self.state.finish_install().map_err(io_error)?;
+        self.state.finish_snapshot_install().map_err(io_error)?;
 
         let applied = self.state.position().borrow().applied;
         let installed = self.state.installed_log_id().map_err(io_error)?;
@@ -353,7 +353,7 @@ impl ReadOnlyStores {
     /// # Errors
     /// When the log cannot be read. A damaged entry is reported as an error item.
     pub fn log(&self) -> io::Result<impl Iterator<Item = io::Result<LogRow>> + '_> {
-        Ok(self.log.entries().map(|entry| log_row(entry?)))
+        Ok(self.log.entries().map(|entry| to_log_row(entry?)))
     }
 
     /// Every key of the state as of its last flush: after a crash the newest entries are in the log only.
@@ -362,7 +362,7 @@ impl ReadOnlyStores {
     /// When the state cannot be read. A damaged key-value pair is reported as an error item.
     pub fn state(&self) -> io::Result<impl Iterator<Item = io::Result<StateRow>> + '_> {
         let live = state::live_family(&self.state)?;
-        let rows = |family: &'static str, reported_family: &'static str| -> io::Result<_> {
+        let read_family = |family: &'static str, reported_family: &'static str| -> io::Result<_> {
             let family_handle = cf(&self.state, family)?;
             let items = self
                 .state
@@ -383,12 +383,12 @@ impl ReadOnlyStores {
             }))
         };
 
-        let kv = rows(live, keys::CF_KV)?;
-        Ok(kv.chain(rows(keys::CF_META, keys::CF_META)?))
+        let kv = read_family(live, keys::CF_KV)?;
+        Ok(kv.chain(read_family(keys::CF_META, keys::CF_META)?))
     }
 }
 
-fn log_row(entry: RaftEntry) -> io::Result<LogRow> {
+fn to_log_row(entry: RaftEntry) -> io::Result<LogRow> {
     let content = match &entry.payload {
         openraft::EntryPayload::Blank => LogContent::Blank,
         openraft::EntryPayload::Normal(encoded) => {

@@ -105,7 +105,7 @@ impl OfflineState {
     /// See [`RaftState::put_count`](super::state::RaftState::put_count).
     #[must_use]
     pub fn put_count(&self) -> u64 {
-        self.replayed.puts
+        self.replayed.put_count
     }
 
     /// See [`Checkpoint::members`](super::state::Checkpoint::members).
@@ -130,7 +130,7 @@ impl OfflineState {
         &self,
         visit: impl FnMut(&[u8], u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        self.replayed.for_each_row(&self.db, visit)
+        self.replayed.for_each_pair(&self.db, visit)
     }
 }
 

@@ -22,7 +22,7 @@ use crate::{
     disk::{
         identity::RaftIdentity,
         keys::{CF_KV, CF_KV_B, CF_META, DAMAGED_FILE, META_FORMAT},
-        manifest::{self, Access},
+        manifest::{self, ManifestAccess},
     },
     process::IS_SIMULATED,
     types::error::OpenError,
@@ -122,7 +122,7 @@ fn table_options(family: &str, block_cache: &Cache) -> BlockBasedOptions {
 
 /// Opens the database at `path`, creating it when there is none.
 pub(crate) fn open(path: &Path) -> Result<DB, OpenError> {
-    manifest::check(path, Access::ReadWrite)?;
+    manifest::check(path, ManifestAccess::ReadWrite)?;
     let mut options = db_options();
 
     // Table files bypass the page cache: written data is rarely read again soon, compacted files are deleted next, and allocating new pages costs more than the disk I/O.
@@ -163,7 +163,7 @@ fn has_direct_io(path: &Path) -> bool {
 
 /// Opens an existing database without changing a byte of it.
 pub(crate) fn open_read_only(path: &Path) -> Result<DB, OpenError> {
-    manifest::check(path, Access::ReadOnly)?;
+    manifest::check(path, ManifestAccess::ReadOnly)?;
     // A private cache that is dropped with the database. Every snapshot is opened once, and would leave unreachable blocks in the shared cache.
     let block_cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
     family_descriptors(&block_cache)
@@ -175,7 +175,7 @@ pub(crate) fn open_read_only(path: &Path) -> Result<DB, OpenError> {
 
 /// Opens a database read-only and reads all blocks of its table files from the disk, which verifies their checksums. `throttle` is called with the size of each key-value pair.
 pub(crate) fn read_every_block(path: &Path, throttle: ReadThrottle<'_>) -> io::Result<DB> {
-    manifest::check(path, Access::ReadOnly).map_err(io::Error::other)?;
+    manifest::check(path, ManifestAccess::ReadOnly).map_err(io::Error::other)?;
     let mut options = db_options();
     options.set_use_direct_reads(has_direct_io(path));
     options.enable_statistics();
@@ -192,13 +192,13 @@ pub(crate) fn read_every_block(path: &Path, throttle: ReadThrottle<'_>) -> io::R
             reason = "blocks under a range deletion are skipped otherwise"
         )]
         read_options.set_ignore_range_deletions(true);
-        let mut rows = db.raw_iterator_cf_opt(cf(&db, name)?, read_options);
-        rows.seek_to_first();
-        while let Some((key, value)) = rows.item() {
+        let mut iterator = db.raw_iterator_cf_opt(cf(&db, name)?, read_options);
+        iterator.seek_to_first();
+        while let Some((key, value)) = iterator.item() {
             throttle(key.len() + value.len())?;
-            rows.next();
+            iterator.next();
         }
-        rows.status().map_err(io::Error::other)?;
+        iterator.status().map_err(io::Error::other)?;
     }
 
     // RocksDB ignores a filter that fails its checksum, and reports it only in the statistics.
@@ -263,10 +263,10 @@ pub(crate) fn database_size(db: &DB) -> DatabaseSize {
 
 /// Whether a database has an owner.
 #[derive(PartialEq, Eq)]
-pub(crate) enum Ownership {
+pub(crate) enum DatabaseOwnership {
     ThisNode,
     /// It has no format key yet. The caller writes this node's into a new database.
-    Unclaimed,
+    NoIdentity,
 }
 
 /// Checks that the database does not belong to another node, cluster or layout.
@@ -274,7 +274,7 @@ pub(crate) fn check_identity(
     db: &DB,
     path: &Path,
     identity: &RaftIdentity,
-) -> Result<Ownership, OpenError> {
+) -> Result<DatabaseOwnership, OpenError> {
     let format_value = cf(db, CF_META)
         .and_then(|meta| db.get_cf(meta, META_FORMAT).map_err(io::Error::other))
         .map_err(|source| OpenError::Read {
@@ -282,10 +282,10 @@ pub(crate) fn check_identity(
             source,
         })?;
     let Some(format_value) = format_value else {
-        return Ok(Ownership::Unclaimed);
+        return Ok(DatabaseOwnership::NoIdentity);
     };
     identity.check_owns(path, &format_value)?;
-    Ok(Ownership::ThisNode)
+    Ok(DatabaseOwnership::ThisNode)
 }
 
 /// A column family's handle; every family is created at open, so its absence is an error like any other.

@@ -46,7 +46,8 @@ impl Stores {
         let placeholder = |dir: &Path, identity: &RaftIdentity| {
             RaftState::open_placeholder(dir, identity, &reason)
         };
-        let Ok(stores) = Self::open_parts(dir, identity, LogStore::reopen, placeholder) else {
+        let Ok(stores) = Self::open_log_and_state(dir, identity, LogStore::reopen, placeholder)
+        else {
             return Err(error);
         };
 
@@ -89,12 +90,12 @@ fn rebuild_if_damaged(state: &RaftState, log: &LogStore) {
     // A state that differs from the majority's is not rebuilt locally: the snapshot may contain the same wrong data.
     let Some(damage) = state
         .damage()
-        .filter(|damage_found| damage_found.kind == DamageKind::State)
+        .filter(|candidate| candidate.kind == DamageKind::State)
     else {
         return;
     };
-    let intact_log = log.scrub(&mut |_| Ok(()));
-    match intact_log.and_then(|()| state.rebuild(log.last_purged())) {
+    let log_scrubbed = log.scrub(&mut |_| Ok(()));
+    match log_scrubbed.and_then(|()| state.rebuild(log.last_purged())) {
         Ok(()) => tracing::warn!("{damage}; rebuilt it from this node's own snapshot and log"),
         Err(error) => {
             tracing::error!(

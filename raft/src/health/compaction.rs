@@ -4,7 +4,7 @@
 //!
 //! Invariants
 //! - Only entries covered by a snapshot on this disk are purged (openraft checks that as well).
-//! - A responsive member that lags does not lose the log that it still needs, within [`MAX_HELD_BYTES`]. Otherwise a member that has just received a snapshot would need the next one, forever.
+//! - A responsive member that lags does not lose the log that it still needs, within [`MAX_RETAINED_LOG_BYTES`]. Otherwise a member that has just received a snapshot would need the next one, forever.
 //! - The same holds for a consumer of the change stream (`disk/state/change_stream.rs`), within the same bound and while the disk has enough free space.
 //! - A failure (a full disk) loses only the snapshot, which is retried.
 
@@ -33,16 +33,16 @@ use crate::{
         runtime::{Instant, random},
     },
     types::{
-        age,
+        elapsed_since,
         error::error_chain,
         ids::{LogIndex, RaftId},
     },
 };
 
 /// Maximum bytes of log kept for lagging members.
-const MAX_HELD_BYTES: u64 = 1 << 30;
+const MAX_RETAINED_LOG_BYTES: u64 = 1 << 30;
 /// Stands for `None` in [`crate::Raft::hold_changes`]: no consumer of the change stream needs log entries to be kept.
-pub(crate) const NO_HOLD: u64 = u64::MAX;
+pub(crate) const NO_CHANGE_STREAM_HOLD: u64 = u64::MAX;
 /// No log is kept for a member that has not responded for this many election timeouts. It catches up by snapshot if necessary.
 const UNREACHABLE_ELECTION_TIMEOUTS: u32 = 5;
 /// Minimum time between two snapshots that the size of the log triggers.
@@ -105,8 +105,8 @@ struct CompactionInputs {
     trailing_bytes_index: u64,
     /// A member or the change stream still needs the entries after this index; `None`: none are needed.
     needed_after: Option<u64>,
-    /// The lowest index after which there are at most [`MAX_HELD_BYTES`] bytes.
-    max_held_index: u64,
+    /// The lowest index after which there are at most [`MAX_RETAINED_LOG_BYTES`] bytes.
+    max_retained_bytes_index: u64,
 }
 
 impl CompactionInputs {
@@ -126,7 +126,7 @@ impl CompactionInputs {
         let by_count = snapshot.saturating_sub(options.trailing_logs);
         let target = by_count.max(self.trailing_bytes_index).min(snapshot);
         let upto = match self.needed_after {
-            Some(needed) => target.min(needed.max(self.max_held_index)),
+            Some(needed) => target.min(needed.max(self.max_retained_bytes_index)),
             None => target,
         };
         (upto > self.purged).then_some(upto)
@@ -139,7 +139,7 @@ pub(crate) async fn run(
     vitals: Arc<RaftVitals>,
     state: Arc<RaftState>,
     log: LogStore,
-    hold: Arc<AtomicU64>,
+    change_stream_hold: Arc<AtomicU64>,
     options: SnapshotOptions,
 ) {
     let mut task = CompactionTask {
@@ -152,7 +152,7 @@ pub(crate) async fn run(
         vitals,
         state,
         log,
-        change_stream_hold: hold,
+        change_stream_hold,
         options,
     };
 
@@ -230,7 +230,7 @@ impl CompactionTask {
 
         self.purge().await;
         let has_free_space = self.vitals.free_space() == FreeSpace::Sufficient;
-        if let Err(error) = self.log.reclaim(has_free_space).await {
+        if let Err(error) = self.log.remove_purged_files(has_free_space).await {
             tracing::warn!(
                 error = %error_chain(&error),
                 "failed to reclaim the disk space of purged log entries"
@@ -251,7 +251,7 @@ impl CompactionTask {
         let state = Arc::clone(&self.state);
         let previous_bytes = self.memtable_sample.bytes;
         let flushed = snapshot::run_blocking_io(move || {
-            state.observe_background_errors();
+            state.check_background_errors();
             let memtable_bytes = state.database_size().memory;
             if should_flush(previous_bytes, memtable_bytes) {
                 state.begin_flush()?;
@@ -281,7 +281,7 @@ impl CompactionTask {
                 .into_iter()
                 .chain(self.change_consumer_index())
                 .min(),
-            max_held_index: self.log.purge_index_for_size(MAX_HELD_BYTES),
+            max_retained_bytes_index: self.log.purge_index_for_size(MAX_RETAINED_LOG_BYTES),
         }
     }
 
@@ -289,7 +289,7 @@ impl CompactionTask {
     fn change_consumer_index(&self) -> Option<u64> {
         let purged = self.log.last_purged().map_or(0, |id| id.index);
         let after = self.change_stream_hold.load(Ordering::Relaxed);
-        let can_continue = (purged..NO_HOLD).contains(&after);
+        let can_continue = (purged..NO_CHANGE_STREAM_HOLD).contains(&after);
         if can_continue && self.vitals.free_space() == FreeSpace::Sufficient {
             Some(after)
         } else {
@@ -308,12 +308,12 @@ impl CompactionTask {
             let matched = metrics.replication.as_ref()?;
             let acked = metrics.heartbeat.as_ref()?;
             let needed_by_member = |(id, matched): (&u64, &Option<crate::types::LogId>)| {
-                if let Some(LogIndex(sending)) = links.snapshots_in_flight(RaftId(*id)) {
-                    return Some(sending);
+                if let Some(LogIndex(snapshot_index)) = links.snapshots_in_flight(RaftId(*id)) {
+                    return Some(snapshot_index);
                 }
                 let last_ack = acked.get(id).copied().flatten();
                 if *id == own_id
-                    || last_ack.is_none_or(|last_ack| age(&last_ack) > unreachable_after)
+                    || last_ack.is_none_or(|last_ack| elapsed_since(&last_ack) > unreachable_after)
                 {
                     return None;
                 }
@@ -489,7 +489,7 @@ mod tests {
             (
                 CompactionInputs {
                     needed_after: Some(300),
-                    max_held_index: 500,
+                    max_retained_bytes_index: 500,
                     ..some
                 },
                 Some(500),
@@ -497,7 +497,7 @@ mod tests {
             (
                 CompactionInputs {
                     needed_after: Some(300),
-                    max_held_index: 870,
+                    max_retained_bytes_index: 870,
                     ..some
                 },
                 Some(850),

@@ -121,8 +121,8 @@ impl RaftVitals {
     }
 
     pub(crate) fn set_backlog(&self, entries: u64) {
-        let full = u8::from(entries > MAX_BACKLOG_ENTRIES);
-        self.is_backlogged.store(full, Ordering::Relaxed);
+        let is_backlogged = u8::from(entries > MAX_BACKLOG_ENTRIES);
+        self.is_backlogged.store(is_backlogged, Ordering::Relaxed);
     }
 
     pub(crate) fn set_in_flight_sync_us(&self, age: u64) {

@@ -9,7 +9,7 @@ use tokio::{task::JoinHandle, time::timeout};
 
 use crate::{
     disk::{
-        log::{LogStore, sync_times::SyncWindow},
+        log::{LogStore, sync_times::SyncHistogramWindow},
         state::RaftState,
     },
     health::{
@@ -24,7 +24,7 @@ use crate::{
         metrics::{instruments, seconds},
         runtime::{Instant, spawn_blocking},
     },
-    types::{age, ids::RaftId},
+    types::{elapsed_since, ids::RaftId},
 };
 
 /// How often free space and backlog are polled. A busy node writes tens of megabytes a second.
@@ -63,7 +63,7 @@ impl Watchdog {
     pub(crate) async fn run(self) {
         let mut ticks = tokio::time::interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut window = SyncWindow::default();
+        let mut window = SyncHistogramWindow::default();
         let mut polls = 0u32;
         let mut disk_poll = None;
         let mut last_attempt: Option<(UnfitToLead, Instant)> = None;
@@ -80,7 +80,7 @@ impl Watchdog {
             if polls == POLLS_PER_SECOND {
                 polls = 0;
                 vitals.set_median_sync_us(window.advance_and_median_us(times));
-                self.record_leader_contact();
+                self.record_quorum_ack_metric();
             }
 
             let heartbeat = self.cluster.timing.heartbeat;
@@ -101,17 +101,19 @@ impl Watchdog {
         let last = self.log.last_log_id().map_or(0, |id| id.index);
         let unapplied = last.saturating_sub(self.state.applied());
         // A state that is halted until a repair would apply no proposal, so report a full backlog to refuse them.
-        let is_halted = self.state.is_halted();
+        let is_halted = self.state.is_apply_halted();
         self.vitals
             .set_backlog(if is_halted { u64::MAX } else { unapplied });
     }
 
-    fn record_leader_contact(&self) {
+    fn record_quorum_ack_metric(&self) {
         let acked = self.cluster.metrics(|metrics| {
             if !metrics.state.is_leader() {
                 return None;
             }
-            metrics.last_quorum_acked.map(|acked_at| age(&acked_at))
+            metrics
+                .last_quorum_acked
+                .map(|acked_at| elapsed_since(&acked_at))
         });
         if let Some(acked) = acked {
             instruments().leader_contact.record(seconds(acked));
@@ -216,7 +218,7 @@ impl Watchdog {
                 })
                 .filter(|id| {
                     let acked = acks.and_then(|acks| acks.get(id).copied().flatten());
-                    acked.is_some_and(|acked_at| age(&acked_at) <= max_ack_age)
+                    acked.is_some_and(|acked_at| elapsed_since(&acked_at) <= max_ack_age)
                 })
                 .map(|id| {
                     let matched_log_id =

@@ -17,7 +17,10 @@ use super::{
 };
 use crate::{
     disk::state::{DigestPoint, StateDigest},
-    net::{CheckReply, CheckVerdict, PeerReply, PollCheckCall, StartCheckCall},
+    net::{
+        IntegrityCheckReply, IntegrityCheckVerdict, PeerReply, PollIntegrityCheckCall,
+        StartIntegrityCheckCall,
+    },
     process::{lock, now_ms, runtime, runtime::spawn_blocking},
     types::damage::{Damage, DamageKind, is_damage_detection_enabled},
 };
@@ -36,12 +39,12 @@ struct IntegrityCheck {
     /// The check is cancelled at this time. Each poll extends it.
     expires_at: Instant,
     digest: Option<StateDigest>,
-    reply: CheckReply,
+    reply: IntegrityCheckReply,
 }
 
 impl IntegrityMonitor {
     /// Starts a check. The coordinator proposes the command afterwards.
-    pub(crate) fn start_check(self: &Arc<Self>, call: &StartCheckCall) -> PeerReply {
+    pub(crate) fn start_check(self: &Arc<Self>, call: &StartIntegrityCheckCall) -> PeerReply {
         let Ok(verification_id) = <[u8; 16]>::try_from(call.round.as_slice()) else {
             return PeerReply::Failed("the verification ID is not 16 bytes".to_owned());
         };
@@ -52,7 +55,7 @@ impl IntegrityMonitor {
         let check = Arc::new(Mutex::new(IntegrityCheck {
             expires_at: Instant::now() + self.election_timeouts(CHECK_TTL_ELECTION_TIMEOUTS),
             digest: None,
-            reply: CheckReply::default(),
+            reply: IntegrityCheckReply::default(),
         }));
         {
             let mut checks = lock(&self.checks.0);
@@ -63,7 +66,7 @@ impl IntegrityMonitor {
             checks.insert(verification_id, Arc::clone(&check));
         }
 
-        let point = self.state.digest_requests.register(verification_id);
+        let digest_point = self.state.digest_requests.register(verification_id);
         let speed = if call.throttled {
             VerifySpeed::Throttled
         } else {
@@ -78,7 +81,7 @@ impl IntegrityMonitor {
             let is_cancelled =
                 || this.stop.is_cancelled() || lock(&check).expires_at <= Instant::now();
             let mut throttle = ScrubThrottle::new(this.bytes_per_second(speed), &is_cancelled);
-            let digest = this.compute_digest(&point, &mut throttle);
+            let digest = this.compute_digest(&digest_point, &mut throttle);
             drop(this.state.digest_requests.remove(&verification_id));
             this.finish_check(&check, digest, scrub.then_some(&mut throttle));
         });
@@ -87,15 +90,15 @@ impl IntegrityMonitor {
 
     fn compute_digest(
         &self,
-        point: &mpsc::Receiver<DigestPoint>,
+        digest_point: &mpsc::Receiver<DigestPoint>,
         throttle: &mut ScrubThrottle<'_>,
     ) -> io::Result<StateDigest> {
         let deadline = Instant::now() + self.election_timeouts(APPLY_ELECTION_TIMEOUTS);
-        let point = loop {
-            match point.recv_timeout(CANCEL_POLL_INTERVAL) {
-                Ok(point) => break point,
+        let digest_point = loop {
+            match digest_point.recv_timeout(CANCEL_POLL_INTERVAL) {
+                Ok(digest_point) => break digest_point,
                 Err(mpsc::RecvTimeoutError::Timeout)
-                    if Instant::now() < deadline && !self.state.is_halted() =>
+                    if Instant::now() < deadline && !self.state.is_apply_halted() =>
                 {
                     throttle.check_not_cancelled()?;
                 }
@@ -107,7 +110,7 @@ impl IntegrityMonitor {
             }
         };
         let mut on_read = |bytes| throttle.consume(bytes).map(drop);
-        self.state.digest(point, &mut on_read)
+        self.state.digest(digest_point, &mut on_read)
     }
 
     /// Scrubs if `scrub` provides a throttle, and publishes the result.
@@ -117,9 +120,9 @@ impl IntegrityMonitor {
         digest: io::Result<StateDigest>,
         scrub: Option<&mut ScrubThrottle<'_>>,
     ) {
-        let mut reply = CheckReply {
+        let mut reply = IntegrityCheckReply {
             done: true,
-            ..CheckReply::default()
+            ..IntegrityCheckReply::default()
         };
         match &digest {
             Ok(digest) => {
@@ -150,7 +153,7 @@ impl IntegrityMonitor {
     }
 
     /// Reports the progress of a check. A call with a verdict ends the check.
-    pub(crate) fn poll_check(&self, call: PollCheckCall) -> PeerReply {
+    pub(crate) fn poll_check(&self, call: PollIntegrityCheckCall) -> PeerReply {
         let verification_id = <[u8; 16]>::try_from(call.round.as_slice()).unwrap_or_default();
         let Some(check) = lock(&self.checks.0).get(&verification_id).cloned() else {
             return PeerReply::Failed(
@@ -183,7 +186,7 @@ impl IntegrityMonitor {
     }
 
     /// Records the verdict. If this node's digest differs from the majority's, its state refuses all reads until it is repaired.
-    fn apply_verdict(&self, verdict: CheckVerdict, own_digest: &StateDigest) {
+    fn apply_verdict(&self, verdict: IntegrityCheckVerdict, own_digest: &StateDigest) {
         let index = own_digest.index;
         *lock(&self.last_comparison_at) = Some(runtime::Instant::now());
         let mut stats = lock(&self.stats);

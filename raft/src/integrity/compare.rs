@@ -16,8 +16,8 @@ use super::{
 };
 use crate::{
     net::{
-        CheckReply, CheckVerdict, PeerCall, PeerCallError, PeerReply, PollCheckCall,
-        StartCheckCall, UNKNOWN_CALL,
+        IntegrityCheckReply, IntegrityCheckVerdict, PeerCall, PeerCallError, PeerReply,
+        PollIntegrityCheckCall, StartIntegrityCheckCall, UNKNOWN_CALL_MESSAGE,
     },
     process::{
         lock,
@@ -72,7 +72,7 @@ impl VerificationParticipant {
         self.result.detail = detail;
     }
 
-    fn finish(&mut self, reply: CheckReply, index: Option<u64>) {
+    fn finish(&mut self, reply: IntegrityCheckReply, index: Option<u64>) {
         self.result.digest = if Some(reply.index) == index {
             <[u8; 32]>::try_from(reply.digest).ok()
         } else {
@@ -127,7 +127,7 @@ impl IntegrityMonitor {
         deadline: Instant,
     ) -> ClusterVerification {
         let verification_id = (u128::from(random()) << 64 | u128::from(random() | 1)).to_ne_bytes();
-        let start = StartCheckCall {
+        let start = StartIntegrityCheckCall {
             round: verification_id.to_vec(),
             scrub: scope == VerifyScope::DigestAndScrub,
             throttled: speed == VerifySpeed::Throttled,
@@ -140,13 +140,14 @@ impl IntegrityMonitor {
         )
         .await;
 
-        let proposed = tokio::time::timeout_at(deadline, self.propose_empty(verification_id)).await;
+        let proposed =
+            tokio::time::timeout_at(deadline, self.propose_empty_command(verification_id)).await;
         let index = proposed
             .ok()
             .and_then(Result::ok)
             .map(|applied| applied.index);
 
-        let mut poll = PollCheckCall {
+        let mut poll = PollIntegrityCheckCall {
             round: verification_id.to_vec(),
             index: index.unwrap_or(0),
             verdict: None,
@@ -207,7 +208,7 @@ impl IntegrityMonitor {
     async fn start_member_check(
         self: &Arc<Self>,
         member: &mut VerificationParticipant,
-        start: &StartCheckCall,
+        start: &StartIntegrityCheckCall,
     ) {
         let id = member.result.raft_id;
         let reply = if id == self.cluster.raft_id {
@@ -218,7 +219,7 @@ impl IntegrityMonitor {
         };
         let (status, detail) = match reply {
             Ok(PeerReply::Done(_)) => return,
-            Ok(PeerReply::Failed(reason)) if reason == UNKNOWN_CALL => (
+            Ok(PeerReply::Failed(reason)) if reason == UNKNOWN_CALL_MESSAGE => (
                 VerifyStatus::Unsupported,
                 "its version cannot verify its data; upgrade it".to_owned(),
             ),
@@ -233,7 +234,7 @@ impl IntegrityMonitor {
     async fn poll_participant(
         &self,
         member: &mut VerificationParticipant,
-        poll: &PollCheckCall,
+        poll: &PollIntegrityCheckCall,
         index: Option<u64>,
     ) {
         if member.phase == ParticipantPhase::Excluded {
@@ -266,7 +267,7 @@ impl IntegrityMonitor {
     }
 
     /// A member that misses the verdict learns it from the next comparison.
-    async fn send_verdict(&self, id: u64, verdict: &PollCheckCall) {
+    async fn send_verdict(&self, id: u64, verdict: &PollIntegrityCheckCall) {
         if let Err(error) = self.poll_member(id, verdict).await {
             tracing::warn!(
                 node = id,
@@ -279,7 +280,7 @@ impl IntegrityMonitor {
     async fn poll_member(
         &self,
         id: u64,
-        poll: &PollCheckCall,
+        poll: &PollIntegrityCheckCall,
     ) -> Result<PeerReply, MemberCallError> {
         if id == self.cluster.raft_id {
             return Ok(self.poll_check(poll.clone()));
@@ -296,12 +297,12 @@ impl IntegrityMonitor {
     }
 }
 
-impl From<DigestVerdict> for CheckVerdict {
+impl From<DigestVerdict> for IntegrityCheckVerdict {
     fn from(verdict: DigestVerdict) -> Self {
         let undecided = verdict == DigestVerdict::Undecided;
         let (digest, voters) = match verdict {
             DigestVerdict::Majority(digest, voters) => (digest.to_vec(), voters),
-            DigestVerdict::Undecided | DigestVerdict::TooFew => Default::default(),
+            DigestVerdict::Undecided | DigestVerdict::TooFewVoters => Default::default(),
         };
         Self {
             digest,

@@ -61,7 +61,7 @@ pub(crate) struct IntegrityMonitor {
     /// The voters whose majority last overruled this node's digest.
     majority_voters: Mutex<Vec<u64>>,
     /// The damage that [`IntegrityMonitor::record_damage`] has handled, and that may now be repaired.
-    contained_damage: watch::Sender<Option<Damage>>,
+    recorded_damage: watch::Sender<Option<Damage>>,
 }
 
 impl IntegrityMonitor {
@@ -72,7 +72,7 @@ impl IntegrityMonitor {
         writes: Arc<CommandProposer>,
         tasks: &TaskSupervisor,
     ) -> Arc<Self> {
-        let rebuilt = snapshot_receiver.state.counters.rebuilt();
+        let rebuilt = snapshot_receiver.state.counters.state_rebuilds();
         let integrity = Arc::new(Self {
             cluster: snapshot_receiver.cluster.clone(),
             state: Arc::clone(&snapshot_receiver.state),
@@ -90,13 +90,13 @@ impl IntegrityMonitor {
             checks: IntegrityChecks::default(),
             last_comparison_at: Mutex::default(),
             majority_voters: Mutex::default(),
-            contained_damage: watch::Sender::default(),
+            recorded_damage: watch::Sender::default(),
         });
 
         if !is_damage_detection_enabled() {
             return integrity;
         }
-        tasks.spawn_critical("damage monitor", Arc::clone(&integrity).monitor());
+        tasks.spawn_critical("damage monitor", Arc::clone(&integrity).monitor_damage());
         tasks.spawn_critical("repair", Arc::clone(&integrity).run_repair_loop());
         // These tasks sleep on blocking threads, which the simulation does not have.
         if !IS_SIMULATED {
@@ -121,29 +121,29 @@ impl IntegrityMonitor {
     }
 
     /// Polls for damage, and reports it to [`RaftVitals`], which affects leadership, to the server log and to the disk.
-    async fn monitor(self: Arc<Self>) {
+    async fn monitor_damage(self: Arc<Self>) {
         // Cancel the blocking work when this task is dropped: a runtime that is dropped without a shutdown waits for its blocking threads.
         let _stop = self.stop.clone().drop_guard();
         loop {
             let damage = self.damage();
             self.vitals.set_damaged(damage.is_some());
-            let contained = self.contained_damage.borrow().clone();
-            if damage != contained {
+            let recorded = self.recorded_damage.borrow().clone();
+            if damage != recorded {
                 if let Some(damage) = &damage {
-                    lock(&self.stats).damage_found += u64::from(contained.is_none());
-                    self.contain(damage).await;
+                    lock(&self.stats).damage_found += u64::from(recorded.is_none());
+                    self.record_damage(damage).await;
                 } else {
                     lock(&self.stats).repairs += 1;
                     tracing::info!("the damage is repaired");
                 }
-                self.contained_damage.send_replace(damage);
+                self.recorded_damage.send_replace(damage);
             }
             sleep(self.cluster.timing.heartbeat).await;
         }
     }
 
     /// Logs `damage`. If it is in the state, also stops compaction and records it on disk for the next start.
-    async fn contain(&self, damage: &Damage) {
+    async fn record_damage(&self, damage: &Damage) {
         tracing::error!(
             kind = damage.kind.as_str(),
             "{damage}. This node is unhealthy until it has repaired itself; check its disk"
@@ -158,7 +158,7 @@ impl IntegrityMonitor {
     }
 
     /// Appends a command that changes nothing, and that every version understands.
-    async fn propose_empty(&self, request_id: [u8; 16]) -> Result<Applied, ProposeError> {
+    async fn propose_empty_command(&self, request_id: [u8; 16]) -> Result<Applied, ProposeError> {
         let timing = self.cluster.timing;
         let deadline = Instant::now() + timing.election_max * PROPOSE_ELECTION_TIMEOUTS;
         let committed = self.cluster.metrics(|metrics| metrics.local_committed);

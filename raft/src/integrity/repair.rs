@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::{IntegrityMonitor, VerifySpeed};
 use crate::{
     disk::state::{
-        AfterClear, StateMachine,
+        AfterDamageCleared, StateMachine,
         snapshot::{self, run_blocking_io},
     },
     health::fetch_health,
@@ -60,9 +60,9 @@ impl IntegrityMonitor {
         let initial_delay = self.cluster.timing.election_min;
         let mut delay = initial_delay;
         let mut last_logged = String::new();
-        let mut contained = self.contained_damage.subscribe();
+        let mut recorded = self.recorded_damage.subscribe();
         loop {
-            let Some(kind) = contained
+            let Some(kind) = recorded
                 .borrow_and_update()
                 .as_ref()
                 .map(|damage| damage.kind)
@@ -70,7 +70,7 @@ impl IntegrityMonitor {
                 delay = initial_delay;
                 last_logged = String::new();
                 // This cannot fail: the sender is a field of `self`.
-                drop(contained.changed().await);
+                drop(recorded.changed().await);
                 continue;
             };
 
@@ -100,7 +100,7 @@ impl IntegrityMonitor {
             }
 
             // A change of the damage ends the wait early.
-            drop(timeout(wait, contained.changed()).await);
+            drop(timeout(wait, recorded.changed()).await);
         }
     }
 
@@ -123,11 +123,13 @@ impl IntegrityMonitor {
                 return Ok(());
             }
 
-            let delivered = self.state.delivered_index().await;
+            let durable_committed = self.state.durable_committed_index().await;
             let local_snapshot = self.state.snapshots.newest();
-            if local_snapshot.is_some_and(|local_snapshot| local_snapshot.index() >= delivered) {
+            if local_snapshot
+                .is_some_and(|local_snapshot| local_snapshot.index() >= durable_committed)
+            {
                 // The replacement must be newer than the local snapshot. A failure is ignored: the source may be far enough without this entry.
-                drop(self.propose_empty([0; 16]).await);
+                drop(self.propose_empty_command([0; 16]).await);
             }
 
             tracing::warn!(
@@ -191,7 +193,7 @@ impl IntegrityMonitor {
     /// Replaces the local snapshot by a new one, and purges a damaged log up to it.
     async fn repair_locally(self: &Arc<Self>) -> io::Result<()> {
         // Append an entry: the new snapshot must be past the old one, and the log must continue in a new segment.
-        let index = match self.propose_empty([0; 16]).await {
+        let index = match self.propose_empty_command([0; 16]).await {
             Ok(applied) => applied.index,
             // Continue without it if possible: the quorum may depend on a member that is waiting for this repair.
             Err(error) => {
@@ -246,10 +248,10 @@ impl IntegrityMonitor {
 
     /// Verifies the checksums of a damaged state again while no other member can supply a copy: the read error may have been transient.
     pub(super) async fn recheck_damage(self: Arc<Self>) {
-        let mut contained = self.contained_damage.subscribe();
+        let mut recorded = self.recorded_damage.subscribe();
         let mut delay = self.election_timeouts(FIRST_RECHECK_ELECTION_TIMEOUTS);
         loop {
-            if timeout(delay, contained.changed()).await.is_ok() {
+            if timeout(delay, recorded.changed()).await.is_ok() {
                 delay = self.election_timeouts(FIRST_RECHECK_ELECTION_TIMEOUTS);
                 continue;
             }
@@ -267,8 +269,8 @@ impl IntegrityMonitor {
             tracing::warn!("the damaged state has passed a scrub; check the disk");
             let state = Arc::clone(&self.state);
             match run_blocking_io(move || state.clear_damage(generation)).await {
-                Ok(AfterClear::Continue) => {}
-                Ok(AfterClear::Restart) => self.tasks.fail(
+                Ok(AfterDamageCleared::Continue) => {}
+                Ok(AfterDamageCleared::Restart) => self.tasks.fail(
                     "a read error has interrupted applying the log; restart the node".to_owned(),
                 ),
                 Err(error) => {

@@ -108,7 +108,7 @@ pub(super) enum DigestVerdict {
     /// The digests differ, and none has a majority.
     Undecided,
     /// The digests agree, but too few voters have computed one.
-    TooFew,
+    TooFewVoters,
 }
 
 impl DigestVerdict {
@@ -131,7 +131,7 @@ impl DigestVerdict {
         {
             Some((digest, group)) => Self::Majority(digest, group),
             None if differ => Self::Undecided,
-            None => Self::TooFew,
+            None => Self::TooFewVoters,
         }
     }
 
@@ -151,7 +151,7 @@ impl DigestVerdict {
                 VerifyStatus::Undecided,
                 "the members' states differ, and no majority of voters agrees",
             ),
-            Self::TooFew => (
+            Self::TooFewVoters => (
                 VerifyStatus::Incomplete,
                 "no damage was found, but too few voters computed a digest for a comparison",
             ),
@@ -177,7 +177,7 @@ mod tests {
             (&[8, 7, 7], &[8, 8], majority(7, &[2, 3])),
             (&[7, 7, 0], &[], majority(7, &[1, 2])),
             (&[7, 8, 0], &[7], DigestVerdict::Undecided),
-            (&[7, 0, 0], &[7], DigestVerdict::TooFew),
+            (&[7, 0, 0], &[7], DigestVerdict::TooFewVoters),
             (&[7, 7, 8, 0, 0], &[], DigestVerdict::Undecided),
         ] {
             let member = |(raft_id, digest): (u64, &u8)| MemberVerification {

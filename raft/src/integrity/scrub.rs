@@ -160,13 +160,13 @@ impl IntegrityMonitor {
         };
 
         lock(&self.stats).scrub_progress = Some(0.0);
-        let live = self
+        let state_result = self
             .check_free_space()
             .and_then(|()| state.scrub(&mut on_read));
         let snapshot = state.snapshots.newest();
         let snapshot = snapshot.map_or(Ok(()), |snapshot| snapshot.scrub(&mut on_read));
         let results = [
-            (DamageKind::State, live),
+            (DamageKind::State, state_result),
             (DamageKind::Snapshot, snapshot),
             (DamageKind::Log, log.scrub(&mut on_read)),
         ];

@@ -8,7 +8,7 @@ use std::{
 /// Bytes between two checks of clock and cancellation.
 const SLICE_BYTES: u64 = 128 << 10;
 /// Added for each key-value pair or log record: small ones cost processor time, not bandwidth.
-const ROW_COST_BYTES: u64 = 64;
+const ITEM_COST_BYTES: u64 = 64;
 /// Longest sleep without a check of cancellation.
 pub(super) const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -40,7 +40,7 @@ impl<'a> ScrubThrottle<'a> {
 
     /// Accounts for one key-value pair or log record, and sleeps at the end of a slice. Idle time earns no burst.
     pub(super) fn consume(&mut self, bytes: usize) -> io::Result<ThrottleSlice> {
-        self.slice_bytes += bytes as u64 + ROW_COST_BYTES;
+        self.slice_bytes += bytes as u64 + ITEM_COST_BYTES;
         if self.slice_bytes < SLICE_BYTES {
             return Ok(ThrottleSlice::Continues);
         }

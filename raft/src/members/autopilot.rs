@@ -15,7 +15,7 @@ use crate::{
     },
     net::role::RaftTimeouts,
     process::{lock, runtime::Instant},
-    types::{LogId, OpenraftMetrics, PeerInfo, age},
+    types::{LogId, OpenraftMetrics, PeerInfo, elapsed_since},
 };
 
 /// Pause between leadership transfers that autopilot initiates.
@@ -153,9 +153,9 @@ impl AutopilotTracker {
             progress: member_progress(metrics),
             last_log_index: metrics.last_log_index.unwrap_or(0),
             max_ack_age: timing.election_max,
-            leader_age,
-            defaults: RaftAutopilotSettings::default(),
-            autopilot: state.settings.clone(),
+            time_as_leader: leader_age,
+            default_settings: RaftAutopilotSettings::default(),
+            operator_settings: state.settings.clone(),
             // A new leader waits until it has had time to hear from the other nodes.
             may_transfer: leader_age >= timing.election_max
                 && state.no_transfer_before.is_none_or(|until| now >= until),
@@ -213,8 +213,8 @@ fn member_progress(metrics: &OpenraftMetrics) -> BTreeMap<u64, MemberProgress> {
         .map(|id| {
             let acked = acks.and_then(|acks| acks.get(&id).copied().flatten());
             let progress = MemberProgress {
-                matched: matched_log_id(metrics, id).map(|id| id.index),
-                ack_age: acked.map(|acked| age(&acked)),
+                matched_index: matched_log_id(metrics, id).map(|id| id.index),
+                ack_age: acked.map(|acked| elapsed_since(&acked)),
                 ..MemberProgress::default()
             };
             (id, progress)

@@ -70,12 +70,12 @@ pub(crate) fn may_campaign_immediately(members: &MembershipManager) -> bool {
 }
 
 fn is_fit_to_campaign(members: &MembershipManager) -> bool {
-    members.vitals.health().may_campaign() && !members.cluster.log.awaits_epoch()
+    members.vitals.health().may_campaign() && !members.cluster.log.awaits_recovered_membership()
 }
 
 /// Enables and disables elections, and probes for removal, until cancelled.
 pub(crate) async fn run(members: MembershipManager) {
-    let mut may_elect = None;
+    let mut elections_enabled = None;
     let mut last_probe = Instant::now();
     loop {
         tokio::time::sleep(members.cluster.timing.heartbeat).await;
@@ -86,19 +86,19 @@ pub(crate) async fn run(members: MembershipManager) {
             continue;
         }
 
-        let silence = members.cluster.time_since_leader_contact();
-        let may_campaign = silence >= delay && is_fit_to_campaign(&members);
-        if Some(may_campaign) != may_elect {
+        let since_leader_contact = members.cluster.time_since_leader_contact();
+        let may_campaign = since_leader_contact >= delay && is_fit_to_campaign(&members);
+        if Some(may_campaign) != elections_enabled {
             members
                 .cluster
                 .raft_core
                 .runtime_config()
                 .elect(may_campaign);
-            may_elect = Some(may_campaign);
+            elections_enabled = Some(may_campaign);
         }
 
         let election_timeout = members.cluster.timing.election_max;
-        if silence >= election_timeout * MEMBERSHIP_PROBE_ELECTION_TIMEOUTS
+        if since_leader_contact >= election_timeout * MEMBERSHIP_PROBE_ELECTION_TIMEOUTS
             && last_probe.elapsed() >= election_timeout
         {
             last_probe = Instant::now();

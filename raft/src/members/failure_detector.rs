@@ -95,7 +95,7 @@ impl LeaderFailureDetector {
         while Instant::now() < deadline {
             let probe = self
                 .dialer
-                .probe(leader, self.members.cluster.timing.heartbeat)
+                .probe_tcp(leader, self.members.cluster.timing.heartbeat)
                 .await;
             if self.members.cluster.metrics(|metrics| metrics.vote) != *vote {
                 return false;

@@ -22,7 +22,7 @@ use crate::{
         MembershipManager,
         autopilot::TransferAttempt,
         plan::{AutopilotAction, AutopilotView, TransferTarget, plan},
-        transfer::transfer,
+        transfer::transfer_leadership,
     },
     net::role::RaftRole,
     process::runtime::Instant,
@@ -53,7 +53,7 @@ enum AutopilotActionError {
 }
 
 /// The autopilot loop: plans and executes one action per poll, until cancelled.
-pub(crate) async fn run(
+pub(crate) async fn run_autopilot(
     members: MembershipManager,
     role: watch::Receiver<RaftRole>,
     intervals: AutopilotIntervals,
@@ -93,7 +93,7 @@ pub(crate) async fn run(
 }
 
 /// While this node is the leader, polls the members for damaged storage and reports it to autopilot. Runs until cancelled.
-pub(crate) async fn poll_damage(members: MembershipManager) {
+pub(crate) async fn poll_member_damage(members: MembershipManager) {
     let cluster = &members.cluster;
     loop {
         tokio::time::sleep(cluster.timing.election_max).await;
@@ -154,7 +154,7 @@ async fn transfer_to_preferred_leader(
     // Recorded first: this node may be the leader again before the transfer returns.
     members.tracker.record_transfer(TransferAttempt::Started);
     let deadline = Instant::now() + members.cluster.timing.election_max * 3;
-    let result = transfer(
+    let result = transfer_leadership(
         members,
         role.clone(),
         &TransferTarget::BestEligible,
@@ -360,7 +360,7 @@ pub(crate) async fn set_non_voter(
         let id = matching_members(&view, |_, info| info.name == name).pop();
         async move {
             let id = id.ok_or_else(|| MembershipError::Unknown(name.to_owned()))?;
-            let info = view.info(id).cloned().unwrap_or_default();
+            let info = view.peer_info(id).cloned().unwrap_or_default();
             if info.non_voter == non_voter {
                 // An earlier attempt of this call has set the mark, and autopilot has completed that change.
                 if proposed.load(Ordering::Relaxed) {
@@ -434,7 +434,9 @@ type OpenraftWriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 fn membership_error(error: OpenraftWriteError) -> MembershipError {
     match error {
         RaftError::Fatal(fatal) => MembershipError::Fatal(fatal.to_string()),
-        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => forward_error(&forward),
+        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
+            forward_to_leader_error(&forward)
+        }
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => MembershipError::NoQuorum,
         RaftError::APIError(ClientWriteError::PreconditionFailed(_)) => MembershipError::InProgress,
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => match error {
@@ -450,7 +452,7 @@ fn membership_error(error: OpenraftWriteError) -> MembershipError {
     }
 }
 
-fn forward_error(forward: &ForwardToLeader<TypeConfig>) -> MembershipError {
+fn forward_to_leader_error(forward: &ForwardToLeader<TypeConfig>) -> MembershipError {
     match forward.reason {
         openraft::errors::ForwardReason::LeaseExpired => MembershipError::NoQuorum,
         openraft::errors::ForwardReason::NotLeader

@@ -17,9 +17,9 @@ impl MembershipManager {
     /// Sends this node's addresses and version to the leader, unless they are already recorded.
     pub(crate) async fn announce(&self, info: PeerInfo) -> Result<(), MembershipError> {
         if self.cluster.is_leading() {
-            return self.set_info(self.cluster.raft_id, info).await;
+            return self.record_announced_info(self.cluster.raft_id, info).await;
         }
-        if self.is_on_record(&info) {
+        if self.is_recorded(&info) {
             return Ok(());
         }
 
@@ -64,7 +64,7 @@ impl MembershipManager {
     }
 
     pub(crate) async fn handle_announce(&self, from: u64, info: PeerProto) -> PeerReply {
-        match self.set_info(from, info.into()).await {
+        match self.record_announced_info(from, info.into()).await {
             Ok(()) => PeerReply::Announced(true),
             Err(MembershipError::NotLeader { .. }) => PeerReply::NotLeader(true),
             Err(error) => PeerReply::Failed(error.to_string()),
@@ -80,7 +80,11 @@ impl MembershipManager {
     }
 
     /// Records the `info` that member `id` has announced. Leader only. A different name is refused, and the recorded `non_voter` is kept: after a node has joined, that is the operator's decision.
-    pub(crate) async fn set_info(&self, id: u64, info: PeerInfo) -> Result<(), MembershipError> {
+    pub(crate) async fn record_announced_info(
+        &self,
+        id: u64,
+        info: PeerInfo,
+    ) -> Result<(), MembershipError> {
         self.update_peer_info(id, |recorded| {
             if recorded.name != info.name {
                 return Err(MembershipError::Refused(format!(
@@ -132,7 +136,7 @@ impl MembershipManager {
         }
     }
 
-    fn is_on_record(&self, info: &PeerInfo) -> bool {
+    fn is_recorded(&self, info: &PeerInfo) -> bool {
         self.cluster.metrics(|metrics| {
             let recorded = metrics.membership_config.get_node(&self.cluster.raft_id);
             recorded.is_some_and(|recorded| {

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Transfers leadership and waits until another node is the leader.
-pub(crate) async fn transfer(
+pub(crate) async fn transfer_leadership(
     members: &MembershipManager,
     mut role: watch::Receiver<RaftRole>,
     requested: &TransferTarget,
@@ -86,7 +86,7 @@ pub(crate) async fn transfer(
 
 /// Tells a `target` of an older version that an operator chose it, so that its autopilot does not transfer leadership back at once.
 async fn notify_chosen_leader(members: &MembershipManager, view: &AutopilotView, target: u64) {
-    let (Some(target_info), Some(links)) = (view.info(target), members.cluster.links.as_ref())
+    let (Some(target_info), Some(links)) = (view.peer_info(target), members.cluster.links.as_ref())
     else {
         return;
     };

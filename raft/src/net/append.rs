@@ -76,7 +76,7 @@ pub(crate) const ROLLED_BACK_MESSAGE: &str = "the node lacks entries that it has
 pub(crate) struct AppendChannel {
     acked: Arc<AckedIndex>,
     pub(crate) connection: Option<PeerConnection>,
-    seq: u64,
+    last_seq: u64,
     /// Consecutive failed connection attempts.
     consecutive_failures: u32,
 }
@@ -86,7 +86,7 @@ impl AppendChannel {
         Self {
             acked,
             connection: None,
-            seq: 0,
+            last_seq: 0,
             consecutive_failures: 0,
         }
     }
@@ -147,7 +147,7 @@ where
         input: S,
         response_timeout: Duration,
     ) -> Self {
-        let first_seq = channel.seq + 1;
+        let first_seq = channel.last_seq + 1;
         Self {
             channel,
             input,
@@ -180,9 +180,9 @@ where
                 Poll::Pending => break,
                 Poll::Ready(None) => self.input_ended = true,
                 Poll::Ready(Some(request)) => {
-                    self.channel.seq += 1;
+                    self.channel.last_seq += 1;
                     self.term = request.vote.leader_id.term;
-                    let seq = self.channel.seq;
+                    let seq = self.channel.last_seq;
                     let body = AppendCall::from(&request);
                     let length = body.encoded_len();
 

@@ -15,7 +15,7 @@ use crate::{
     disk::{log::LogStore, state::OpenraftHandle},
     net::{PeerLinks, role::RaftTimeouts},
     process::runtime::Instant,
-    types::{LeaderId, OpenraftMetrics, age},
+    types::{LeaderId, OpenraftMetrics, elapsed_since},
 };
 
 /// openraft's handle and the links to the other nodes. Clones share it.
@@ -101,7 +101,7 @@ impl ClusterHandle {
     pub(crate) fn has_leader(&self) -> bool {
         let max_silence = self.timing.election_max * LEADERLESS_ELECTION_TIMEOUTS;
         let quorum_ack_age = self.metrics(|metrics| {
-            if !self.is_leader_in(metrics) {
+            if !self.is_leading_according_to(metrics) {
                 return None;
             }
             let is_sole_voter = metrics.membership_config.voter_ids().eq([metrics.id]);
@@ -109,7 +109,7 @@ impl ClusterHandle {
                 return Some(Duration::ZERO);
             }
             let acked = metrics.last_quorum_acked.as_ref();
-            Some(acked.map(age).unwrap_or_default())
+            Some(acked.map(elapsed_since).unwrap_or_default())
         });
         quorum_ack_age.unwrap_or_else(|| self.time_since_leader_contact()) < max_silence
     }
@@ -118,7 +118,7 @@ impl ClusterHandle {
     pub(crate) fn removal_reason(&self) -> Option<String> {
         let links = self.links.as_ref()?;
         // This applies even while there is a leader: the excluded members may have a quorum among themselves, whose writes would be lost.
-        if let Some(reason) = links.dialer.superseded_reason() {
+        if let Some(reason) = links.dialer.recovery_exclusion_reason() {
             return Some(reason.clone());
         }
         let notices = links.dialer.removal_notices(self.last_leader_contact())?;
@@ -134,11 +134,11 @@ impl ClusterHandle {
 
     /// Whether this node is the leader by its own knowledge, whether or not its quorum responds.
     pub(crate) fn is_leading(&self) -> bool {
-        self.metrics(|metrics| self.is_leader_in(metrics))
+        self.metrics(|metrics| self.is_leading_according_to(metrics))
     }
 
     /// Openraft still considers itself the leader while it waits for the disk to save its vote for another one.
-    fn is_leader_in(&self, metrics: &OpenraftMetrics) -> bool {
+    fn is_leading_according_to(&self, metrics: &OpenraftMetrics) -> bool {
         metrics.state.is_leader() && *self.newest_leader.borrow() <= metrics.vote.leader_id
     }
 
@@ -148,7 +148,7 @@ impl ClusterHandle {
             metrics.state.is_leader()
                 && metrics
                     .last_quorum_acked
-                    .is_some_and(|acked| age(&acked) < self.timing.election_max)
+                    .is_some_and(|acked| elapsed_since(&acked) < self.timing.election_max)
         })
     }
 
@@ -179,6 +179,6 @@ pub(crate) fn is_quorum_responsive(metrics: &OpenraftMetrics, timing: RaftTimeou
     let is_sole_voter = metrics.membership_config.voter_ids().eq([metrics.id]);
     let has_recent_ack = metrics
         .last_quorum_acked
-        .is_none_or(|acked| age(&acked) < timing.election_max * 2);
+        .is_none_or(|acked| elapsed_since(&acked) < timing.election_max * 2);
     is_sole_voter || has_recent_ack
 }

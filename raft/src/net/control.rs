@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     frame::{Frame, FrameKind},
-    peer::{Dialer, feed, flush},
+    peer::{Dialer, buffer_frame, flush},
     wire::{ConnectionPurpose, PeerCall, PeerCallMessage, PeerReply, PeerReplyMessage},
 };
 use crate::{
@@ -58,7 +58,7 @@ type PendingCall = (PeerCall, oneshot::Sender<Result<PeerReply, PeerCallError>>)
 
 /// The connection to one member for one purpose: control messages, or forwarded commands. It is dialed on demand.
 pub(crate) struct ControlLink {
-    id: u64,
+    peer_id: u64,
     purpose: ConnectionPurpose,
     dialer: Arc<Dialer>,
     /// How long the peer may be silent while calls are pending.
@@ -67,7 +67,7 @@ pub(crate) struct ControlLink {
     role: watch::Receiver<RaftRole>,
     calls: Mutex<Option<mpsc::Sender<PendingCall>>>,
     /// Whether the last connection attempt failed, so that a failure is logged once and not ten times a second.
-    is_down: Arc<Mutex<bool>>,
+    last_dial_failed: Arc<Mutex<bool>>,
 }
 
 impl ControlLink {
@@ -80,14 +80,14 @@ impl ControlLink {
         role: watch::Receiver<RaftRole>,
     ) -> Self {
         Self {
-            id,
+            peer_id: id,
             purpose,
             dialer,
             response_timeout,
             closing,
             role,
             calls: Mutex::default(),
-            is_down: Arc::default(),
+            last_dial_failed: Arc::default(),
         }
     }
 
@@ -98,7 +98,7 @@ impl ControlLink {
         call_timeout: Duration,
     ) -> Result<PeerReply, PeerCallError> {
         let (tx, rx) = oneshot::channel();
-        self.sender()
+        self.call_queue()
             .try_send((call, tx))
             .map_err(|error| match error {
                 mpsc::error::TrySendError::Full(_) => PeerCallError::Busy,
@@ -112,19 +112,19 @@ impl ControlLink {
     }
 
     /// The queue of the connection's task, which is spawned if it is not running.
-    fn sender(&self) -> mpsc::Sender<PendingCall> {
+    fn call_queue(&self) -> mpsc::Sender<PendingCall> {
         let mut calls = lock(&self.calls);
         if let Some(sender) = calls.as_ref().filter(|sender| !sender.is_closed()) {
             return sender.clone();
         }
         let (sender, receiver) = mpsc::channel(MAX_CALLS);
         let connection = ControlConnection {
-            id: self.id,
+            peer_id: self.peer_id,
             purpose: self.purpose,
             dialer: Arc::clone(&self.dialer),
             response_timeout: self.response_timeout,
             role: self.role.clone(),
-            is_down: Arc::clone(&self.is_down),
+            last_dial_failed: Arc::clone(&self.last_dial_failed),
         };
         let closing = self.closing.clone();
         tokio::spawn(async move { closing.run_until_cancelled(connection.run(receiver)).await });
@@ -134,12 +134,12 @@ impl ControlLink {
 
 /// The task that dials and runs one connection of a [`ControlLink`].
 struct ControlConnection {
-    id: u64,
+    peer_id: u64,
     purpose: ConnectionPurpose,
     dialer: Arc<Dialer>,
     response_timeout: Duration,
     role: watch::Receiver<RaftRole>,
-    is_down: Arc<Mutex<bool>>,
+    last_dial_failed: Arc<Mutex<bool>>,
 }
 
 impl ControlConnection {
@@ -147,21 +147,25 @@ impl ControlConnection {
         let opened = match self.purpose {
             // Commands are forwarded only to the leader, so dialing stops when the peer is no longer the leader.
             ConnectionPurpose::Propose => {
-                let opening = self.dialer.open(self.id, self.purpose);
-                dial_leader(self.role.clone(), self.id, opening).await
+                let opening = self.dialer.open_raft_connection(self.peer_id, self.purpose);
+                dial_leader(self.role.clone(), self.peer_id, opening).await
             }
             ConnectionPurpose::Append
             | ConnectionPurpose::Control
             | ConnectionPurpose::Snapshot
-            | ConnectionPurpose::Repair => self.dialer.open(self.id, self.purpose).await,
+            | ConnectionPurpose::Repair => {
+                self.dialer
+                    .open_raft_connection(self.peer_id, self.purpose)
+                    .await
+            }
         };
 
         let connection = match opened {
             Ok(connection) => connection,
             Err(error) => {
                 let reason = error_chain(&error);
-                if !std::mem::replace(&mut *lock(&self.is_down), true) {
-                    tracing::warn!(node = self.id, "no connection to a member: {reason}");
+                if !std::mem::replace(&mut *lock(&self.last_dial_failed), true) {
+                    tracing::warn!(node = self.peer_id, "no connection to a member: {reason}");
                 }
                 let error = Arc::new(error);
                 calls.close();
@@ -173,11 +177,11 @@ impl ControlConnection {
             }
         };
 
-        if std::mem::replace(&mut *lock(&self.is_down), false) {
-            tracing::info!(node = self.id, "reconnected to a member");
+        if std::mem::replace(&mut *lock(&self.last_dial_failed), false) {
+            tracing::info!(node = self.peer_id, "reconnected to a member");
         }
         if let Err(error) = self.serve(connection, &mut calls).await {
-            tracing::debug!(node = self.id, %error, "a control connection closed");
+            tracing::debug!(node = self.peer_id, %error, "a control connection closed");
         }
     }
 
@@ -227,7 +231,7 @@ impl ControlConnection {
                             in_flight.insert(seq, tx);
                             let frame = call_frame(seq, call);
                             bytes += frame.body.len();
-                            feed(&mut connection, frame).await?;
+                            buffer_frame(&mut connection, frame).await?;
                             if in_flight.len() >= MAX_CALLS || bytes >= MAX_WRITE_BYTES {
                                 break;
                             }
@@ -316,12 +320,12 @@ mod tests {
                 LONG,
             );
             let running = ControlConnection {
-                id: 2,
+                peer_id: 2,
                 purpose: ConnectionPurpose::Control,
                 dialer: Arc::new(dialer),
                 response_timeout: SILENCE,
                 role: watch::channel(RaftRole::default()).1,
-                is_down: Arc::default(),
+                last_dial_failed: Arc::default(),
             };
             let (calls, mut receiver) = mpsc::channel(MAX_CALLS);
             let serving = tokio::spawn(async move {
@@ -355,7 +359,7 @@ mod tests {
                 seq,
                 body: message.encode_to_vec().into(),
             };
-            feed(&mut self.peer, frame).await.unwrap();
+            buffer_frame(&mut self.peer, frame).await.unwrap();
             flush(&mut self.peer).await.unwrap();
         }
     }

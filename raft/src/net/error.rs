@@ -20,7 +20,7 @@ pub(super) enum PeerError {
     #[error("the peer does not support {0}")]
     AlpnNotAgreed(&'static str),
     #[error("the handshake was dropped to admit newer connections")]
-    Displaced,
+    HandshakeEvicted,
     #[error("too many connections, or requests in flight")]
     Overloaded,
     #[error("this node's disk is full")]

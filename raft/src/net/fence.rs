@@ -10,10 +10,14 @@
 use crate::types::epoch::Epoch;
 
 /// Whether a node in epoch `own` accepts a connection from one in epoch `peer`. Version 0.1.0 sends no epoch; after a recovery it is accepted only if it is a known member.
-pub(super) fn accepts(own: Epoch, peer: Option<Epoch>, is_known_member: bool) -> bool {
-    match peer {
-        Some(peer) => peer == own || own == Epoch::default(),
-        None => own == Epoch::default() || is_known_member,
+pub(super) fn accepts_peer_epoch(
+    own_epoch: Epoch,
+    peer_epoch: Option<Epoch>,
+    is_known_member: bool,
+) -> bool {
+    match peer_epoch {
+        Some(peer_epoch) => peer_epoch == own_epoch || own_epoch == Epoch::default(),
+        None => own_epoch == Epoch::default() || is_known_member,
     }
 }
 
@@ -53,7 +57,11 @@ mod tests {
             (recovered, None, false, false),
             (recovered, None, true, true),
         ] {
-            assert_eq!(accepts(own, peer, is_known), want, "{own:?} {peer:?}");
+            assert_eq!(
+                accepts_peer_epoch(own, peer, is_known),
+                want,
+                "{own:?} {peer:?}"
+            );
         }
     }
 }

@@ -12,7 +12,7 @@ use super::{
     snapshot,
     wire::{
         self, AppendCall, AppendReply, Hello, HelloReply, PeerCall, PeerCallMessage,
-        PeerRecoveryReport, PeerReply, PeerReplyMessage, PollCheckCall, ProposeCall,
+        PeerRecoveryReport, PeerReply, PeerReplyMessage, PollIntegrityCheckCall, ProposeCall,
         ProposeOutcome, ProposeReply, TransferReply, TransferResult,
     },
 };
@@ -62,7 +62,7 @@ fn seed_frames() -> Vec<Frame> {
         purpose: 2,
         ..Hello::default()
     };
-    let welcome = HelloReply {
+    let hello_reply = HelloReply {
         report: Some(PeerRecoveryReport::default()),
         ..HelloReply::default()
     };
@@ -82,7 +82,7 @@ fn seed_frames() -> Vec<Frame> {
             command: sample_commands().swap_remove(0).0,
             wait_ms: 5,
         }),
-        PeerCall::PollCheck(PollCheckCall::default()),
+        PeerCall::PollCheck(PollIntegrityCheckCall::default()),
     ];
 
     let replies = [
@@ -103,7 +103,7 @@ fn seed_frames() -> Vec<Frame> {
 
     let mut frames = vec![
         message_frame(FrameKind::Hello, &hello),
-        message_frame(FrameKind::Welcome, &welcome),
+        message_frame(FrameKind::Welcome, &hello_reply),
         message_frame(FrameKind::Append, &append),
         message_frame(FrameKind::AppendReply, &AppendReply::from(&matched)),
     ];

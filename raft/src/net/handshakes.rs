@@ -83,7 +83,7 @@ impl HandshakePermit {
         handshake: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
         let result = self.evicted.run_until_cancelled(handshake).await;
-        result.unwrap_or_else(|| Err(io::Error::other(PeerError::Displaced)))
+        result.unwrap_or_else(|| Err(io::Error::other(PeerError::HandshakeEvicted)))
     }
 }
 

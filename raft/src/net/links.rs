@@ -47,7 +47,7 @@ pub(crate) struct PeerLinks {
     last_snapshot_errors: Mutex<IdMap<String>>,
     pub(super) counters: Arc<SnapshotCounters>,
     /// See [`PeerLinks::sent_commit_index`].
-    announced_commit_index: AtomicU64,
+    sent_commit_index: AtomicU64,
     role: watch::Receiver<RaftRole>,
 }
 
@@ -71,21 +71,20 @@ impl PeerLinks {
             snapshots_in_flight: Mutex::default(),
             last_snapshot_errors: Mutex::default(),
             counters,
-            announced_commit_index: AtomicU64::new(0),
+            sent_commit_index: AtomicU64::new(0),
             role,
         }
     }
 
     /// The highest commit index that this node has sent to another node, in an append, a heartbeat or a snapshot. This node has not caused any other node to apply more than that.
-    pub(crate) fn announced_commit_index(&self) -> u64 {
-        self.announced_commit_index.load(Ordering::SeqCst)
+    pub(crate) fn sent_commit_index(&self) -> u64 {
+        self.sent_commit_index.load(Ordering::SeqCst)
     }
 
     /// Records a commit index. Must be called before that index is sent to another node.
-    pub(super) fn announce_commit_index(&self, committed: Option<u64>) {
+    pub(super) fn record_sent_commit_index(&self, committed: Option<u64>) {
         if let Some(index) = committed {
-            self.announced_commit_index
-                .fetch_max(index, Ordering::SeqCst);
+            self.sent_commit_index.fetch_max(index, Ordering::SeqCst);
         }
     }
 
@@ -142,7 +141,7 @@ impl PeerLinks {
     }
 
     /// Drops the links to nodes that are no longer members.
-    pub(crate) fn retain(&self, directory: &PeerDirectory) {
+    pub(crate) fn retain_members(&self, directory: &PeerDirectory) {
         lock(&self.acked).retain(|id, _| directory.contains(*id));
         lock(&self.control).retain(|id, _| directory.contains(*id));
         lock(&self.propose).retain(|id, _| directory.contains(*id));

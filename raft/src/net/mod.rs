@@ -32,8 +32,9 @@ pub(crate) use self::{
     snapshot::SnapshotReceiver,
     wire::PeerRecoveryReport,
     wire::{
-        CheckReply, CheckVerdict, FailedCheck, HealthReply, PeerCall, PeerReply, PollCheckCall,
-        ProposeCall, ProposeOutcome, ProposeReply, StartCheckCall, UNKNOWN_CALL,
+        FailedPrecondition, HealthReply, IntegrityCheckReply, IntegrityCheckVerdict, PeerCall,
+        PeerReply, PollIntegrityCheckCall, ProposeCall, ProposeOutcome, ProposeReply,
+        StartIntegrityCheckCall, UNKNOWN_CALL_MESSAGE,
     },
 };
 pub use self::{

@@ -46,7 +46,7 @@ pub(crate) struct PeerClientFactory(pub(crate) Option<Arc<PeerLinks>>);
 
 /// openraft's client to one member.
 pub(crate) struct RaftPeerClient {
-    id: u64,
+    peer_id: u64,
     links: Option<Arc<PeerLinks>>,
     channel: PeerChannel,
 }
@@ -78,7 +78,7 @@ impl PeerClientFactory {
             links.dialer.directory.add_pending(id, info);
         }
         RaftPeerClient {
-            id,
+            peer_id: id,
             links: self.0.clone(),
             channel,
         }
@@ -94,14 +94,14 @@ impl RaftPeerClient {
     ) -> Result<PeerReply, RpcError> {
         let links = self.links.as_ref().ok_or_else(no_network_error)?;
         let rpc_timeout = option.hard_ttl();
-        let link = links.control(self.id);
+        let link = links.control(self.peer_id);
         match link.call(call, rpc_timeout).await {
             Ok(PeerReply::Failed(reason)) => Err(network_error(&reason)),
             Ok(reply) => Ok(reply),
             Err(PeerCallError::TimedOut) => Err(RPCError::Timeout(Timeout {
                 action,
                 id: links.raft_id,
-                target: self.id,
+                target: self.peer_id,
                 timeout: rpc_timeout,
             })),
             Err(error @ PeerCallError::Unreachable(_)) => {
@@ -119,7 +119,7 @@ impl RaftPeerClient {
         option: &RPCOption,
     ) -> Result<AppendResult, RpcError> {
         if let Some(links) = &self.links {
-            links.announce_commit_index(request.leader_commit.map(|id| id.index));
+            links.record_sent_commit_index(request.leader_commit.map(|id| id.index));
         }
         let call = PeerCall::Append(AppendCall::from(&request));
         let PeerReply::Append(reply) = self.call(RPCTypes::AppendEntries, call, option).await?
@@ -129,7 +129,11 @@ impl RaftPeerClient {
         match reply.into_result() {
             // A heartbeat refers to an entry that the member has acknowledged, so a conflict means that the member has lost it. Openraft must not see that conflict; see `append.rs`.
             Ok(Err(StreamAppendError::Conflict(id))) => {
-                tracing::error!(node = self.id, index = id.index, "{ROLLED_BACK_MESSAGE}");
+                tracing::error!(
+                    node = self.peer_id,
+                    index = id.index,
+                    "{ROLLED_BACK_MESSAGE}"
+                );
                 Err(unreachable_error(ROLLED_BACK_MESSAGE))
             }
             Ok(result) => Ok(result),
@@ -174,7 +178,11 @@ impl NetStreamAppend<TypeConfig> for RaftPeerClient {
                 return Err(unexpected_response_error());
             };
             if channel.connection.is_none() {
-                match links.dialer.open(self.id, ConnectionPurpose::Append).await {
+                match links
+                    .dialer
+                    .open_raft_connection(self.peer_id, ConnectionPurpose::Append)
+                    .await
+                {
                     Ok(connection) => channel.set_connection(connection),
                     Err(error) => {
                         // openraft applies its backoff inside `input`, which is not read until there is a connection, so wait here.
@@ -188,13 +196,13 @@ impl NetStreamAppend<TypeConfig> for RaftPeerClient {
             let is_blocked = Arc::new(AtomicBool::new(false));
             let blocked_flag = Arc::clone(&is_blocked);
             let input = input.take_while(move |request| {
-                links.announce_commit_index(request.leader_commit.map(|id| id.index));
-                let is_stuck = links
+                links.record_sent_commit_index(request.leader_commit.map(|id| id.index));
+                let is_unreadable = links
                     .dialer
                     .log()
                     .is_some_and(|log| is_blocked_by_damage(log, request));
-                blocked_flag.store(is_stuck, Ordering::Relaxed);
-                ready(!is_stuck)
+                blocked_flag.store(is_unreadable, Ordering::Relaxed);
+                ready(!is_unreadable)
             });
 
             // Only an error makes openraft release the entries in flight, so that they can be purged and a snapshot sent instead.
@@ -298,10 +306,10 @@ impl NetSnapshot<TypeConfig> for RaftPeerClient {
         };
         let links = self.links.clone().ok_or_else(no_network_error)?;
         let send_guard =
-            links.begin_snapshot_send(RaftId(self.id), LogIndex(local_snapshot.index()));
-        links.announce_commit_index(Some(local_snapshot.index()));
+            links.begin_snapshot_send(RaftId(self.peer_id), LogIndex(local_snapshot.index()));
+        links.record_sent_commit_index(Some(local_snapshot.index()));
         let sent = tokio::select! {
-            sent = Box::pin(send(&links.dialer, self.id, vote, local_snapshot, &links.counters)) => sent,
+            sent = Box::pin(send(&links.dialer, self.peer_id, vote, local_snapshot, &links.counters)) => sent,
             closed = cancel => return Err(closed.into()),
         };
         send_guard.record_result(&sent);

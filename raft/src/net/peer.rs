@@ -147,14 +147,14 @@ pub(crate) struct Dialer {
     pub(crate) directory: Arc<PeerDirectory>,
     /// The caller's configuration; the ALPN name is set per connection.
     client_tls: Arc<rustls::ClientConfig>,
-    by_alpn: Mutex<HashMap<&'static str, TlsConnector>>,
+    connectors_by_alpn: Mutex<HashMap<&'static str, TlsConnector>>,
     /// Timeout of each step: TCP connect, TLS handshake, hello.
     step_timeout: Duration,
     removal_notices: Mutex<Option<RemovalNotices>>,
     /// The source of this node's epoch; `None` before Raft runs.
     log: Option<LogStore>,
     /// See [`Dialer::recovery_exclusion_reason`].
-    superseded_reason: OnceLock<String>,
+    recovery_exclusion_reason: OnceLock<String>,
 }
 
 impl Dialer {
@@ -169,11 +169,11 @@ impl Dialer {
             directory,
             client_tls,
             tcp: Tcp::new(),
-            by_alpn: Mutex::default(),
+            connectors_by_alpn: Mutex::default(),
             step_timeout,
             removal_notices: Mutex::default(),
             log: None,
-            superseded_reason: OnceLock::new(),
+            recovery_exclusion_reason: OnceLock::new(),
         }
     }
 
@@ -188,8 +188,8 @@ impl Dialer {
     }
 
     /// The message with which a member of a recovered cluster reported that its `peers.json` excluded this node, if one did.
-    pub(crate) fn superseded_reason(&self) -> Option<&String> {
-        self.superseded_reason.get()
+    pub(crate) fn recovery_exclusion_reason(&self) -> Option<&String> {
+        self.recovery_exclusion_reason.get()
     }
 
     /// The reports of this node's removal. They are discarded if a leader was in contact after the first one.
@@ -216,7 +216,7 @@ impl Dialer {
     }
 
     fn connector(&self, alpn: &'static str) -> TlsConnector {
-        let mut by_alpn = lock(&self.by_alpn);
+        let mut by_alpn = lock(&self.connectors_by_alpn);
         let connector = by_alpn.entry(alpn).or_insert_with(|| {
             let mut config = (*self.client_tls).clone();
             config.alpn_protocols = vec![alpn.as_bytes().to_vec()];
@@ -226,7 +226,7 @@ impl Dialer {
     }
 
     /// Checks whether a process listens at member `id`'s address. `Refused` only if every address that its name resolves to refuses.
-    pub(crate) async fn probe(&self, id: u64, probe_timeout: Duration) -> TcpProbeResult {
+    pub(crate) async fn probe_tcp(&self, id: u64, probe_timeout: Duration) -> TcpProbeResult {
         let Some(addr) = self.directory.address(id) else {
             return TcpProbeResult::Unknown;
         };
@@ -251,13 +251,17 @@ impl Dialer {
     }
 
     /// Connects to member `id` with mutual TLS, for protocol `alpn`.
-    pub(crate) async fn connect(
+    pub(crate) async fn connect_tls(
         &self,
         id: u64,
         alpn: &'static str,
     ) -> Result<PeerStream, DialError> {
         // This node has voted in a recovered epoch but has none of its entries yet, so the directory still holds the members from before the recovery.
-        if self.log.as_ref().is_some_and(LogStore::awaits_epoch) {
+        if self
+            .log
+            .as_ref()
+            .is_some_and(LogStore::awaits_recovered_membership)
+        {
             return Err(DialError::UnknownMember(id));
         }
         let addr = self
@@ -292,7 +296,7 @@ impl Dialer {
     }
 
     /// Connects to member `id` for this crate's own protocol, and exchanges the hello.
-    pub(crate) async fn open(
+    pub(crate) async fn open_raft_connection(
         &self,
         id: u64,
         purpose: ConnectionPurpose,
@@ -304,26 +308,26 @@ impl Dialer {
             epoch: Some(epoch.0),
             ..new_hello(identity, id)
         };
-        let (connection, welcome) = self.handshake(id, &hello).await?;
-        if welcome.refused.is_empty() {
+        let (connection, hello_reply) = self.handshake(id, &hello).await?;
+        if hello_reply.refused.is_empty() {
             return Ok(connection);
         }
 
         // A removal notice counts only from this node's epoch or one with more recoveries, not from a former member.
-        match welcome.epoch.map_or(epoch, Epoch) {
-            peer_epoch if welcome.removed && peer_epoch == epoch => {
-                self.record_removal(&welcome.refused)
+        match hello_reply.epoch.map_or(epoch, Epoch) {
+            peer_epoch if hello_reply.removed && peer_epoch == epoch => {
+                self.record_removal(&hello_reply.refused)
             }
-            peer_epoch if welcome.removed && peer_epoch.supersedes(epoch) => {
-                self.superseded_reason
-                    .get_or_init(|| welcome.refused.clone());
+            peer_epoch if hello_reply.removed && peer_epoch.supersedes(epoch) => {
+                self.recovery_exclusion_reason
+                    .get_or_init(|| hello_reply.refused.clone());
             }
             _ => {}
         }
 
         Err(DialError::Refused {
             id,
-            reason: welcome.refused,
+            reason: hello_reply.refused,
         })
     }
 
@@ -333,8 +337,8 @@ impl Dialer {
         id: u64,
         hello: &Hello,
     ) -> Result<(PeerConnection, HelloReply), DialError> {
-        let mut connection = Framed::new(self.connect(id, ALPN).await?, FrameCodec);
-        let welcome = timeout(self.step_timeout, exchange_hello(&mut connection, hello))
+        let mut connection = Framed::new(self.connect_tls(id, ALPN).await?, FrameCodec);
+        let hello_reply = timeout(self.step_timeout, exchange_hello(&mut connection, hello))
             .await
             .map_err(|_| DialError::TimedOut(id))?
             .map_err(|source| DialError::Connect {
@@ -342,12 +346,12 @@ impl Dialer {
                 addr: self.directory.address(id).unwrap_or_default(),
                 source,
             })?;
-        Ok((connection, welcome))
+        Ok((connection, hello_reply))
     }
 }
 
 async fn exchange_hello(connection: &mut PeerConnection, hello: &Hello) -> io::Result<HelloReply> {
-    send(connection, message_frame(FrameKind::Hello, hello)).await?;
+    send_frame(connection, message_frame(FrameKind::Hello, hello)).await?;
     let response = connection
         .next()
         .await
@@ -370,13 +374,13 @@ pub(crate) fn new_hello(sender: &RaftIdentity, to: u64) -> Hello {
 }
 
 /// Sends one frame and flushes the connection.
-pub(crate) async fn send(connection: &mut PeerConnection, frame: Frame) -> io::Result<()> {
-    feed(connection, frame).await?;
+pub(crate) async fn send_frame(connection: &mut PeerConnection, frame: Frame) -> io::Result<()> {
+    buffer_frame(connection, frame).await?;
     flush(connection).await
 }
 
 /// Buffers one frame, so that several are written together; see [`flush`].
-pub(crate) async fn feed(
+pub(crate) async fn buffer_frame(
     connection: &mut (impl Sink<Frame, Error = io::Error> + Unpin),
     frame: Frame,
 ) -> io::Result<()> {

@@ -18,7 +18,7 @@ use super::{
     error::PeerError,
     frame::{FrameCodec, FrameKind},
     handshakes::{HandshakeLimiter, HandshakePermit},
-    peer::{Dialer, PeerDirectory, certificate_identity, message_frame, new_hello, send},
+    peer::{Dialer, PeerDirectory, certificate_identity, message_frame, new_hello, send_frame},
     read_ahead::ReadAhead,
     wire::{Hello, HelloReply, PeerRecoveryReport},
 };
@@ -47,16 +47,16 @@ pub(crate) fn members_digest<'a>(
 }
 
 /// The response to an inquiry on a node that already runs Raft.
-pub(super) async fn running_report(
+pub(super) async fn running_node_report(
     cluster: &ClusterHandle,
     inquiry: &Hello,
 ) -> io::Result<HelloReply> {
     let log = &cluster.log;
     let lacks_committed = match log_id_from_proto(inquiry.committed) {
-        Some(id) => !log.awaits_epoch() && log.lacks_entry(id).await?,
+        Some(id) => !log.awaits_recovered_membership() && log.lacks_entry(id).await?,
         None => false,
     };
-    let members = cluster.metrics(|metrics| {
+    let membership_digest = cluster.metrics(|metrics| {
         let membership = &metrics.membership_config;
         members_digest(membership.nodes().map(|(id, info)| {
             let is_voter = membership.voter_ids().any(|voter| voter == *id);
@@ -67,7 +67,7 @@ pub(super) async fn running_report(
     Ok(HelloReply {
         refused: "this node is running".to_owned(),
         report: Some(PeerRecoveryReport {
-            members,
+            members: membership_digest,
             epoch: log.epoch().0,
             last: log_id_to_proto(log.last_log_id().as_ref()),
             lacks_committed,
@@ -123,8 +123,8 @@ impl RecoveryPort<'_> {
             committed: own_report.committed,
             ..new_hello(identity, id)
         };
-        let (_, welcome) = dialer.handshake(id, &inquiry).await?;
-        welcome.report.ok_or(InquiryError::Unsupported)
+        let (_, hello_reply) = dialer.handshake(id, &inquiry).await?;
+        hello_reply.report.ok_or(InquiryError::Unsupported)
     }
 
     /// Responds to inquiries with `report` until a running node connects whose epoch satisfies `accepts_epoch`. Returns that node's Raft ID and epoch.
@@ -191,12 +191,16 @@ impl RecoveryPort<'_> {
             };
             let hello = Hello::decode(frame.body).map_err(io::Error::other)?;
 
-            let welcome = HelloReply {
+            let hello_reply = HelloReply {
                 refused: RECOVERING_MESSAGE.to_owned(),
                 report: hello.inquiry.then(|| report.clone()),
                 ..HelloReply::default()
             };
-            send(&mut connection, message_frame(FrameKind::Welcome, &welcome)).await?;
+            send_frame(
+                &mut connection,
+                message_frame(FrameKind::Welcome, &hello_reply),
+            )
+            .await?;
 
             if hello.inquiry || hello.to != self.identity.raft_id {
                 return Ok(None);

@@ -34,14 +34,14 @@ use super::{
     guest::{self, SharedGuestProtocol},
     handshakes::{HandshakeLimiter, HandshakePermit},
     peer::{
-        ALPN, PeerConnection, PeerDirectory, PeerStream, certificate_identity, feed, flush,
-        message_frame, send,
+        ALPN, PeerConnection, PeerDirectory, PeerStream, buffer_frame, certificate_identity, flush,
+        message_frame, send_frame,
     },
-    recovery::running_report,
+    recovery::running_node_report,
     snapshot::SnapshotReceiver,
     wire::{
         AppendCall, AppendReply, ConnectionPurpose, Hello, HelloReply, PROTOCOL, PeerCall,
-        PeerCallMessage, PeerReply, PeerReplyMessage, UNKNOWN_CALL, is_contiguous,
+        PeerCallMessage, PeerReply, PeerReplyMessage, UNKNOWN_CALL_MESSAGE, is_contiguous,
     },
 };
 use crate::{
@@ -61,11 +61,11 @@ use crate::{
 /// Maximum number of authenticated connections, and of nodes whose rejection is remembered.
 const MAX_CONNECTIONS: usize = 512;
 /// Maximum number of append requests in flight on one connection.
-const MAX_APPENDS: usize = 64;
+const MAX_IN_FLIGHT_APPENDS: usize = 64;
 /// Delay before an append is rejected because the disk is full.
 const DISK_FULL_DELAY: Duration = Duration::from_millis(500);
 /// Maximum number of calls in flight on one connection.
-const MAX_CALLS: usize = 256;
+const MAX_IN_FLIGHT_CALLS: usize = 256;
 
 /// A connection from a member for a protocol other than Raft's.
 pub struct IncomingStream {
@@ -84,7 +84,7 @@ impl std::fmt::Debug for IncomingStream {
 /// The cluster port's interface to the rest of the node.
 pub(crate) trait ClusterPortHandler: Send + Sync + 'static {
     /// Whether the disk has space for log entries.
-    fn accepts_entries(&self) -> bool;
+    fn has_space_for_entries(&self) -> bool;
 
     /// Whether the node is about to shut down.
     fn is_stopping(&self) -> bool;
@@ -103,7 +103,7 @@ pub(crate) struct ClusterPortServer<H> {
     pub(crate) handler: H,
     pub(crate) directory: Arc<PeerDirectory>,
     pub(crate) tls: Arc<rustls::ServerConfig>,
-    pub(crate) guests: SharedGuestProtocol,
+    pub(crate) guest_protocol: SharedGuestProtocol,
     /// The handlers of other protocols, by ALPN name.
     pub(crate) stream_handlers: HashMap<&'static str, mpsc::Sender<IncomingStream>>,
     /// Timeout of each step of a handshake, and of sending a response.
@@ -173,7 +173,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
             timeout(self.step_timeout / 3, tcp.peek(&mut [0])).await??;
             timeout(
                 self.step_timeout,
-                guest::accept(tcp, &self.tls, &self.guests),
+                guest::accept(tcp, &self.tls, &self.guest_protocol),
             )
             .await?
         };
@@ -190,13 +190,13 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
             Some((cluster, from)) if cluster == self.identity.cluster_id => from,
             _ => return Err(io::Error::other(PeerError::ForeignCertificate)),
         };
-        let Ok(_connection) = connections.try_acquire() else {
+        let Ok(_connection_permit) = connections.try_acquire() else {
             return Err(io::Error::other(PeerError::Overloaded));
         };
 
         let alpn = session.alpn_protocol().unwrap_or_default().to_vec();
         if alpn != ALPN.as_bytes() {
-            return self.dispatch_stream(from, &alpn, tls.into()).await;
+            return self.dispatch_other_protocol(from, &alpn, tls.into()).await;
         }
 
         let mut connection = Framed::new(tls.into(), FrameCodec);
@@ -210,7 +210,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         let replaced = self.replace_connection(from, purpose);
         let serving = async {
             // Inside `serving`, so that a failure reaches `connection_ended`: the replaced connection no longer reports its own end.
-            timeout(self.step_timeout, self.send_welcome(&mut connection, from)).await??;
+            timeout(self.step_timeout, self.accept_hello(&mut connection, from)).await??;
             match purpose {
                 ConnectionPurpose::Append => self.serve_append(connection).await,
                 ConnectionPurpose::Snapshot => self.snapshot_receiver.serve(connection, from).await,
@@ -239,7 +239,12 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
     }
 
     /// Passes a connection of another protocol to its handler.
-    async fn dispatch_stream(&self, from: u64, alpn: &[u8], stream: PeerStream) -> io::Result<()> {
+    async fn dispatch_other_protocol(
+        &self,
+        from: u64,
+        alpn: &[u8],
+        stream: PeerStream,
+    ) -> io::Result<()> {
         if !self.is_member(from) {
             tracing::warn!(
                 node = from,
@@ -280,8 +285,8 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         let hello = Hello::decode(hello.body).map_err(io::Error::other)?;
 
         if hello.inquiry {
-            let report = running_report(&self.cluster, &hello).await?;
-            send(connection, message_frame(FrameKind::Welcome, &report)).await?;
+            let report = running_node_report(&self.cluster, &hello).await?;
+            send_frame(connection, message_frame(FrameKind::Welcome, &report)).await?;
             return Ok(None);
         }
 
@@ -303,7 +308,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
             epoch: Some(self.cluster.log.epoch().0),
             report: None,
         };
-        send(connection, message_frame(FrameKind::Welcome, &refusal)).await?;
+        send_frame(connection, message_frame(FrameKind::Welcome, &refusal)).await?;
         Ok(None)
     }
 
@@ -314,10 +319,11 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
             .vote()
             .is_some_and(|vote| vote.leader_id.node_id == from);
         let is_known = self.is_member(from) || is_voted_for;
-        if fence::accepts(log.epoch(), hello.epoch.map(Epoch), is_known) {
+        if fence::accepts_peer_epoch(log.epoch(), hello.epoch.map(Epoch), is_known) {
             return None;
         }
-        let is_removed = !is_known && !log.awaits_epoch() && self.cluster.leader().is_some();
+        let is_removed =
+            !is_known && !log.awaits_recovered_membership() && self.cluster.leader().is_some();
         Some(Rejection {
             reason: fence::rejection_message(from, is_removed),
             is_removed,
@@ -326,12 +332,12 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
 
     /// Whether `from` is in this node's membership. A membership from before a recovery does not count.
     fn is_member(&self, from: u64) -> bool {
-        self.directory.contains(from) && !self.cluster.log.awaits_epoch()
+        self.directory.contains(from) && !self.cluster.log.awaits_recovered_membership()
     }
 
     /// Tells the peer that its hello was accepted. Since the peer is evidently up, a leader retries replication to it at once.
-    async fn send_welcome(&self, connection: &mut PeerConnection, from: u64) -> io::Result<()> {
-        send(
+    async fn accept_hello(&self, connection: &mut PeerConnection, from: u64) -> io::Result<()> {
+        send_frame(
             connection,
             message_frame(FrameKind::Welcome, &HelloReply::default()),
         )
@@ -395,14 +401,14 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                     let Some(frame) = frame.transpose()? else {
                         return Ok(());
                     };
-                    if !self.handler.accepts_entries() {
+                    if !self.handler.has_space_for_entries() {
                         // Delayed, since the leader would retry immediately.
                         tokio::time::sleep(DISK_FULL_DELAY).await;
                         return Err(io::Error::other(PeerError::DiskFull));
                     }
                     submit_append(&self.cluster, &mut session, frame)?;
                 }
-                (seq, result) = next_result(&mut session) => {
+                (seq, result) = next_append_result(&mut session) => {
                     let (reply, should_continue) = match &result {
                         Some(Ok(result)) => (AppendReply::from(result), result.is_ok()),
                         Some(Err(fatal)) => (AppendReply::failed(fatal.to_string()), false),
@@ -417,7 +423,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                         seq,
                         body: reply.encode_to_vec().into(),
                     };
-                    timeout(self.step_timeout, send(&mut connection, frame)).await??;
+                    timeout(self.step_timeout, send_frame(&mut connection, frame)).await??;
                 }
             }
         }
@@ -427,7 +433,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         let mut in_flight = FuturesUnordered::new();
         loop {
             tokio::select! {
-                frame = connection.next(), if in_flight.len() < MAX_CALLS => {
+                frame = connection.next(), if in_flight.len() < MAX_IN_FLIGHT_CALLS => {
                     let Some(frame) = frame.transpose()? else {
                         return Ok(());
                     };
@@ -446,7 +452,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                     let sending = async {
                         let mut next = Some((seq, reply));
                         while let Some((seq, reply)) = next {
-                            feed(&mut connection, reply_frame(seq, reply)).await?;
+                            buffer_frame(&mut connection, reply_frame(seq, reply)).await?;
                             next = in_flight.next().now_or_never().flatten();
                         }
                         flush(&mut connection).await
@@ -542,7 +548,7 @@ enum HelloError {
 /// Why one of Raft's own calls failed. The message is sent to the peer.
 #[derive(Debug, thiserror::Error)]
 enum RaftCallError {
-    #[error("{UNKNOWN_CALL}")]
+    #[error("{UNKNOWN_CALL_MESSAGE}")]
     UnknownCall,
     #[error(transparent)]
     Malformed(#[from] ProtoError),
@@ -587,7 +593,7 @@ struct AppendServerSession {
 
 impl AppendServerSession {
     fn new(core: &OpenraftHandle) -> Self {
-        let (requests, receiver) = mpsc::channel(MAX_APPENDS);
+        let (requests, receiver) = mpsc::channel(MAX_IN_FLIGHT_APPENDS);
         let input = stream::unfold(
             receiver,
             |mut receiver: mpsc::Receiver<AppendRequest>| async {
@@ -602,7 +608,7 @@ impl AppendServerSession {
     }
 
     fn has_capacity(&self) -> bool {
-        self.in_flight.len() < MAX_APPENDS
+        self.in_flight.len() < MAX_IN_FLIGHT_APPENDS
     }
 }
 
@@ -639,7 +645,7 @@ fn submit_append(
 }
 
 /// Waits for the next reply and its sequence number. Pending while no request is in flight.
-async fn next_result(
+async fn next_append_result(
     session: &mut Option<AppendServerSession>,
 ) -> (u64, Option<Result<AppendResult, Fatal>>) {
     let Some(session) = session else {

@@ -24,7 +24,7 @@ use crate::types::{
 pub(crate) const PROTOCOL: u32 = 1;
 
 /// The failure with which every version responds to a call that it does not know. Peers compare it, so it is part of the protocol.
-pub(crate) const UNKNOWN_CALL: &str = "a call of unknown kind";
+pub(crate) const UNKNOWN_CALL_MESSAGE: &str = "a call of unknown kind";
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -298,10 +298,10 @@ pub(crate) enum PeerCall {
     Propose(ProposeCall),
     /// Starts an integrity check (`integrity/`).
     #[prost(message, tag = "12")]
-    StartCheck(StartCheckCall),
+    StartCheck(StartIntegrityCheckCall),
     /// Polls an integrity check, or ends it.
     #[prost(message, tag = "13")]
-    PollCheck(PollCheckCall),
+    PollCheck(PollIntegrityCheckCall),
 }
 
 /// Response on a control connection.
@@ -342,7 +342,7 @@ pub(crate) enum PeerReply {
     Proposed(ProposeReply),
     /// The state of an integrity check.
     #[prost(message, tag = "12")]
-    Check(CheckReply),
+    Check(IntegrityCheckReply),
 }
 
 /// A node's report of its own health.
@@ -376,7 +376,7 @@ pub(crate) struct HealthReply {
 
 /// Starts an integrity check: the node computes the digest of its state as of a command that is yet to be proposed, so that all nodes use the same log index.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct StartCheckCall {
+pub(crate) struct StartIntegrityCheckCall {
     /// The ID of the check, which is also that command's request ID.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) round: Vec<u8>,
@@ -390,7 +390,7 @@ pub(crate) struct StartCheckCall {
 
 /// Requests the result of a [`StartIntegrityCheckCall`].
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct PollCheckCall {
+pub(crate) struct PollIntegrityCheckCall {
     /// The ID of the check: [`StartIntegrityCheckCall::round`].
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) round: Vec<u8>,
@@ -399,12 +399,12 @@ pub(crate) struct PollCheckCall {
     pub(crate) index: u64,
     /// Ends the check.
     #[prost(message, optional, tag = "3")]
-    pub(crate) verdict: Option<CheckVerdict>,
+    pub(crate) verdict: Option<IntegrityCheckVerdict>,
 }
 
 /// The result of comparing all members' digests.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct CheckVerdict {
+pub(crate) struct IntegrityCheckVerdict {
     /// The digest that a majority of voters reported; empty if there is none.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) digest: Vec<u8>,
@@ -418,7 +418,7 @@ pub(crate) struct CheckVerdict {
 
 /// Response to a [`PollIntegrityCheckCall`]. Empty until the check is done.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct CheckReply {
+pub(crate) struct IntegrityCheckReply {
     #[prost(bool, tag = "1")]
     pub(crate) done: bool,
     /// Log index of the digest.
@@ -468,7 +468,7 @@ pub(crate) enum ProposeOutcome {
     Applied(u64),
     /// The command is committed, but a precondition did not hold, so it changed nothing.
     #[prost(message, tag = "2")]
-    CheckFailed(FailedCheck),
+    CheckFailed(FailedPrecondition),
     /// Nothing was written: look up the current leader and retry there.
     #[prost(bool, tag = "3")]
     NotLeader(bool),
@@ -497,7 +497,7 @@ pub(crate) enum ProposeOutcome {
 
 /// A command's failed precondition (`Op::Check`); unrelated to integrity checks.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(crate) struct FailedCheck {
+pub(crate) struct FailedPrecondition {
     /// Log index of the command.
     #[prost(uint64, tag = "1")]
     pub(crate) index: u64,

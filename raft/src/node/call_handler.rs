@@ -16,7 +16,7 @@ pub(super) struct PeerCallHandler {
 }
 
 impl ClusterPortHandler for PeerCallHandler {
-    fn accepts_entries(&self) -> bool {
+    fn has_space_for_entries(&self) -> bool {
         self.node.members.vitals.free_space() != FreeSpace::Critical
     }
 

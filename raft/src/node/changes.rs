@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use crate::{
-    health::compaction::NO_HOLD,
+    health::compaction::NO_CHANGE_STREAM_HOLD,
     net::guest::GuestProtocol,
     node::Raft,
     process::now,
@@ -30,7 +30,7 @@ impl Raft {
 
     /// Keeps the log entries after index `after` from being purged on this node, within the limit for lagging members and while the disk has space; `None` releases this hold. There is only one hold, and it does not survive a restart.
     pub fn hold_changes(&self, after: Option<u64>) {
-        let after = after.unwrap_or(NO_HOLD);
+        let after = after.unwrap_or(NO_CHANGE_STREAM_HOLD);
         self.0.change_stream_hold.store(after, Ordering::Relaxed);
     }
 

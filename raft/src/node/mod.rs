@@ -47,7 +47,7 @@ use crate::{
         plan::{RaftAutopilotSettings, TransferTarget},
         reconcile,
         reconcile::AutopilotIntervals,
-        transfer::transfer,
+        transfer::transfer_leadership,
     },
     net::{
         Dialer, PeerStream,
@@ -55,10 +55,11 @@ use crate::{
         role::{RaftRole, RaftTimeouts, dial_leader},
     },
     process::{lock, now, runtime::spawn_blocking, tasks::TaskSupervisor},
-    reads::{ReadIndex, batcher::ReadIndexError, local::LocalStateReader},
+    reads::{ReadIndexProvider, batcher::ReadIndexError, local::LocalStateReader},
     types::{
-        OpenraftMetrics, PeerInfo, age,
+        OpenraftMetrics, PeerInfo,
         command::{Applied, Command},
+        elapsed_since,
         error::{
             DialError, InitializeError, MembershipError, ProposeError, ReadError, StateError,
             TransferError,
@@ -157,7 +158,7 @@ pub struct Raft(Arc<RaftInner>);
 struct RaftInner {
     cluster: ClusterHandle,
     pub(crate) members: MembershipManager,
-    pub(crate) read_index: ReadIndex,
+    pub(crate) read_index: ReadIndexProvider,
     state: Arc<RaftState>,
     reads: LocalStateReader,
     options: RaftOptions,
@@ -172,7 +173,7 @@ struct RaftInner {
     integrity: Arc<IntegrityMonitor>,
     tasks: TaskSupervisor,
     /// Tracks openraft's tasks that use the stores, so that shutdown can wait for them.
-    store_users: TaskTracker,
+    store_tasks: TaskTracker,
     dir_lock: Mutex<Option<DirLock>>,
     is_closed: tokio::sync::Mutex<bool>,
 }
@@ -407,9 +408,9 @@ impl Raft {
     #[must_use]
     pub fn snapshot_stats(&self) -> SnapshotStats {
         let newest = self.0.state.snapshots.newest();
-        let last = newest.map_or(0, |newest| newest.index());
-        let purged = self.0.cluster.log.last_purged().map_or(0, |id| id.index);
-        self.0.state.counters.stats(last, purged)
+        let snapshot_index = newest.map_or(0, |newest| newest.index());
+        let purged_index = self.0.cluster.log.last_purged().map_or(0, |id| id.index);
+        self.0.state.counters.stats(snapshot_index, purged_index)
     }
 
     /// This node's view of itself and the cluster. Cheap and never waits.
@@ -521,7 +522,7 @@ impl Raft {
         alpn: &'static str,
     ) -> Result<PeerStream, DialError> {
         let dialer = self.0.dialer.as_ref().ok_or(DialError::NoNetwork)?;
-        dial_leader(self.watch(), leader, dialer.connect(leader, alpn)).await
+        dial_leader(self.watch(), leader, dialer.connect_tls(leader, alpn)).await
     }
 
     /// A mutually authenticated connection to any `member`, leader or not, for protocol `alpn`.
@@ -534,7 +535,7 @@ impl Raft {
         alpn: &'static str,
     ) -> Result<PeerStream, DialError> {
         let dialer = self.0.dialer.as_ref().ok_or(DialError::NoNetwork)?;
-        dialer.connect(member, alpn).await
+        dialer.connect_tls(member, alpn).await
     }
 
     /// Transfers leadership and waits until another node is the leader.
@@ -554,7 +555,7 @@ impl Raft {
         if self.status().leader != Some(self.0.options.identity.raft_id) {
             return Err(TransferError::NotLeader);
         }
-        transfer(&self.0.members, self.watch(), &target, deadline.into()).await
+        transfer_leadership(&self.0.members, self.watch(), &target, deadline.into()).await
     }
 
     /// Sets the operator's autopilot configuration. Call it on every node, or at least whenever a node becomes the leader: until then autopilot does nothing that the operator might have forbidden.
@@ -677,7 +678,7 @@ impl Raft {
         if let Err(error) = self.0.cluster.raft_core.shutdown().await {
             tracing::error!(%error, "stopping Raft failed");
         }
-        wait_for_tasks(&self.0.store_users, "applying").await;
+        wait_for_tasks(&self.0.store_tasks, "applying").await;
 
         // Close the stores last, when no task writes any more.
         let state = Arc::clone(&self.0.state);
@@ -723,7 +724,7 @@ fn member_statuses(metrics: &OpenraftMetrics, timing: RaftTimeouts) -> Vec<RaftM
                 None
             } else {
                 acks.and_then(|acks| acks.get(id).copied().flatten())
-                    .map(|acked| age(&acked))
+                    .map(|acked| elapsed_since(&acked))
             },
             matched: matched
                 .and_then(|matched| matched.get(id).copied().flatten())

@@ -35,7 +35,7 @@ impl RoleTracker {
     pub(super) async fn run(self) {
         let mut metrics = self.cluster.raft_core.server_metrics();
         let mut position = self.state.position();
-        let mut newest = self.cluster.newest_leader();
+        let mut newest_leader = self.cluster.newest_leader();
         let mut previous_vote = metrics.borrow_watched().vote.leader_id;
         loop {
             let vote = metrics.borrow_and_update().vote.leader_id;
@@ -45,7 +45,7 @@ impl RoleTracker {
             previous_vote = vote;
 
             position.mark_unchanged();
-            newest.mark_unchanged();
+            newest_leader.mark_unchanged();
             let role = self.refresh();
             // The applied position matters only while a leader waits for its first entry.
             let awaits_first_entry =
@@ -59,7 +59,7 @@ impl RoleTracker {
                     return;
                 },
                 // Cannot fail, since `self` holds the sender.
-                _ = newest.changed() => {}
+                _ = newest_leader.changed() => {}
                 // A lost quorum raises no event, so it must be polled. Polling also corrects a view that was read while openraft was updating its watches one after the other.
                 () = tokio::time::sleep(self.cluster.timing.heartbeat * 2) => {}
             }
@@ -75,7 +75,7 @@ impl RoleTracker {
             .cluster
             .metrics(|metrics| is_quorum_responsive(metrics, timing));
         let has_leader = self.cluster.has_leader();
-        let newest = *self.cluster.newest_leader().borrow();
+        let newest_leader = *self.cluster.newest_leader().borrow();
 
         // Read the same watch that `run` waits on, because openraft updates its watches one after the other.
         let receiver = self.cluster.raft_core.server_metrics();
@@ -84,11 +84,11 @@ impl RoleTracker {
             let is_leading = metrics.state.is_leader() && is_quorum_alive;
             let has_applied_own_term =
                 applied.is_some_and(|id| id.leader_id == metrics.vote.leader_id);
-            let role = if newest > metrics.vote.leader_id {
+            let role = if newest_leader > metrics.vote.leader_id {
                 // Openraft is waiting for the disk to save its vote, or is about to process the new leader.
                 RaftRole {
-                    term: newest.term,
-                    leader: has_leader.then_some(newest.node_id),
+                    term: newest_leader.term,
+                    leader: has_leader.then_some(newest_leader.node_id),
                     is_ready_leader: false,
                 }
             } else {
@@ -115,7 +115,7 @@ impl RoleTracker {
 
         self.directory.replace(members);
         if let Some(links) = &self.cluster.links {
-            links.retain(&self.directory);
+            links.retain_members(&self.directory);
         }
 
         self.role.send_if_modified(|current| {

@@ -32,7 +32,7 @@ use crate::{
         Raft, RaftInner, RaftOptions, call_handler::PeerCallHandler, role_tracker::RoleTracker,
     },
     process::{runtime::TcpListener, tasks::TaskSupervisor},
-    reads::{ReadIndex, local::LocalStateReader},
+    reads::{ReadIndexProvider, local::LocalStateReader},
     types::error::RaftStartError,
     writes::{CommandProposer, MAX_ENTRY_SIZE},
 };
@@ -151,8 +151,8 @@ async fn start(
         ))
     });
 
-    let store_users = TaskTracker::new();
-    let created = start_openraft(raft_id, config, &stores, links.clone(), &store_users);
+    let store_tasks = TaskTracker::new();
+    let created = start_openraft(raft_id, config, &stores, links.clone(), &store_tasks);
     let raft_core = match created.await {
         Ok(raft_core) => raft_core,
         Err(error) => {
@@ -172,7 +172,7 @@ async fn start(
         &snapshot_receiver,
         &role,
         tasks,
-        store_users,
+        store_tasks,
         stores.lock,
     ));
 
@@ -194,13 +194,13 @@ async fn start_openraft(
     config: openraft::Config,
     stores: &Stores,
     links: Option<Arc<PeerLinks>>,
-    store_users: &TaskTracker,
+    store_tasks: &TaskTracker,
 ) -> Result<OpenraftHandle, RaftStartError> {
     let machine = StateMachine::new(Arc::clone(&stores.state), stores.log.clone())
         .tolerating_damage()
-        .tracked_by(store_users);
+        .tracked_by(store_tasks);
     let config = Arc::new(openraft::Config {
-        enable_elect: !stores.log.awaits_epoch(),
+        enable_elect: !stores.log.awaits_recovered_membership(),
         ..config
     });
     let clients = PeerClientFactory(links);
@@ -216,7 +216,7 @@ impl RaftInner {
         snapshot_receiver: &SnapshotReceiver,
         role: &watch::Sender<RaftRole>,
         tasks: TaskSupervisor,
-        store_users: TaskTracker,
+        store_tasks: TaskTracker,
         dir_lock: DirLock,
     ) -> Self {
         let SnapshotReceiver { cluster, state, .. } = snapshot_receiver;
@@ -242,7 +242,7 @@ impl RaftInner {
         Self {
             cluster: cluster.clone(),
             members,
-            read_index: ReadIndex::new(cluster.clone(), Arc::clone(state), &tasks),
+            read_index: ReadIndexProvider::new(cluster.clone(), Arc::clone(state), &tasks),
             reads: LocalStateReader::new(Arc::clone(state)),
             state: Arc::clone(state),
             options,
@@ -253,11 +253,11 @@ impl RaftInner {
             role: role.subscribe(),
             leader_since_ms: Arc::default(),
             guest_protocol: Arc::default(),
-            change_stream_hold: Arc::new(compaction::NO_HOLD.into()),
+            change_stream_hold: Arc::new(compaction::NO_CHANGE_STREAM_HOLD.into()),
             writes,
             integrity,
             tasks,
-            store_users,
+            store_tasks,
             dir_lock: Mutex::new(Some(dir_lock)),
             is_closed: tokio::sync::Mutex::new(false),
         }
@@ -284,9 +284,12 @@ fn start_role_tracker(
 /// Spawns autopilot, its poll for damaged members, and the task that decides whether this node campaigns.
 fn spawn_membership_tasks(node: &RaftInner) {
     let RaftInner { members, tasks, .. } = node;
-    let autopilot = reconcile::run(members.clone(), node.role.clone(), node.options.pace);
+    let autopilot = reconcile::run_autopilot(members.clone(), node.role.clone(), node.options.pace);
     tasks.spawn_critical("autopilot", autopilot);
-    tasks.spawn_critical("members' damage", reconcile::poll_damage(members.clone()));
+    tasks.spawn_critical(
+        "members' damage",
+        reconcile::poll_member_damage(members.clone()),
+    );
     tasks.spawn_critical("standing for election", candidacy::run(members.clone()));
 }
 
@@ -337,7 +340,7 @@ fn spawn_cluster_port(
         },
         directory,
         tls: transport.server_tls,
-        guests: Arc::clone(&node.guest_protocol),
+        guest_protocol: Arc::clone(&node.guest_protocol),
         stream_handlers: transport.streams,
         step_timeout: node.cluster.timing.connect_step_timeout(),
         tasks: node.tasks.clone(),
@@ -357,7 +360,7 @@ async fn elect_if_sole_voter(cluster: &ClusterHandle, raft_id: u64) {
             voters == [raft_id]
         })
         .await;
-    if matches!(is_sole_voter, Ok(true)) && !cluster.log.awaits_epoch() {
+    if matches!(is_sole_voter, Ok(true)) && !cluster.log.awaits_recovered_membership() {
         // An error means that Raft has stopped, which `Raft::wait_for_fatal_error` reports.
         drop(cluster.raft_core.trigger().elect(false).await);
     }

@@ -13,10 +13,10 @@ const TARGET_BATCH_SIZE: usize = 128;
 
 /// Yields to ready tasks and adds the items that they send to `batch`, up to `max_items` in total. Repeats while the batch grows, so a lone item waits for only one yield.
 pub(crate) async fn gather<T>(receiver: &mut Receiver<T>, batch: &mut Vec<T>, max_items: usize) {
-    gather_for(receiver, batch, max_items, MAX_GATHER_TIME).await;
+    gather_with_time_limit(receiver, batch, max_items, MAX_GATHER_TIME).await;
 }
 
-async fn gather_for<T>(
+async fn gather_with_time_limit<T>(
     receiver: &mut Receiver<T>,
     batch: &mut Vec<T>,
     max_items: usize,
@@ -55,7 +55,12 @@ mod tests {
         let (to, mut receiver) = channel(1024);
         let mut batch = vec![()];
         {
-            let mut gathering = pin!(gather_for(&mut receiver, &mut batch, max_items, longest));
+            let mut gathering = pin!(gather_with_time_limit(
+                &mut receiver,
+                &mut batch,
+                max_items,
+                longest
+            ));
             let mut arrivals = arrivals.iter();
             while gathering.as_mut().now_or_never().is_none() {
                 for _ in 0..*arrivals.next().unwrap() {

@@ -37,7 +37,7 @@ use crate::{
 };
 
 /// One more voter is queried after this fraction of the probe timeout, which is longer than a normal response takes.
-const HEDGE_DELAY_DIVISOR: u32 = 8;
+const EXTRA_VOTER_DELAY_DIVISOR: u32 = 8;
 /// Once in this many probes, one more voter than necessary is queried.
 const EXTRA_VOTER_PROBE_INTERVAL: u32 = 256;
 
@@ -188,7 +188,7 @@ impl LeadershipConfirmer {
                     }
                     None => return false,
                 },
-                () = sleep(self.0.probe_timeout / HEDGE_DELAY_DIVISOR), if others.len() > 0 => {
+                () = sleep(self.0.probe_timeout / EXTRA_VOTER_DELAY_DIVISOR), if others.len() > 0 => {
                     if let Some(id) = others.next() {
                         confirmed_or_pending.insert(id);
                         responses.push(self.is_vote_unchanged(id, claim.vote));
@@ -239,11 +239,11 @@ impl LeadershipConfirmer {
             )
         };
         let applied = inner.state.position().borrow().applied;
-        let announced_index = inner
+        let sent_index = inner
             .links
             .as_ref()
-            .map_or(0, |links| links.announced_commit_index());
-        let visible_index = inner.state.readable_index().max(announced_index);
+            .map_or(0, |links| links.sent_commit_index());
+        let visible_index = inner.state.readable_index().max(sent_index);
         LeadershipClaim::new(vote, leading_as, applied, visible_index, voters)
     }
 }

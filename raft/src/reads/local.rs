@@ -145,7 +145,7 @@ mod tests {
             Stores,
             state::tests::{append, apply, identity, put},
         },
-        reads::read_pool::tests::hold,
+        reads::read_pool::tests::block_all_workers,
         types::command::{Command, Op},
     };
 
@@ -235,7 +235,7 @@ mod tests {
         apply(&stores, vec![put(0, "a"), put(1, "b")]).await;
         let reads = LocalStateReader::new(stores.state());
         // Every reader is blocked, as by a hung disk.
-        let held = hold(&reads.pool).await;
+        let held = block_all_workers(&reads.pool).await;
         assert!(reads.get_at(0, b"a").now_or_never().is_none());
         assert!(reads.mod_index(b"b").now_or_never().is_none());
         assert!(reads.keys_at(0, b"", None, 9).now_or_never().is_none());

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Determines read indexes, for this node and for followers that request one.
-pub(crate) struct ReadIndex {
+pub(crate) struct ReadIndexProvider {
     cluster: ClusterHandle,
     confirmer: LeadershipConfirmer,
     /// Batches the reads of a leader, which confirms its leadership with a quorum.
@@ -34,7 +34,7 @@ pub(crate) struct ReadIndex {
     follower_reads: ReadBatcher,
 }
 
-impl ReadIndex {
+impl ReadIndexProvider {
     pub(crate) fn new(
         cluster: ClusterHandle,
         state: Arc<RaftState>,

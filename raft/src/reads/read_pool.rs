@@ -23,7 +23,7 @@ use crate::process::{
 };
 
 /// Enough concurrent reads to saturate a disk.
-const MAX_READERS: usize = 32;
+const MAX_WORKERS: usize = 32;
 /// More workers are started if a job is still queued after this time.
 const SCALE_UP_DELAY: Duration = Duration::from_millis(1);
 /// A read that takes this long has waited for the disk; one from the page cache takes a tenth of it.
@@ -40,9 +40,9 @@ pub(crate) struct DiskReadPool(Arc<Mutex<DiskReadQueue>>);
 
 struct DiskReadQueue {
     /// Ordered by ascending job ID.
-    waiting: VecDeque<(u64, DiskReadJob)>,
+    queued_jobs: VecDeque<(u64, DiskReadJob)>,
     next_job_id: u64,
-    running: usize,
+    running_workers: usize,
     /// When a worker last took a job.
     last_dequeued_at: Instant,
     /// When workers were last started because a job had waited.
@@ -57,11 +57,11 @@ type DiskReadJob = Box<dyn FnOnce() + Send>;
 
 impl DiskReadQueue {
     /// Counts up to `requested` more workers as running, and returns how many the caller must spawn.
-    fn admit(&mut self, requested: usize) -> usize {
+    fn reserve_workers(&mut self, requested: usize) -> usize {
         let admitted = requested
-            .min(self.waiting.len())
-            .min(MAX_READERS - self.running);
-        self.running += admitted;
+            .min(self.queued_jobs.len())
+            .min(MAX_WORKERS - self.running_workers);
+        self.running_workers += admitted;
         admitted
     }
 
@@ -72,7 +72,7 @@ impl DiskReadQueue {
     }
 
     fn position_of(&self, job_id: u64) -> Option<usize> {
-        let position = self.waiting.binary_search_by_key(&job_id, |(n, _)| *n);
+        let position = self.queued_jobs.binary_search_by_key(&job_id, |(n, _)| *n);
         position.ok()
     }
 }
@@ -80,9 +80,9 @@ impl DiskReadQueue {
 impl DiskReadPool {
     pub(crate) fn new() -> Self {
         Self(Arc::new(Mutex::new(DiskReadQueue {
-            waiting: VecDeque::new(),
+            queued_jobs: VecDeque::new(),
             next_job_id: 0,
-            running: 0,
+            running_workers: 0,
             last_dequeued_at: Instant::now(),
             last_scaled_up_at: Instant::now(),
             average_duration: Duration::ZERO,
@@ -107,7 +107,7 @@ impl DiskReadPool {
             if let Ok(result) = timeout(SCALE_UP_DELAY, &mut result).await {
                 return result.map_err(|_| ReadAbortedError);
             }
-            if queued.scale_up() == QueuedReadState::Guaranteed {
+            if queued.scale_up() == QueuedReadState::WillRun {
                 return result.await.map_err(|_| ReadAbortedError);
             }
         }
@@ -133,29 +133,33 @@ impl DiskReadPool {
         let mut queue = lock(&self.0);
         let job_id = queue.next_job_id;
         queue.next_job_id += 1;
-        queue.waiting.push_back((job_id, work));
+        queue.queued_jobs.push_back((job_id, work));
         // Start a worker if none of the running ones would reach this job soon.
         let scans = Arc::strong_count(&queue.scan_refcount) - 1;
-        let needs_own_reader = queue.running <= scans
+        let needs_own_worker = queue.running_workers <= scans
             || queue.average_duration > SLOW_READ_THRESHOLD
             || queue.last_dequeued_at.elapsed() >= SCALE_UP_DELAY;
-        let to_spawn = if needs_own_reader { queue.admit(1) } else { 0 };
+        let to_spawn = if needs_own_worker {
+            queue.reserve_workers(1)
+        } else {
+            0
+        };
         drop(queue);
         let queued = QueuedRead { pool: self, job_id };
-        self.spawn_readers(to_spawn);
+        self.spawn_workers(to_spawn);
         queued
     }
 
     /// Spawns workers that [`DiskReadQueue::reserve_workers`] has already counted.
-    fn spawn_readers(&self, count: usize) {
-        let reader = || DiskReadWorker {
+    fn spawn_workers(&self, count: usize) {
+        let worker = || DiskReadWorker {
             queue: Arc::clone(&self.0),
             is_counted: true,
         };
         // Create all workers before spawning any: if one gets no thread, dropping the others corrects the count.
-        let workers: Vec<_> = std::iter::repeat_with(reader).take(count).collect();
-        for reader in workers {
-            spawn_blocking(move || reader.run());
+        let workers: Vec<_> = std::iter::repeat_with(worker).take(count).collect();
+        for worker in workers {
+            spawn_blocking(move || worker.run());
         }
     }
 }
@@ -171,7 +175,7 @@ enum QueuedReadState {
     /// The caller must call `scale_up` again.
     Waiting,
     /// The job has started, or the maximum number of workers is running and one will take it.
-    Guaranteed,
+    WillRun,
 }
 
 impl QueuedRead<'_> {
@@ -179,19 +183,19 @@ impl QueuedRead<'_> {
     fn scale_up(&self) -> QueuedReadState {
         let mut queue = lock(&self.pool.0);
         if queue.position_of(self.job_id).is_none() {
-            return QueuedReadState::Guaranteed;
+            return QueuedReadState::WillRun;
         }
         let mut to_spawn = 0;
         if queue.last_scaled_up_at.elapsed() >= SCALE_UP_DELAY {
-            let additional = queue.running.max(1);
-            to_spawn = queue.admit(additional);
+            let additional = queue.running_workers.max(1);
+            to_spawn = queue.reserve_workers(additional);
             queue.last_scaled_up_at = Instant::now();
         }
-        let is_saturated = queue.running == MAX_READERS;
+        let is_saturated = queue.running_workers == MAX_WORKERS;
         drop(queue);
-        self.pool.spawn_readers(to_spawn);
+        self.pool.spawn_workers(to_spawn);
         if is_saturated {
-            QueuedReadState::Guaranteed
+            QueuedReadState::WillRun
         } else {
             QueuedReadState::Waiting
         }
@@ -202,7 +206,7 @@ impl Drop for QueuedRead<'_> {
     fn drop(&mut self) {
         let mut queue = lock(&self.pool.0);
         let position = queue.position_of(self.job_id);
-        let cancelled = position.and_then(|position| queue.waiting.remove(position));
+        let cancelled = position.and_then(|position| queue.queued_jobs.remove(position));
         drop(queue);
         // Drop the job's captured values outside the lock.
         drop(cancelled);
@@ -232,11 +236,11 @@ impl DiskReadWorker {
         if let Some(last_duration) = last_duration {
             queue.record_duration(last_duration);
         }
-        let next = queue.waiting.pop_front();
+        let next = queue.queued_jobs.pop_front();
         if next.is_some() {
             queue.last_dequeued_at = queue.last_dequeued_at.max(Instant::now());
         } else {
-            queue.running -= 1;
+            queue.running_workers -= 1;
             self.is_counted = false;
         }
         next.map(|(_, work)| work)
@@ -247,7 +251,7 @@ impl DiskReadWorker {
 impl Drop for DiskReadWorker {
     fn drop(&mut self) {
         if self.is_counted {
-            lock(&self.queue).running -= 1;
+            lock(&self.queue).running_workers -= 1;
         }
     }
 }
@@ -261,20 +265,20 @@ pub(crate) mod tests {
     use super::*;
 
     /// Blocks the maximum number of workers, as a hung disk would, until dropped.
-    pub(crate) struct Held(Vec<mpsc::Sender<()>>);
+    pub(crate) struct BlockedWorkers(Vec<mpsc::Sender<()>>);
 
-    pub(crate) async fn hold(readers: &DiskReadPool) -> Held {
-        let mut held = Held(Vec::new());
-        while held.0.len() < MAX_READERS {
+    pub(crate) async fn block_all_workers(pool: &DiskReadPool) -> BlockedWorkers {
+        let mut held = BlockedWorkers(Vec::new());
+        while held.0.len() < MAX_WORKERS {
             let (release, released) = mpsc::channel::<()>();
             let (begun, has_begun) = oneshot::channel();
-            let readers = readers.clone();
+            let pool = pool.clone();
             tokio::spawn(async move {
                 let hang = move || {
                     begun.send(()).unwrap();
                     released.recv().unwrap_err();
                 };
-                readers.run(hang).await.unwrap();
+                pool.run(hang).await.unwrap();
             });
             has_begun.await.unwrap();
             held.0.push(release);
@@ -284,26 +288,26 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn a_read_does_not_wait_behind_a_scan() {
-        let readers = DiskReadPool::new();
-        never_late(&readers);
+        let pool = DiskReadPool::new();
+        prevent_stall_detection(&pool);
         let (release, released) = mpsc::channel::<()>();
-        let mut scan = std::pin::pin!(readers.scan(move || released.recv().is_err()));
+        let mut scan = std::pin::pin!(pool.scan(move || released.recv().is_err()));
         assert!((&mut scan).now_or_never().is_none());
         // No caller scales up for this job, so it runs only if it gets a worker at once.
         let (sender, done) = oneshot::channel();
-        let _place = readers.enqueue(Box::new(move || sender.send(()).unwrap()));
+        let _place = pool.enqueue(Box::new(move || sender.send(()).unwrap()));
         done.await.unwrap();
         drop(release);
         assert!(scan.await.unwrap());
     }
 
     /// Keeps workers from appearing stalled, however long the test itself is delayed.
-    fn never_late(readers: &DiskReadPool) {
-        lock(&readers.0).last_dequeued_at = Instant::now() + Duration::from_secs(60);
+    fn prevent_stall_detection(pool: &DiskReadPool) {
+        lock(&pool.0).last_dequeued_at = Instant::now() + Duration::from_secs(60);
     }
 
-    async fn idle(readers: &DiskReadPool) {
-        let running = || lock(&readers.0).running;
+    async fn wait_until_idle(pool: &DiskReadPool) {
+        let running = || lock(&pool.0).running_workers;
         for _ in 0..10_000 {
             if running() == 0 {
                 return;
@@ -314,7 +318,7 @@ pub(crate) mod tests {
     }
 
     /// Returns a factory of jobs that block their worker until the returned sender is dropped.
-    fn hanging() -> (impl Fn() -> DiskReadJob, mpsc::Sender<()>) {
+    fn hanging_jobs() -> (impl Fn() -> DiskReadJob, mpsc::Sender<()>) {
         let (release, released) = mpsc::channel();
         let released = Arc::new(Mutex::new(released));
         let work = move || -> DiskReadJob {
@@ -326,81 +330,80 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn one_reader_does_what_has_come_together() {
-        let readers = DiskReadPool::new();
-        never_late(&readers);
+        let pool = DiskReadPool::new();
+        prevent_stall_detection(&pool);
         let (release, released) = mpsc::channel::<()>();
-        let first = readers.run(move || released.recv().unwrap_err());
-        let rest =
-            join_all((0..100).map(|n| readers.run(move || (n, std::thread::current().id()))));
+        let first = pool.run(move || released.recv().unwrap_err());
+        let rest = join_all((0..100).map(|n| pool.run(move || (n, std::thread::current().id()))));
         let mut first = Box::pin(first);
         let mut rest = Box::pin(rest);
         assert!((&mut first).now_or_never().is_none());
         assert!((&mut rest).now_or_never().is_none());
-        assert_eq!(lock(&readers.0).running, 1);
+        assert_eq!(lock(&pool.0).running_workers, 1);
         drop(release);
         let done = rest.await;
         first.await.unwrap();
         for (at, done) in done.into_iter().enumerate() {
             assert_eq!(done.unwrap().0, at);
         }
-        idle(&readers).await;
-        assert_eq!(readers.run(|| 7).await.unwrap(), 7);
+        wait_until_idle(&pool).await;
+        assert_eq!(pool.run(|| 7).await.unwrap(), 7);
     }
 
     #[tokio::test]
     async fn a_read_that_hangs_holds_up_no_other() {
-        let readers = DiskReadPool::new();
+        let pool = DiskReadPool::new();
         let (release, released) = mpsc::channel::<()>();
-        let mut hangs = Box::pin(readers.run(move || released.recv().unwrap_err()));
+        let mut hangs = Box::pin(pool.run(move || released.recv().unwrap_err()));
         assert!((&mut hangs).now_or_never().is_none());
-        assert_eq!(readers.run(|| 7).await.unwrap(), 7);
+        assert_eq!(pool.run(|| 7).await.unwrap(), 7);
         drop(release);
         hangs.await.unwrap();
     }
 
     #[tokio::test]
     async fn readers_double_while_work_waits() {
-        let readers = DiskReadPool::new();
-        let (hanging, release) = hanging();
-        let places: Vec<_> = (0..2 * MAX_READERS)
-            .map(|_| readers.enqueue(hanging()))
+        let pool = DiskReadPool::new();
+        let (hanging, release) = hanging_jobs();
+        let places: Vec<_> = (0..2 * MAX_WORKERS)
+            .map(|_| pool.enqueue(hanging()))
             .collect();
         let last = places.last().unwrap();
-        let running = || lock(&readers.0).running;
-        while running() < MAX_READERS {
+        let running = || lock(&pool.0).running_workers;
+        while running() < MAX_WORKERS {
             let before = running();
             let long_ago = Instant::now().checked_sub(SCALE_UP_DELAY).unwrap();
-            lock(&readers.0).last_scaled_up_at = long_ago;
-            assert!(last.scale_up() == QueuedReadState::Waiting || running() == MAX_READERS);
-            assert_eq!(running(), MAX_READERS.min(2 * before));
+            lock(&pool.0).last_scaled_up_at = long_ago;
+            assert!(last.scale_up() == QueuedReadState::Waiting || running() == MAX_WORKERS);
+            assert_eq!(running(), MAX_WORKERS.min(2 * before));
         }
-        assert!(last.scale_up() == QueuedReadState::Guaranteed);
+        assert!(last.scale_up() == QueuedReadState::WillRun);
         drop(release);
-        idle(&readers).await;
+        wait_until_idle(&pool).await;
     }
 
     #[tokio::test]
     async fn slow_reads_have_a_reader_each() {
-        let readers = DiskReadPool::new();
+        let pool = DiskReadPool::new();
         for (typical, each) in [
             (SLOW_READ_THRESHOLD, false),
             (2 * SLOW_READ_THRESHOLD, true),
         ] {
-            lock(&readers.0).average_duration = typical;
-            never_late(&readers);
-            let (hanging, release) = hanging();
-            let places: Vec<_> = (0..8).map(|_| readers.enqueue(hanging())).collect();
-            assert_eq!(lock(&readers.0).running == 8, each);
+            lock(&pool.0).average_duration = typical;
+            prevent_stall_detection(&pool);
+            let (hanging, release) = hanging_jobs();
+            let places: Vec<_> = (0..8).map(|_| pool.enqueue(hanging())).collect();
+            assert_eq!(lock(&pool.0).running_workers == 8, each);
             drop(release);
-            idle(&readers).await;
+            wait_until_idle(&pool).await;
             drop(places);
         }
     }
 
     #[test]
     fn what_is_slow_now_and_then_is_quick() {
-        let readers = DiskReadPool::new();
-        let mut queue = lock(&readers.0);
+        let pool = DiskReadPool::new();
+        let mut queue = lock(&pool.0);
         queue.record_duration(Duration::from_secs(30));
         assert!(queue.average_duration <= SLOW_READ_THRESHOLD);
         for _ in 0..9 {
@@ -415,56 +418,56 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn a_reader_that_is_held_up_is_not_counted_on() {
-        let readers = DiskReadPool::new();
-        let (hanging, release) = hanging();
-        let held = readers.enqueue(hanging());
+        let pool = DiskReadPool::new();
+        let (hanging, release) = hanging_jobs();
+        let held = pool.enqueue(hanging());
         let long_ago = Instant::now().checked_sub(SCALE_UP_DELAY).unwrap();
-        while held.scale_up() == QueuedReadState::Waiting || lock(&readers.0).running > 1 {
+        while held.scale_up() == QueuedReadState::Waiting || lock(&pool.0).running_workers > 1 {
             tokio::task::yield_now().await;
         }
-        lock(&readers.0).last_dequeued_at = long_ago;
-        let next = readers.enqueue(hanging());
-        assert_eq!(lock(&readers.0).running, 2);
+        lock(&pool.0).last_dequeued_at = long_ago;
+        let next = pool.enqueue(hanging());
+        assert_eq!(lock(&pool.0).running_workers, 2);
         drop(release);
-        idle(&readers).await;
+        wait_until_idle(&pool).await;
         drop((held, next));
     }
 
     #[tokio::test]
     async fn readers_are_no_more_than_the_limit_and_nothing_unwanted_waits() {
-        let readers = DiskReadPool::new();
-        let held = hold(&readers).await;
-        let waits = timeout(Duration::from_millis(20), readers.run(|| 1));
+        let pool = DiskReadPool::new();
+        let held = block_all_workers(&pool).await;
+        let waits = timeout(Duration::from_millis(20), pool.run(|| 1));
         assert!(waits.await.is_err());
-        assert_eq!(lock(&readers.0).running, MAX_READERS);
-        assert_eq!(lock(&readers.0).waiting.len(), 0);
+        assert_eq!(lock(&pool.0).running_workers, MAX_WORKERS);
+        assert_eq!(lock(&pool.0).queued_jobs.len(), 0);
 
-        let mut still = Box::pin(readers.run(|| 2));
-        let mut unwanted = Box::pin(readers.run(|| 3));
+        let mut still = Box::pin(pool.run(|| 2));
+        let mut unwanted = Box::pin(pool.run(|| 3));
         assert!((&mut still).now_or_never().is_none());
         assert!((&mut unwanted).now_or_never().is_none());
-        assert_eq!(lock(&readers.0).waiting.len(), 2);
+        assert_eq!(lock(&pool.0).queued_jobs.len(), 2);
         drop(unwanted);
-        assert_eq!(lock(&readers.0).waiting.len(), 1);
+        assert_eq!(lock(&pool.0).queued_jobs.len(), 1);
         drop(held);
         assert_eq!(still.await.unwrap(), 2);
-        idle(&readers).await;
+        wait_until_idle(&pool).await;
     }
 
     #[tokio::test]
     async fn a_panic_is_told_to_its_caller_alone() {
-        let readers = DiskReadPool::new();
-        let panics = readers.run(|| panic!("ordered by the test"));
-        let other = readers.run(|| 7);
+        let pool = DiskReadPool::new();
+        let panics = pool.run(|| panic!("ordered by the test"));
+        let other = pool.run(|| 7);
         let (panics, other) = futures_util::join!(panics, other);
         panics.unwrap_err();
         assert_eq!(other.unwrap(), 7);
-        idle(&readers).await;
+        wait_until_idle(&pool).await;
     }
 
     #[test]
     fn a_runtime_that_ends_counts_its_readers_out() {
-        let readers = DiskReadPool::new();
+        let pool = DiskReadPool::new();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .max_blocking_threads(1)
@@ -473,11 +476,11 @@ pub(crate) mod tests {
         let (release, released) = mpsc::channel::<()>();
         runtime.spawn_blocking(move || released.recv().unwrap_err());
         runtime.block_on(async {
-            assert!(readers.run(|| ()).now_or_never().is_none());
+            assert!(pool.run(|| ()).now_or_never().is_none());
         });
         runtime.shutdown_background();
         drop(release);
-        while lock(&readers.0).running > 0 {
+        while lock(&pool.0).running_workers > 0 {
             std::thread::yield_now();
         }
     }

@@ -25,7 +25,7 @@ use openraft::{
 
 use self::{
     peers::{PeersFile, PeersFileEntry, PeersFileError},
-    plan::{ListedPeer, QuorumRecoveryStep, RECOVERED_SEPARATELY_MESSAGE, may_follow, plan},
+    plan::{ListedPeer, QuorumRecoveryStep, RECOVERED_SEPARATELY_MESSAGE, may_follow_epoch, plan},
 };
 use crate::{
     disk::{
@@ -180,7 +180,7 @@ impl QuorumRecovery<'_> {
     ) -> io::Result<QuorumRecoveryDecision> {
         let own_report = self.own_report(peers);
         let old_membership = self.newest_membership().await?;
-        let forked_peer = OnceLock::new();
+        let diverged_peer = OnceLock::new();
 
         let rounds = async {
             let mut previous = None;
@@ -193,7 +193,7 @@ impl QuorumRecovery<'_> {
                     .iter()
                     .map(|peer| self.fetch_peer_report(peer, &own_report, &old_membership));
                 let listed = join_all(inquiries).await;
-                let step = match forked_peer.get() {
+                let step = match diverged_peer.get() {
                     Some(name) => {
                         QuorumRecoveryStep::Wait(format!("`{name}` {RECOVERED_SEPARATELY_MESSAGE}"))
                     }
@@ -215,7 +215,10 @@ impl QuorumRecovery<'_> {
                         previous_epoch,
                         membership,
                         committed,
-                    } => match self.first_peer_with_missing_commit(&committed).await? {
+                    } => match self
+                        .first_peer_whose_commit_is_missing_here(&committed)
+                        .await?
+                    {
                         None => {
                             return Ok(QuorumRecoveryDecision::BeginEpoch(
                                 previous_epoch.next(random()),
@@ -238,7 +241,7 @@ impl QuorumRecovery<'_> {
         };
 
         tokio::select! {
-            epoch = self.epoch_to_follow(peers, &own_report, &forked_peer) => {
+            epoch = self.epoch_to_follow(peers, &own_report, &diverged_peer) => {
                 Ok(QuorumRecoveryDecision::FollowEpoch(epoch))
             }
             decision = rounds => decision,
@@ -250,11 +253,11 @@ impl QuorumRecovery<'_> {
         &self,
         peers: &PeersFile,
         own_report: &PeerRecoveryReport,
-        forked_peer: &OnceLock<String>,
+        diverged_peer: &OnceLock<String>,
     ) -> Epoch {
         loop {
             let accepts_epoch =
-                |epoch| may_follow(own_report, epoch) && forked_peer.get().is_none();
+                |epoch| may_follow_epoch(own_report, epoch) && diverged_peer.get().is_none();
             let (from, epoch) = self.port.serve(own_report, accepts_epoch).await;
 
             // Try every listed address, because this node's log may not know that Raft ID.
@@ -280,7 +283,7 @@ impl QuorumRecovery<'_> {
                 if !report.lacks_committed {
                     return epoch;
                 }
-                forked_peer.get_or_init(|| name.clone());
+                diverged_peer.get_or_init(|| name.clone());
             }
         }
     }
@@ -349,7 +352,7 @@ impl QuorumRecovery<'_> {
 
     /// The first node whose last committed entry is not in this node's log. Without a quorum, the most up-to-date log may lack it
     /// (Ongaro's dissertation, figure 3.7).
-    async fn first_peer_with_missing_commit<'n>(
+    async fn first_peer_whose_commit_is_missing_here<'n>(
         &self,
         committed: &'n [(String, LogId)],
     ) -> io::Result<Option<&'n str>> {

@@ -55,7 +55,7 @@ pub(super) fn plan(
     listed: &[ListedPeer],
 ) -> QuorumRecoveryStep {
     // Separate the nodes that take part in the recovery from those that are missing: unreachable, unknown or still running.
-    let mut present = BTreeMap::new();
+    let mut participants = BTreeMap::new();
     let mut missing = Vec::new();
     for node in listed {
         let name = &node.peer.name;
@@ -64,7 +64,7 @@ pub(super) fn plan(
                 if let Some(reason) = conflict_reason(own_report, report) {
                     return QuorumRecoveryStep::Wait(format!("`{name}` {reason}"));
                 }
-                present.insert(id, (&node.peer, report));
+                participants.insert(id, (&node.peer, report));
             }
             (_, Ok(report)) if is_recovery_unneeded(own_report, report) => {
                 return QuorumRecoveryStep::NotNeeded;
@@ -72,7 +72,7 @@ pub(super) fn plan(
             (_, Ok(report)) if is_in_later_or_sibling_epoch(own_report, report) => {
                 return QuorumRecoveryStep::Wait(format!(
                     "`{name}` {}",
-                    describe_recovered(own_report, report)
+                    describe_recovered_peer(own_report, report)
                 ));
             }
             (_, Ok(_)) => missing.push(format!(
@@ -84,7 +84,11 @@ pub(super) fn plan(
 
     // Missing nodes are awaited unless the others are a quorum of the old and the new membership.
     let has_majority = |voters: &BTreeSet<u64>| {
-        voters.iter().filter(|id| present.contains_key(id)).count() >= majority(voters.len())
+        voters
+            .iter()
+            .filter(|id| participants.contains_key(id))
+            .count()
+            >= majority(voters.len())
     };
     let voters: BTreeSet<u64> = listed
         .iter()
@@ -103,7 +107,7 @@ pub(super) fn plan(
         ));
     }
 
-    let most_up_to_date = present.iter().max_by_key(|(id, (peer, report))| {
+    let most_up_to_date = participants.iter().max_by_key(|(id, (peer, report))| {
         (
             log_id_from_proto(report.last),
             !report.is_damaged,
@@ -118,8 +122,8 @@ pub(super) fn plan(
         ));
     }
 
-    let mut states = present.values();
-    if states.all(|(peer, report)| report.is_damaged && !peer.allow_damaged) {
+    let mut reports = participants.values();
+    if reports.all(|(peer, report)| report.is_damaged && !peer.allow_damaged) {
         return QuorumRecoveryStep::Wait(ALL_DAMAGED_MESSAGE.to_owned());
     }
     // A Raft ID is the index of the entry that was written when the node joined, so a shorter log has never caught up.
@@ -129,9 +133,9 @@ pub(super) fn plan(
         return QuorumRecoveryStep::Wait(reason.to_owned());
     }
 
-    let epochs = present.values().map(|(_, report)| report.epoch);
+    let epochs = participants.values().map(|(_, report)| report.epoch);
     let previous_epoch = Epoch(epochs.max().unwrap_or_default());
-    let committed = present.values().filter_map(|(peer, report)| {
+    let committed = participants.values().filter_map(|(peer, report)| {
         Some((peer.name.clone(), log_id_from_proto(report.committed)?))
     });
     match new_membership(own_id, voters, old_membership, listed) {
@@ -150,7 +154,7 @@ fn log_epoch(report: &PeerRecoveryReport) -> Epoch {
 }
 
 /// Whether this node may join `epoch`: it has had more recoveries than the epoch of this node's log, and this node's vote is in that epoch or in one with fewer recoveries.
-pub(super) fn may_follow(own_report: &PeerRecoveryReport, epoch: Epoch) -> bool {
+pub(super) fn may_follow_epoch(own_report: &PeerRecoveryReport, epoch: Epoch) -> bool {
     let voted_epoch = Epoch(own_report.epoch);
     epoch.supersedes(log_epoch(own_report))
         && (epoch == voted_epoch || epoch.supersedes(voted_epoch))
@@ -187,7 +191,7 @@ fn is_in_later_or_sibling_epoch(
 }
 
 /// The message for the operator when another node is `running` in a later or a sibling epoch.
-fn describe_recovered(
+fn describe_recovered_peer(
     own_report: &PeerRecoveryReport,
     running: &PeerRecoveryReport,
 ) -> &'static str {
@@ -195,7 +199,7 @@ fn describe_recovered(
     if log_epoch(running) != peer_epoch {
         "is waiting for the node that began the recovery; start that node, or restart every node \
          with the file"
-    } else if running.lacks_committed || !may_follow(own_report, peer_epoch) {
+    } else if running.lacks_committed || !may_follow_epoch(own_report, peer_epoch) {
         RECOVERED_SEPARATELY_MESSAGE
     } else if running.members == own_report.members {
         "is recovered; waiting for it to connect to this node"

@@ -99,7 +99,7 @@ pub(crate) fn log_id(term: u64, node: u64, index: u64) -> LogId {
 }
 
 /// Time elapsed since an openraft instant.
-pub(crate) fn age(instant: &openraft::alias::SerdeInstantOf<TypeConfig>) -> Duration {
+pub(crate) fn elapsed_since(instant: &openraft::alias::SerdeInstantOf<TypeConfig>) -> Duration {
     use openraft::Instant as _;
     instant.elapsed()
 }

@@ -225,17 +225,17 @@ async fn run<F>(
         in_flight.push(batch, submitted);
 
         // Wait until the next batch is due. `next_batch_due` yields `false` if the batcher must exit.
-        let mut is_durable = false;
-        let next = async {
+        let mut has_synced = false;
+        let next_batch_due = async {
             loop {
                 tokio::select! {
                     changed = flush_progress.changed() => match changed {
-                        Ok(()) => is_durable = true,
+                        Ok(()) => has_synced = true,
                         // The log has closed, so nothing more can be submitted.
                         Err(_) => return false,
                     },
                     () = finished.changed.notified() => {}
-                    received = proposals.recv_many(&mut pending, MAX_BATCH_SIZE), if is_durable && pending.len() < MAX_BATCH_SIZE => {
+                    received = proposals.recv_many(&mut pending, MAX_BATCH_SIZE), if has_synced && pending.len() < MAX_BATCH_SIZE => {
                         if received == 0 {
                             return false;
                         }
@@ -243,13 +243,13 @@ async fn run<F>(
                 }
                 in_flight.finish_through(finished.batch.load(Ordering::Acquire));
                 let waiting = pending.len() + proposals.len();
-                let has_enough = waiting > 0 && waiting * 2 >= in_flight.proposals;
-                if in_flight.proposals == 0 || (is_durable && has_enough) {
+                let has_enough = waiting > 0 && waiting * 2 >= in_flight.proposal_count;
+                if in_flight.proposal_count == 0 || (has_synced && has_enough) {
                     return true;
                 }
             }
         };
-        if matches!(timeout(max_delay, next).await, Ok(false)) {
+        if matches!(timeout(max_delay, next_batch_due).await, Ok(false)) {
             return;
         }
     }
@@ -261,14 +261,14 @@ struct InFlightBatches {
     /// Oldest first.
     batches: VecDeque<SubmittedBatch>,
     /// Total number of proposals in `batches`.
-    proposals: usize,
+    proposal_count: usize,
     /// Number of the last submitted batch.
     newest_batch: u64,
 }
 
 struct SubmittedBatch {
     number: u64,
-    proposals: usize,
+    proposal_count: usize,
 }
 
 impl InFlightBatches {
@@ -277,9 +277,9 @@ impl InFlightBatches {
         self.newest_batch = batch;
         self.batches.push_back(SubmittedBatch {
             number: batch,
-            proposals,
+            proposal_count: proposals,
         });
-        self.proposals += proposals;
+        self.proposal_count += proposals;
     }
 
     /// Marks `last_batch` and all earlier batches as finished. Outcomes arrive in order, except for rejections: a node that rejects a proposal is not the leader, and writes nothing.
@@ -287,7 +287,7 @@ impl InFlightBatches {
         while let Some(oldest) = self.batches.front()
             && oldest.number <= last_batch
         {
-            self.proposals -= oldest.proposals;
+            self.proposal_count -= oldest.proposal_count;
             self.batches.pop_front();
         }
     }

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use crate::{
     net::{
-        FailedCheck, PeerCall, PeerCallError, PeerReply, ProposeCall, ProposeOutcome, ProposeReply,
+        FailedPrecondition, PeerCall, PeerCallError, PeerReply, ProposeCall, ProposeOutcome,
+        ProposeReply,
     },
     process::{
         metrics::{instruments, seconds},
@@ -102,7 +103,7 @@ impl CommandProposer {
                 match applied.outcome {
                     ApplyOutcome::Applied => ProposeOutcome::Applied(index),
                     ApplyOutcome::CheckFailed { op } => {
-                        ProposeOutcome::CheckFailed(FailedCheck { index, op })
+                        ProposeOutcome::CheckFailed(FailedPrecondition { index, op })
                     }
                     ApplyOutcome::Superseded => ProposeOutcome::Superseded(index),
                     ApplyOutcome::Expired => ProposeOutcome::Expired(index),
@@ -140,7 +141,7 @@ fn reply_to_result(reply: ProposeReply, len: usize) -> Result<Applied, ProposeEr
     };
     match reply.outcome {
         Some(ProposeOutcome::Applied(index)) => applied(index, ApplyOutcome::Applied),
-        Some(ProposeOutcome::CheckFailed(FailedCheck { index, op })) => {
+        Some(ProposeOutcome::CheckFailed(FailedPrecondition { index, op })) => {
             applied(index, ApplyOutcome::CheckFailed { op })
         }
         Some(ProposeOutcome::Superseded(index)) => applied(index, ApplyOutcome::Superseded),

@@ -113,11 +113,11 @@ impl CommandProposer {
     ) -> Result<Applied, ProposeError> {
         command.check_response_size()?;
         // A restored value may be as large as the source cluster's entries were.
-        let max = match command.restore_step() {
+        let max_bytes = match command.restore_step() {
             Some(_) => MAX_ENTRY_SIZE,
             None => self.max_entry_size,
         };
-        self.propose_encoded(self.encode(command), max, deadline)
+        self.propose_encoded(self.encode(command), max_bytes, deadline)
             .await
     }
 
@@ -136,13 +136,16 @@ impl CommandProposer {
     pub(crate) async fn propose_encoded(
         &self,
         (encoded, time_ms): (EncodedCommand, u64),
-        max: usize,
+        max_bytes: usize,
         deadline: Instant,
     ) -> Result<Applied, ProposeError> {
         let len = encoded.len_without_timestamp(time_ms);
-        if len > max {
+        if len > max_bytes {
             instruments().rejected_too_large.increment(1);
-            return Err(ProposeError::TooLarge { len, max });
+            return Err(ProposeError::TooLarge {
+                len,
+                max: max_bytes,
+            });
         }
         if Instant::now() >= deadline {
             return Err(ProposeError::Busy);

@@ -28,14 +28,14 @@ pub struct ClientPin {
     /// Whether no token has accepted the PIN yet.
     pub(crate) is_new: bool,
     /// The tokens of this node's seals.
-    pub(super) seals: Vec<SealToken>,
+    pub(super) seals: Vec<ProtectedSealToken>,
     /// See [`Library::data_dir`](super::managed::Library::data_dir).
     pub(super) data_dir: PathBuf,
 }
 
 /// The token selector and PIN guard of one seal, whose token must be protected from clients' wrong PINs.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct SealToken {
+pub(crate) struct ProtectedSealToken {
     pub(super) slot: Option<u64>,
     pub(super) label: Option<String>,
     pub(super) serial: Option<String>,
@@ -56,7 +56,11 @@ impl ClientPin {
     }
 
     /// Returns the seal that uses this token and this PIN. Returns `None` if no seal uses the token, or if one uses it with a different PIN.
-    pub(crate) fn seal_for_token(&self, slot: Slot, info: &TokenInfo) -> Option<&SealToken> {
+    pub(crate) fn seal_for_token(
+        &self,
+        slot: Slot,
+        info: &TokenInfo,
+    ) -> Option<&ProtectedSealToken> {
         if self.is_wrong_for(slot, info) {
             return None;
         }
@@ -64,7 +68,7 @@ impl ClientPin {
     }
 }
 
-impl SealToken {
+impl ProtectedSealToken {
     /// Whether this seal selects the token. The module path is not compared, because a proxy module can expose the same token.
     fn matches(&self, slot: Slot, info: &TokenInfo) -> bool {
         match (&self.serial, &self.label) {

@@ -24,7 +24,7 @@ pub use super::{
     keys::managed::key::{HsmKeyType, ManagedKeyLabel, ManagedPublicKey},
 };
 use super::{
-    config::{HsmConfig, HsmHelperConfig, SealToken, TokenFilter},
+    config::{HsmConfig, HsmHelperConfig, ProtectedSealToken, TokenFilter},
     helper::client::IsolatedModule,
     keys::managed::{aes, operation::ManagedKeyOperation},
     login::{guard, rejected},
@@ -45,7 +45,7 @@ pub use crate::compat::managed::*;
 /// Maximum number of cached connections, each with its own helper process. The least recently used one is evicted.
 const MAX_CONNECTIONS: usize = 16;
 /// Some modules show a key that was created after C_Initialize only after the next one, so a connection older than this is replaced when a key is missing.
-const STALE_AFTER: Duration = Duration::from_secs(10);
+const MISSING_KEY_RECONNECT_AGE: Duration = Duration::from_secs(10);
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 /// Each guard has its own directory, because a login locks the directory.
 const GUARD_FILE: &str = "guard";
@@ -232,7 +232,9 @@ impl ManagedKeyPool {
             .run_managed(operation.clone(), input)
             .await
         {
-            Err(HsmError::KeyMissing { .. }) if connection.started.elapsed() > STALE_AFTER => {
+            Err(HsmError::KeyMissing { .. })
+                if connection.started.elapsed() > MISSING_KEY_RECONNECT_AGE =>
+            {
                 lock(&self.connections).retain(|existing| !Arc::ptr_eq(existing, &connection));
                 self.connection(token, pin)?
                     .module
@@ -329,7 +331,7 @@ impl ManagedKeyPool {
         let seals = lock(&self.seals);
         let seals = seals
             .iter()
-            .map(|seal| SealToken {
+            .map(|seal| ProtectedSealToken {
                 slot: seal.slot,
                 label: seal.token_label.clone(),
                 serial: seal.token_filter.serial.clone(),

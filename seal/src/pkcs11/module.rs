@@ -90,13 +90,13 @@ impl Pkcs11Module {
     }
 
     /// Makes the next [`Pkcs11Module::open`] call C_Finalize and C_Initialize, after which a module shows keys that were created meanwhile.
-    pub(crate) async fn mark_stale(&self) -> Result<(), HsmError> {
+    pub(crate) async fn reinitialize_on_next_open(&self) -> Result<(), HsmError> {
         match &self.host {
             ModuleHost::InProcess(local) => {
-                local.mark_stale();
+                local.reinitialize_on_next_open();
                 Ok(())
             }
-            ModuleHost::Helper(helper) => helper.mark_stale().await,
+            ModuleHost::Helper(helper) => helper.reinitialize_on_next_open().await,
         }
     }
 
@@ -183,7 +183,7 @@ impl Pkcs11Module {
         }
 
         for key in seal_config.keys().iter().chain([&intent]) {
-            provision::check_replaceable(key)?;
+            provision::require_rotatable_key(key)?;
         }
         Ok(Some(intent))
     }

@@ -16,7 +16,7 @@ use crate::{
     pkcs11::{config::HsmConfig, keys::find::KeySearch, module::Pkcs11Module},
     software::{
         protector::{KeyProtector, RemoteKey, StaticKey},
-        soft::{self, SoftKeys},
+        soft::{self, SoftwareKeys},
     },
 };
 
@@ -111,7 +111,7 @@ impl SealBackend {
     }
 
     /// Returns the seal's `TYPE/NAME`, as in [`SealKey::seals`].
-    pub(super) fn id(&self) -> String {
+    pub(super) fn type_and_name(&self) -> String {
         format!(
             "{}/{}",
             seal_type_name(self.location.protector_kind()),
@@ -163,7 +163,7 @@ impl SealBackend {
     pub(super) async fn open(
         &self,
         config: &SealConfig,
-        soft_keys: &SoftKeys,
+        soft_keys: &SoftwareKeys,
         search: KeySearchOptions,
     ) -> Result<bool, HsmError> {
         let seal_keys = config.filter_parts(|part| self.may_open(part));

@@ -69,6 +69,6 @@ impl Hsm {
             .break_glass_key
             .write()
             .unwrap_or_else(PoisonError::into_inner) = key.map(Arc::new);
-        self.0.changed.send_replace(());
+        self.0.keys_or_seals_changed.send_replace(());
     }
 }

@@ -14,7 +14,7 @@ use super::{
     backend::{SealBackend, SealKeyLocation},
     break_glass,
     handle::Hsm,
-    wrapping::keys_not_loaded,
+    wrapping::keys_not_loaded_error,
 };
 use crate::{
     config::{
@@ -158,7 +158,9 @@ impl Hsm {
                     };
                     let next = module.plan_next(&seal_keys, version, options).await?;
                     needs_new_key |= next.is_some();
-                    parts.extend(next.or_else(|| current.map(|key| readopt_intent(key, version))));
+                    parts.extend(
+                        next.or_else(|| current.map(|key| intent_to_keep_key(key, version))),
+                    );
                 }
             }
         }
@@ -175,7 +177,7 @@ impl Hsm {
         let mut seals: Vec<_> = self
             .enabled_backends()
             .iter()
-            .map(SealBackend::id)
+            .map(SealBackend::type_and_name)
             .collect();
         seals.sort_unstable();
         seals
@@ -219,7 +221,7 @@ impl Hsm {
     /// # Errors
     /// `KeyUnknown` when the keys of `config` are not open.
     pub fn with_unseal_key(&self, config: &SealConfig, key: &[u8]) -> Result<SealConfig, HsmError> {
-        config.try_map_keys(|record| self.0.soft_keys.rewrap_with_unseal_key(record, key))
+        config.try_map_keys(|record| self.0.software_keys.rewrap_with_unseal_key(record, key))
     }
 
     /// Returns `config` with its active key rewrapped by the currently configured keys of the same seals, or `None` if no open part needs that.
@@ -235,7 +237,7 @@ impl Hsm {
         for part in config.active_parts() {
             let backend = enabled.iter().find(|backend| backend.owns(part));
             if let Some(protector) = backend.and_then(SealBackend::protector) {
-                changed.extend(self.0.soft_keys.rewrap(protector, part).await?);
+                changed.extend(self.0.software_keys.rewrap(protector, part).await?);
             }
         }
         if changed.is_empty() {
@@ -253,13 +255,13 @@ impl Hsm {
         config: &SealConfig,
         now_ms: u64,
     ) -> Result<SealConfig, HsmError> {
-        let version = config.active().ok_or_else(keys_not_loaded)?.version;
+        let version = config.active().ok_or_else(keys_not_loaded_error)?.version;
         let mut rewrapped = Vec::new();
         for part in config.parts() {
             if part.version == version {
                 continue;
             }
-            let Some(key) = self.0.soft_keys.get(part) else {
+            let Some(key) = self.0.software_keys.get(part) else {
                 continue;
             };
             let blob = self
@@ -283,7 +285,7 @@ impl Hsm {
         let recipient = self
             .opened()
             .and_then(|opened| opened.break_glass_recipient.clone());
-        let recipient = recipient.ok_or_else(keys_not_loaded)?.to_bytes();
+        let recipient = recipient.ok_or_else(keys_not_loaded_error)?.to_bytes();
         let wrapped = self
             .wrap_core_by(version, break_glass::RECIPIENT_PATH, &recipient)
             .await?;
@@ -325,7 +327,7 @@ async fn plan_first_part(backend: &SealBackend) -> Result<SealKey, HsmError> {
 }
 
 /// Returns an intent to keep using an existing HSM key as a part of `version`.
-fn readopt_intent(key: &SealKey, version: u32) -> SealKey {
+fn intent_to_keep_key(key: &SealKey, version: u32) -> SealKey {
     SealKey {
         version,
         state: SealKeyState::Intent,

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// How long a snapshot's unseal keys count as evidence that operators still have them.
-const SNAPSHOT_KEY_TTL: Duration = Duration::from_secs(3600);
+const SNAPSHOT_UNSEAL_KEY_TTL: Duration = Duration::from_secs(3600);
 
 /// A required key that cannot be opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl SealKeyFailure {
     }
 
     /// If the key was not found, returns the name of its seal, whose HSM may show it after a fresh C_Initialize.
-    fn possibly_hidden_by(&self) -> Option<&str> {
+    fn seal_that_may_hide_key(&self) -> Option<&str> {
         if !self.error.is_key_absent() {
             return None;
         }
@@ -89,7 +89,7 @@ impl Hsm {
         wrappings: &[Wrapping],
         reconnect: &(dyn Fn(&str) -> Option<HsmConfig> + Sync),
     ) -> Result<Self, Vec<SealKeyFailure>> {
-        let cold = self.detached(config, &[]);
+        let cold = self.detached_handle(config, &[]);
         let Err(failures) = cold.prove_required_keys(config, wrappings).await else {
             return Ok(cold);
         };
@@ -98,7 +98,7 @@ impl Hsm {
         let mut new_modules: Vec<(&str, Pkcs11Module)> = Vec::new();
         for name in failures
             .iter()
-            .filter_map(SealKeyFailure::possibly_hidden_by)
+            .filter_map(SealKeyFailure::seal_that_may_hide_key)
         {
             if new_modules.iter().all(|(started, _)| *started != name)
                 && let Some(hsm_config) = reconnect(name)
@@ -112,12 +112,12 @@ impl Hsm {
             return Err(failures);
         }
 
-        let cold = self.detached(config, &new_modules);
+        let cold = self.detached_handle(config, &new_modules);
         if let Err(remaining) = cold.prove_required_keys(config, wrappings).await {
             return Err(failures_to_report(failures, remaining));
         }
 
-        *lock(&self.0.stale_seals) = new_modules
+        *lock(&self.0.seals_to_reinitialize) = new_modules
             .iter()
             .map(|(name, _)| (*name).to_owned())
             .collect();
@@ -129,10 +129,10 @@ impl Hsm {
     /// # Errors
     /// As [`Hsm::open`].
     pub async fn open_warm(&self, config: &SealConfig) -> Result<Self, HsmError> {
-        let warm = self.detached(config, &[]);
+        let warm = self.detached_handle(config, &[]);
         config
             .parts()
-            .for_each(|part| self.copy_soft_key(part, &warm));
+            .for_each(|part| self.copy_software_key(part, &warm));
         warm.open(config).await?;
         Ok(warm)
     }
@@ -142,16 +142,16 @@ impl Hsm {
     /// # Errors
     /// As [`Hsm::open`].
     pub async fn open_restored(&self, config: &SealConfig) -> Result<(), HsmError> {
-        if let Some((key, _)) = self.snapshot_key(config) {
+        if let Some((key, _)) = self.snapshot_unseal_key_for(config) {
             self.set_unseal_key(&key);
         }
-        let stale = lock(&self.0.stale_seals).clone();
+        let stale = lock(&self.0.seals_to_reinitialize).clone();
         for backend in self.backends().iter() {
             if let Some(module) = backend.module()
                 && stale.contains(&backend.name)
-                && module.mark_stale().await.is_ok()
+                && module.reinitialize_on_next_open().await.is_ok()
             {
-                lock(&self.0.stale_seals).retain(|name| *name != backend.name);
+                lock(&self.0.seals_to_reinitialize).retain(|name| *name != backend.name);
             }
         }
         self.reopen(config).await?;
@@ -207,7 +207,7 @@ impl Hsm {
     }
 
     /// Returns the unseal key that was submitted for a snapshot, and when, if it is the one for `config`.
-    fn snapshot_key(&self, config: &SealConfig) -> Option<(Arc<SecretBytes>, Instant)> {
+    fn snapshot_unseal_key_for(&self, config: &SealConfig) -> Option<(Arc<SecretBytes>, Instant)> {
         let key = lock(&self.0.snapshot_unseal_key).clone();
         key.filter(|(key, _)| {
             config
@@ -216,14 +216,14 @@ impl Hsm {
         })
     }
 
-    fn copy_soft_key(&self, part: &SealKey, target: &Self) {
-        if let Some(key) = self.0.soft_keys.get(part) {
-            target.0.soft_keys.add(part, key);
+    fn copy_software_key(&self, part: &SealKey, target: &Self) {
+        if let Some(key) = self.0.software_keys.get(part) {
+            target.0.software_keys.add(part, key);
         }
     }
 
     /// Returns a handle with the same seals and no open keys. `replacement` holds connections to use instead of those of the named seals.
-    fn detached(&self, config: &SealConfig, replacement: &[(&str, Pkcs11Module)]) -> Self {
+    fn detached_handle(&self, config: &SealConfig, replacement: &[(&str, Pkcs11Module)]) -> Self {
         let opened = self.opened();
         let active_key = opened.as_ref().and_then(|opened| opened.config.active());
 
@@ -261,7 +261,7 @@ impl Hsm {
             && key.needs_unseal_keys()
             && active_key.is_some_and(|active_key| active_key.kept == key.kept)
         {
-            self.copy_soft_key(key, &detached);
+            self.copy_software_key(key, &detached);
         }
         detached
     }
@@ -296,8 +296,8 @@ impl Hsm {
 
         let copy = KeyProtector::Shamir(RwLock::new(current));
         if accepts_unseal_key
-            && let Some((key, provided_at)) = self.snapshot_key(config)
-            && provided_at.elapsed() < SNAPSHOT_KEY_TTL
+            && let Some((key, provided_at)) = self.snapshot_unseal_key_for(config)
+            && provided_at.elapsed() < SNAPSHOT_UNSEAL_KEY_TTL
         {
             copy.set_unseal_key(&key);
         }
@@ -373,7 +373,7 @@ impl Hsm {
                 .any(|failure| failure.part.as_ref() == Some(part))
             {
                 is_explained = true;
-            } else if let Err(error) = self.try_part(config, part).await {
+            } else if let Err(error) = self.open_and_prove_part(config, part).await {
                 is_explained = true;
                 failures.push(SealKeyFailure {
                     version: part.version,
@@ -385,11 +385,15 @@ impl Hsm {
         is_explained
     }
 
-    async fn try_part(&self, config: &SealConfig, part: &SealKey) -> Result<(), HsmError> {
+    async fn open_and_prove_part(
+        &self,
+        config: &SealConfig,
+        part: &SealKey,
+    ) -> Result<(), HsmError> {
         let backend = self.backend_for(part)?;
         if backend.module().is_some() && !backend.has_pinned(part) {
             let search = self.search_options(config, KeySearch::UnlessPinned);
-            backend.open(config, &self.0.soft_keys, search).await?;
+            backend.open(config, &self.0.software_keys, search).await?;
         }
         backend.prove(part).await
     }

@@ -5,7 +5,7 @@ use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use super::{
     handle::Hsm,
     race::{self, GraceStart},
-    wrapping::keys_not_loaded,
+    wrapping::keys_not_loaded_error,
 };
 use crate::{
     blob::{SealCipher, SealKeyUse},
@@ -62,7 +62,7 @@ impl Hsm {
     #[must_use]
     pub fn direct_unsupported_reason(&self) -> Option<String> {
         let Some(opened) = self.opened() else {
-            return Some(keys_not_loaded().to_string());
+            return Some(keys_not_loaded_error().to_string());
         };
         let config = &opened.config;
         unsupported_reason(config, config.active().into_iter().chain(config.prepared()))
@@ -70,15 +70,15 @@ impl Hsm {
 
     /// Encrypts `value` in every HSM that responds.
     pub(crate) async fn wrap_direct(&self, path: &str, value: &[u8]) -> Result<Vec<u8>, HsmError> {
-        let opened = self.opened().ok_or_else(keys_not_loaded)?;
-        let key = opened.config.active().ok_or_else(keys_not_loaded)?;
+        let opened = self.opened().ok_or_else(keys_not_loaded_error)?;
+        let key = opened.config.active().ok_or_else(keys_not_loaded_error)?;
         if let Some(reason) = unsupported_reason(&opened.config, [key].into_iter()) {
             return Err(misconfigured(format!(
                 "direct seal wrap is not possible: {reason}; set the mount's seal_wrap_mode to \
                  envelope"
             )));
         }
-        self.require_passed_trial(&opened.config)?;
+        self.require_passed_unseal_trial(&opened.config)?;
 
         let id = *random_array::<ID_LEN>()?;
         let chunks = direct::split_into_chunks(value);

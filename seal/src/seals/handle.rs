@@ -16,7 +16,7 @@ use crate::{
     software::{
         break_glass::{BreakGlassKey, BreakGlassRecipient},
         protector::{KeyProtector, StaticKey},
-        soft::SoftKeys,
+        soft::SoftwareKeys,
     },
 };
 
@@ -33,7 +33,7 @@ pub(super) struct SealHandleState {
     /// The seals, in priority order. Replaced only while `pinning_lock` is held.
     pub(super) backends: RwLock<Arc<[SealBackend]>>,
     /// The decrypted seal keys that are not in an HSM.
-    pub(super) soft_keys: SoftKeys,
+    pub(super) software_keys: SoftwareKeys,
     pub(super) opened: RwLock<Option<Arc<OpenedSealKeys>>>,
     /// Held while keys are being opened (pinned) in an HSM, which keeps one set at a time, and while the seals are replaced.
     pub(super) pinning_lock: Mutex<()>,
@@ -42,20 +42,20 @@ pub(super) struct SealHandleState {
     /// The break-glass key, once operators have submitted it.
     pub(super) break_glass_key: RwLock<Option<Arc<BreakGlassKey>>>,
     /// Signaled when an operator key is submitted or cleared, or the seals are replaced.
-    pub(super) changed: watch::Sender<()>,
+    pub(super) keys_or_seals_changed: watch::Sender<()>,
     /// See [`Hsm::allow_migration`].
     pub(super) is_migration_allowed: AtomicBool,
     /// Seals whose HSM has shown a snapshot's key only to a new process. Their modules are reinitialized when the restore opens its keys.
-    pub(super) stale_seals: std::sync::Mutex<Vec<String>>,
+    pub(super) seals_to_reinitialize: std::sync::Mutex<Vec<String>>,
     /// See [`Hsm::set_failed_trial`].
-    pub(super) failed_trial: std::sync::Mutex<Option<FailedTrial>>,
+    pub(super) failed_unseal_trial: std::sync::Mutex<Option<FailedUnsealTrial>>,
     /// See [`Hsm::set_snapshot_unseal_key`].
     pub(super) snapshot_unseal_key:
         std::sync::Mutex<Option<(Arc<SecretBytes>, std::time::Instant)>>,
 }
 
 /// A failure of the server's periodic test of auto-unseal, in which a seal responded but did not decrypt the cluster's keys.
-pub(super) struct FailedTrial {
+pub(super) struct FailedUnsealTrial {
     /// Fingerprint of the seal key that was active during the trial. Its successor is not affected.
     pub(super) fingerprint: Option<String>,
     pub(super) reason: String,
@@ -113,15 +113,15 @@ impl Hsm {
 
         let state = SealHandleState {
             backends: RwLock::new(backends.into()),
-            soft_keys: SoftKeys::default(),
+            software_keys: SoftwareKeys::default(),
             opened: RwLock::default(),
             pinning_lock: Mutex::default(),
             is_break_glass_mode,
             break_glass_key: RwLock::default(),
-            changed: watch::Sender::default(),
+            keys_or_seals_changed: watch::Sender::default(),
             is_migration_allowed: AtomicBool::new(false),
-            stale_seals: std::sync::Mutex::default(),
-            failed_trial: std::sync::Mutex::default(),
+            seals_to_reinitialize: std::sync::Mutex::default(),
+            failed_unseal_trial: std::sync::Mutex::default(),
             snapshot_unseal_key: std::sync::Mutex::default(),
         };
         Self(Arc::new(state), None)
@@ -162,7 +162,7 @@ impl Hsm {
     /// Closes the sessions, finalizes the context and wipes the PIN. A hung call is abandoned.
     pub async fn shutdown(&self) {
         self.clear_operator_keys();
-        self.0.soft_keys.clear();
+        self.0.software_keys.clear();
         for module in self.modules() {
             module.shutdown().await;
         }

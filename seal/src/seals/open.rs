@@ -26,7 +26,7 @@ use crate::{
     pkcs11::{keys::find::KeySearch, module::Pkcs11Module},
     software::{
         break_glass::{BreakGlassKey, BreakGlassRecipient},
-        key::SoftKey,
+        key::SoftwareKey,
         protector::{self, PROTECTED_KEY_PATH},
         soft,
     },
@@ -41,7 +41,9 @@ impl Hsm {
     /// # Errors
     /// `KeyMissing`, `KeyDuplicate` or `KeyForeign` depending on what has the label; `Misconfigured` when `config` is invalid or needs a seal that is not configured; `PinRefused`; `Locked` when operators must first submit their shares; `Unavailable` or `KeyServer` when the HSM or key service is unavailable. After an error, the previous configuration stays open, but an HSM that timed out uses only the keys that both have.
     pub async fn open(&self, config: &SealConfig) -> Result<(), HsmError> {
-        self.open_all(config, KeySearch::UnlessPinned).boxed().await
+        self.open_config(config, KeySearch::UnlessPinned)
+            .boxed()
+            .await
     }
 
     /// Searches again for the keys of `config`, which is already open, because an inactive key may have appeared.
@@ -49,7 +51,7 @@ impl Hsm {
     /// # Errors
     /// As [`Hsm::open`].
     pub async fn reopen(&self, config: &SealConfig) -> Result<(), HsmError> {
-        self.open_all(config, KeySearch::Always).boxed().await
+        self.open_config(config, KeySearch::Always).boxed().await
     }
 
     /// Opens the keys of seals that were unavailable. Makes no calls if no key is missing.
@@ -71,7 +73,7 @@ impl Hsm {
             if let Err(error) = backend
                 .open(
                     config,
-                    &self.0.soft_keys,
+                    &self.0.software_keys,
                     self.search_options(config, KeySearch::UnlessPinned),
                 )
                 .await
@@ -110,7 +112,8 @@ impl Hsm {
         &'a self,
         config: &'a SealConfig,
     ) -> Vec<(&'a str, Result<(), HsmError>)> {
-        let (names, attempts): (Vec<_>, Vec<_>) = self.proofs(config).into_iter().unzip();
+        let (names, attempts): (Vec<_>, Vec<_>) =
+            self.active_part_proofs(config).into_iter().unzip();
         let outcomes = join_all(attempts).await;
         names.into_iter().zip(outcomes).collect()
     }
@@ -120,7 +123,7 @@ impl Hsm {
     /// # Errors
     /// The combined errors of all seals.
     pub async fn try_any_seal(&self, config: &SealConfig) -> Result<(), HsmError> {
-        race::first_success(self.proofs(config)).await
+        race::first_success(self.active_part_proofs(config)).await
     }
 
     /// Returns the best health among the seals that can open `config`. Without a configuration, returns [`Hsm::health`]. Never calls the HSM.
@@ -163,7 +166,7 @@ impl Hsm {
     /// Resolves when `config` can be opened: an HSM is logged in and has proved any pinned keys, or operators have submitted their key. Cancel safe.
     pub async fn ready_for(&self, config: &SealConfig) {
         loop {
-            let mut state_changes = self.0.changed.subscribe();
+            let mut state_changes = self.0.keys_or_seals_changed.subscribe();
             // `changed` fails only when the sender is dropped, and this handle keeps the senders alive.
             let mut changes = vec![async move { state_changes.changed().await.is_ok() }.boxed()];
             for mut health in self.modules().iter().map(Pkcs11Module::subscribe) {
@@ -203,7 +206,7 @@ impl Hsm {
         for protector in self.backends().iter().filter_map(SealBackend::protector) {
             protector.set_unseal_key(key);
         }
-        self.0.changed.send_replace(());
+        self.0.keys_or_seals_changed.send_replace(());
     }
 
     /// Wipes the keys that operators have submitted. Seal keys that those keys decrypted stay open.
@@ -222,7 +225,7 @@ impl Hsm {
         self.clear_operator_keys();
         if needs_operator_key {
             self.set_opened(None);
-            self.0.soft_keys.clear();
+            self.0.software_keys.clear();
         }
         needs_operator_key
     }
@@ -248,13 +251,15 @@ impl Hsm {
     pub(super) fn backend_for(&self, part: &SealKey) -> Result<SealBackend, HsmError> {
         let backends = self.backends();
         let matching = backends.iter().find(|backend| backend.may_open(part));
-        matching.cloned().ok_or_else(|| not_configured(part))
+        matching
+            .cloned()
+            .ok_or_else(|| seal_not_configured_error(part))
     }
 
     /// Whether `part` is in memory, or was found in its HSM.
     pub(super) fn has_part(&self, part: &SealKey) -> bool {
         if part.kept.is_some() {
-            return self.0.soft_keys.get(part).is_some();
+            return self.0.software_keys.get(part).is_some();
         }
         let versions = self
             .backend_for(part)
@@ -264,7 +269,7 @@ impl Hsm {
 
     /// Returns the health of the seal that holds `part`, or `None` if this node has no such seal.
     fn part_health(&self, part: &SealKey) -> Option<SealHealth> {
-        if self.0.soft_keys.get(part).is_some() {
+        if self.0.software_keys.get(part).is_some() {
             return Some(SealHealth::Ok);
         }
         let backend = self.backend_for(part).ok()?;
@@ -279,7 +284,10 @@ impl Hsm {
     }
 
     /// Returns, for each part of the active key, its seal's name and a future that proves it.
-    fn proofs<'a>(&'a self, config: &'a SealConfig) -> Vec<(&'a str, race::SealAttempt<'a, ()>)> {
+    fn active_part_proofs<'a>(
+        &'a self,
+        config: &'a SealConfig,
+    ) -> Vec<(&'a str, race::SealAttempt<'a, ()>)> {
         let proof = |part: &'a SealKey| {
             let attempt = async move { self.backend_for(part)?.prove(part).await };
             (part.seal_name(), attempt.boxed())
@@ -296,7 +304,7 @@ impl Hsm {
         }
     }
 
-    async fn open_all(&self, config: &SealConfig, when: KeySearch) -> Result<(), HsmError> {
+    async fn open_config(&self, config: &SealConfig, when: KeySearch) -> Result<(), HsmError> {
         config.validate()?;
         if self.awaits_break_glass(config).is_some() {
             return Err(HsmError::Locked);
@@ -304,13 +312,13 @@ impl Hsm {
         let _guard = self.0.pinning_lock.lock().await;
         self.open_backends(config, self.search_options(config, when))
             .await?;
-        let recipient = self.open_recipient(config).await?;
+        let recipient = self.open_break_glass_recipient(config).await?;
         self.open_older_keys(config).await;
         self.set_opened(Some(OpenedSealKeys {
             config: config.clone(),
             break_glass_recipient: recipient,
         }));
-        self.0.soft_keys.retain_configured(config);
+        self.0.software_keys.retain_configured(config);
         Ok(())
     }
 
@@ -320,8 +328,8 @@ impl Hsm {
         search: KeySearchOptions,
     ) -> Result<(), HsmError> {
         let backends = self.backends();
-        let soft_keys = &self.0.soft_keys;
-        let is_open = search.allow_missing_active
+        let soft_keys = &self.0.software_keys;
+        let needs_no_seal = search.allow_missing_active
             || config
                 .active_parts()
                 .any(|part| soft_keys.get(part).is_some());
@@ -330,14 +338,14 @@ impl Hsm {
             .iter()
             .map(|backend| backend.open(config, soft_keys, search).boxed())
             .collect();
-        let grace_start = if is_open {
+        let grace_start = if needs_no_seal {
             GraceStart::Immediately
         } else {
             GraceStart::AfterSuccess
         };
         let outcomes =
             race::collect_outcomes(attempts, grace_start, |has_active| *has_active).await;
-        if is_open || outcomes.contains(&Ok(true)) {
+        if needs_no_seal || outcomes.contains(&Ok(true)) {
             return Ok(());
         }
 
@@ -347,13 +355,13 @@ impl Hsm {
             let error = result.and_then(|(_, outcome)| outcome.clone().err());
             (
                 part.seal_name(),
-                error.unwrap_or_else(|| not_configured(part)),
+                error.unwrap_or_else(|| seal_not_configured_error(part)),
             )
         });
         Err(race::combine_errors(&failures.collect::<Vec<_>>()))
     }
 
-    async fn open_recipient(
+    async fn open_break_glass_recipient(
         &self,
         config: &SealConfig,
     ) -> Result<Option<BreakGlassRecipient>, HsmError> {
@@ -393,9 +401,9 @@ impl Hsm {
                 .await;
             match soft::prove_by_canary(
                 part,
-                bytes.and_then(|bytes| SoftKey::from_bytes(part.version, &bytes)),
+                bytes.and_then(|bytes| SoftwareKey::from_bytes(part.version, &bytes)),
             ) {
-                Ok(key) => self.0.soft_keys.add(part, key),
+                Ok(key) => self.0.software_keys.add(part, key),
                 Err(error) => {
                     tracing::debug!(
                         version = part.version,
@@ -408,7 +416,7 @@ impl Hsm {
     }
 }
 
-pub(super) fn not_configured(part: &SealKey) -> HsmError {
+pub(super) fn seal_not_configured_error(part: &SealKey) -> HsmError {
     let kind = seal_type_name(part.protector_kind());
     let name = part.seal_name();
     misconfigured(match &part.kept {

@@ -2,7 +2,7 @@
 //!
 //! When an HSM fails to decrypt the canary, its supervisor rejects all calls (`pkcs11/supervisor`). Other failures show only in the *unseal trial*, the server's periodic decryption of the stored keys as at startup. They are recorded here.
 
-use super::handle::{FailedTrial, Hsm};
+use super::handle::{FailedUnsealTrial, Hsm};
 use crate::{
     config::SealConfig,
     error::{HsmError, SealHealth, unavailable},
@@ -14,7 +14,7 @@ impl Hsm {
     /// Returns why no seal of `config` has the active key, although one responds. Returns `None` during a mere outage. Never calls the HSM.
     #[must_use]
     pub fn failed_proof(&self, config: &SealConfig) -> Option<String> {
-        if let Some(reason) = self.failed_trial(config) {
+        if let Some(reason) = self.failed_unseal_trial(config) {
             return Some(reason);
         }
         let health = self.health_for(Some(config));
@@ -37,11 +37,11 @@ impl Hsm {
     ///
     /// Until it is cleared, no new data key and no value under direct seal wrap is wrapped. [`Hsm::wrap_core`] and its variants still work, so that the seal key can be rotated.
     pub fn set_failed_trial(&self, config: &SealConfig, reason: Option<String>) {
-        *lock(&self.0.failed_trial) =
+        *lock(&self.0.failed_unseal_trial) =
             config
                 .active()
                 .zip(reason)
-                .map(|(key, reason)| FailedTrial {
+                .map(|(key, reason)| FailedUnsealTrial {
                     fingerprint: key.fingerprint.clone(),
                     reason,
                 });
@@ -57,9 +57,9 @@ impl Hsm {
                 continue;
             };
             let restart = async {
-                module.mark_stale().await?;
+                module.reinitialize_on_next_open().await?;
                 backend
-                    .open(&opened.config, &self.0.soft_keys, search)
+                    .open(&opened.config, &self.0.software_keys, search)
                     .await
             };
             if let Err(error) = restart.await {
@@ -69,13 +69,13 @@ impl Hsm {
     }
 
     /// Fails if the last conclusive unseal trial failed, so that no value is wrapped.
-    pub(super) fn require_passed_trial(&self, config: &SealConfig) -> Result<(), HsmError> {
-        self.failed_trial(config)
+    pub(super) fn require_passed_unseal_trial(&self, config: &SealConfig) -> Result<(), HsmError> {
+        self.failed_unseal_trial(config)
             .map_or(Ok(()), |reason| Err(unavailable(reason)))
     }
 
     /// Maps a decryption `error` of `module` to the error for the reader. After a failed proof it becomes `Unavailable`, because the value may be intact and readable later.
-    pub(super) fn read_error(&self, module: &Pkcs11Module, error: HsmError) -> HsmError {
+    pub(super) fn map_decrypt_error(&self, module: &Pkcs11Module, error: HsmError) -> HsmError {
         if let HsmError::Misconfigured { why: reason } = &error
             && module.has_failed_proof()
         {
@@ -83,16 +83,16 @@ impl Hsm {
         }
         if error == HsmError::Rejected
             && let Some(opened) = self.opened()
-            && let Some(reason) = self.failed_trial(&opened.config)
+            && let Some(reason) = self.failed_unseal_trial(&opened.config)
         {
             return unavailable(reason);
         }
         error
     }
 
-    fn failed_trial(&self, config: &SealConfig) -> Option<String> {
+    fn failed_unseal_trial(&self, config: &SealConfig) -> Option<String> {
         let active = config.active()?;
-        let failed = lock(&self.0.failed_trial);
+        let failed = lock(&self.0.failed_unseal_trial);
         let failed = failed.as_ref()?;
         (failed.fingerprint == active.fingerprint).then(|| failed.reason.clone())
     }

@@ -101,7 +101,7 @@ impl Hsm {
             .backends
             .write()
             .unwrap_or_else(PoisonError::into_inner) = Arc::from(new_backends);
-        self.0.changed.send_replace(());
+        self.0.keys_or_seals_changed.send_replace(());
         Ok(())
     }
 
@@ -113,14 +113,14 @@ impl Hsm {
         backend
             .open(
                 config,
-                &self.0.soft_keys,
+                &self.0.software_keys,
                 self.search_options(config, KeySearch::UnlessPinned),
             )
             .await?;
         let active_part = config.active_parts().find(|part| backend.owns(part));
         match active_part {
             Some(part) if backend.may_open(part) => backend.prove(part).await,
-            Some(part) => Err(super::open::not_configured(part)),
+            Some(part) => Err(super::open::seal_not_configured_error(part)),
             None => Ok(()),
         }
     }

@@ -40,7 +40,7 @@ impl Hsm {
     /// # Errors
     /// `Misconfigured` before [`Hsm::open`]; otherwise as any HSM call: `Unavailable`, `Timeout`, `Overloaded`, `PinRefused`.
     pub async fn wrap_core(&self, path: &str, plaintext: &[u8]) -> Result<Vec<u8>, HsmError> {
-        self.wrap_whole(None, WrapRequirement::All, path, plaintext)
+        self.wrap_core_parameter(None, WrapRequirement::All, path, plaintext)
             .await
     }
 
@@ -53,7 +53,7 @@ impl Hsm {
         path: &str,
         plaintext: &[u8],
     ) -> Result<Vec<u8>, HsmError> {
-        self.wrap_whole(None, WrapRequirement::Any, path, plaintext)
+        self.wrap_core_parameter(None, WrapRequirement::Any, path, plaintext)
             .await
     }
 
@@ -67,7 +67,7 @@ impl Hsm {
         path: &str,
         plaintext: &[u8],
     ) -> Result<Vec<u8>, HsmError> {
-        self.wrap_whole(Some(version), WrapRequirement::Any, path, plaintext)
+        self.wrap_core_parameter(Some(version), WrapRequirement::Any, path, plaintext)
             .await
     }
 
@@ -81,7 +81,7 @@ impl Hsm {
         path: &str,
         plaintext: &[u8],
     ) -> Result<Vec<u8>, HsmError> {
-        self.wrap_whole(Some(version), WrapRequirement::All, path, plaintext)
+        self.wrap_core_parameter(Some(version), WrapRequirement::All, path, plaintext)
             .await
     }
 
@@ -90,14 +90,14 @@ impl Hsm {
     /// # Errors
     /// `Rejected` when the blob is damaged, was moved, or comes from another HSM key; `KeyUnknown` when the open configuration lacks its key version; otherwise as any HSM call.
     pub async fn unwrap_core(&self, path: &str, blob: &[u8]) -> Result<SecretBytes, HsmError> {
-        self.unwrap_core_with_config(&self.opened_for(blob)?.config, path, blob)
+        self.unwrap_core_with_config(&self.opened_keys_for(blob)?.config, path, blob)
             .await
     }
 
     /// Wraps a data key. Returns the part of an envelope that precedes the nonce.
     pub(crate) async fn wrap_dek(&self, dek: Arc<DataKey>) -> Result<Vec<u8>, HsmError> {
-        let opened = self.opened().ok_or_else(keys_not_loaded)?;
-        self.require_passed_trial(&opened.config)?;
+        let opened = self.opened().ok_or_else(keys_not_loaded_error)?;
+        self.require_passed_unseal_trial(&opened.config)?;
         let key = opened.key(None)?;
         if opened.needs_slots(key) {
             let payload = (slots::SUITE_DATA_KEY, DATA_KEY_PATH, dek.bytes());
@@ -113,7 +113,7 @@ impl Hsm {
 
     /// Unwraps the data key of an envelope.
     pub(crate) async fn unwrap_dek(&self, envelope: &[u8]) -> Result<DataKey, HsmError> {
-        let opened = self.opened_for(envelope)?;
+        let opened = self.opened_keys_for(envelope)?;
         if let Some(slots) = slots::parse(envelope) {
             let bytes = self
                 .unwrap_slots(&opened.config, DATA_KEY_PATH, &slots)
@@ -166,20 +166,20 @@ impl Hsm {
     }
 
     /// Returns the open keys, for decrypting `blob`. Fails if it is not a wrapped value, or no keys are open.
-    fn opened_for(&self, blob: &[u8]) -> Result<Arc<OpenedSealKeys>, HsmError> {
+    fn opened_keys_for(&self, blob: &[u8]) -> Result<Arc<OpenedSealKeys>, HsmError> {
         let version = crate::slots::wrapped_by(blob).ok_or(HsmError::Rejected)?;
         self.opened().ok_or(HsmError::KeyUnknown { version })
     }
 
     /// Encrypts a core parameter with the key of `version`, or the active key for `None`.
-    async fn wrap_whole(
+    async fn wrap_core_parameter(
         &self,
         version: Option<u32>,
         required: WrapRequirement,
         path: &str,
         plaintext: &[u8],
     ) -> Result<Vec<u8>, HsmError> {
-        let opened = self.opened().ok_or_else(keys_not_loaded)?;
+        let opened = self.opened().ok_or_else(keys_not_loaded_error)?;
         let key = opened.key(version)?;
         if opened.needs_slots(key) {
             self.wrap_slots(
@@ -288,7 +288,7 @@ impl Hsm {
         let path = path.to_owned();
         let plaintext = SecretBytes::from(plaintext.to_vec());
         self.with_key(part, SealKeyUse::Encrypt, move |key| {
-            blob::encrypt_core(key, &path, &plaintext)
+            blob::encrypt_core_parameter(key, &path, &plaintext)
         })
         .boxed()
     }
@@ -303,7 +303,7 @@ impl Hsm {
         let blob = blob.to_vec();
         self.with_key(part, SealKeyUse::Decrypt, move |key| {
             let parsed = envelope::parse(&blob).ok_or(HsmError::Rejected)?;
-            blob::decrypt_core(key, &path, &parsed)
+            blob::decrypt_core_parameter(key, &path, &parsed)
         })
         .boxed()
     }
@@ -324,7 +324,7 @@ impl Hsm {
         let outcome = if part.kept.is_some() {
             let key = self
                 .0
-                .soft_keys
+                .software_keys
                 .get(part)
                 .ok_or_else(|| key_use.unknown_key_error());
             key.and_then(|key| work(&key).map_err(into_hsm_error))
@@ -335,7 +335,7 @@ impl Hsm {
                 // Check again that the HSM has `part` open: a worker finds the key by its version, which a restore may have reassigned while the call was queued.
                 let module = backend.module_for(part)?;
                 outcome.map_err(|error| match key_use {
-                    SealKeyUse::Decrypt(_) => self.read_error(module, error),
+                    SealKeyUse::Decrypt(_) => self.map_decrypt_error(module, error),
                     SealKeyUse::Encrypt(_) | SealKeyUse::EncryptChunk(_) => error,
                 })
             };
@@ -360,7 +360,7 @@ impl OpenedSealKeys {
                 .config
                 .key(version)
                 .ok_or(HsmError::KeyUnknown { version }),
-            None => self.config.active().ok_or_else(keys_not_loaded),
+            None => self.config.active().ok_or_else(keys_not_loaded_error),
         }
     }
 
@@ -369,6 +369,6 @@ impl OpenedSealKeys {
     }
 }
 
-pub(super) fn keys_not_loaded() -> HsmError {
+pub(super) fn keys_not_loaded_error() -> HsmError {
     misconfigured("no seal key has been loaded yet")
 }

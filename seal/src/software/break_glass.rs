@@ -10,7 +10,7 @@ use std::sync::Arc;
 use aws_lc_rs::agreement::{PrivateKey, UnparsedPublicKey, X25519, agree};
 use zeroize::Zeroizing;
 
-use super::key::SoftKey;
+use super::key::SoftwareKey;
 use crate::{
     blob,
     config::SealConfig,
@@ -67,7 +67,7 @@ impl BreakGlassKey {
         let parsed = envelope::parse(blob).ok_or(HsmError::Rejected)?;
         let shared = shared_secret(&self.private_key, ephemeral)?;
         let key = self.recipient.slot_key(version, &shared, ephemeral);
-        blob::decrypt_core(&key, path, &parsed).map_err(into_hsm_error)
+        blob::decrypt_core_parameter(&key, path, &parsed).map_err(into_hsm_error)
     }
 }
 
@@ -102,16 +102,16 @@ impl BreakGlassRecipient {
             &shared_secret(&private, &self.public_key)?,
             &ephemeral,
         );
-        let blob = blob::encrypt_core(&key, path, plaintext).map_err(into_hsm_error)?;
+        let blob = blob::encrypt_core_parameter(&key, path, plaintext).map_err(into_hsm_error)?;
         Ok([ephemeral.as_slice(), &blob].concat())
     }
 
-    fn slot_key(&self, version: u32, shared: &[u8], ephemeral: &[u8; 32]) -> SoftKey {
+    fn slot_key(&self, version: u32, shared: &[u8], ephemeral: &[u8; 32]) -> SoftwareKey {
         let key = hmac_sha256(
             self.pre_shared_key.as_slice(),
             &[shared, ephemeral, &self.public_key],
         );
-        SoftKey::new(version, Arc::new(Zeroizing::new(key)))
+        SoftwareKey::new(version, Arc::new(Zeroizing::new(key)))
     }
 }
 

@@ -15,12 +15,12 @@ use crate::{
 
 /// A software key with its version in the seal configuration. Wiped when the last clone is dropped.
 #[derive(Clone)]
-pub(crate) struct SoftKey {
+pub(crate) struct SoftwareKey {
     pub(crate) version: u32,
     key: Arc<Zeroizing<[u8; 32]>>,
 }
 
-impl SoftKey {
+impl SoftwareKey {
     pub(crate) fn new(version: u32, key: Arc<Zeroizing<[u8; 32]>>) -> Self {
         Self { version, key }
     }
@@ -39,7 +39,7 @@ impl SoftKey {
     }
 }
 
-impl SealCipher for SoftKey {
+impl SealCipher for SoftwareKey {
     fn version(&self) -> u32 {
         self.version
     }

@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use zeroize::Zeroizing;
 
-use super::key::SoftKey;
+use super::key::SoftwareKey;
 use crate::{
     blob,
     config::{KeyProtectorKind, ProtectedSealKey, SealKey},
@@ -169,7 +169,10 @@ impl KeyProtector {
     }
 
     /// Encrypts `key` for storage in its record.
-    pub(crate) async fn encrypt_key(&self, key: &SoftKey) -> Result<ProtectedSealKey, HsmError> {
+    pub(crate) async fn encrypt_key(
+        &self,
+        key: &SoftwareKey,
+    ) -> Result<ProtectedSealKey, HsmError> {
         let name = self.current_key_id()?;
         let (id, blob) = match self {
             Self::Static(keys) => (
@@ -198,7 +201,7 @@ impl KeyProtector {
         &self,
         record: &SealKey,
         protected: &ProtectedSealKey,
-    ) -> Result<SoftKey, HsmError> {
+    ) -> Result<SoftwareKey, HsmError> {
         match self {
             Self::Static(keys) => {
                 let static_key = keys.iter().find(|key| key.id == protected.id);
@@ -218,7 +221,7 @@ impl KeyProtector {
                     key: protected.id.clone(),
                     ciphertext: protected.blob.clone(),
                 };
-                SoftKey::from_bytes(record.version, &server.decrypt_keyed(&encrypted).await?)
+                SoftwareKey::from_bytes(record.version, &server.decrypt_keyed(&encrypted).await?)
             }
         }
     }
@@ -271,7 +274,7 @@ pub(crate) fn is_unseal_key_for(key: &[u8], record: &SealKey) -> bool {
 
 /// Encrypts `seal_key` with the unseal key `key`.
 pub(crate) fn encrypt_with_unseal_key(
-    seal_key: &SoftKey,
+    seal_key: &SoftwareKey,
     key: &[u8],
 ) -> Result<ProtectedSealKey, HsmError> {
     Ok(ProtectedSealKey {
@@ -287,9 +290,9 @@ fn current_static_key(keys: &[Arc<StaticKey>]) -> Result<&StaticKey, HsmError> {
     current.ok_or_else(|| misconfigured("no key is configured"))
 }
 
-fn encrypt_seal_key(wrapping_key: &SharedKeyBytes, key: &SoftKey) -> Result<String, HsmError> {
-    let wrapping_key = SoftKey::new(key.version, Arc::clone(wrapping_key));
-    let blob = blob::encrypt_core(&wrapping_key, PROTECTED_KEY_PATH, key.bytes())
+fn encrypt_seal_key(wrapping_key: &SharedKeyBytes, key: &SoftwareKey) -> Result<String, HsmError> {
+    let wrapping_key = SoftwareKey::new(key.version, Arc::clone(wrapping_key));
+    let blob = blob::encrypt_core_parameter(&wrapping_key, PROTECTED_KEY_PATH, key.bytes())
         .map_err(into_hsm_error)?;
     Ok(BASE64.encode(blob))
 }
@@ -298,15 +301,15 @@ fn decrypt_seal_key(
     wrapping_key: &SharedKeyBytes,
     version: u32,
     protected: &ProtectedSealKey,
-) -> Result<SoftKey, HsmError> {
-    let wrapping_key = SoftKey::new(version, Arc::clone(wrapping_key));
+) -> Result<SoftwareKey, HsmError> {
+    let wrapping_key = SoftwareKey::new(version, Arc::clone(wrapping_key));
     let blob = BASE64
         .decode(&protected.blob)
         .map_err(|_| HsmError::Rejected)?;
     let parsed = envelope::parse(&blob).ok_or(HsmError::Rejected)?;
-    let key =
-        blob::decrypt_core(&wrapping_key, PROTECTED_KEY_PATH, &parsed).map_err(into_hsm_error)?;
-    SoftKey::from_bytes(version, &key)
+    let key = blob::decrypt_core_parameter(&wrapping_key, PROTECTED_KEY_PATH, &parsed)
+        .map_err(into_hsm_error)?;
+    SoftwareKey::from_bytes(version, &key)
 }
 
 fn require_unseal_key(

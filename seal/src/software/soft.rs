@@ -9,7 +9,7 @@
 use std::sync::{Arc, PoisonError, RwLock};
 
 use super::{
-    key::SoftKey,
+    key::SoftwareKey,
     protector::{self, KeyProtector},
 };
 use crate::{
@@ -23,9 +23,9 @@ use crate::{
 
 /// The decrypted keys, each with the fingerprint of its record.
 #[derive(Default)]
-pub(crate) struct SoftKeys(RwLock<Vec<(Option<String>, SoftKey)>>);
+pub(crate) struct SoftwareKeys(RwLock<Vec<(Option<String>, SoftwareKey)>>);
 
-impl SoftKeys {
+impl SoftwareKeys {
     /// Decrypts the keys of `config`, which all belong to `protector`. Only a failure of the active key is an error.
     pub(crate) async fn open(
         &self,
@@ -53,7 +53,7 @@ impl SoftKeys {
     }
 
     /// Returns the key of `record` if it is in memory, even if the record has since been rewrapped by another protector.
-    pub(crate) fn get(&self, record: &SealKey) -> Option<SoftKey> {
+    pub(crate) fn get(&self, record: &SealKey) -> Option<SoftwareKey> {
         let opened = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let entry = opened.iter().find(|(fingerprint, key)| {
             *fingerprint == record.fingerprint && key.version == record.version
@@ -62,7 +62,7 @@ impl SoftKeys {
     }
 
     /// Adds `key`, which must have decrypted the canary of `record`.
-    pub(crate) fn add(&self, record: &SealKey, key: SoftKey) {
+    pub(crate) fn add(&self, record: &SealKey, key: SoftwareKey) {
         let mut opened = self.0.write().unwrap_or_else(PoisonError::into_inner);
         opened.push((record.fingerprint.clone(), key));
     }
@@ -156,7 +156,7 @@ pub(crate) fn plan(protector: &KeyProtector, version: u32) -> Result<SealKey, Hs
 
 /// See [`crate::hsm::Hsm::establish_key`]. Always generates a new key, because a key from an earlier attempt was never used.
 pub(crate) async fn establish(protector: &KeyProtector, version: u32) -> Result<SealKey, HsmError> {
-    let key = SoftKey::new(version, Arc::new(random_array()?));
+    let key = SoftwareKey::new(version, Arc::new(random_array()?));
     let protected = protector.encrypt_key(&key).await?;
     let mut record = plan(protector, version)?;
     // The record's `kept` changes with the protector, and then only the label names the original key. So it must name the key itself and not an alias.
@@ -171,7 +171,7 @@ pub(crate) async fn establish(protector: &KeyProtector, version: u32) -> Result<
 pub(crate) async fn decrypt_and_prove(
     protector: &KeyProtector,
     record: &SealKey,
-) -> Result<SoftKey, HsmError> {
+) -> Result<SoftwareKey, HsmError> {
     let protected = record.kept.as_ref().ok_or(HsmError::Rejected)?;
     prove_by_canary(record, protector.decrypt_key(record, protected).await)
 }
@@ -179,8 +179,8 @@ pub(crate) async fn decrypt_and_prove(
 /// Returns the `decrypted` key if it decrypts the canary of `record`.
 pub(crate) fn prove_by_canary(
     record: &SealKey,
-    decrypted: Result<SoftKey, HsmError>,
-) -> Result<SoftKey, HsmError> {
+    decrypted: Result<SoftwareKey, HsmError>,
+) -> Result<SoftwareKey, HsmError> {
     let proved = decrypted.and_then(|key| {
         let is_cluster_key = blob::decrypts_canary(&key, record).map_err(into_hsm_error)?;
         if is_cluster_key {

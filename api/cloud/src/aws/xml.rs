@@ -18,13 +18,13 @@ pub fn is_shallow(xml: &str) -> bool {
         .split('<')
         .skip(1)
         .all(|tag| {
-            let is_empty = tag
+            let is_self_closing = tag
                 .trim_end()
                 .strip_suffix("/>")
                 .is_some_and(|inside| !inside.contains('>'));
             if tag.starts_with('/') {
                 depth = depth.saturating_sub(1);
-            } else if !is_empty {
+            } else if !is_self_closing {
                 depth += 1;
             }
             depth <= MAX_DEPTH && !tag.starts_with(['!', '?'])

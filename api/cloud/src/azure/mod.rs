@@ -224,17 +224,18 @@ impl AzureCredentials {
             }
             AzureCredentialSource::Certificate(path)
             | AzureCredentialSource::FederatedToken(path) => {
-                let mut token = read_file(path).await?;
+                let mut assertion = read_file(path).await?;
                 if matches!(self.source, AzureCredentialSource::Certificate(_)) {
-                    token = certificate::client_assertion(token, &self.client_id, &self.url, now)
-                        .await?;
+                    assertion =
+                        certificate::client_assertion(assertion, &self.client_id, &self.url, now)
+                            .await?;
                 }
                 let auth_fields = [
                     (
                         "client_assertion_type",
                         "urn:ietf:params:oauth:client-assertion-type:jwt-bearer",
                     ),
-                    ("client_assertion", token.reveal()),
+                    ("client_assertion", assertion.reveal()),
                 ];
                 self.fetch_with_grant(resource, &auth_fields, now).await
             }
@@ -246,9 +247,14 @@ impl AzureCredentials {
             }
             AzureCredentialSource::Imds => {
                 let url = self.managed_identity_url("2018-02-01", resource)?;
-                let source = "no Azure credentials in the environment; IMDS";
-                access_token::fetch_from_metadata(source, url.as_str(), ("metadata", "true"), now)
-                    .await
+                let source_name = "no Azure credentials in the environment; IMDS";
+                access_token::fetch_from_metadata(
+                    source_name,
+                    url.as_str(),
+                    ("metadata", "true"),
+                    now,
+                )
+                .await
             }
         }
     }

@@ -107,7 +107,7 @@ impl Impersonation<'_> {
             .base_url
             .map_or_else(|| TOKEN_URL.to_owned(), |base| format!("{base}/token"));
         let claims = service_account::claims(self.principal, scopes, self.subject, &token_url, now);
-        let response: SignJwtResponse = post(
+        let response: SignJwtResponse = post_json(
             &format!("{url}:signJwt"),
             caller_token,
             &json!({"payload": claims}),
@@ -125,7 +125,7 @@ pub(super) async fn generate_token(
     now: u64,
 ) -> Result<AccessToken, CredentialsError> {
     let body = json!({"scope": Vec::from_iter(scopes.split(' ')), "lifetime": "3600s"});
-    let response: GenerateAccessTokenResponse = post(url, caller_token, &body).await?;
+    let response: GenerateAccessTokenResponse = post_json(url, caller_token, &body).await?;
     let expiry = parse_secs(&response.expire_time).and_then(|seconds| u64::try_from(seconds).ok());
     let expiry = expiry.ok_or_else(|| Unavailable(format!("{API_NAME}: malformed expireTime")))?;
     Ok(AccessToken::new(
@@ -134,7 +134,7 @@ pub(super) async fn generate_token(
     ))
 }
 
-async fn post<T: DeserializeOwned>(
+async fn post_json<T: DeserializeOwned>(
     url: &str,
     caller_token: &AccessToken,
     body: &Value,

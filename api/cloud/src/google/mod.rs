@@ -234,10 +234,15 @@ impl GoogleCredentials {
                 let url = format!(
                     "http://{host}/computeMetadata/v1/instance/service-accounts/default/token?{query}"
                 );
-                let source =
+                let source_name =
                     "no Google credentials in the environment or gcloud's file; metadata server";
-                access_token::fetch_from_metadata(source, &url, ("metadata-flavor", "Google"), now)
-                    .await
+                access_token::fetch_from_metadata(
+                    source_name,
+                    &url,
+                    ("metadata-flavor", "Google"),
+                    now,
+                )
+                .await
             }
         }
     }

@@ -138,7 +138,7 @@ impl ApiResponse {
     }
 
     /// A field of `data`; null if there is none.
-    pub(crate) fn field(&self, name: &str) -> &Value {
+    pub(crate) fn data_field(&self, name: &str) -> &Value {
         json_field(json_field(&self.body, "data"), name)
     }
 
@@ -149,7 +149,7 @@ impl ApiResponse {
 
     /// The keys of a list response.
     pub(crate) fn keys(&self) -> Vec<String> {
-        let keys = json_strings(self.field("keys"));
+        let keys = json_strings(self.data_field("keys"));
         keys.into_iter().map(str::to_owned).collect()
     }
 

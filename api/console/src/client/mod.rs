@@ -2,7 +2,7 @@
 
 pub(crate) mod api;
 pub(crate) mod calls;
-pub(crate) mod lifecycle;
 pub(crate) mod replication;
 pub(crate) mod responses;
 pub(crate) mod session;
+pub(crate) mod session_lifecycle;

@@ -12,7 +12,7 @@ pub(crate) async fn status(api: &dyn ConsoleApi) -> ApiResponse {
 
 /// Whether `status` is that of a DR secondary, where nobody can log in.
 pub(crate) fn is_secondary(status: &ApiResponse) -> bool {
-    status.field("mode") == "secondary"
+    status.data_field("mode") == "secondary"
 }
 
 /// Whether the listener has `disable_replication_status_endpoints`, and so responds to [`status`] with 404.

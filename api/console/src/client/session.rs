@@ -3,7 +3,7 @@
 //! Cookie: base64url of `salt 16 | nonce 12 | ciphertext | tag 16`. The salt is the session's ID. The cookie is encrypted with AES-256-GCM under its own key, which every unsealed node derives from the salt. Plaintext: `expires_at_ms u64 BE | kind u8 | token`.
 //!
 //! Invariants
-//! - A session ends when it or its token expires, and at a successful logout, for every copy of the cookie ([`lifecycle`](super::lifecycle)). Until the feature level allows stored sessions there is one exception, [`SessionKind::UserSuppliedTokenWithoutMarker`].
+//! - A session ends when it or its token expires, and at a successful logout, for every copy of the cookie ([`session_lifecycle`](super::session_lifecycle)). Until the feature level allows stored sessions there is one exception, [`SessionKind::UserSuppliedTokenWithoutMarker`].
 //! - Scripts cannot read the cookie, and browsers do not send it with another site's form.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, Nonce, RandomizedNonceKey};
@@ -30,15 +30,15 @@ const MAX_SESSIONS: usize = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionKind {
     /// The token was issued for this session. A logout revokes it.
-    OwnToken,
+    DedicatedToken,
     /// The user logged in with a token that may also be used elsewhere. The session is open while its marker, an entry in the token's cubbyhole, exists.
-    BorrowedToken,
+    UserSuppliedToken,
     /// The user's token has no usable cubbyhole, and the console must not revoke it. Copies of the cookie work until they expire.
-    BorrowedTokenWithoutMarker,
+    UserSuppliedTokenWithoutMarker,
     /// The session is open while the server stores it. The token was issued for it.
-    StoredOwnToken,
+    StoredDedicatedToken,
     /// The session is open while the server stores it. The console must not revoke the token.
-    StoredBorrowedToken,
+    StoredUserSuppliedToken,
 }
 
 /// The contents of the session cookie.
@@ -49,7 +49,7 @@ pub(crate) struct ConsoleSession {
     /// Milliseconds since the Unix epoch.
     pub(crate) expires_at_ms: u64,
     /// Identifies the session, and is the salt of its cookie's key. For a stored session, the server generates it.
-    pub(crate) salt: [u8; 16],
+    pub(crate) id: [u8; 16],
 }
 
 impl ConsoleSession {
@@ -59,33 +59,33 @@ impl ConsoleSession {
             token: Zeroizing::new(token.to_owned()),
             kind,
             expires_at_ms,
-            salt: generate_salt()?,
+            id: generate_salt()?,
         })
     }
 
     /// The ID in base64url, as the API and the marker's path have it.
-    pub(crate) fn id(&self) -> String {
-        BASE64.encode(self.salt)
+    pub(crate) fn encoded_id(&self) -> String {
+        BASE64.encode(self.id)
     }
 
     /// The path of the marker of a [`SessionKind::UserSuppliedToken`] session.
-    pub(crate) fn marker_path(&self) -> String {
-        format!("cubbyhole/console/{}", self.id())
+    pub(crate) fn cubbyhole_marker_path(&self) -> String {
+        format!("cubbyhole/console/{}", self.encoded_id())
     }
 
     /// The cookie's value.
     fn encrypt(&self, api: &dyn ConsoleApi) -> Option<String> {
         let kind = match self.kind {
-            SessionKind::OwnToken => 0,
-            SessionKind::BorrowedToken => 1,
-            SessionKind::BorrowedTokenWithoutMarker => 2,
-            SessionKind::StoredOwnToken => 3,
-            SessionKind::StoredBorrowedToken => 4,
+            SessionKind::DedicatedToken => 0,
+            SessionKind::UserSuppliedToken => 1,
+            SessionKind::UserSuppliedTokenWithoutMarker => 2,
+            SessionKind::StoredDedicatedToken => 3,
+            SessionKind::StoredUserSuppliedToken => 4,
         };
         let expires_at_ms = self.expires_at_ms.to_be_bytes();
         let plaintext =
             Zeroizing::new([&expires_at_ms, [kind].as_slice(), self.token.as_bytes()].concat());
-        let value = encrypt_value(api, SESSION_COOKIE_AAD, &self.salt, plaintext)?;
+        let value = encrypt_value(api, SESSION_COOKIE_AAD, &self.id, plaintext)?;
         Some(value).filter(|value| value.len() <= MAX_COOKIE_LEN)
     }
 
@@ -96,15 +96,15 @@ impl ConsoleSession {
         let session = Self {
             token: Zeroizing::new(std::str::from_utf8(token).ok()?.to_owned()),
             kind: match kind {
-                0 => SessionKind::OwnToken,
-                1 => SessionKind::BorrowedToken,
-                2 => SessionKind::BorrowedTokenWithoutMarker,
-                3 => SessionKind::StoredOwnToken,
-                4 => SessionKind::StoredBorrowedToken,
+                0 => SessionKind::DedicatedToken,
+                1 => SessionKind::UserSuppliedToken,
+                2 => SessionKind::UserSuppliedTokenWithoutMarker,
+                3 => SessionKind::StoredDedicatedToken,
+                4 => SessionKind::StoredUserSuppliedToken,
                 _ => return None,
             },
             expires_at_ms: u64::from_be_bytes(*expires_at_ms),
-            salt,
+            id: salt,
         };
         (session.expires_at_ms > api.now_ms()).then_some(session)
     }
@@ -255,11 +255,11 @@ mod tests {
     fn a_cookie_gives_the_session_back() {
         let api = MockConsoleApi::default();
         for kind in [
-            SessionKind::OwnToken,
-            SessionKind::BorrowedToken,
-            SessionKind::BorrowedTokenWithoutMarker,
-            SessionKind::StoredOwnToken,
-            SessionKind::StoredBorrowedToken,
+            SessionKind::DedicatedToken,
+            SessionKind::UserSuppliedToken,
+            SessionKind::UserSuppliedTokenWithoutMarker,
+            SessionKind::StoredDedicatedToken,
+            SessionKind::StoredUserSuppliedToken,
         ] {
             let session = ConsoleSession::new("hvs.secret", kind, 1_000).unwrap();
             let (cookie, headers) = given(&session, &api, "https://a");
@@ -269,11 +269,11 @@ mod tests {
             let back = ConsoleSession::from_headers(&api, &headers).unwrap();
             assert_eq!(*back.token, "hvs.secret");
             assert_eq!(
-                (back.kind, back.expires_at_ms, back.salt),
-                (kind, 1_000, session.salt)
+                (back.kind, back.expires_at_ms, back.id),
+                (kind, 1_000, session.id)
             );
         }
-        let session = ConsoleSession::new("t", SessionKind::OwnToken, 1_000).unwrap();
+        let session = ConsoleSession::new("t", SessionKind::DedicatedToken, 1_000).unwrap();
         assert!(
             given(&session, &api, "http://a")
                 .0
@@ -284,7 +284,8 @@ mod tests {
     #[test]
     fn a_cookie_that_was_changed_or_is_over_is_none() {
         let api = MockConsoleApi::default();
-        let session = ConsoleSession::new("hvs.secret", SessionKind::OwnToken, 1_000).unwrap();
+        let session =
+            ConsoleSession::new("hvs.secret", SessionKind::DedicatedToken, 1_000).unwrap();
         let ciphertext = session.encrypt(&api).unwrap();
         assert!(ConsoleSession::decrypt(&api, &ciphertext).is_some());
         let bytes = BASE64.decode(&ciphertext).unwrap();
@@ -297,9 +298,10 @@ mod tests {
             );
             assert!(ConsoleSession::decrypt(&api, &BASE64.encode(&bytes[..index])).is_none());
         }
-        let over = ConsoleSession::new("hvs.secret", SessionKind::OwnToken, 0).unwrap();
+        let over = ConsoleSession::new("hvs.secret", SessionKind::DedicatedToken, 0).unwrap();
         assert!(ConsoleSession::decrypt(&api, &over.encrypt(&api).unwrap()).is_none());
-        let long = ConsoleSession::new(&"x".repeat(4_000), SessionKind::OwnToken, 1_000).unwrap();
+        let long =
+            ConsoleSession::new(&"x".repeat(4_000), SessionKind::DedicatedToken, 1_000).unwrap();
         assert!(long.encrypt(&api).is_none());
     }
 }

@@ -12,27 +12,29 @@ pub(super) fn visible_tabs(
         (
             "Policies",
             "/ui/access/policies",
-            user.capabilities.allows("list", "sys/policies/acl/"),
+            user.common_capabilities.allows("list", "sys/policies/acl/"),
         ),
         (
             "Auth methods",
             "/ui/access/methods",
-            user.capabilities.allows("read", "sys/auth"),
+            user.common_capabilities.allows("read", "sys/auth"),
         ),
         (
             "Entities and groups",
             "/ui/access/people",
-            user.capabilities.allows("list", "identity/entity/id/"),
+            user.common_capabilities
+                .allows("list", "identity/entity/id/"),
         ),
         (
             "Namespaces",
             "/ui/at/sys/namespaces/",
-            user.capabilities.allows("list", "sys/namespaces/"),
+            user.common_capabilities.allows("list", "sys/namespaces/"),
         ),
         (
             "Capabilities",
             "/ui/access/ask",
-            user.capabilities.allows_write("sys/capabilities/explain"),
+            user.common_capabilities
+                .allows_write("sys/capabilities/explain"),
         ),
     ];
 

@@ -6,8 +6,9 @@ use http::{header, request::Parts};
 use crate::{
     client::{
         api::ApiMethod,
-        calls, lifecycle,
+        calls,
         session::{self, ConsoleSession},
+        session_lifecycle,
     },
     layout::text::with_query,
     request::{
@@ -16,7 +17,7 @@ use crate::{
             CHILD_NAMESPACES_PATH, NAMESPACE_COOKIE_SUFFIX, is_valid_path, namespace_error_page,
             namespaced_api, render_selector,
         },
-        outcome::PageResult,
+        page_result::PageResult,
         params::QueryParams,
     },
 };
@@ -25,7 +26,12 @@ use crate::{
 pub(crate) async fn show_selector(QueryParams(query): QueryParams, parts: Parts) -> PageResult {
     let api = namespaced_api(&parts)?;
     let children = match ConsoleSession::from_headers(&*api, &parts.headers) {
-        Some(session) if matches!(lifecycle::is_open(&*api, &session, false).await, Ok(true)) => {
+        Some(session)
+            if matches!(
+                session_lifecycle::is_open(&*api, &session, false).await,
+                Ok(true)
+            ) =>
+        {
             calls::send_without_body(
                 &*api,
                 Some(&session.token),

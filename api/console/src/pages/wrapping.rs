@@ -20,7 +20,7 @@ use crate::{
         text,
     },
     request::{
-        form::FormBody, namespace::root_namespace_api, outcome::PageResult, params::FormParams,
+        form::FormBody, namespace::root_namespace_api, page_result::PageResult, params::FormParams,
         user::ConsoleUser,
     },
 };

@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 use super::{params::FormParams, user::ConsoleUser};
 use crate::{
     client::session,
-    layout::{page, text::has_password},
+    layout::{page, text::has_password_parameter},
 };
 
 /// The hidden input with the digests of the loaded values.
@@ -37,14 +37,14 @@ struct FieldDigests(BTreeMap<String, String>);
 impl FieldDigests {
     fn from_texts(texts: impl IntoIterator<Item = (impl Into<String>, impl AsRef<str>)>) -> Self {
         let texts = texts.into_iter();
-        let digests = texts.map(|(name, text)| (name.into(), fingerprint(text.as_ref())));
+        let digests = texts.map(|(name, text)| (name.into(), normalized_digest(text.as_ref())));
         Self(digests.collect())
     }
 
     fn matches(&self, name: &str, text: &str) -> bool {
         let expected_digest = self.0.get(name);
         expected_digest.map_or(text.is_empty(), |expected_digest| {
-            *expected_digest == fingerprint(text)
+            *expected_digest == normalized_digest(text)
         })
     }
 
@@ -63,14 +63,14 @@ impl FieldDigests {
 }
 
 /// The SHA-256 digest of `text`, with line breaks and NUL normalized as a browser does.
-fn fingerprint(text: &str) -> String {
+fn normalized_digest(text: &str) -> String {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let text = text.replace('\0', "\u{fffd}");
     BASE64.encode(digest(&SHA256, text.as_bytes()))
 }
 
 /// The hidden input of a form that is loaded with these stored values.
-pub(crate) fn render_input(
+pub(crate) fn render_hidden_input(
     user: &ConsoleUser,
     texts: impl IntoIterator<Item = (impl Into<String>, impl AsRef<str>)>,
 ) -> Markup {
@@ -115,13 +115,13 @@ impl From<String> for FormSaveError {
 }
 
 /// What a submitted form was loaded with.
-pub(crate) struct Baseline {
+pub(crate) struct FormBaseline {
     loaded: Option<FieldDigests>,
     /// The newer values that the user has agreed to replace.
     confirmed: Option<FieldDigests>,
 }
 
-impl Baseline {
+impl FormBaseline {
     pub(crate) fn from_form(user: &ConsoleUser, form: &FormParams) -> Self {
         Self {
             loaded: FieldDigests::decrypt(user, form.get(LOADED_DIGESTS_INPUT)),
@@ -130,7 +130,10 @@ impl Baseline {
     }
 
     /// Replaces the loaded digests, for a form that carries the loaded texts themselves.
-    pub(crate) fn loaded_with<'t>(self, texts: impl Iterator<Item = (&'t str, &'t str)>) -> Self {
+    pub(crate) fn with_loaded_texts<'t>(
+        self,
+        texts: impl Iterator<Item = (&'t str, &'t str)>,
+    ) -> Self {
         let loaded = Some(FieldDigests::from_texts(texts));
         Self { loaded, ..self }
     }
@@ -194,7 +197,7 @@ impl Baseline {
                                 "Not set"
                             } @else if edit.is_secret {
                                 "Not shown"
-                            } @else if has_password(&edit.current) {
+                            } @else if has_password_parameter(&edit.current) {
                                 (page::masked_value(&edit.label, &edit.current))
                             } @else {
                                 pre.path.lines { (edit.current) }

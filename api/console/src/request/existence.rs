@@ -50,7 +50,7 @@ mod tests {
 
     use crate::{
         client::api::ApiMethod,
-        testing::{MockConsoleApi, visit},
+        testing::{MockConsoleApi, send_as_browser},
     };
 
     #[tokio::test]
@@ -62,7 +62,7 @@ mod tests {
                 .with_error(ApiMethod::Get, "old/a", status)
                 .with_response(ApiMethod::Post, "old/a", json!({}));
             let form = "do=create&secret=a&name=b&text=c";
-            let (response, ..) = visit(api, "POST", "/ui/secrets/old/", form).await;
+            let (response, ..) = send_as_browser(api, "POST", "/ui/secrets/old/", form).await;
             let is_redirect = response.status() == StatusCode::SEE_OTHER;
             assert_eq!(is_redirect, is_written, "{status}");
         }

@@ -6,7 +6,7 @@ use axum::{
     response::IntoResponse,
 };
 
-use super::{namespace, outcome::EarlyResponse, params::FormParams};
+use super::{namespace, page_result::EarlyResponse, params::FormParams};
 use crate::layout::page;
 
 /// The fields of a submitted form.
@@ -18,7 +18,7 @@ impl<S: Send + Sync> FromRequest<S> for FormBody {
     async fn from_request(request: Request, state: &S) -> Result<Self, EarlyResponse> {
         let selected_namespace = namespace::selected_namespace(request.headers()).to_owned();
         // These forms work the same in every namespace.
-        let is_namespaced = !matches!(
+        let depends_on_namespace = !matches!(
             request.uri().path(),
             "/ui/namespace" | "/ui/once" | "/ui/replication" | "/ui/setup" | "/ui/unseal"
         );
@@ -31,13 +31,13 @@ impl<S: Send + Sync> FromRequest<S> for FormBody {
             EarlyResponse::new((rejection.into_response().status(), error_page))
         })?;
 
-        let mut pairs = FormParams::parse(&body);
-        if is_namespaced && pairs.get(namespace::NAMESPACE_INPUT) != selected_namespace {
+        let mut params = FormParams::parse(&body);
+        if depends_on_namespace && params.get(namespace::NAMESPACE_INPUT) != selected_namespace {
             return Err(namespace::namespace_changed_page());
         }
-        pairs
+        params
             .0
             .retain(|(name, _)| name != namespace::NAMESPACE_INPUT);
-        Ok(Self(pairs))
+        Ok(Self(params))
     }
 }

@@ -12,7 +12,7 @@ use http::{HeaderMap, StatusCode, request::Parts};
 use maud::{Markup, PreEscaped, html};
 use zeroize::Zeroizing;
 
-use super::{oidc, outcome::EarlyResponse};
+use super::{oidc, page_result::EarlyResponse};
 use crate::{
     client::{
         api::{ApiCall, ApiResponse, ConsoleApi, SharedApi},

@@ -12,17 +12,18 @@ use tokio::join;
 use super::{
     namespace::{self, namespaced_api},
     oidc::return_url_after_login,
-    outcome::EarlyResponse,
+    page_result::EarlyResponse,
 };
 use crate::{
     client::{
         api::{ApiCall, ApiMethod, ApiResponse, SharedApi},
-        calls, lifecycle, replication,
+        calls, replication,
         responses::{
             access::{MountInfo, TokenLookup, UiMounts},
             seal::SealStatus,
         },
         session::ConsoleSession,
+        session_lifecycle,
     },
     layout::{
         page::{self, NavigationArea},
@@ -52,7 +53,7 @@ const CLUSTER_AREA_PATHS: [&str; 10] = [
     "sys/storage/raft/feature-level",
 ];
 /// The paths of the disaster recovery page, which is part of the cluster area too.
-pub(crate) const DISASTER_RECOVERY: [&str; 8] = [
+pub(crate) const DISASTER_RECOVERY_PATHS: [&str; 8] = [
     "sys/replication/dr/primary/enable",
     "sys/replication/dr/primary/secondary-token",
     "sys/replication/dr/primary/revoke-secondary",
@@ -70,7 +71,7 @@ const BUTTON_PATHS: [&str; 4] = [
     "sys/wrapping/wrap",
 ];
 /// Mount types that use seal wrap without the mount's `seal_wrap` setting. It should match `Mount::wants_seal_wrap` in the core.
-const ALWAYS_SEAL_WRAPPED_TYPES: [&str; 6] =
+const TYPES_SEAL_WRAPPED_BY_DEFAULT: [&str; 6] =
     ["database", "identity", "pki", "ssh", "totp", "transit"];
 
 /// A mount that the user may see.
@@ -86,7 +87,7 @@ pub(crate) struct VisibleMount {
     /// Whether the mount writes its data with seal wrap.
     pub(crate) is_seal_wrapped: bool,
     /// Whether the seal wrap setting was changed and some values are not converted yet.
-    pub(crate) is_rewrapping: bool,
+    pub(crate) is_converting_seal_wrap: bool,
 }
 
 /// The logged-in user of a request.
@@ -107,7 +108,7 @@ pub(crate) struct ConsoleUser {
     /// The auth methods that the user may see.
     pub(crate) auth_methods: Vec<VisibleMount>,
     /// The capabilities at the paths of this file's constants. For other paths, use [`ConsoleUser::capabilities_at`].
-    pub(crate) capabilities: PathCapabilities,
+    pub(crate) common_capabilities: PathCapabilities,
     /// Whether the seal is a PKCS#11 HSM, and the data cannot be decrypted without it.
     pub(crate) has_hsm: bool,
     /// Whether the user is in a namespace, or can enter one.
@@ -119,14 +120,14 @@ pub(crate) struct ConsoleUser {
 pub(crate) struct PathCapabilities(BTreeMap<String, Vec<String>>);
 
 /// `folder/*`, which stands for any entry of a folder; `None` if `path` is no folder. For the folder itself, the API reports the rule that decides about listing it.
-fn wildcard_child(path: &str) -> Option<String> {
+fn entry_wildcard(path: &str) -> Option<String> {
     path.ends_with('/').then(|| format!("{path}*"))
 }
 
 impl PathCapabilities {
     /// The body of a request to `sys/capabilities-self`.
     fn request_body(paths: &[&str]) -> Value {
-        let children = paths.iter().filter_map(|path| wildcard_child(path));
+        let children = paths.iter().filter_map(|path| entry_wildcard(path));
         let all_paths = paths.iter().map(ToString::to_string).chain(children);
         json!({ "paths": all_paths.collect::<Vec<_>>() })
     }
@@ -135,7 +136,7 @@ impl PathCapabilities {
     pub(crate) fn allows(&self, capability: &str, path: &str) -> bool {
         let child_rule = match capability {
             "list" => None,
-            _ => wildcard_child(path).and_then(|child| self.0.get(&child)),
+            _ => entry_wildcard(path).and_then(|child| self.0.get(&child)),
         };
         child_rule
             .or_else(|| self.0.get(path))
@@ -207,7 +208,7 @@ impl ConsoleUser {
             &[
                 &ACCESS_AREA_PATHS[..],
                 &CLUSTER_AREA_PATHS,
-                &DISASTER_RECOVERY,
+                &DISASTER_RECOVERY_PATHS,
                 &BUTTON_PATHS,
             ]
             .concat(),
@@ -222,7 +223,7 @@ impl ConsoleUser {
             ),
             send(ApiMethod::Get, "sys/seal-status", None),
             send(ApiMethod::Get, namespace::CHILD_NAMESPACES_PATH, None),
-            lifecycle::is_open(&*api, &session, allow_stale),
+            session_lifecycle::is_open(&*api, &session, allow_stale),
         );
 
         // On a DR secondary, the login page leads to the replication status.
@@ -256,7 +257,7 @@ impl ConsoleUser {
                 }),
             secrets_engines: visible_mounts(mounts.secret),
             auth_methods: visible_mounts(mounts.auth),
-            capabilities: PathCapabilities(capabilities.parse_data()?),
+            common_capabilities: PathCapabilities(capabilities.parse_data()?),
             has_hsm: seal_status.r#type == "pkcs11" && !seal_status.opens_without_hsm,
             has_namespaces: child_namespaces.is_ok() || !api.namespace().is_empty(),
             uri: uri.clone(),
@@ -275,9 +276,9 @@ fn visible_mounts(mounts: BTreeMap<String, MountInfo>) -> Vec<VisibleMount> {
             .get("version")
             .is_some_and(|version| version == "2"),
         is_seal_wrapped: (mount.seal_wrap
-            || ALWAYS_SEAL_WRAPPED_TYPES.contains(&mount.r#type.as_str()))
+            || TYPES_SEAL_WRAPPED_BY_DEFAULT.contains(&mount.r#type.as_str()))
             && mount.seal_wrap_state != "disabled",
-        is_rewrapping: mount.seal_wrap_state == "converting",
+        is_converting_seal_wrap: mount.seal_wrap_state == "converting",
         mount_type: mount.r#type,
         description: mount.description,
     });
@@ -294,7 +295,7 @@ impl ConsoleUser {
     }
 
     /// Like [`ConsoleUser::get`], but never stale: for state that only the leader has.
-    pub(crate) async fn get_fresh(&self, path: &str) -> ApiResponse {
+    pub(crate) async fn get_never_stale(&self, path: &str) -> ApiResponse {
         calls::send_without_body(&*self.api, self.token(), ApiMethod::Get, path).await
     }
 
@@ -360,11 +361,13 @@ impl ConsoleUser {
     pub(crate) fn can_see_area(&self, area: NavigationArea) -> bool {
         match area {
             NavigationArea::Secrets => true,
-            NavigationArea::Access => self.capabilities.allows_any(&ACCESS_AREA_PATHS),
+            NavigationArea::Access => self.common_capabilities.allows_any(&ACCESS_AREA_PATHS),
             NavigationArea::Cluster => {
                 self.api.namespace().is_empty()
-                    && (self.capabilities.allows_any(&CLUSTER_AREA_PATHS)
-                        || self.capabilities.allows_any(&DISASTER_RECOVERY))
+                    && (self.common_capabilities.allows_any(&CLUSTER_AREA_PATHS)
+                        || self
+                            .common_capabilities
+                            .allows_any(&DISASTER_RECOVERY_PATHS))
             }
         }
     }
@@ -384,11 +387,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_session_whose_mark_cannot_be_read_is_not_open() {
-        let session = ConsoleSession::new("t", SessionKind::BorrowedToken, 1_000).unwrap();
+        let session = ConsoleSession::new("t", SessionKind::UserSuppliedToken, 1_000).unwrap();
         for (status, is_in) in [(200, true), (404, false), (429, false), (503, false)] {
             let api = MockConsoleApi::with_kv_mount().with_error(
                 ApiMethod::Get,
-                &session.marker_path(),
+                &session.cubbyhole_marker_path(),
                 status,
             );
             let user =

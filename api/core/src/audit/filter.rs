@@ -49,7 +49,7 @@ impl AuditFilter {
         let filter = parser.parse_or()?;
         match parser.tokens.pop() {
             None => Ok(filter),
-            Some(token) => Err(format!("unexpected {}", token.quoted())),
+            Some(token) => Err(format!("unexpected {}", token.to_quoted_text())),
         }
     }
 
@@ -122,7 +122,7 @@ enum FilterToken {
 }
 
 impl FilterToken {
-    fn quoted(&self) -> String {
+    fn to_quoted_text(&self) -> String {
         match self {
             Self::Bare(text) | Self::Quoted(text) => format!("{text:?}"),
         }
@@ -225,7 +225,8 @@ impl FilterParser {
             FilterToken::Bare(text) | FilterToken::Quoted(text) => FilterField::from_name(text),
         };
 
-        let field = field.ok_or_else(|| format!("{UNKNOWN_FIELD_MESSAGE} {}", name.quoted()))?;
+        let field =
+            field.ok_or_else(|| format!("{UNKNOWN_FIELD_MESSAGE} {}", name.to_quoted_text()))?;
 
         if self.consume("==") {
             Ok(AuditFilter::Equals(field, self.parse_value()?))
@@ -244,7 +245,7 @@ impl FilterParser {
         } else {
             Err(format!(
                 "expected ==, !=, contains or not contains after {}",
-                name.quoted()
+                name.to_quoted_text()
             ))
         }
     }
@@ -255,9 +256,10 @@ impl FilterParser {
             Some(FilterToken::Bare(text)) if !["(", ")", "==", "!="].contains(&text.as_str()) => {
                 Ok(text)
             }
-            Some(token @ FilterToken::Bare(_)) => {
-                Err(format!("expected a value instead of {}", token.quoted()))
-            }
+            Some(token @ FilterToken::Bare(_)) => Err(format!(
+                "expected a value instead of {}",
+                token.to_quoted_text()
+            )),
             None => Err("expected a value at the end of the expression".to_owned()),
         }
     }

@@ -27,8 +27,11 @@ pub(crate) fn check(input: &[u8]) -> bool {
     };
     // The negation may be too long or too deep.
     if let Ok(negation) = AuditFilter::parse(&format!("not ({text})")) {
-        for subject in [record, FilterInput::default()] {
-            assert_ne!(filter.matches(&subject), negation.matches(&subject));
+        for filter_input in [record, FilterInput::default()] {
+            assert_ne!(
+                filter.matches(&filter_input),
+                negation.matches(&filter_input)
+            );
         }
     }
     true

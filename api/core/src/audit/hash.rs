@@ -67,7 +67,7 @@ pub(super) fn hash_json_values(
     let mut is_plaintext_stack = vec![false];
     let mut scratch = AuditBuffer::default();
     let mut hashes_numbers = matches!(rules.numbers, NumberHashing::Hashed { .. });
-    let mut elides = false;
+    let mut is_elided_field = false;
     let mut rest = json;
 
     while let Some(byte) = rest.first() {
@@ -85,7 +85,7 @@ pub(super) fn hash_json_values(
                 *is_plaintext_stack.last_mut()? =
                     rules.non_hmac_keys.iter().any(|key| key.as_bytes() == name);
                 if is_plaintext_stack.len() == 2 {
-                    elides = rules.elide_lists && matches!(name, b"keys" | b"key_info");
+                    is_elided_field = rules.elide_lists && matches!(name, b"keys" | b"key_info");
                     if let NumberHashing::Hashed { except } = rules.numbers {
                         hashes_numbers = except.iter().all(|field| field.as_bytes() != name);
                     }
@@ -98,7 +98,7 @@ pub(super) fn hash_json_values(
             (b'-' | b'0'..=b'9', Some(hasher)) if hashes_numbers => {
                 hasher.write_json_string(token, out)
             }
-            (b'{' | b'[', _) if elides => {
+            (b'{' | b'[', _) if is_elided_field => {
                 let count;
                 (count, rest) = count_items(rest)?;
                 out.extend_from_slice(count.to_string().as_bytes());

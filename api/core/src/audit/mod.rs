@@ -60,7 +60,7 @@ pub use crate::compat::audit::*;
 
 /// How long a request waits for a device to write its record.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long [`AuditBroker::retest`] waits for a device.
+/// How long [`AuditBroker::retest_failing_devices`] waits for a device.
 const RETEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// A longer request record is not cached while its request is executed.
 const MAX_CACHED_RECORD_BYTES: usize = 16 << 10;
@@ -299,7 +299,7 @@ impl AuditBroker {
     }
 
     /// Writes `record` to the failing devices, whatever their filters, and waits briefly for the outcome.
-    pub(crate) async fn retest(&self, record: &AuditRecord<'_>) {
+    pub(crate) async fn retest_failing_devices(&self, record: &AuditRecord<'_>) {
         let devices = self.devices.load_full();
         let mut tickets = Vec::new();
         for device in &devices.all {
@@ -564,12 +564,13 @@ impl ActiveAuditDevices {
         &self,
         record: &AuditRecord<'_>,
     ) -> impl Iterator<Item = (usize, &ActiveAuditDevice)> {
-        let subject = record.filter_input();
+        let filter_input = record.filter_input();
         let is_match = move |device: &&ActiveAuditDevice| match &device.output {
             Some((settings, _)) => {
                 let filter = settings.filter.as_ref();
                 !settings.is_fallback
-                    && filter.is_none_or(|filter| filter.matches_with_legacy_operations(&subject))
+                    && filter
+                        .is_none_or(|filter| filter.matches_with_legacy_operations(&filter_input))
             }
             None => true,
         };

@@ -117,7 +117,7 @@ impl AuditWriter {
             destination: target.destination(),
             sink: AuditSink::new(target),
             shared: Arc::clone(&shared),
-            is_failing: false,
+            has_logged_failure: false,
         };
         let thread = thread::Builder::new()
             .name("audit".to_owned())
@@ -277,7 +277,7 @@ struct AuditWriterThread {
     sink: AuditSink,
     shared: Arc<AuditWriterShared>,
     /// Whether a failure was logged, and no recovery since.
-    is_failing: bool,
+    has_logged_failure: bool,
 }
 
 impl AuditWriterThread {
@@ -341,13 +341,13 @@ impl AuditWriterThread {
         let device = &self.name;
         let destination = &self.destination;
         match result {
-            Err(error) if !self.is_failing => {
+            Err(error) if !self.has_logged_failure => {
                 tracing::error!(device, destination, %error, "an audit device is failing to write records");
-                self.is_failing = true;
+                self.has_logged_failure = true;
             }
-            Ok(()) if self.is_failing => {
+            Ok(()) if self.has_logged_failure => {
                 tracing::info!(device, "the audit device has recovered");
-                self.is_failing = false;
+                self.has_logged_failure = false;
             }
             Ok(()) | Err(_) => {}
         }

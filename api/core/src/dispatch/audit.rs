@@ -27,7 +27,7 @@ pub(super) struct AuditedRequest<'a> {
     pub(super) authorized: &'a AuthorizedRequest<'a>,
     trail: Option<Box<AuditTrail<'a>>>,
     /// The request record, if it is only queued and must still be awaited.
-    queued: Option<QueuedAuditRecord>,
+    queued_request_record: Option<QueuedAuditRecord>,
 }
 
 fn audit_subject<'a>(
@@ -36,7 +36,7 @@ fn audit_subject<'a>(
     creates: bool,
 ) -> AuditSubject<'a> {
     AuditSubject {
-        api: routed.api,
+        request: routed.request,
         namespace: routed.namespace,
         mount: routed.target.map(|target| target.mount),
         caller,
@@ -51,14 +51,16 @@ pub(super) async fn log_request<'a>(
 ) -> Result<AuditedRequest<'a>, ApiError> {
     let routed = authorized.routed;
     let subject = audit_subject(routed, authorized.caller, authorized.creates);
-    let is_system = routed
+    let is_system_endpoint = routed
         .target
         .is_some_and(|target| matches!(target.table, MountEndpoints::System(_)));
     let trail = match authorized.caller {
-        None if routed.api.wants_help || (is_system && !routed.api.operation.is_write()) => {
+        None if routed.request.wants_help
+            || (is_system_endpoint && !routed.request.operation.is_write()) =>
+        {
             AuditTrail::unauthenticated(routed.core, subject)
         }
-        None if is_system => {
+        None if is_system_endpoint => {
             AuditTrail::new(routed.core.audit(), subject).map(AuditTrail::abbreviated)
         }
         None | Some(_) => AuditTrail::new(routed.core.audit(), subject),
@@ -77,7 +79,7 @@ pub(super) async fn log_request<'a>(
     Ok(AuditedRequest {
         authorized,
         trail,
-        queued,
+        queued_request_record: queued,
     })
 }
 
@@ -87,21 +89,21 @@ fn is_plain_lookup(authorized: &AuthorizedRequest<'_>) -> bool {
         return false;
     };
     target.row.is_some_and(|row| row.looks_up)
-        && target.mount.was_never_wrapped()
+        && target.mount.was_never_seal_wrapped()
         && !token_use::consumes_use(authorized.routed, authorized.caller)
-        && authorized.routed.api.wrap_ttl.is_none()
+        && authorized.routed.request.wrap_ttl.is_none()
 }
 
 /// Waits for a record. `sys/metrics` is served even if that fails: it is how operators learn that no audit device works.
 async fn wait_for_record(
     routed: &RoutedRequest<'_>,
-    record: impl Future<Output = Result<(), ApiError>>,
+    write: impl Future<Output = Result<(), ApiError>>,
 ) -> Result<(), ApiError> {
-    if routed.api.path == metrics::PATH {
-        drop(tokio::time::timeout(METRICS_TIMEOUT, record).await);
+    if routed.request.path == metrics::PATH {
+        drop(tokio::time::timeout(METRICS_TIMEOUT, write).await);
         return Ok(());
     }
-    record
+    write
         .await
         .map_err(|error| secondary::explain_audit_failure(routed, error))
 }
@@ -137,11 +139,11 @@ impl AuditedRequest<'_> {
         measure::record_outcome(routed, &outcome);
         let response = log_response(routed, self.trail.as_deref(), outcome).await;
         // A request that is refused because no device works does not wait for one a second time.
-        let is_refused = response
+        let is_audit_failure = response
             .as_ref()
             .is_err_and(|error| *error == AuditError.into());
-        match self.queued {
-            Some(queued) if is_refused => queued.abandon(),
+        match self.queued_request_record {
+            Some(queued) if is_audit_failure => queued.abandon(),
             Some(queued) => Box::pin(routed.core.audit().wait_until_written(queued)).await?,
             None => {}
         }
@@ -159,8 +161,10 @@ async fn log_response(
             if let Some(trail) = trail {
                 Box::pin(wait_for_record(routed, trail.log_response(&response))).await?;
             }
-            let final_response =
-                final_response.map_or_else(|| response.take_final(&routed.api.request_id), Ok);
+            let final_response = final_response.map_or_else(
+                || response.take_final_response(&routed.request.request_id),
+                Ok,
+            );
             // Emptied so that the drop wipes it faster: `zeroize` wipes a vector's elements byte by byte, and its spare capacity as a block.
             if let Some(data) = &mut response.handler_response.data {
                 data.clear();
@@ -181,7 +185,7 @@ async fn log_response(
         Err(error @ (ApiError::NotLeader | ApiError::NoLeader | ApiError::Overtaken)) => Err(error),
         Err(error) => {
             if let Some(trail) = trail
-                && !matches!(routed.mode, DispatchMode::Prepare)
+                && !matches!(routed.mode, DispatchMode::PrepareOnFollower)
             {
                 Box::pin(wait_for_record(routed, trail.log_error(&error))).await?;
             }

@@ -36,7 +36,7 @@ pub(super) async fn authenticate<'a>(
     let caller = match (routed.mode, routed.auth_requirement()) {
         (DispatchMode::Reject(error), _) => Err(error.clone()),
         (_, AuthRequirement::None) => Ok(None),
-        (_, AuthRequirement::ValidIfPresent) if routed.api.token.is_none() => Ok(None),
+        (_, AuthRequirement::ValidIfPresent) if routed.request.token.is_none() => Ok(None),
         (_, AuthRequirement::Optional) => Ok(authenticate_token(routed).await?.ok()),
         (
             _,
@@ -53,27 +53,27 @@ pub(super) async fn authenticate<'a>(
 async fn authenticate_token(
     routed: &RoutedRequest<'_>,
 ) -> Result<Result<AuthenticatedCaller, ApiError>, ApiError> {
-    let RoutedRequest { core, api, .. } = routed;
-    let Some(token) = &api.token else {
+    let RoutedRequest { core, request, .. } = routed;
+    let Some(token) = &request.token else {
         return Ok(Err(ApiError::Denied));
     };
-    if routed.on_secondary {
+    if routed.is_dr_secondary {
         let operator =
-            secondary::authenticate_operator(&**routed.node, core, token, api.client.ip());
+            secondary::authenticate_operator(&**routed.node, core, token, request.client.ip());
         let operator = Box::pin(operator).await?;
         return Ok(operator.ok_or_else(secondary::not_an_operator_error));
     }
 
     let tokens = core.tokens();
-    let timing = super::measure::TOKEN_LOOKUP.start();
-    let lookup = tokens.revalidate(core.storage(), token, api.cached_token.as_ref());
+    let timer_guard = super::measure::TOKEN_LOOKUP.start();
+    let lookup = tokens.revalidate(core.storage(), token, request.cached_token.as_ref());
     let cached_token = lookup.await?;
-    drop(timing);
+    drop(timer_guard);
     let Some(mut cached_token) = cached_token else {
         return Ok(Err(invalid_token()));
     };
 
-    if cached_token.entry.allows_address(api.client.ip()) {
+    if cached_token.entry.allows_address(request.client.ip()) {
         // An earlier attempt of this request may have taken the token's last use, even under another leader. The request may then still finish.
         if cached_token.entry.is_used_up() && Box::pin(token_use::is_use_committed(routed)).await? {
             cached_token = cached_token.before_use();
@@ -99,7 +99,7 @@ async fn unusable_token_error(
     entry: &TokenEntry,
 ) -> Result<ApiError, ApiError> {
     // `import` is a pair of log index and import state.
-    let is_valid = routed.mounts.is_alive(&entry.namespace)
+    let is_valid = routed.mounts.exists_and_not_deleting(&entry.namespace)
         && !entry.is_invalidated_by(&routed.mounts.import.1)
         && token::is_live(routed.core.storage(), entry, routed.now_ms).await?;
     Ok(if is_valid {

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     message::error::ApiError,
-    state::{mount_rows::MountRows, token::AuthenticatedCaller},
+    state::{mount_storage::MountStorage, token::AuthenticatedCaller},
     sys::{MountEndpoints, access::capabilities::has_strict_policies},
 };
 
@@ -62,11 +62,12 @@ pub(super) async fn authorize<'a>(
     authenticated: &'a AuthenticatedRequest<'a>,
 ) -> Result<AuthorizationDecision<'a>, ApiError> {
     let routed = authenticated.routed;
-    let api = routed.api;
+    let request = routed.request;
     let caller = authenticated.caller().unwrap_or_default();
-    let allowed = caller.and_then(|caller| granted_capabilities(routed, caller));
-    let allowed = allowed.map(|granted| secondary::effective_capabilities(routed, granted));
-    let capabilities = allowed.unwrap_or_default();
+    let granted_by_policies = caller.and_then(|caller| granted_capabilities(routed, caller));
+    let granted_by_policies =
+        granted_by_policies.map(|granted| secondary::effective_capabilities(routed, granted));
+    let capabilities = granted_by_policies.unwrap_or_default();
     let exists = match (routed.target, caller) {
         (Some(target), Some(caller)) if needs_existence_check(routed, target, capabilities) => {
             Box::pin(run_existence_check(routed, target, caller)).await
@@ -76,16 +77,19 @@ pub(super) async fn authorize<'a>(
 
     let refusal = match authenticated.caller() {
         Err(error) => Some(error.clone()),
-        Ok(_) => boundary::refusal(routed.mounts, routed.namespace, api, caller)
-            .or_else(|| (!is_permitted(routed, allowed, exists)).then(ApiError::permission_denied))
-            .or_else(|| import::refusal_while_paused(routed)),
+        Ok(_) => boundary::refusal(routed.mounts, routed.namespace, request, caller)
+            .or_else(|| {
+                (!is_permitted(routed, granted_by_policies, exists))
+                    .then(ApiError::permission_denied)
+            })
+            .or_else(|| import::refusal_until_activated(routed)),
     };
-    let refusal = import::refusal_while_loading(authenticated).or(refusal);
+    let refusal = import::refusal_while_incomplete(authenticated).or(refusal);
 
     let source = match (routed.mode, refusal) {
         // The request was authorized when it arrived, and may itself have revoked its token.
         (DispatchMode::Replay(replay), _)
-            if api.is_own_command(replay.index) && !routed.on_secondary =>
+            if request.is_own_command(replay.index) && !routed.is_dr_secondary =>
         {
             Ok(ResponseSource::Replay(replay))
         }
@@ -94,16 +98,18 @@ pub(super) async fn authorize<'a>(
             Some(refusal) => Err(refusal),
             None => Ok(ResponseSource::Replay(replay)),
         },
-        (DispatchMode::Execute | DispatchMode::Prepare | DispatchMode::Reject(_), None) => {
-            require_target(routed).map(ResponseSource::Handler)
-        }
+        (
+            DispatchMode::Execute | DispatchMode::PrepareOnFollower | DispatchMode::Reject(_),
+            None,
+        ) => require_target(routed).map(ResponseSource::Handler),
     };
 
     // A follower leaves refusals to the leader. It also cannot distinguish its own command from an earlier one with the same client-chosen ID, after which a use-limited token may be gone.
     let needs_leader = || {
-        source.is_err() || (api.has_client_request_id && token_use::consumes_use(routed, caller))
+        source.is_err()
+            || (request.has_client_request_id && token_use::consumes_use(routed, caller))
     };
-    if matches!(routed.mode, DispatchMode::Prepare) && needs_leader() {
+    if matches!(routed.mode, DispatchMode::PrepareOnFollower) && needs_leader() {
         return Err(ApiError::NotLeader);
     }
 
@@ -130,12 +136,12 @@ fn granted_capabilities(
     routed: &RoutedRequest<'_>,
     caller: &AuthenticatedCaller,
 ) -> Option<Capabilities> {
-    let api = routed.api;
+    let request = routed.request;
     let acl = &caller.effective_policies.acl;
     let path = caller
         .effective_policies
-        .request_path(routed.namespace, &api.path)?;
-    let capabilities = acl.allows(&path, api.operation, &api.fields, api.wrap_ttl)?;
+        .request_path(routed.namespace, &request.path)?;
+    let capabilities = acl.allows(&path, request.operation, &request.fields, request.wrap_ttl)?;
     if acl.is_root() {
         return Some(capabilities);
     }
@@ -144,17 +150,18 @@ fn granted_capabilities(
     };
 
     let is_strict = || has_strict_policies(&**routed.node, routed.core, routed.mounts);
-    let equivalents =
-        target
-            .table
-            .vault_equivalents(api.operation, target.relative_path, Some(&api.fields));
+    let equivalents = target.table.vault_equivalents(
+        request.operation,
+        target.relative_path,
+        Some(&request.fields),
+    );
     if let Some(equivalents) = equivalents
         && is_strict()
         && !acl.allows_equivalents(
             &path,
-            api.operation,
+            request.operation,
             &equivalents,
-            (&api.fields, api.wrap_ttl),
+            (&request.fields, request.wrap_ttl),
         )
     {
         return None;
@@ -171,7 +178,7 @@ fn granted_capabilities(
 
 fn require_target<'a>(routed: &RoutedRequest<'a>) -> Result<RouteTarget<'a>, ApiError> {
     let target = routed.target.ok_or_else(|| routed.no_target_error())?;
-    if routed.api.operation.has_body() && routed.api.path.ends_with('/') {
+    if routed.request.operation.has_body() && routed.request.path.ends_with('/') {
         return Err(ApiError::bad_request(
             "cannot write to a path ending in '/'",
         ));
@@ -182,11 +189,11 @@ fn require_target<'a>(routed: &RoutedRequest<'a>) -> Result<RouteTarget<'a>, Api
 /// Whether the caller has the capabilities that the endpoint requires. `allowed` holds the capabilities on the path, if a policy allows the operation with these parameters. `exists` is the result of the existence check.
 fn is_permitted(
     routed: &RoutedRequest<'_>,
-    allowed: Option<Capabilities>,
+    granted_by_policies: Option<Capabilities>,
     exists: Option<bool>,
 ) -> bool {
     let sudo = match routed.auth_requirement() {
-        _ if routed.api.wants_help => return true,
+        _ if routed.request.wants_help => return true,
         // A wrapping token may unwrap itself. Unwrapping another one needs a policy.
         AuthRequirement::AnyToken if replay::is_unwrap(routed) && has_token_field(routed) => {
             Capabilities::default()
@@ -205,13 +212,13 @@ fn is_permitted(
         Some(false) => Capabilities::CREATE,
         // Existence is unknown: this is a replay, or the check was skipped or has failed, and the endpoint table repeats it where it matters. Either `create` or `update` will do here.
         None if row.is_none_or(|row| row.checks_existence) => Capabilities::default(),
-        Some(true) | None => Capabilities::for_operation(routed.api.operation),
+        Some(true) | None => Capabilities::for_operation(routed.request.operation),
     };
-    allowed.is_some_and(|capabilities| capabilities.contains(sudo.union(required)))
+    granted_by_policies.is_some_and(|capabilities| capabilities.contains(sudo.union(required)))
 }
 
 fn has_token_field(routed: &RoutedRequest<'_>) -> bool {
-    let token = routed.api.fields.get("token");
+    let token = routed.request.fields.get("token");
     token.is_some_and(|token| !token.is_null() && token != "")
 }
 
@@ -220,9 +227,9 @@ fn needs_existence_check(
     target: RouteTarget<'_>,
     capabilities: Capabilities,
 ) -> bool {
-    routed.api.operation == Operation::Write
+    routed.request.operation == Operation::Write
         && target.row.is_some_and(|row| row.checks_existence)
-        && !routed.api.wants_help
+        && !routed.request.wants_help
         && !matches!(routed.mode, DispatchMode::Replay(_))
         && (capabilities.contains(Capabilities::CREATE)
             != capabilities.contains(Capabilities::UPDATE)
@@ -238,26 +245,41 @@ async fn run_existence_check(
     let RoutedRequest {
         node,
         core,
-        api,
+        request,
         namespace,
         ..
     } = *routed;
-    let rows = MountRows::new(core.storage(), target.mount);
-    let store = Transaction::new(&rows);
-    let own_mounts = routed.mounts.in_namespace(namespace);
-    let owner = context::cubbyhole_owner(core.storage(), target.mount, Some(caller));
-    let request = Request {
+    let mount_storage = MountStorage::new(core.storage(), target.mount);
+    let transaction = Transaction::new(&mount_storage);
+    let namespace_mounts = routed.mounts.in_namespace(namespace);
+    let cubbyhole_owner = context::cubbyhole_owner(core.storage(), target.mount, Some(caller));
+    let engine_request = Request {
         path: target.relative_path,
-        caller: Some(context::caller_facts(caller, &owner, namespace)),
+        caller: Some(context::to_engine_caller(
+            caller,
+            &cubbyhole_owner,
+            namespace,
+        )),
         mount: target.mount.to_engine_view(),
-        ..context::base_request(node, api, &own_mounts)
+        ..context::base_engine_request(node, request, &namespace_mounts)
     };
 
     match target.table {
-        MountEndpoints::Engine(table) => table.exists(&(), &store, &request)?.await.ok(),
+        MountEndpoints::Engine(table) => {
+            table.exists(&(), &transaction, &engine_request)?.await.ok()
+        }
         MountEndpoints::System(table) => {
-            let sys = context::new_sys(node, Some(core.clone()), api, namespace, Some(caller));
-            table.exists(&sys, &store, &request)?.await.ok()
+            let sys = context::new_sys_context(
+                node,
+                Some(core.clone()),
+                request,
+                namespace,
+                Some(caller),
+            );
+            table
+                .exists(&sys, &transaction, &engine_request)?
+                .await
+                .ok()
         }
     }
 }

@@ -32,26 +32,27 @@ enum NamespaceAnchor<'a> {
 
 /// The anchor of a request to `relative_path` in `mount`, if the endpoint has one.
 fn namespace_anchor<'a>(
-    api: &'a ApiRequest,
+    request: &'a ApiRequest,
     mount: &Mount,
     relative_path: &'a str,
 ) -> Option<NamespaceAnchor<'a>> {
     let field = |name| {
-        api.fields
+        request
+            .fields
             .get(name)
             .and_then(Value::as_str)
             .filter(|text| !text.is_empty())
     };
-    let own_token = api.token.as_ref().map(|token| token.as_str());
+    let caller_token = request.token.as_ref().map(|token| token.as_str());
 
     match (mount.kind.as_str(), relative_path) {
         ("cubbyhole", _) | ("token", "lookup-self" | "renew-self" | "revoke-self") => {
-            own_token.map(NamespaceAnchor::Token)
+            caller_token.map(NamespaceAnchor::Token)
         }
         ("token", "lookup" | "renew" | "revoke" | "revoke-orphan")
         | ("system", "wrapping/lookup" | "wrapping/rewrap" | "wrapping/unwrap") => field("token")
             .map(encoding::trimmed)
-            .or(own_token)
+            .or(caller_token)
             .map(NamespaceAnchor::Token),
         ("system", _) => {
             let action = relative_path
@@ -76,14 +77,14 @@ pub(super) fn may_change_namespace(mounts: &MountTable, mount: &Mount) -> bool {
 pub(super) async fn move_to_owning_namespace(
     core: &Core,
     mounts: &MountTable,
-    api: &ApiRequest,
+    request: &ApiRequest,
     (mount, relative_path): (&Mount, &str),
 ) -> Result<Option<Box<ApiRequest>>, ApiError> {
     let namespace_of = async |token: &str| {
         let cached_token = core.tokens().lookup(core.storage(), token).await?;
         Ok::<_, ApiError>(cached_token.map(|cached_token| cached_token.entry.namespace.clone()))
     };
-    let owning_namespace = match namespace_anchor(api, mount, relative_path) {
+    let owning_namespace = match namespace_anchor(request, mount, relative_path) {
         None => None,
         Some(NamespaceAnchor::Token(token)) => namespace_of(token).await?,
         Some(NamespaceAnchor::Lease(id)) => id
@@ -100,7 +101,7 @@ pub(super) async fn move_to_owning_namespace(
     };
 
     // Clients address an ancestor of the token's namespace when they send no header, and a descendant when they send the one that they work in. A request to any other namespace is not moved.
-    if let Some(token) = &api.token
+    if let Some(token) = &request.token
         && let Some(token_namespace) = namespace_of(token).await?
         && !(token_namespace.contains(requested_namespace)
             || requested_namespace.contains(&token_namespace))
@@ -109,10 +110,10 @@ pub(super) async fn move_to_owning_namespace(
     }
 
     Ok(Some(Box::new(ApiRequest {
-        path: owning_namespace.full_path(requested_namespace.local_path(&api.path)),
+        path: owning_namespace.full_path(requested_namespace.local_path(&request.path)),
         namespace_header_len: 0,
         moved_from: Some(requested_namespace.clone()),
-        ..api.clone()
+        ..request.clone()
     })))
 }
 
@@ -141,10 +142,10 @@ fn is_cleanup_request(operation: Operation, local_path: &str) -> bool {
 pub(super) fn refusal(
     mounts: &MountTable,
     namespace: &Namespace,
-    api: &ApiRequest,
+    request: &ApiRequest,
     caller: Option<&AuthenticatedCaller>,
 ) -> Option<ApiError> {
-    let local_path = namespace.local_path(&api.path);
+    let local_path = namespace.local_path(&request.path);
     if let Some(token_namespace) = caller.map(|caller| &caller.cached_token.entry.namespace)
         && !token_namespace.contains(namespace)
         // The CLI asks an ancestor namespace which mount holds `team/kv/app`, and gets only mounts that the token may see.
@@ -153,14 +154,14 @@ pub(super) fn refusal(
         return Some(ApiError::permission_denied());
     }
     // The header names a namespace that does not exist, so the path was routed to an ancestor.
-    if api.namespace_header_len > namespace.path().len() {
+    if request.namespace_header_len > namespace.path().len() {
         return Some(namespaces::not_found());
     }
     if namespace.is_root() {
         return None;
     }
 
-    if !mounts.is_alive(namespace) {
+    if !mounts.exists_and_not_deleting(namespace) {
         // The namespace is being deleted, or is gone. Operators of an ancestor must be able to see the leases that block the deletion, and to force their removal.
         return (!local_path.starts_with("sys/leases")).then(namespaces::not_found);
     }
@@ -169,15 +170,15 @@ pub(super) fn refusal(
         || caller.is_some_and(|caller| !mounts.is_locked(&caller.cached_token.entry.namespace));
     if mounts.is_locked(namespace)
         && !local_path.starts_with("sys/namespaces/api-lock/unlock")
-        && !(is_cleanup_request(api.operation, local_path) && is_caller_unlocked())
+        && !(is_cleanup_request(request.operation, local_path) && is_caller_unlocked())
     {
         return Some(NAMESPACE_LOCKED);
     }
 
     let relative_path = local_path.strip_prefix("sys/")?;
     let is_root_only = sys::NAMESPACE_TABLE
-        .row(api.operation, relative_path)
+        .row(request.operation, relative_path)
         .is_err()
-        && sys::TABLE.row(api.operation, relative_path).is_ok();
+        && sys::TABLE.row(request.operation, relative_path).is_ok();
     is_root_only.then(|| ApiError::bad_request("operation only available in root namespace"))
 }

@@ -28,31 +28,38 @@ pub(super) async fn commit_command(
     replay_record: &[u8],
     layer: Layer,
 ) -> Result<RequestCommitOutcome, ApiError> {
-    let api = routed.api;
-    let commit =
-        storage.commit_response(batch, &api.request_id, replay_record, layer, api.deadline);
+    let request = routed.request;
+    let commit = storage.commit_response(
+        batch,
+        &request.request_id,
+        replay_record,
+        layer,
+        request.deadline,
+    );
     let committed = commit.await?;
 
     // `first` is the original response, set if this ID was applied before. The preconditions of such a duplicate are not checked, so the token that this follower has accepted may be long revoked. The leader decides.
     if committed.first.is_some()
-        && api.has_client_request_id
-        && matches!(routed.mode, DispatchMode::Prepare)
+        && request.has_client_request_id
+        && matches!(routed.mode, DispatchMode::PrepareOnFollower)
     {
         return Err(ApiError::NotLeader);
     }
 
-    let first_response = storage.decrypt_original_response(&api.request_id, committed.first);
-    match (committed.index, first_response.await?) {
+    let original_response = storage.decrypt_original_response(&request.request_id, committed.first);
+    match (committed.index, original_response.await?) {
         (index, None) => Ok(RequestCommitOutcome::Applied(index)),
-        (index, Some(first_response)) if first_response.is_empty() && api.is_own_command(index) => {
+        (index, Some(original_response))
+            if original_response.is_empty() && request.is_own_command(index) =>
+        {
             Ok(RequestCommitOutcome::Applied(index))
         }
-        (index, Some(first_response)) if first_response.is_empty() => {
+        (index, Some(original_response)) if original_response.is_empty() => {
             Ok(RequestCommitOutcome::DuplicateEmpty(index))
         }
-        (index, Some(first_response)) => {
-            let replay = Replay::new(index, first_response);
-            if !api.is_own_command(index)
+        (index, Some(original_response)) => {
+            let replay = Replay::new(index, original_response);
+            if !request.is_own_command(index)
                 && let Some(refusal) = Box::pin(replay.refusal(routed)).await?
             {
                 return Err(refusal);
@@ -71,15 +78,15 @@ pub(super) async fn refuse(
     let is_final = error.status().is_client_error()
         && !matches!(error, ApiError::RateLimited(_))
         // A request that fails on a follower may succeed on the leader.
-        && !matches!(routed.mode, DispatchMode::Prepare);
+        && !matches!(routed.mode, DispatchMode::PrepareOnFollower);
     if !(is_final && token_use.is_pending()) {
         return Err(error);
     }
 
     // Snapshots, metrics and the like are never forwarded to the leader, so this node must be able to commit the use as a follower.
     let row = routed.target.and_then(|target| target.row);
-    let is_local = row.is_some_and(|row| row.has_effects && row.only_reads);
-    let forwarding_storage = is_local.then(|| token_use::storage_from_any_node(routed));
+    let is_never_forwarded = row.is_some_and(|row| row.has_effects && row.only_reads);
+    let forwarding_storage = is_never_forwarded.then(|| token_use::storage_from_any_node(routed));
     let storage = forwarding_storage.as_ref().unwrap_or(routed.core.storage());
 
     let mut batch = Batch::default();

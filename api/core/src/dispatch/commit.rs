@@ -20,16 +20,16 @@ use crate::{
 
 impl Execution<'_> {
     /// Adds what the pipeline writes itself (a lease, a token, a token's use, a wrapped response), and commits.
-    pub(super) async fn commit(&self, handled: HandlerOutput) -> Result<RequestOutcome, ApiError> {
+    pub(super) async fn commit(&self, output: HandlerOutput) -> Result<RequestOutcome, ApiError> {
         let HandlerOutput {
-            response: mut api_response,
+            response: mut handler_response,
             mut batch,
             mut effects,
             is_blind_write,
-        } = handled;
+        } = output;
 
         if let Err(error) = self
-            .issue_lease_or_token(&mut batch, &mut effects, &mut api_response)
+            .issue_lease_or_token(&mut batch, &mut effects, &mut handler_response)
             .await
         {
             return Box::pin(self.refuse(error)).await;
@@ -43,15 +43,15 @@ impl Execution<'_> {
         }
 
         let origin = self.response_origin(&mut effects).await?;
-        let wrap_info = self.wrap_response(&api_response, &origin, &mut effects, &mut batch)?;
+        let wrap_info = self.wrap_response(&handler_response, &origin, &mut effects, &mut batch)?;
         let response = PipelineResponse {
-            handler_response: api_response,
-            issued: effects.issued,
+            handler_response,
+            issued_token: effects.issued_token,
             wrap_info: wrap_info.map(Box::new),
         };
 
         if !batch.has_changes() {
-            let streamed = effects.stream.map(|stream| FinalResponse {
+            let streamed = effects.streamed_response.map(|stream| FinalResponse {
                 response: *stream,
                 index: 0,
             });
@@ -59,11 +59,11 @@ impl Execution<'_> {
         }
 
         // A concurrent deletion of the namespace removes its data, and would miss this write.
-        if let Some(system) = self.routed.mounts.system_mount(self.routed.namespace) {
-            Box::pin(system.require_same_state(self.storage, &mut batch)).await?;
+        if let Some(system_mount) = self.routed.mounts.system_mount(self.routed.namespace) {
+            Box::pin(system_mount.require_same_namespace_state(self.storage, &mut batch)).await?;
         }
 
-        let mut rendered = response.render(&self.routed.api.request_id.to_string())?;
+        let mut rendered = response.render(&self.routed.request.request_id.to_string())?;
         // The most frequent writes store no response at all: see `HandlerOutput::is_blind_write`.
         let replay_record =
             if rendered.body.is_empty() && is_blind_write && !self.token_use.is_pending() {
@@ -113,7 +113,9 @@ impl Execution<'_> {
         effects: &mut HandlerEffects,
         response: &mut Response,
     ) -> Result<(), ApiError> {
-        let RoutedRequest { api, mounts, .. } = *self.routed;
+        let RoutedRequest {
+            request, mounts, ..
+        } = *self.routed;
         self.early_commit.issue_lease(response, batch).await?;
         let changes_policies = self.target.row.is_some_and(|row| row.changes_rights);
         effects.policies_changed |= changes_policies && batch.has_changes();
@@ -127,7 +129,7 @@ impl Execution<'_> {
                     response.auth =
                         Some(token::encode_auth(&issued.entry, &issued.token, &policies)?);
                     response.warnings.extend(issued.warnings.iter().cloned());
-                    effects.issued = Some(issued);
+                    effects.issued_token = Some(issued);
                 }
                 LoginOutcome::MfaRequired(auth) => {
                     response.auth = Some(auth);
@@ -141,13 +143,13 @@ impl Execution<'_> {
 
         // A pair of log index and quotas.
         let quotas = &mounts.quotas.1;
-        let path = &api.path;
+        let path = &request.path;
         let issues_service_token = effects
-            .issued
+            .issued_token
             .as_ref()
             .is_some_and(|issued| !issued.entry.is_batch);
         // A wrapping token counts as a lease, except in the root namespace's `sys/`: its handlers may have committed something themselves, such as new keys, and that response must not be lost.
-        let wraps_response = api.wrap_ttl.is_some()
+        let wraps_response = request.wrap_ttl.is_some()
             && (response.data.is_some() || response.auth.is_some())
             && (!path.starts_with("sys/") || path == "sys/wrapping/wrap");
         for _ in 0..u8::from(issues_service_token) + u8::from(wraps_response) {
@@ -163,9 +165,9 @@ pub(super) fn last_use_replay_record(
     outcome: &Result<RequestOutcome, ApiError>,
 ) -> Option<Zeroizing<Vec<u8>>> {
     let mut rendered = match outcome {
-        Ok(RequestOutcome::Handled(response, None)) => {
-            response.render(&routed.api.request_id.to_string()).ok()?
-        }
+        Ok(RequestOutcome::Handled(response, None)) => response
+            .render(&routed.request.request_id.to_string())
+            .ok()?,
         Ok(RequestOutcome::Handled(_, Some(_)) | RequestOutcome::Replayed(_)) => {
             return Some(Zeroizing::default());
         }

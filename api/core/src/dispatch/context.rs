@@ -13,7 +13,7 @@ use crate::{
     message::{error::ApiError, fields::first_header, response},
     state::{
         core::Core,
-        mount_rows::{MountRows, NoMounts},
+        mount_storage::{EmptyLookups, MountStorage},
         mounts::{Mount, MountTable},
         namespaces::{self, Namespace},
         policy::PolicySubject,
@@ -26,25 +26,26 @@ use crate::{
 /// Serves an endpoint that is about this node and works while it is sealed, such as `sys/health`. It bypasses the pipeline: no token is checked, nothing is audited, and the handler's transaction cannot read storage.
 pub(crate) async fn serve_node_local(
     node: &Arc<dyn LocalNode>,
-    api: &ApiRequest,
+    request: &ApiRequest,
 ) -> Result<response::HttpResponse, ApiError> {
-    let relative_path = api.path.strip_prefix("sys/").unwrap_or_default();
-    let sys = new_sys(node, node.core(), api, &namespaces::ROOT, None);
-    let transaction = Transaction::new(&SealedRows);
-    let request = Request {
+    let relative_path = request.path.strip_prefix("sys/").unwrap_or_default();
+    let sys = new_sys_context(node, node.core(), request, &namespaces::ROOT, None);
+    let transaction = Transaction::new(&SealedStorageView);
+    let engine_request = Request {
         path: relative_path,
         // All capabilities: these endpoints are open to every client.
         rights: Some(Capabilities::ROOT),
-        ..base_request(node, api, &NoMounts)
+        ..base_engine_request(node, request, &EmptyLookups)
     };
 
     match sys::TABLE
-        .handle_request(&sys, &transaction, &request)
+        .handle_request(&sys, &transaction, &engine_request)
         .await
     {
-        Ok(handler_response) => {
-            response::HttpResponse::from_response(&handler_response, &api.request_id.to_string())
-        }
+        Ok(handler_response) => response::HttpResponse::from_response(
+            &handler_response,
+            &request.request_id.to_string(),
+        ),
         // Vault serves these paths outside its router, with a different error.
         Err(ApiError::UnsupportedOperation) => Err(ApiError::MethodNotAllowed),
         Err(error) => Err(error),
@@ -66,14 +67,14 @@ pub(super) fn cubbyhole_owner(
 }
 
 /// The caller as an engine sees it. `cubbyhole_owner` is the result of [`cubbyhole_owner`].
-pub(super) fn caller_facts<'a>(
+pub(super) fn to_engine_caller<'a>(
     caller: &'a AuthenticatedCaller,
-    owner: &'a str,
+    cubbyhole_owner: &'a str,
     namespace: &Namespace,
 ) -> strongroom_kit::Caller<'a> {
     let entry = &caller.cached_token.entry;
     strongroom_kit::Caller {
-        owner,
+        owner: cubbyhole_owner,
         accessor: &entry.accessor,
         display_name: &entry.display_name,
         // The entity does not exist in the identity store of a namespace below the token's.
@@ -87,52 +88,52 @@ pub(super) fn caller_facts<'a>(
 }
 
 /// The context of a handler of `sys/` or `auth/token/`. `core` is `None` while the node is sealed.
-pub(super) fn new_sys(
+pub(super) fn new_sys_context(
     node: &Arc<dyn LocalNode>,
     core: Option<Arc<Core>>,
-    api: &ApiRequest,
+    request: &ApiRequest,
     namespace: &Namespace,
     caller: Option<&AuthenticatedCaller>,
 ) -> Sys {
     Sys {
         node: Arc::clone(node),
-        unsealed: core,
-        original_namespace: api.moved_from.as_ref().unwrap_or(namespace).clone(),
+        unsealed_core: core,
+        original_namespace: request.moved_from.as_ref().unwrap_or(namespace).clone(),
         namespace: namespace.clone(),
-        request_id: api.request_id.derive_step("own"),
-        deadline: api.deadline,
+        request_id: request.request_id.derive_step("own"),
+        deadline: request.deadline,
         caller: caller.cloned(),
-        token: api.token.clone(),
-        shares_suffice: api.shares_suffice,
-        wrap_ttl: api.wrap_ttl,
-        accept: first_header(&api.headers, "accept").cloned(),
-        upload: api.upload.clone(),
+        token: request.token.clone(),
+        shares_suffice: request.accepts_shares_without_token,
+        wrap_ttl: request.wrap_ttl,
+        accept: first_header(&request.headers, "accept").cloned(),
+        upload: request.upload.clone(),
         effects: Mutex::default(),
     }
 }
 
 /// The request as an engine sees it, without a path, a caller or a mount.
-pub(super) fn base_request<'a>(
+pub(super) fn base_engine_request<'a>(
     node: &Arc<dyn LocalNode>,
-    api: &'a ApiRequest,
+    request: &'a ApiRequest,
     mounts: &'a dyn strongroom_kit::MountLookup,
 ) -> Request<'a> {
     Request {
-        operation: api.operation,
+        operation: request.operation,
         path: "",
-        fields: &api.fields,
-        body: &api.body,
-        authorization: api.authorization.as_ref().map_or("", |text| text),
-        wants_help: api.wants_help,
+        fields: &request.fields,
+        body: &request.body,
+        authorization: request.authorization.as_ref().map_or("", |text| text),
+        wants_help: request.wants_help,
         rights: None,
         caller: None,
-        client: api.client.ip(),
-        certificates: &api.certificates,
+        client: request.client.ip(),
+        certificates: &request.certificates,
         now_ms: node.now_ms(),
         renewal: RenewalParams::default(),
         mount: NO_MOUNT,
         mounts,
-        identities: &NoMounts,
+        identities: &EmptyLookups,
         managed_keys: &strongroom_kit::managed::NoManagedKeys,
     }
 }
@@ -157,19 +158,22 @@ pub(super) struct NamespaceIdentities<'a> {
 #[async_trait]
 impl strongroom_kit::IdentityLookup for NamespaceIdentities<'_> {
     async fn fill(&self, entity_id: &str, template: &str) -> Result<Option<String>, ApiError> {
-        let Some(identities) = self.mounts.in_namespace(self.namespace).get("identity/") else {
+        let Some(identity_mount) = self.mounts.in_namespace(self.namespace).get("identity/") else {
             return Ok(None);
         };
-        let rows = MountRows::new(self.storage, identities);
+        let mount_storage = MountStorage::new(self.storage, identity_mount);
         let entity_state =
-            identity::effective_policies(&Transaction::new(&rows), entity_id).await?;
-        Ok(entity_state.and_then(|entity_state| PolicySubject::from(entity_state).fill(template)))
+            identity::effective_policies(&Transaction::new(&mount_storage), entity_id).await?;
+        Ok(
+            entity_state
+                .and_then(|entity_state| PolicySubject::from(entity_state).expand(template)),
+        )
     }
 
     async fn inherited(&self, path: &str) -> Result<Option<ZeroizingVec>, ApiError> {
-        for identities in self.mounts.identity_stores_above(self.namespace) {
-            let rows = MountRows::new(self.storage, identities);
-            if let Some(stored) = rows.get(path, false).await? {
+        for identity_mount in self.mounts.identity_stores_above(self.namespace) {
+            let mount_storage = MountStorage::new(self.storage, identity_mount);
+            if let Some(stored) = mount_storage.get(path, false).await? {
                 return Ok(Some(stored.value));
             }
         }
@@ -178,10 +182,10 @@ impl strongroom_kit::IdentityLookup for NamespaceIdentities<'_> {
 }
 
 /// The storage view of a sealed node: every read fails.
-struct SealedRows;
+struct SealedStorageView;
 
 #[async_trait]
-impl StorageView for SealedRows {
+impl StorageView for SealedStorageView {
     async fn get(&self, _path: &str, _wrapped: bool) -> Result<Option<StoredValue>, ApiError> {
         Err(ApiError::Sealed)
     }

@@ -46,17 +46,18 @@ pub(super) async fn reroute_if_at_risk(authorized: &AuthorizedRequest<'_>) -> Re
     };
 
     let node = &**authorized.routed.node;
-    let api = authorized.routed.api;
-    let is_seal_wrapped = !target.mount.was_never_wrapped();
-    let needs_hsm = is_seal_wrapped && !(row.only_reads && target.mount.data_layer().is_cached());
+    let request = authorized.routed.request;
+    let is_seal_wrapped = !target.mount.was_never_seal_wrapped();
+    let needs_hsm =
+        is_seal_wrapped && !(row.only_reads && target.mount.data_layer().may_be_cached());
     // A failure after an external system was changed cannot be retried, so such a request first probes for an outage that has not been detected yet.
-    let is_at_risk = (needs_hsm && changes_other_system(row))
+    let is_at_risk = (needs_hsm && changes_external_system(row))
         || ((needs_hsm || !row.may_be_repeated) && node.has_lost_seal());
-    if !is_at_risk || is_node_local(api.operation, &api.path, &api.headers) {
+    if !is_at_risk || is_node_local(request.operation, &request.path, &request.headers) {
         return Ok(());
     }
 
-    if Box::pin(defer_to_node_with_hsm(node, api)).await == SealFailover::OtherLeader {
+    if Box::pin(defer_to_node_with_hsm(node, request)).await == SealFailover::OtherLeader {
         hsm_outage::mark_rerouted();
         return Err(ApiError::NotLeader);
     }
@@ -65,7 +66,7 @@ pub(super) async fn reroute_if_at_risk(authorized: &AuthorizedRequest<'_>) -> Re
 
 /// Forbids a retry if the handler may have had side effects. `has_progressed` means that it has succeeded, or has committed early, as it does before it changes an external system.
 pub(super) fn record_side_effects(row: &Row, has_progressed: bool) {
-    if !row.may_be_repeated || (changes_other_system(row) && has_progressed) {
+    if !row.may_be_repeated || (changes_external_system(row) && has_progressed) {
         hsm_outage::forbid_retry();
     }
 }
@@ -73,14 +74,15 @@ pub(super) fn record_side_effects(row: &Row, has_progressed: bool) {
 /// Returns `NotLeader` in place of `error` if the HSM has caused it and another attempt can succeed.
 pub(crate) async fn reroute_on_hsm_error(
     node: &dyn LocalNode,
-    api: &ApiRequest,
+    request: &ApiRequest,
     error: ApiError,
 ) -> ApiError {
-    if !hsm_outage::take_retryable(&error) || is_node_local(api.operation, &api.path, &api.headers)
+    if !hsm_outage::take_retryable(&error)
+        || is_node_local(request.operation, &request.path, &request.headers)
     {
         return error;
     }
-    match Box::pin(defer_to_node_with_hsm(node, api)).await {
+    match Box::pin(defer_to_node_with_hsm(node, request)).await {
         SealFailover::Impossible => error,
         // The outage may have just ended. A second failure has another cause, such as a missing key.
         SealFailover::SealWorks if hsm_outage::was_rerouted() => error,
@@ -92,13 +94,13 @@ pub(crate) async fn reroute_on_hsm_error(
 }
 
 /// Whether the endpoint changes an external system. Excludes key rotation, whose row has the same flag but no effect outside its transaction.
-fn changes_other_system(row: &Row) -> bool {
+fn changes_external_system(row: &Row) -> bool {
     row.changes_other_system && row.has_effects
 }
 
-async fn defer_to_node_with_hsm(node: &dyn LocalNode, api: &ApiRequest) -> SealFailover {
+async fn defer_to_node_with_hsm(node: &dyn LocalNode, request: &ApiRequest) -> SealFailover {
     match node.role() {
-        NodeRole::Leader => node.fail_over_seal(api.deadline).await,
+        NodeRole::Leader => node.fail_over_seal(request.deadline).await,
         NodeRole::Follower { .. } | NodeRole::NoLeader => SealFailover::OtherLeader,
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     state::{
         leases::{EarlyCommit, LeaseOwner},
         managed_keys::MountManagedKeys,
-        mount_rows::{MountRows, to_batch},
+        mount_storage::{MountStorage, to_batch},
         mounts,
         token::AuthenticatedCaller,
     },
@@ -46,11 +46,13 @@ pub(super) struct HandlerOutput {
 }
 
 /// On a follower, returns storage that tracks a read set: its command is conditional on the mount table, the caller's token and policies, and everything read through it.
-pub(super) fn guarded_storage(audited: &AuditedRequest<'_>) -> Result<Option<Storage>, ApiError> {
+pub(super) fn storage_with_read_set(
+    audited: &AuditedRequest<'_>,
+) -> Result<Option<Storage>, ApiError> {
     let RoutedRequest {
         core, mounts, mode, ..
     } = audited.authorized.routed;
-    if !matches!(mode, DispatchMode::Prepare) {
+    if !matches!(mode, DispatchMode::PrepareOnFollower) {
         return Ok(None);
     }
     let version = core.mounts().version_key(core.storage())?.to_vec();
@@ -73,28 +75,28 @@ impl<'a> Execution<'a> {
         audited: &'a AuditedRequest<'a>,
         target: RouteTarget<'a>,
         token_use: &'a TokenUse<'a>,
-        guarded_storage: Option<&'a Storage>,
+        read_set_storage: Option<&'a Storage>,
     ) -> Self {
         let routed = audited.authorized.routed;
-        let storage = guarded_storage.unwrap_or(routed.core.storage());
+        let storage = read_set_storage.unwrap_or(routed.core.storage());
         let caller = token_use
             .caller_after_commit()
             .or(audited.authorized.caller);
-        let owner = LeaseOwner {
+        let lease_owner = LeaseOwner {
             caller,
             mounts: routed.mounts,
             mount: target.mount,
-            path: &routed.api.path,
+            path: &routed.request.path,
             now_ms: routed.now_ms,
         };
         // Already set, to the same value, if the request is executed a second time.
-        let _ = routed.api.label.mount_type.set(target.table.name());
+        let _ = routed.request.shared.mount_type.set(target.table.name());
         Self {
             routed,
             target,
             storage,
             token_use,
-            early_commit: EarlyCommit::new(storage, routed.api.deadline, Some(owner))
+            early_commit: EarlyCommit::new(storage, routed.request.deadline, Some(lease_owner))
                 .with_policy_changes(target.row.is_some_and(|row| row.changes_rights)),
             caller,
             capabilities: audited.authorized.capabilities(),
@@ -105,7 +107,7 @@ impl<'a> Execution<'a> {
         let RoutedRequest {
             node,
             core,
-            api,
+            request,
             mounts,
             namespace,
             ..
@@ -114,23 +116,25 @@ impl<'a> Execution<'a> {
         let mount = self.target.mount;
         let caller = self.caller;
 
-        let is_follower = matches!(self.routed.mode, DispatchMode::Prepare);
+        let is_follower = matches!(self.routed.mode, DispatchMode::PrepareOnFollower);
         // `import` is a pair of log index and import state. Until an import is activated, engines must not change external systems.
-        let mut rows = MountRows::new(storage, mount).with_rehearsal(mounts.import.1.is_paused());
+        let mut mount_storage = MountStorage::new(storage, mount)
+            .with_unactivated_import(mounts.import.1.is_unactivated());
         if !is_follower {
-            rows = rows.with_early_commit(&self.early_commit);
+            mount_storage = mount_storage.with_early_commit(&self.early_commit);
         }
         if self.target.row.is_some_and(|row| !row.only_reads) {
-            rows = rows.for_write();
+            mount_storage = mount_storage.for_write();
         }
-        let transaction = Transaction::new(&rows);
+        let transaction = Transaction::new(&mount_storage);
 
-        let own_mounts = mounts.in_namespace(namespace);
-        let owner = context::cubbyhole_owner(storage, mount, caller);
-        let request = Request {
+        let namespace_mounts = mounts.in_namespace(namespace);
+        let cubbyhole_owner = context::cubbyhole_owner(storage, mount, caller);
+        let engine_request = Request {
             path: self.target.relative_path,
             rights: self.capabilities,
-            caller: caller.map(|caller| context::caller_facts(caller, &owner, namespace)),
+            caller: caller
+                .map(|caller| context::to_engine_caller(caller, &cubbyhole_owner, namespace)),
             mount: mount.to_engine_view(),
             identities: &NamespaceIdentities {
                 storage,
@@ -143,20 +147,26 @@ impl<'a> Execution<'a> {
                 mounts,
                 mount,
             },
-            ..context::base_request(node, api, &own_mounts)
+            ..context::base_engine_request(node, request, &namespace_mounts)
         };
 
         let (response, effects) = match self.target.table {
             MountEndpoints::Engine(table) => {
-                let mut response = table.handle_request(&(), &transaction, &request).await?;
+                let mut response = table
+                    .handle_request(&(), &transaction, &engine_request)
+                    .await?;
                 let passthrough = &mount.config.passthrough_request_headers;
-                conditional::apply_if_modified_since(&mut response, &api.headers, passthrough);
+                conditional::apply_if_modified_since(&mut response, &request.headers, passthrough);
                 (response, HandlerEffects::default())
             }
             MountEndpoints::System(table) => {
                 let core = Some(Arc::clone(core));
-                let sys = Box::new(context::new_sys(node, core, api, namespace, caller));
-                let response = table.handle_request(&sys, &transaction, &request).await?;
+                let sys = Box::new(context::new_sys_context(
+                    node, core, request, namespace, caller,
+                ));
+                let response = table
+                    .handle_request(&sys, &transaction, &engine_request)
+                    .await?;
                 (response, sys.effects.into_inner().unwrap_or_default())
             }
         };
@@ -164,7 +174,7 @@ impl<'a> Execution<'a> {
         let changes = transaction.finish();
         let is_blind_write =
             matches!(self.target.table, MountEndpoints::Engine(_)) && changes.reads.is_empty();
-        let mut batch = to_batch(&rows, changes);
+        let mut batch = to_batch(&mount_storage, changes);
         mounts::bump_version_if_settings_change(mounts, &mut batch)?;
         Ok(HandlerOutput {
             response,

@@ -25,18 +25,22 @@ const OPERATOR_ENDPOINTS: [&str; 15] = [
 ];
 
 /// Refuses a request while the data is incomplete, because the import is being loaded or discarded. This takes precedence over all other refusals: a client whose token is not loaded yet must not be told that it is invalid.
-pub(super) fn refusal_while_loading(authenticated: &AuthenticatedRequest<'_>) -> Option<ApiError> {
-    let RoutedRequest { mounts, api, .. } = authenticated.routed;
-    if authenticated.routed.on_secondary {
+pub(super) fn refusal_while_incomplete(
+    authenticated: &AuthenticatedRequest<'_>,
+) -> Option<ApiError> {
+    let RoutedRequest {
+        mounts, request, ..
+    } = authenticated.routed;
+    if authenticated.routed.is_dr_secondary {
         // The import is the primary's, and a secondary serves only its operators.
         return None;
     }
     let refusal = mounts.import.1.require_complete().err()?;
-    let relative_path = api.path.strip_prefix("sys/");
+    let relative_path = request.path.strip_prefix("sys/");
     let first_segment = relative_path.and_then(|relative_path| relative_path.split('/').next());
     let is_for_operators = first_segment
         .is_some_and(|first_segment| OPERATOR_ENDPOINTS.contains(&first_segment))
-        || api.path == "auth/token/lookup-self";
+        || request.path == "auth/token/lookup-self";
     // Without a caller, the endpoint needs no token.
     let is_operator = authenticated
         .caller()
@@ -48,10 +52,15 @@ pub(super) fn refusal_while_loading(authenticated: &AuthenticatedRequest<'_>) ->
 }
 
 /// Refuses a request that would change an external system or rotate a key before the import is activated: the source cluster may still manage them.
-pub(super) fn refusal_while_paused(routed: &RoutedRequest<'_>) -> Option<ApiError> {
+pub(super) fn refusal_until_activated(routed: &RoutedRequest<'_>) -> Option<ApiError> {
     let row = routed.target?.row?;
-    if !row.changes_other_system || routed.api.wants_help {
+    if !row.changes_other_system || routed.request.wants_help {
         return None;
     }
-    routed.mounts.import.1.require_unpaused().err()
+    routed
+        .mounts
+        .import
+        .1
+        .require_external_changes_allowed()
+        .err()
 }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use strongroom_kit::{AuthRequirement, Cx, Placement, Request, Transaction};
 
 use super::{
-    ApiRequest, EndpointFacts, boundary,
-    context::base_request,
+    ApiRequest, EndpointProperties, boundary,
+    context::base_engine_request,
     trail::{AuditSubject, AuditTrail},
 };
 use crate::{
     message::{error::ApiError, hsm_outage},
     state::{
         core::Core,
-        mount_rows::MountRows,
+        mount_storage::MountStorage,
         mounts::{Mount, MountTable},
     },
     sys::LocalNode,
@@ -23,12 +23,12 @@ use crate::{
 pub(crate) async fn enforce_rate_limit(
     node: &Arc<dyn LocalNode>,
     core: &Core,
-    api: &ApiRequest,
-    facts: EndpointFacts,
+    request: &ApiRequest,
+    endpoint: EndpointProperties,
 ) -> Result<(), ApiError> {
-    let mounts = match facts.placement {
+    let mounts = match endpoint.placement {
         // Without a valid token, the request may be refused before anything else refreshes the mount table.
-        _ if api.cached_token.is_none() => current_mounts(core).await?,
+        _ if request.cached_token.is_none() => current_mounts(core).await?,
         // The request is about to be forwarded, so nothing else on this node refreshes the table.
         Placement::Leader => current_mounts(core).await?,
         // The table is refreshed when the request is executed.
@@ -40,12 +40,21 @@ pub(crate) async fn enforce_rate_limit(
         return Ok(());
     }
 
-    let route = mounts.route(&api.path).filter(|(mount, _)| !mount.tainted);
+    let route = mounts
+        .route(&request.path)
+        .filter(|(mount, _)| !mount.tainted);
     let role = match route {
         Some((mount, relative_path))
-            if facts.auth == AuthRequirement::None && quotas.needs_login_role(&mount.accessor) =>
+            if endpoint.auth == AuthRequirement::None
+                && quotas.needs_login_role(&mount.accessor) =>
         {
-            Box::pin(login_role(node, core, api, (&mounts, mount, relative_path))).await?
+            Box::pin(login_role(
+                node,
+                core,
+                request,
+                (&mounts, mount, relative_path),
+            ))
+            .await?
         }
         _ => String::new(),
     };
@@ -54,7 +63,7 @@ pub(crate) async fn enforce_rate_limit(
             Box::pin(boundary::move_to_owning_namespace(
                 core,
                 &mounts,
-                api,
+                request,
                 (mount, relative_path),
             ))
             .await?
@@ -68,29 +77,29 @@ pub(crate) async fn enforce_rate_limit(
             (mount.accessor.as_str(), relative_path)
         });
         let quota_key = (path, accessor, relative_path, role.as_str());
-        quotas.count_request(&mounts, api.client.ip(), quota_key, node.now_ms())
+        quotas.count_request(&mounts, request.client.ip(), quota_key, node.now_ms())
     };
     // Counted where it is executed, or else where it was sent: a move to another namespace exempts no request from quotas.
-    let verdict = moved.and_then(|moved| count_request(&moved.path));
-    let Some(verdict) = verdict.or_else(|| count_request(&api.path)) else {
+    let decision = moved.and_then(|moved| count_request(&moved.path));
+    let Some(decision) = decision.or_else(|| count_request(&request.path)) else {
         return Ok(());
     };
     // Cannot fail: a request is counted once.
-    let _ = api.label.rate_limit.set(verdict);
-    let Some(refusal) = verdict.to_error(&api.path) else {
+    let _ = request.shared.rate_limit.set(decision);
+    let Some(refusal) = decision.to_error(&request.path) else {
         return Ok(());
     };
 
     if quotas.config.enable_rate_limit_audit_logging {
         let subject = AuditSubject {
-            api,
-            namespace: mounts.namespace_of(&api.path),
+            request,
+            namespace: mounts.namespace_of(&request.path),
             mount: route.map(|(mount, _)| &**mount),
             caller: None,
             creates: false,
             now_ms: node.now_ms(),
         };
-        let trail = if api.cached_token.is_some() {
+        let trail = if request.cached_token.is_some() {
             AuditTrail::new(core.audit(), subject)
         } else {
             AuditTrail::unauthenticated(core, subject)
@@ -115,23 +124,23 @@ async fn current_mounts(core: &Core) -> Result<Arc<MountTable>, ApiError> {
 async fn login_role(
     node: &Arc<dyn LocalNode>,
     core: &Core,
-    api: &ApiRequest,
+    request: &ApiRequest,
     (mounts, mount, relative_path): (&MountTable, &Mount, &str),
 ) -> Result<String, ApiError> {
     let Some(table) = mount.engine() else {
         return Ok(String::new());
     };
-    let rows = MountRows::new(core.storage(), mount);
-    let own_mounts = mounts.in_namespace(&mount.namespace);
-    let request = Request {
+    let mount_storage = MountStorage::new(core.storage(), mount);
+    let namespace_mounts = mounts.in_namespace(&mount.namespace);
+    let engine_request = Request {
         path: relative_path,
         mount: mount.to_engine_view(),
-        ..base_request(node, api, &own_mounts)
+        ..base_engine_request(node, request, &namespace_mounts)
     };
     let cx = Cx {
         engine: &(),
-        store: &Transaction::new(&rows),
-        request: &request,
+        store: &Transaction::new(&mount_storage),
+        request: &engine_request,
     };
     table.resolve_role(cx).await
 }

@@ -7,7 +7,7 @@ use super::handle::Execution;
 use crate::{
     message::error::ApiError,
     state::{
-        mount_rows::MountRows,
+        mount_storage::MountStorage,
         token::{self, GrantedLogin, IssuedToken},
     },
     storage::Batch,
@@ -38,7 +38,7 @@ impl Execution<'_> {
         let mut policies = Vec::new();
 
         if let Some(alias) = &grant.alias {
-            let identities = self
+            let identity_mount = self
                 .routed
                 .mounts
                 .in_namespace(&self.target.mount.namespace)
@@ -46,25 +46,33 @@ impl Execution<'_> {
                 .ok_or(ApiError::Internal(
                     "the identity mount is missing".to_owned(),
                 ))?;
-            let rows = MountRows::new(self.storage, identities).for_write();
-            let store = Transaction::new(&rows);
+            let mount_storage = MountStorage::new(self.storage, identity_mount).for_write();
+            let transaction = Transaction::new(&mount_storage);
             let core = self.routed.core;
             let accessor = &self.target.mount.accessor;
-            let resolved =
-                identity::resolve_grant_entity(&store, self.routed.now_ms, accessor, alias, grant)
-                    .await?;
+            let resolved = identity::resolve_grant_entity(
+                &transaction,
+                self.routed.now_ms,
+                accessor,
+                alias,
+                grant,
+            )
+            .await?;
 
             if let Some(entity_state) =
-                identity::effective_policies(&store, &resolved.entity_id).await?
+                identity::effective_policies(&transaction, &resolved.entity_id).await?
             {
                 if entity_state.entity.disabled {
                     return Err(ApiError::permission_denied());
                 }
                 if let Some(mfa_outcome) = self
-                    .enforce_mfa(&store, grant, &entity_state, batch)
+                    .enforce_mfa(&transaction, grant, &entity_state, batch)
                     .await?
                 {
-                    batch.append(core.login_batch(&rows, store.finish()).await?);
+                    batch.append(
+                        core.login_batch(&mount_storage, transaction.finish())
+                            .await?,
+                    );
                     return Ok((mfa_outcome, resolved.changed_rights));
                 }
                 policies = entity_state.policies;
@@ -73,7 +81,10 @@ impl Execution<'_> {
 
             entity_id = resolved.entity_id;
             changed_policies = resolved.changed_rights;
-            batch.append(core.login_batch(&rows, store.finish()).await?);
+            batch.append(
+                core.login_batch(&mount_storage, transaction.finish())
+                    .await?,
+            );
         }
 
         // Disabling the auth method concurrently revokes its tokens, and would miss this one.
@@ -81,7 +92,7 @@ impl Execution<'_> {
         let login = GrantedLogin {
             grant,
             mount: self.target.mount,
-            path: &self.routed.api.path,
+            path: &self.routed.request.path,
             entity_id,
             now_ms: self.routed.now_ms,
         };
@@ -92,7 +103,7 @@ impl Execution<'_> {
     /// Returns the outcome of a login whose required MFA credentials are missing or wrong, and `None` if the login may proceed.
     async fn enforce_mfa(
         &self,
-        store: &Transaction<'_>,
+        transaction: &Transaction<'_>,
         grant: &LoginGrant,
         entity_state: &identity::ResolvedIdentity,
         batch: &mut Batch,
@@ -102,7 +113,7 @@ impl Execution<'_> {
         let requirements = mfa::collect_mfa_constraints(
             (self.storage, self.routed.mounts),
             mount,
-            store,
+            transaction,
             entity_state,
             batch,
         )
@@ -112,17 +123,17 @@ impl Execution<'_> {
         }
 
         // Single-phase MFA: the credentials came with the login.
-        let credentials = &self.routed.api.mfa_credentials;
+        let credentials = &self.routed.request.mfa_credentials;
         if !credentials.is_empty() {
-            let verdict = identity::validate_mfa(
-                store,
+            let mfa_outcome = identity::validate_mfa(
+                transaction,
                 &requirements,
                 &entity_state.entity.id,
                 credentials,
                 now,
             )
             .await?;
-            return Ok(match verdict {
+            return Ok(match mfa_outcome {
                 MfaOutcome::Right => None,
                 MfaOutcome::Wrong(reason) => Some(LoginOutcome::Refused(reason)),
             });
@@ -132,11 +143,11 @@ impl Execution<'_> {
         let login = PendingMfaLogin {
             grant: grant.clone(),
             accessor: mount.accessor.clone(),
-            path: self.routed.api.path.clone(),
+            path: self.routed.request.path.clone(),
             entity_id: entity_state.entity.id.clone(),
             until: 0,
         };
-        let mfa_request_id = identity::store_pending_login(store, login, now).await?;
+        let mfa_request_id = identity::store_pending_login(transaction, login, now).await?;
         mfa::mfa_required_auth(&mfa_request_id, &requirements)
             .map(|auth| Some(LoginOutcome::MfaRequired(auth)))
     }

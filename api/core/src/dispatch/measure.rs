@@ -56,8 +56,8 @@ const LEASE_CREATION_METRIC: &str = "vault.secret.lease.creation";
 
 /// Marks the request as executed on this node, unless it is a follower's write, which may still be left to the leader.
 pub(super) fn record_routed(routed: &RoutedRequest<'_>) {
-    if !matches!(routed.mode, DispatchMode::Prepare) {
-        mark_handled(routed);
+    if !matches!(routed.mode, DispatchMode::PrepareOnFollower) {
+        mark_executed_here(routed);
     }
 }
 
@@ -69,13 +69,13 @@ pub(super) fn record_outcome(
     let Ok(RequestOutcome::Handled(response, committed)) = outcome else {
         return;
     };
-    if matches!(routed.mode, DispatchMode::Prepare) {
+    if matches!(routed.mode, DispatchMode::PrepareOnFollower) {
         if committed.is_none() {
             return;
         }
-        mark_handled(routed);
+        mark_executed_here(routed);
     }
-    if response.issued.is_some() || response.handler_response.lease.is_some() {
+    if response.issued_token.is_some() || response.handler_response.lease.is_some() {
         count_issued(routed, response);
     }
 }
@@ -89,25 +89,27 @@ pub(super) fn record_execution(
     started_at: Instant,
     issue_started_at: Instant,
 ) {
-    let RoutedRequest { api, mode, .. } = routed;
+    let RoutedRequest { request, mode, .. } = routed;
     let is_final = match outcome {
         Ok(RequestOutcome::Handled(_, Some(_))) => true,
         Err(ApiError::NotLeader | ApiError::NoLeader | ApiError::Overtaken) => false,
-        Ok(_) | Err(_) => !matches!(mode, DispatchMode::Prepare),
+        Ok(_) | Err(_) => !matches!(mode, DispatchMode::PrepareOnFollower),
     };
-    if !is_final || api.wants_help {
+    if !is_final || request.wants_help {
         return;
     }
 
     let elapsed = started_at.elapsed();
-    target.mount.record_request(api.operation, creates, elapsed);
+    target
+        .mount
+        .record_request(request.operation, creates, elapsed);
     let Ok(RequestOutcome::Handled(response, _)) = outcome else {
         return;
     };
-    if response.issued.is_some() {
+    if response.issued_token.is_some() {
         TOKEN_CREATE.record(issue_started_at.elapsed(), 1);
     }
-    if let Some(timer) = endpoint_timer(target, api.operation) {
+    if let Some(timer) = endpoint_timer(target, request.operation) {
         timer.record(elapsed, 1);
     }
 }
@@ -135,11 +137,11 @@ fn endpoint_timer(target: RouteTarget<'_>, operation: Operation) -> Option<&'sta
     })
 }
 
-fn mark_handled(routed: &RoutedRequest<'_>) {
+fn mark_executed_here(routed: &RoutedRequest<'_>) {
     let is_auth = routed.target.is_some_and(|target| target.mount.is_auth());
     let is_login = is_auth && routed.auth_requirement() == AuthRequirement::None;
     // Every attempt of a request sets the same value.
-    let _ = routed.api.label.is_login.set(is_login);
+    let _ = routed.request.shared.is_login.set(is_login);
 }
 
 fn count_issued(routed: &RoutedRequest<'_>, response: &PipelineResponse) {
@@ -154,7 +156,7 @@ fn count_issued(routed: &RoutedRequest<'_>, response: &PipelineResponse) {
     });
 
     // Routed by the token's path, not the request's: a login with MFA completes at `sys/mfa/validate`.
-    if let Some(entry) = response.issued.as_ref().map(|issued| &issued.entry)
+    if let Some(entry) = response.issued_token.as_ref().map(|issued| &issued.entry)
         && let Some((mount, _)) = routed.mounts.route(&entry.path)
     {
         counter!(TOKEN_CREATION_METRIC,

@@ -54,7 +54,7 @@ pub(crate) use self::{
     limit::enforce_rate_limit,
     outcome::{FinalResponse, Replay},
     request::{ApiRequest, DispatchMode},
-    route::{EndpointFacts, endpoint_facts},
+    route::{EndpointProperties, endpoint_properties},
 };
 use crate::{message::error::ApiError, state::core::Core, sys::LocalNode};
 
@@ -65,18 +65,18 @@ use crate::{message::error::ApiError, state::core::Core, sys::LocalNode};
 pub(crate) async fn execute(
     node: &Arc<dyn LocalNode>,
     core: &Arc<Core>,
-    api: &ApiRequest,
+    request: &ApiRequest,
     mode: DispatchMode<'_>,
 ) -> Result<FinalResponse, ApiError> {
-    let on_secondary = secondary::is_dr_secondary(core, api).await?;
-    let resolved = route::resolve(core, api, on_secondary).await?;
-    let routed = resolved.route(node, core, api, mode)?;
+    let on_secondary = secondary::is_dr_secondary(core, request).await?;
+    let resolved = route::resolve(core, request, on_secondary).await?;
+    let routed = resolved.route(node, core, request, mode)?;
     measure::record_routed(&routed);
 
-    let timing = measure::CHECK_TOKEN.start();
+    let timer_guard = measure::CHECK_TOKEN.start();
     let authenticated = authenticate(&routed).await?;
     let decision = authorize(&authenticated).await?;
-    drop(timing);
+    drop(timer_guard);
     let authorized = match decision {
         AuthorizationDecision::Allowed(authorized) => authorized,
         AuthorizationDecision::Refused(refused) => {
@@ -92,7 +92,7 @@ pub(crate) async fn execute(
     };
     // Rerouted before the response record, which is left to the node that executes the request.
     let outcome = match outcome {
-        Err(error) => Err(failover::reroute_on_hsm_error(&**node, api, error).await),
+        Err(error) => Err(failover::reroute_on_hsm_error(&**node, request, error).await),
         Ok(outcome) => Ok(outcome),
     };
     audited.finish(outcome).await
@@ -106,8 +106,8 @@ async fn handle_and_commit(
     let started_at = Instant::now();
     let authorized = audited.authorized;
     let token_use = TokenUse::begin(authorized.routed, authorized.caller, target).await?;
-    let guarded = handle::guarded_storage(audited)?;
-    let execution = Execution::new(audited, target, &token_use, guarded.as_ref());
+    let read_set_storage = handle::storage_with_read_set(audited)?;
+    let execution = Execution::new(audited, target, &token_use, read_set_storage.as_ref());
 
     let mut issue_started_at = started_at;
     let handled = execution.handle().await;
@@ -145,7 +145,7 @@ async fn handle_and_commit(
         routed.core.request_sweep();
     }
 
-    if token_use.is_last()
+    if token_use.took_last_use()
         && let Some(replay_record) = commit::last_use_replay_record(routed, &outcome)
     {
         Box::pin(token_use.remove_token(routed, &replay_record)).await;

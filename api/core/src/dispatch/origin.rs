@@ -3,7 +3,7 @@
 use super::handle::Execution;
 use crate::{
     message::error::ApiError,
-    state::wrapped::{self, ResponseOrigin},
+    state::response_wrapping::{self, ResponseOrigin},
     storage::Layer,
     sys::HandlerEffects,
 };
@@ -16,15 +16,15 @@ impl Execution<'_> {
     ) -> Result<ResponseOrigin, ApiError> {
         let mount = self.target.mount;
         let mounts = self.routed.mounts;
-        if let Some(origin) = effects.origin.take() {
+        if let Some(origin) = effects.response_origin.take() {
             return Ok(origin);
         }
         if mount.kind == "cubbyhole"
             && let Some(caller) = self.caller
-            && wrapped::is_wrapping_token(&caller.cached_token.entry)
+            && response_wrapping::is_wrapping_token(&caller.cached_token.entry)
         {
             let entry = &caller.cached_token.entry;
-            let path = wrapped::response_path(self.storage, mount, entry);
+            let path = response_wrapping::response_path(self.storage, mount, entry);
             return Ok(Box::pin(ResponseOrigin::for_wrapped_response(
                 self.storage,
                 mounts,
@@ -34,7 +34,7 @@ impl Execution<'_> {
             .await?);
         }
 
-        let origin_mount = match effects.issued.as_ref().map(|issued| &issued.entry) {
+        let origin_mount = match effects.issued_token.as_ref().map(|issued| &issued.entry) {
             // The token store has no seal wrap, but root tokens always do.
             Some(entry) if entry.is_root() => mounts.route("sys/"),
             // A login that is completed at `sys/mfa/validate` originates from its auth method.
@@ -48,13 +48,13 @@ impl Execution<'_> {
     }
 
     /// The layer of the response that is stored for a retry. The frequent writes that return only metadata need no HSM call for it, because that metadata is itself stored without seal wrap. `is_response_wrapped` means that the response holds a wrapping token.
-    pub(super) fn replay_layer(&self, origin: &ResponseOrigin, is_wrapped: bool) -> Layer {
+    pub(super) fn replay_layer(&self, origin: &ResponseOrigin, is_response_wrapped: bool) -> Layer {
         let is_metadata = match self.target.mount.kind.as_str() {
-            "kv" | "generic" => self.routed.api.operation.is_write(),
+            "kv" | "generic" => self.routed.request.operation.is_write(),
             "system" => self.target.relative_path.starts_with("leases/"),
             _ => false,
         };
-        if is_metadata && !is_wrapped {
+        if is_metadata && !is_response_wrapped {
             Layer::Barrier
         } else {
             origin.layer

@@ -23,7 +23,7 @@ pub(super) enum RequestOutcome {
 /// A handler's response, with what the pipeline has added.
 pub(super) struct PipelineResponse {
     pub(super) handler_response: Response,
-    pub(super) issued: Option<Box<IssuedToken>>,
+    pub(super) issued_token: Option<Box<IssuedToken>>,
     /// The wrapping token that is returned in its place.
     pub(super) wrap_info: Option<Box<WrapInfo>>,
 }
@@ -56,7 +56,10 @@ impl PipelineResponse {
     }
 
     /// Like [`Self::render`] for a response that was not committed, but moves large data instead of copying it.
-    pub(super) fn take_final(&mut self, request_id: &RequestId) -> Result<FinalResponse, ApiError> {
+    pub(super) fn take_final_response(
+        &mut self,
+        request_id: &RequestId,
+    ) -> Result<FinalResponse, ApiError> {
         let id = request_id.to_string();
         let rendered = if self.handler_response.refusal.is_some() || self.wrap_info.is_some() {
             self.render(&id)?

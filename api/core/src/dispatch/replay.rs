@@ -57,7 +57,7 @@ impl Replay {
 
         let body = parse_body_fields(&body);
         let has = |name: &str| body.get(name).is_some_and(|value| !value.is_null());
-        if routed.api.wrap_ttl.is_some() && (has("data") || has("auth")) {
+        if routed.request.wrap_ttl.is_some() && (has("data") || has("auth")) {
             let reason = "a request with this X-Strongroom-Request-Id was executed without \
                           response wrapping";
             return Ok(Some(ApiError::bad_request(reason)));
@@ -85,7 +85,7 @@ impl Replay {
 
 /// Whether the request is to `sys/wrapping/unwrap`, which must return a response only once.
 pub(super) fn is_unwrap(routed: &RoutedRequest<'_>) -> bool {
-    routed.namespace.local_path(&routed.api.path) == "sys/wrapping/unwrap"
+    routed.namespace.local_path(&routed.request.path) == "sys/wrapping/unwrap"
 }
 
 /// Encodes `response` as it is committed for a retry.
@@ -93,7 +93,7 @@ pub(super) fn to_replay_record(
     response: &mut HttpResponse,
     routed: &RoutedRequest<'_>,
 ) -> Zeroizing<Vec<u8>> {
-    if !routed.api.has_client_request_id || response.body.is_empty() {
+    if !routed.request.has_client_request_id || response.body.is_empty() {
         return response.to_idempotency_record();
     }
     response.set_header(COMMITTED_AT.clone(), (routed.now_ms / 1000).into());

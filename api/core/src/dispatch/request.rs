@@ -13,7 +13,7 @@ use crate::{
     message::{
         client::{Certificates, ClientAddr},
         error::ApiError,
-        label::RequestLabel,
+        request_state::SharedRequestState,
         upload::UploadBody,
     },
     ports::RequestId,
@@ -55,7 +55,7 @@ pub(crate) struct ApiRequest {
     /// `X-Vault-No-Request-Forwarding: true`.
     pub(crate) no_forwarding: bool,
     /// The client's listener accepts recovery shares in place of a token, for the operation at this path.
-    pub(crate) shares_suffice: bool,
+    pub(crate) accepts_shares_without_token: bool,
     /// The client has set `X-Strongroom-Request-Id`, so that it can retry safely.
     pub(crate) has_client_request_id: bool,
     /// The node that received the request from the client has sent it to a leader before, and does not know the outcome.
@@ -63,7 +63,7 @@ pub(crate) struct ApiRequest {
     /// Identifies the request in the Raft log and in the response.
     pub(crate) request_id: RequestId,
     pub(crate) deadline: Instant,
-    pub(crate) label: Arc<RequestLabel>,
+    pub(crate) shared: Arc<SharedRequestState>,
 }
 
 impl ApiRequest {
@@ -79,7 +79,7 @@ pub(crate) enum DispatchMode<'a> {
     /// Execute it. Only the leader can commit what it changes.
     Execute,
     /// Execute it on a follower and send only the command to the leader. After any error, the leader decides again.
-    Prepare,
+    PrepareOnFollower,
     /// Return the response that was committed under its ID.
     Replay(&'a Replay),
     /// Audit it as refused with this error. Admission has rejected it, so its body was not read.

@@ -24,11 +24,11 @@ const DR_TOKEN_FIELD: &str = "dr_operation_token";
 
 /// The properties of an endpoint that are needed before the request is executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct EndpointFacts {
+pub(crate) struct EndpointProperties {
     pub(crate) auth: AuthRequirement,
     pub(crate) placement: Placement,
     pub(crate) read_only: bool,
-    pub(crate) is_retryable: bool,
+    pub(crate) is_idempotent: bool,
     pub(crate) takes_raw_body: bool,
     pub(crate) supports_head: bool,
     pub(crate) changes_mounts: bool,
@@ -38,14 +38,14 @@ pub(crate) struct EndpointFacts {
     pub(crate) reads_credentials: bool,
 }
 
-impl EndpointFacts {
+impl EndpointProperties {
     fn from_row(row: Option<&Row>, operation: Operation) -> Self {
         match row {
             Some(row) => Self {
                 auth: row.auth,
                 placement: row.placement,
                 read_only: row.only_reads,
-                is_retryable: row.may_be_repeated,
+                is_idempotent: row.may_be_repeated,
                 takes_raw_body: row.takes_bytes,
                 supports_head: row.answers_head,
                 changes_mounts: row.changes_mounts,
@@ -62,7 +62,7 @@ impl EndpointFacts {
                 auth: AuthRequirement::Capability,
                 placement: Placement::AnyNode,
                 read_only: !operation.is_write(),
-                is_retryable: true,
+                is_idempotent: true,
                 takes_raw_body: false,
                 supports_head: false,
                 changes_mounts: false,
@@ -74,11 +74,11 @@ impl EndpointFacts {
 }
 
 /// The properties of the endpoint at `path`, according to this node's cached mount table. Without `core` (on a sealed node), only `sys/` is found.
-pub(crate) fn endpoint_facts(
+pub(crate) fn endpoint_properties(
     core: Option<&Core>,
     operation: Operation,
     path: &str,
-) -> EndpointFacts {
+) -> EndpointProperties {
     if let Some(relative_path) = path.strip_prefix("sys/") {
         let row = sys::TABLE.row(operation, relative_path).ok();
         // On a node-local path, this node also rejects unsupported operations itself, instead of forwarding them.
@@ -89,24 +89,24 @@ pub(crate) fn endpoint_facts(
         };
         let row =
             row.or_else(|| other_operations().find(|row| row.placement == Placement::ThisNode));
-        return EndpointFacts::from_row(row, operation);
+        return EndpointProperties::from_row(row, operation);
     }
 
     let mounts = core.map(|core| core.mounts().cached());
     let Some((mount, relative_path)) = mounts.as_ref().and_then(|table| table.route(path)) else {
-        return EndpointFacts {
+        return EndpointProperties {
             // It may be a login to an auth method that is not in this node's table yet.
             reads_credentials: path.contains(AUTH_PREFIX) && path.contains("/login"),
-            ..EndpointFacts::from_row(None, operation)
+            ..EndpointProperties::from_row(None, operation)
         };
     };
     let relative_path =
         trim_trailing_slash(mount, operation, relative_path).unwrap_or(relative_path);
     let table = MountEndpoints::for_mount(mount);
     let row = table.and_then(|table| table.row(operation, relative_path).ok());
-    EndpointFacts {
+    EndpointProperties {
         is_engine: matches!(table, Some(MountEndpoints::Engine(_))),
-        ..EndpointFacts::from_row(row, operation)
+        ..EndpointProperties::from_row(row, operation)
     }
 }
 
@@ -120,41 +120,41 @@ fn trim_trailing_slash<'p>(mount: &Mount, operation: Operation, path: &'p str) -
 }
 
 /// The request after [`trim_trailing_slash`], which is then what policies and audit devices see. `None` if nothing is trimmed.
-fn trimmed_request(mounts: &MountTable, api: &ApiRequest) -> Option<Box<ApiRequest>> {
-    if !api.path.ends_with('/') {
+fn trimmed_request(mounts: &MountTable, request: &ApiRequest) -> Option<Box<ApiRequest>> {
+    if !request.path.ends_with('/') {
         return None;
     }
-    let (mount, relative_path) = mounts.route(&api.path)?;
+    let (mount, relative_path) = mounts.route(&request.path)?;
     let path = [
         &mount.path,
-        trim_trailing_slash(mount, api.operation, relative_path)?,
+        trim_trailing_slash(mount, request.operation, relative_path)?,
     ]
     .concat();
     Some(Box::new(ApiRequest {
         path,
-        ..api.clone()
+        ..request.clone()
     }))
 }
 
 /// The request with [`DR_TOKEN_FIELD`] as its token, which is what policies, handlers and audit devices then see. `None` without the field.
-fn with_token_from_field(api: &ApiRequest) -> Option<Box<ApiRequest>> {
-    let field = api.fields.get(DR_TOKEN_FIELD)?;
+fn with_token_from_field(request: &ApiRequest) -> Option<Box<ApiRequest>> {
+    let field = request.fields.get(DR_TOKEN_FIELD)?;
     let token = field
         .as_str()
         .map(encoding::trimmed)
-        .filter(|token| !token.is_empty() && api.operation.has_body())
+        .filter(|token| !token.is_empty() && request.operation.has_body())
         .map(|token| Zeroizing::new(token.to_owned()));
-    let other_fields: Map<String, Value> = api
+    let other_fields: Map<String, Value> = request
         .fields
         .iter()
         .filter(|(name, _)| *name != DR_TOKEN_FIELD)
         .map(|(name, value)| (name.clone(), value.clone()))
         .collect();
     Some(Box::new(ApiRequest {
-        token: token.or_else(|| api.token.clone()),
+        token: token.or_else(|| request.token.clone()),
         cached_token: None,
         fields: RequestFields::from(other_fields),
-        ..api.clone()
+        ..request.clone()
     }))
 }
 
@@ -163,7 +163,7 @@ pub(super) struct ResolvedRequest {
     mounts: Arc<MountTable>,
     /// The request, if its path was trimmed, its token is in a field, or it belongs to the namespace of a token or lease.
     rewritten: Option<Box<ApiRequest>>,
-    on_secondary: bool,
+    is_dr_secondary: bool,
 }
 
 /// The mount and endpoint that serve a request.
@@ -181,14 +181,14 @@ pub(super) struct RouteTarget<'a> {
 pub(super) struct RoutedRequest<'a> {
     pub(super) node: &'a Arc<dyn LocalNode>,
     pub(super) core: &'a Arc<Core>,
-    pub(super) api: &'a ApiRequest,
+    pub(super) request: &'a ApiRequest,
     pub(super) mode: DispatchMode<'a>,
     pub(super) now_ms: u64,
     pub(super) mounts: &'a MountTable,
     pub(super) namespace: &'a Namespace,
     pub(super) target: Option<RouteTarget<'a>>,
     /// The cluster is a DR secondary.
-    pub(super) on_secondary: bool,
+    pub(super) is_dr_secondary: bool,
     /// The mount of the path, even if this version cannot serve it.
     mount: Option<&'a Mount>,
 }
@@ -196,32 +196,32 @@ pub(super) struct RoutedRequest<'a> {
 /// Reads the mount table, brings the audit devices up to date, and rewrites the request if necessary.
 pub(super) async fn resolve(
     core: &Core,
-    api: &ApiRequest,
-    on_secondary: bool,
+    request: &ApiRequest,
+    is_dr_secondary: bool,
 ) -> Result<ResolvedRequest, ApiError> {
     let mounts = core.mounts().current(core.storage()).await?;
     // `audit` is a pair of log index and audit table.
     core.audit().apply_table(mounts.audit.0, &mounts.audit.1);
-    if on_secondary {
-        let rewritten = with_token_from_field(api);
+    if is_dr_secondary {
+        let rewritten = with_token_from_field(request);
         return Ok(ResolvedRequest {
             mounts,
             rewritten,
-            on_secondary,
+            is_dr_secondary,
         });
     }
 
-    let trimmed = trimmed_request(&mounts, api);
-    let api = trimmed.as_deref().unwrap_or(api);
+    let trimmed = trimmed_request(&mounts, request);
+    let request = trimmed.as_deref().unwrap_or(request);
     let mut rewritten = None;
     if !mounts.namespaces.is_empty()
-        && let Some((mount, relative_path)) = mounts.route(&api.path)
+        && let Some((mount, relative_path)) = mounts.route(&request.path)
         && boundary::may_change_namespace(&mounts, mount)
     {
         rewritten = Box::pin(boundary::move_to_owning_namespace(
             core,
             &mounts,
-            api,
+            request,
             (mount, relative_path),
         ))
         .await?;
@@ -230,7 +230,7 @@ pub(super) async fn resolve(
     Ok(ResolvedRequest {
         mounts,
         rewritten,
-        on_secondary,
+        is_dr_secondary,
     })
 }
 
@@ -243,14 +243,14 @@ impl ResolvedRequest {
         &'a self,
         node: &'a Arc<dyn LocalNode>,
         core: &'a Arc<Core>,
-        api: &'a ApiRequest,
+        request: &'a ApiRequest,
         mode: DispatchMode<'a>,
     ) -> Result<RoutedRequest<'a>, ApiError> {
         let mounts = &*self.mounts;
-        let api = self.rewritten.as_deref().unwrap_or(api);
-        let route = mounts.route(&api.path);
+        let request = self.rewritten.as_deref().unwrap_or(request);
+        let route = mounts.route(&request.path);
         let namespace = route.map_or_else(
-            || mounts.namespace_of(&api.path),
+            || mounts.namespace_of(&request.path),
             |(mount, _)| &mount.namespace,
         );
         // As in Vault, a mount is tainted while it is being disabled.
@@ -261,12 +261,12 @@ impl ResolvedRequest {
                 mount,
                 table,
                 relative_path,
-                row: table.row(api.operation, relative_path).ok(),
+                row: table.row(request.operation, relative_path).ok(),
             })
         });
 
         let level = core.storage().feature_level();
-        if matches!(mode, DispatchMode::Prepare)
+        if matches!(mode, DispatchMode::PrepareOnFollower)
             && !target.is_some_and(|candidate| candidate.runs_on_follower(level))
         {
             return Err(ApiError::NotLeader);
@@ -275,13 +275,13 @@ impl ResolvedRequest {
         Ok(RoutedRequest {
             node,
             core,
-            api,
+            request,
             mode,
             now_ms: node.now_ms(),
             mounts,
             namespace,
             target,
-            on_secondary: self.on_secondary,
+            is_dr_secondary: self.is_dr_secondary,
             mount: route.map(|(mount, _)| &**mount),
         })
     }
@@ -319,6 +319,6 @@ impl RoutedRequest<'_> {
         // An unsupported mount does not return 404, which clients take for a secret that does not exist.
         let unsupported = self.mount.and_then(|mount| mount.check_supported().err());
         unsupported
-            .unwrap_or_else(|| sys::no_handler_error(self.namespace.local_path(&self.api.path)))
+            .unwrap_or_else(|| sys::no_handler_error(self.namespace.local_path(&self.request.path)))
     }
 }

@@ -88,7 +88,7 @@ pub(crate) enum SecondaryAccess {
 }
 
 /// Classifies an endpoint. `path` is the full path, so nothing in a child namespace is served.
-pub(crate) fn access(operation: Operation, path: &str) -> SecondaryAccess {
+pub(crate) fn endpoint_access(operation: Operation, path: &str) -> SecondaryAccess {
     let relative_path = path.strip_prefix("sys/");
     let Some(row) =
         relative_path.and_then(|relative_path| sys::TABLE.row(operation, relative_path).ok())
@@ -111,7 +111,7 @@ pub(crate) fn disabled_error() -> ApiError {
 }
 
 /// Whether the cluster is a secondary according to this node's applied state.
-pub(super) async fn is_dr_secondary(core: &Core, api: &ApiRequest) -> Result<bool, ApiError> {
+pub(super) async fn is_dr_secondary(core: &Core, request: &ApiRequest) -> Result<bool, ApiError> {
     let barrier = core.storage().barrier();
     if barrier.dr_role().mode == DrMode::Disabled {
         return Ok(false);
@@ -119,7 +119,7 @@ pub(super) async fn is_dr_secondary(core: &Core, api: &ApiRequest) -> Result<boo
     // A primary's node that cannot decrypt a new keyring must still report metrics, step down and seal.
     if let Err(error) = barrier.catch_up().await
         && (barrier.dr_role().is_secondary()
-            || access(api.operation, &api.path) == SecondaryAccess::Disabled)
+            || endpoint_access(request.operation, &request.path) == SecondaryAccess::Disabled)
     {
         return Err(error.into());
     }
@@ -128,12 +128,12 @@ pub(super) async fn is_dr_secondary(core: &Core, api: &ApiRequest) -> Result<boo
 
 /// The reason to refuse the request before its token is looked up, if there is one.
 pub(super) fn refusal(routed: &RoutedRequest<'_>) -> Option<ApiError> {
-    let api = routed.api;
-    if !routed.on_secondary {
+    let request = routed.request;
+    if !routed.is_dr_secondary {
         None
-    } else if access(api.operation, &api.path) == SecondaryAccess::Disabled {
+    } else if endpoint_access(request.operation, &request.path) == SecondaryAccess::Disabled {
         Some(disabled_error())
-    } else if api.wrap_ttl.is_some() {
+    } else if request.wrap_ttl.is_some() {
         Some(ApiError::BadRequest(format!(
             "{DISABLED_ON_SECONDARY}: responses cannot be wrapped"
         )))
@@ -178,7 +178,7 @@ pub(super) fn not_an_operator_error() -> ApiError {
 
 /// Names the cause if `error` is that no audit device works. A secondary's operator can neither list the devices nor change them.
 pub(super) fn explain_audit_failure(routed: &RoutedRequest<'_>, error: ApiError) -> ApiError {
-    if !routed.on_secondary || error != ApiError::from(AuditError) {
+    if !routed.is_dr_secondary || error != ApiError::from(AuditError) {
         return error;
     }
     ApiError::Refused(format!(
@@ -193,7 +193,12 @@ pub(super) fn effective_capabilities(
     routed: &RoutedRequest<'_>,
     granted: Capabilities,
 ) -> Capabilities {
-    if routed.on_secondary && routed.api.path.starts_with("sys/replication/dr/secondary/") {
+    if routed.is_dr_secondary
+        && routed
+            .request
+            .path
+            .starts_with("sys/replication/dr/secondary/")
+    {
         granted.union(Capabilities::SUDO)
     } else {
         granted

@@ -30,7 +30,7 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether a request consumes a use of its token, and in which command.
 pub(super) enum TokenUse<'a> {
-    Free,
+    NotConsumed,
     /// One use, in the request's command.
     Pending(&'a AuthenticatedCaller),
     /// One use, which is committed. The caller's entry is as it was before, with the log index of the use.
@@ -47,7 +47,7 @@ pub(super) fn consumes_use(
         && match routed.auth_requirement() {
             AuthRequirement::Capability | AuthRequirement::Sudo => true,
             AuthRequirement::AnyToken | AuthRequirement::Optional => {
-                routed.api.operation.is_write()
+                routed.request.operation.is_write()
             }
             AuthRequirement::None | AuthRequirement::ValidIfPresent => false,
         }
@@ -61,7 +61,7 @@ impl<'a> TokenUse<'a> {
     ) -> Self {
         match caller {
             Some(caller) if consumes_use(routed, Some(caller)) => Self::Pending(caller),
-            Some(_) | None => Self::Free,
+            Some(_) | None => Self::NotConsumed,
         }
     }
 
@@ -80,7 +80,7 @@ impl<'a> TokenUse<'a> {
                     effective_policies,
                 })))
             }
-            other @ (Self::Free | Self::Pending(_) | Self::Committed(_)) => Ok(other),
+            other @ (Self::NotConsumed | Self::Pending(_) | Self::Committed(_)) => Ok(other),
         }
     }
 
@@ -92,7 +92,7 @@ impl<'a> TokenUse<'a> {
     pub(super) fn caller_after_commit(&self) -> Option<&AuthenticatedCaller> {
         match self {
             Self::Committed(caller) => Some(caller),
-            Self::Free | Self::Pending(_) => None,
+            Self::NotConsumed | Self::Pending(_) => None,
         }
     }
 
@@ -114,7 +114,7 @@ impl<'a> TokenUse<'a> {
     }
 
     /// Whether the last use was taken, so that the token is still to be removed.
-    pub(super) fn is_last(&self) -> bool {
+    pub(super) fn took_last_use(&self) -> bool {
         self.caller_after_commit()
             .is_some_and(|caller| caller.cached_token.entry.num_uses == 1)
     }
@@ -130,7 +130,7 @@ impl<'a> TokenUse<'a> {
             token::revoke(&storage, &cached_token.id, &cached_token.entry, &mut batch).await?;
             let id = match replay_record {
                 [] => RequestId::random(),
-                _ => routed.api.request_id.clone(),
+                _ => routed.request.request_id.clone(),
             };
             let deadline = Instant::now() + REMOVAL_TIMEOUT;
             let layer = routed
@@ -154,21 +154,23 @@ pub(super) fn storage_from_any_node(routed: &RoutedRequest<'_>) -> Storage {
 
 /// The request IDs under which the use is committed. They stay the same when the request is executed again, and differ from its own ID, so a use does not count as its command.
 fn use_request_ids(routed: &RoutedRequest<'_>) -> impl Iterator<Item = RequestId> + use<> {
-    let api = routed.api;
-    let first_id = api.label.id.get();
+    let request = routed.request;
+    let first_id = request.shared.id.get();
     let first_id = first_id
-        .map(|id| RequestId::new(*id, api.request_id.first_seen_index()).derive_step("use"));
+        .map(|id| RequestId::new(*id, request.request_id.first_seen_index()).derive_step("use"));
     iter::successors(first_id, |id| Some(id.derive_retry())).take(MAX_USE_ATTEMPTS)
 }
 
 /// Whether an earlier attempt at this request has committed its use.
 pub(super) async fn is_use_committed(routed: &RoutedRequest<'_>) -> Result<bool, ApiError> {
-    if routed.api.label.has_used_token.load(Ordering::Relaxed) {
+    if routed.request.shared.has_used_token.load(Ordering::Relaxed) {
         return Ok(true);
     }
     for id in use_request_ids(routed) {
         match routed.core.storage().idempotency_record(&id).await? {
-            Some(IdempotencyRecord::Applied { index, .. }) if routed.api.is_own_command(index) => {
+            Some(IdempotencyRecord::Applied { index, .. })
+                if routed.request.is_own_command(index) =>
+            {
                 return Ok(true);
             }
             Some(IdempotencyRecord::Applied { .. } | IdempotencyRecord::CheckFailed) => {}
@@ -180,21 +182,21 @@ pub(super) async fn is_use_committed(routed: &RoutedRequest<'_>) -> Result<bool,
 
 /// Commits one use, and returns the token as it was before.
 async fn commit_use(routed: &RoutedRequest<'_>) -> Result<token::CachedToken, ApiError> {
-    let RoutedRequest { core, api, .. } = *routed;
+    let RoutedRequest { core, request, .. } = *routed;
     let storage = storage_from_any_node(routed);
     let current_token = async || {
-        let token = api.token.as_ref().ok_or(ApiError::Denied)?;
+        let token = request.token.as_ref().ok_or(ApiError::Denied)?;
         let looked_up = core.tokens().lookup(core.storage(), token).await?;
         looked_up.ok_or_else(invalid_token)
     };
 
-    let has_used_token = &api.label.has_used_token;
+    let has_used_token = &request.shared.has_used_token;
     if is_use_committed(routed).await? {
         has_used_token.store(true, Ordering::Relaxed);
         return Ok(current_token().await?.before_use());
     }
 
-    let deadline = api.deadline.min(Instant::now() + USE_TIMEOUT);
+    let deadline = request.deadline.min(Instant::now() + USE_TIMEOUT);
     let permit = tokio::time::timeout_at(deadline.into(), core.token_use_lock()).await;
     let _permit = permit.map_err(|_| StoreError::Busy)?;
 
@@ -210,8 +212,8 @@ async fn commit_use(routed: &RoutedRequest<'_>) -> Result<token::CachedToken, Ap
         let mut batch = Batch::default();
         token::uses::reserve(storage.barrier(), &cached_token, routed.now_ms, &mut batch)?;
         match storage.commit_with(batch, &id, &[], deadline).await {
-            Ok((mod_index, first_response))
-                if first_response.is_none() || api.is_own_command(mod_index) =>
+            Ok((mod_index, original_response))
+                if original_response.is_none() || request.is_own_command(mod_index) =>
             {
                 has_used_token.store(true, Ordering::Relaxed);
                 return Ok(token::CachedToken {

@@ -30,7 +30,7 @@ const REPLAYED_WARNING: &str =
 /// The request that the records describe.
 #[derive(Clone, Copy)]
 pub(super) struct AuditSubject<'a> {
-    pub(super) api: &'a ApiRequest,
+    pub(super) request: &'a ApiRequest,
     pub(super) namespace: &'a Namespace,
     pub(super) mount: Option<&'a mounts::Mount>,
     pub(super) caller: Option<&'a AuthenticatedCaller>,
@@ -49,7 +49,7 @@ pub(super) struct AuditTrail<'a> {
     auth_key: Option<AuthKey>,
     request_record: OnceLock<LoggedRequest>,
     /// Set by [`AuditTrail::unauthenticated`]: how many such requests before this one were not recorded.
-    suppressed: Option<u64>,
+    suppressed_count: Option<u64>,
     /// See [`AuditTrail::abbreviated`].
     is_abbreviated: bool,
 }
@@ -84,7 +84,7 @@ impl<'a> AuditTrail<'a> {
         Some(Self {
             audit,
             subject,
-            id: subject.api.request_id.to_string(),
+            id: subject.request.request_id.to_string(),
             policies: subject.caller.map(all_policies).unwrap_or_default(),
             auth_key: subject.caller.map(|caller| {
                 let token = &caller.cached_token;
@@ -92,7 +92,7 @@ impl<'a> AuditTrail<'a> {
                 (token.id.clone(), token.mod_index, policy_version)
             }),
             request_record: OnceLock::new(),
-            suppressed: None,
+            suppressed_count: None,
             is_abbreviated: false,
         })
     }
@@ -102,7 +102,9 @@ impl<'a> AuditTrail<'a> {
         let trail = Self::new(core.audit(), subject)?;
         let budget = core.audit_budget();
         Some(Self {
-            suppressed: Some(budget.try_acquire(subject.api.client.ip(), subject.now_ms)?),
+            suppressed_count: Some(
+                budget.try_acquire(subject.request.client.ip(), subject.now_ms)?,
+            ),
             ..trail.abbreviated()
         })
     }
@@ -117,8 +119,8 @@ impl<'a> AuditTrail<'a> {
 
     fn base_record(&self) -> AuditRecord<'_> {
         let subject = &self.subject;
-        let api = subject.api;
-        let token = api.token.as_ref().map_or("", |token| token.as_str());
+        let request = subject.request;
+        let token = request.token.as_ref().map_or("", |token| token.as_str());
         let auth = subject.caller.map(|caller| {
             let entry = &caller.cached_token.entry;
             AuditAuth {
@@ -142,7 +144,7 @@ impl<'a> AuditTrail<'a> {
         let mount = subject.mount.map(|mount| AuditMount {
             path: &mount.path,
             kind: &mount.kind,
-            is_versioned: mount.is_versioned(),
+            is_versioned: mount.is_kv_v2(),
             accessor: &mount.accessor,
             version: mounts::ENGINE_VERSION,
             plain_request_keys: &mount.config.audit_non_hmac_request_keys,
@@ -152,18 +154,18 @@ impl<'a> AuditTrail<'a> {
         let mut record = AuditRecord {
             time_ms: subject.now_ms,
             id: &self.id,
-            operation: if api.wants_help {
+            operation: if request.wants_help {
                 "help"
             } else {
-                operation(api.operation, subject.creates)
+                operation(request.operation, subject.creates)
             },
-            path: subject.namespace.local_path(&api.path),
+            path: subject.namespace.local_path(&request.path),
             namespace: subject.namespace.path(),
             namespace_id: subject.namespace.id(),
-            fields: Some(&api.fields),
-            headers: Some(&api.headers),
-            client: Some(SocketAddr::new(api.client.ip(), 0)),
-            wrap_ttl: api.wrap_ttl.unwrap_or_default(),
+            fields: Some(&request.fields),
+            headers: Some(&request.headers),
+            client: Some(SocketAddr::new(request.client.ip(), 0)),
+            wrap_ttl: request.wrap_ttl.unwrap_or_default(),
             client_token: token,
             auth,
             auth_key: self.auth_key.as_ref(),
@@ -172,13 +174,15 @@ impl<'a> AuditTrail<'a> {
         };
 
         if self.is_abbreviated {
-            let header_bytes: usize = api.headers.values().map(|value| value.len()).sum();
+            let header_bytes: usize = request.headers.values().map(|value| value.len()).sum();
             if header_bytes > MAX_UNAUTHENTICATED_BYTES {
                 record.headers = None;
             }
             record.path = truncate_unauthenticated(record.path);
             record.client_token = truncate_unauthenticated(token);
-            if recorded_len(&api.fields) > MAX_UNAUTHENTICATED_BYTES || self.suppressed.is_some() {
+            if recorded_len(&request.fields) > MAX_UNAUTHENTICATED_BYTES
+                || self.suppressed_count.is_some()
+            {
                 record.fields = None;
             }
         }
@@ -194,7 +198,7 @@ impl<'a> AuditTrail<'a> {
     /// Only queues the request record. The caller waits for it before it responds.
     pub(super) async fn queue_request(&self, refusal: Option<&ApiError>) -> QueuedAuditRecord {
         let mut error = refusal.map_or_else(String::new, |error| self.error_text(error));
-        if let Some(count @ 1..) = self.suppressed {
+        if let Some(count @ 1..) = self.suppressed_count {
             error +=
                 &format!(" ({count} earlier requests without a valid token were not recorded)");
         }
@@ -234,7 +238,7 @@ impl<'a> AuditTrail<'a> {
 
     /// Writes the record of a handler's response.
     pub(super) async fn log_response(&self, response: &PipelineResponse) -> Result<(), ApiError> {
-        let auth = response.issued.as_deref().map(|issued| AuditAuth {
+        let auth = response.issued_token.as_deref().map(|issued| AuditAuth {
             client_token: &issued.token,
             accessor: &issued.entry.accessor,
             display_name: &issued.entry.display_name,

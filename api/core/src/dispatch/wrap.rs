@@ -10,8 +10,8 @@ use crate::{
         response::{self, WrapInfo},
     },
     state::{
+        response_wrapping::{self, ResponseOrigin},
         token,
-        wrapped::{self, ResponseOrigin},
     },
     storage::Batch,
     sys::{self, HandlerEffects},
@@ -21,7 +21,7 @@ impl Execution<'_> {
     /// Wraps the response, if the client has requested that and the response has data or a token.
     pub(super) fn wrap_response(
         &self,
-        api_response: &Response,
+        handler_response: &Response,
         origin: &ResponseOrigin,
         effects: &mut HandlerEffects,
         batch: &mut Batch,
@@ -41,21 +41,21 @@ impl Execution<'_> {
             return Ok(Some(wrapped));
         }
 
-        let Some(ttl) = self.routed.api.wrap_ttl else {
+        let Some(ttl) = self.routed.request.wrap_ttl else {
             return Ok(None);
         };
-        if api_response.data.is_none() && api_response.auth.is_none() {
+        if handler_response.data.is_none() && handler_response.auth.is_none() {
             return Ok(None);
         }
-        if matches!(api_response.envelope, Envelope::Raw(_)) {
+        if matches!(handler_response.envelope, Envelope::Raw(_)) {
             return Err(ApiError::bad_request("this response cannot be wrapped"));
         }
 
         let rendered = response::HttpResponse::from_response(
-            api_response,
-            &self.routed.api.request_id.to_string(),
+            handler_response,
+            &self.routed.request.request_id.to_string(),
         )?;
-        let accessor = match (&effects.issued, &api_response.data) {
+        let accessor = match (&effects.issued_token, &handler_response.data) {
             (Some(issued), _) => issued.entry.accessor.clone(),
             (None, Some(data)) if self.target.mount.kind == "approle" => secret_id_accessor(data),
             (None, _) => String::new(),
@@ -63,7 +63,7 @@ impl Execution<'_> {
         self.store_in_cubbyhole(
             &rendered.body,
             origin,
-            &self.routed.api.path,
+            &self.routed.request.path,
             ttl,
             &accessor,
             batch,
@@ -99,20 +99,20 @@ impl Execution<'_> {
         let cubbyhole = cubbyhole_mount.ok_or(ApiError::Internal(
             "the cubbyhole mount is missing".to_owned(),
         ))?;
-        let storage_path = wrapped::response_path(self.storage, cubbyhole, &issued.entry);
+        let storage_path = response_wrapping::response_path(self.storage, cubbyhole, &issued.entry);
         let mut value = sys::access::wrapping::encode_wrapped_response(response_body)?;
-        let layer = wrapped::response_layer(self.storage, origin.layer);
+        let layer = response_wrapping::response_layer(self.storage, origin.layer);
         batch.put(storage_path, std::mem::take(&mut *value), layer);
 
         // The conversion that follows a change of the mount's layer would miss this value. A follower's command is already conditional on the whole mount table.
         if let Some(mount) = self.routed.mounts.find_by_uuid(&origin.mount_uuid)
             && mount.may_change_seal_wrap()
-            && !self.storage.is_guarded()
+            && !self.storage.tracks_read_set()
         {
             batch.check_layer(mount.layer_source());
         }
 
-        let original_namespace = self.routed.api.moved_from.as_ref();
+        let original_namespace = self.routed.request.moved_from.as_ref();
         Ok(WrapInfo {
             token: issued.token.into(),
             accessor: issued.entry.accessor,

@@ -102,13 +102,13 @@ struct Format0RootToken {
 #[derive(Default)]
 struct MountContents {
     secrets: u64,
-    has_unwrapped: bool,
+    has_value_without_seal_wrap: bool,
 }
 
 /// Converts the records of a format 0 state, which it takes one by one, in any order.
 pub struct Format0Converter<'a> {
     barrier: &'a dyn Barrier,
-    wrap: &'a dyn SealWrap,
+    seal_wrap: &'a dyn SealWrap,
     batch: Batch,
     root_tokens: usize,
     mounts: Vec<Mount>,
@@ -118,10 +118,10 @@ pub struct Format0Converter<'a> {
 impl<'a> Format0Converter<'a> {
     /// A converter that uses the keys of the data to convert.
     #[must_use]
-    pub fn new(barrier: &'a dyn Barrier, wrap: &'a dyn SealWrap) -> Self {
+    pub fn new(barrier: &'a dyn Barrier, seal_wrap: &'a dyn SealWrap) -> Self {
         Self {
             barrier,
-            wrap,
+            seal_wrap,
             batch: Batch::default(),
             root_tokens: 0,
             mounts: Vec::new(),
@@ -141,10 +141,10 @@ impl<'a> Format0Converter<'a> {
             path.ok_or_else(|| Format0RecordError::Unknown(format!("`{}`", key.escape_ascii())))?;
 
         let decrypt_error = |source| Format0RecordError::Decrypt(redacted_path(&path), source);
-        let is_wrapped = self.wrap.wrapped_by(stored).is_some();
-        let value = if is_wrapped {
+        let is_seal_wrapped = self.seal_wrap.wrapped_by(stored).is_some();
+        let value = if is_seal_wrapped {
             let ciphertext = self
-                .wrap
+                .seal_wrap
                 .unwrap(&path, stored)
                 .await
                 .map_err(decrypt_error)?;
@@ -155,11 +155,11 @@ impl<'a> Format0Converter<'a> {
         let value = value.map_err(decrypt_error)?;
 
         let segments: Vec<&str> = path.split('/').collect();
-        match (segments.as_slice(), is_wrapped) {
+        match (segments.as_slice(), is_seal_wrapped) {
             (["logical", uuid, _, ..], _) => {
                 let contents = self.contents.entry((*uuid).to_owned()).or_default();
                 contents.secrets += 1;
-                contents.has_unwrapped |= !is_wrapped;
+                contents.has_value_without_seal_wrap |= !is_seal_wrapped;
             }
             (["sys", "token", "id", id], true) => self.add_root_token(&path, id, &value)?,
             (["core", "mounts", _], false) => self.add_mount(&path, &value)?,
@@ -209,7 +209,7 @@ impl<'a> Format0Converter<'a> {
 
     fn add_mount(&mut self, path: &str, value: &[u8]) -> Result<(), Format0RecordError> {
         let mut mount: Mount = parse(path, value)?;
-        if !MOUNT_TYPES.contains(&mount.kind.as_str()) || mount.is_versioned() {
+        if !MOUNT_TYPES.contains(&mount.kind.as_str()) || mount.is_kv_v2() {
             let name = format!("`{path}`, a mount of type `{}`,", mount.kind);
             return Err(Format0RecordError::Unknown(name));
         }
@@ -237,7 +237,7 @@ impl<'a> Format0Converter<'a> {
         let mut secrets = 0;
         for mount in self.mounts.iter().filter(|mount| !mount.tainted) {
             let contents = self.contents.remove(&mount.uuid).unwrap_or_default();
-            if mount.seal_wrap && contents.has_unwrapped {
+            if mount.seal_wrap && contents.has_value_without_seal_wrap {
                 return Err(Format0RecordError::NotWrapped(mount.path.clone()));
             }
             kv_mounts += usize::from(matches!(mount.kind.as_str(), "kv" | "generic"));
@@ -250,7 +250,7 @@ impl<'a> Format0Converter<'a> {
         effective_policies::bump_version(&mut self.batch);
 
         let id = RequestId::random();
-        let encrypted = storage::encrypt(self.barrier, self.wrap, self.batch, &id).await;
+        let encrypted = storage::encrypt(self.barrier, self.seal_wrap, self.batch, &id).await;
         Ok(Format0Conversion {
             changes: encrypted.map_err(Format0RecordError::Encrypt)?.batch,
             mounts: kv_mounts,

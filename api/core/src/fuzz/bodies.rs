@@ -19,12 +19,12 @@ use crate::http::{
 /// Low, so that short inputs reach it.
 const MAX_VALUES: usize = 200;
 
-pub(super) const PARSERS: &[FuzzTarget] = &[
+pub(super) const TARGETS: &[FuzzTarget] = &[
     (json_seeds, |input| check_body("application/json", input)),
     (form_seeds, |input| {
         check_body("application/x-www-form-urlencoded", input)
     }),
-    (target_seeds, check_target),
+    (request_target_seeds, check_request_target),
 ];
 
 /// One field of every type that handlers use.
@@ -73,7 +73,7 @@ fn form_seeds() -> Vec<Vec<u8>> {
     ])
 }
 
-fn target_seeds() -> Vec<Vec<u8>> {
+fn request_target_seeds() -> Vec<Vec<u8>> {
     seeds(&[
         "/v1/kv/a%20b/%C3%A9/?list=true&count=1&ports=1&ports=2&ports=3",
         "/v1/sys/a..b%2Fc?help=1&ttl=1h&on",
@@ -112,7 +112,7 @@ fn count_values(value: &Value) -> usize {
 }
 
 /// Asserts that an accepted path has no relative or empty segment, and no control character.
-fn check_target(input: &[u8]) -> bool {
+fn check_request_target(input: &[u8]) -> bool {
     let Ok(uri) = Uri::try_from(input) else {
         return false;
     };

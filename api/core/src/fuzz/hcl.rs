@@ -11,7 +11,7 @@ use strongroom_kit::{
 use super::{FuzzTarget, seeds, templates::subject_named};
 use crate::state::policy::{Acl, AclPolicy, StoredPolicy};
 
-pub(super) const PARSERS: &[FuzzTarget] = &[
+pub(super) const TARGETS: &[FuzzTarget] = &[
     (policy_seeds, check_policy),
     (|| seeds(&[password::DEFAULT_POLICY]), check_password_policy),
 ];

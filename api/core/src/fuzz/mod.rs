@@ -9,11 +9,11 @@ mod templates;
 pub type FuzzTarget = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
 
 /// Request bodies, query strings and the fields in them.
-pub const BODIES: &[FuzzTarget] = bodies::PARSERS;
+pub const BODIES: &[FuzzTarget] = bodies::TARGETS;
 /// HCL and the policies written in it.
-pub const HCL: &[FuzzTarget] = hcl::PARSERS;
+pub const HCL: &[FuzzTarget] = hcl::TARGETS;
 /// Username templates and identity templates.
-pub const TEMPLATES: &[FuzzTarget] = templates::PARSERS;
+pub const TEMPLATES: &[FuzzTarget] = templates::TARGETS;
 /// Audit filters.
 pub const FILTERS: &[FuzzTarget] = &[(crate::audit::fuzz::seeds, crate::audit::fuzz::check)];
 

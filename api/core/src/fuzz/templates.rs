@@ -10,7 +10,7 @@ use crate::state::policy::{Acl, AclPolicy, PolicySubject};
 
 const MAX_OUTPUT_BYTES: usize = 64 << 10;
 
-pub(super) const PARSERS: &[FuzzTarget] = &[
+pub(super) const TARGETS: &[FuzzTarget] = &[
     (username_seeds, check_username_template),
     (identity_seeds, check_identity_template),
 ];
@@ -66,7 +66,7 @@ fn check_identity_template(input: &[u8]) -> bool {
         return false;
     };
     let victim = subject_named("\u{10ffff}");
-    let path = victim.fill(template);
+    let path = victim.expand(template);
     let text = json!({ "path": { template: { "capabilities": ["read"] } } }).to_string();
     let (Some(path), Ok(policy)) = (path, AclPolicy::parse("fuzz", &text)) else {
         return false;

@@ -27,7 +27,7 @@ use super::{
     slots::FairSlot,
 };
 use crate::{
-    dispatch::{self, EndpointFacts, failover},
+    dispatch::{self, EndpointProperties, failover},
     message::{
         client::ClientAddr,
         error::{ApiError, invalid_token},
@@ -73,7 +73,7 @@ pub(super) struct AdmissionRequest<'a> {
     /// The full path.
     pub(super) path: &'a str,
     /// The endpoint's properties, according to this node's mount table when the request arrived.
-    pub(super) facts: EndpointFacts,
+    pub(super) endpoint: EndpointProperties,
     pub(super) token: Option<&'a Zeroizing<String>>,
     pub(super) headers: &'a HeaderMap,
     pub(super) client: ClientAddr,
@@ -82,8 +82,8 @@ pub(super) struct AdmissionRequest<'a> {
 
 impl AdmissionRequest<'_> {
     /// Whether the endpoint can serve this request without a valid token.
-    fn needs_no_token(&self, facts: EndpointFacts) -> bool {
-        match facts.auth {
+    fn needs_no_token(&self, endpoint: EndpointProperties) -> bool {
+        match endpoint.auth {
             AuthRequirement::None | AuthRequirement::Optional => true,
             AuthRequirement::ValidIfPresent => self.token.is_none(),
             AuthRequirement::AnyToken | AuthRequirement::Capability | AuthRequirement::Sudo => {
@@ -100,10 +100,10 @@ impl HttpServer {
         admission: AdmissionRequest<'_>,
         deadline: Instant,
     ) -> Result<AdmittedRequest<'_>, ApiError> {
-        let facts = admission.facts;
+        let endpoint = admission.endpoint;
         let core = self.node.core();
         if let Some(core) = &core
-            && facts.placement != Placement::ThisNode
+            && endpoint.placement != Placement::ThisNode
             && core.storage().barrier().dr_role().is_secondary()
             && let Some(admitted) =
                 Box::pin(self.admit_to_secondary(core, &admission, deadline)).await?
@@ -111,7 +111,7 @@ impl HttpServer {
             return Ok(admitted);
         }
 
-        if !admission.needs_no_token(facts) {
+        if !admission.needs_no_token(endpoint) {
             if let (Some(core), Some(token)) = (core, admission.token)
                 && let Some(cached_token) =
                     self.filter_unexpired(core.tokens().peek_cached(core.storage(), token))
@@ -122,7 +122,7 @@ impl HttpServer {
         }
 
         let limits = &self.settings.limits;
-        if facts.placement != Placement::ThisNode {
+        if endpoint.placement != Placement::ThisNode {
             // Held until the request is done, so it is not from the pool for token lookups.
             let slot =
                 limits.acquire_unauthenticated(admission.client.ip(), SlotLifetime::UntilDone)?;
@@ -191,15 +191,15 @@ impl HttpServer {
             }
 
             // The path may be a login, or another unauthenticated endpoint, of a mount that is not in this node's table yet.
-            let is_login =
+            let may_be_login =
                 admission.path.contains(AUTH_PREFIX) && !admission.path.starts_with("auth/token/");
-            if is_login || core.mounts().cached().route(admission.path).is_none() {
+            if may_be_login || core.mounts().cached().route(admission.path).is_none() {
                 for linearize in [false, true] {
                     if linearize {
                         storage.linearize(deadline).await?;
                     }
                     core.mounts().current(storage).await?;
-                    if admission.needs_no_token(dispatch::endpoint_facts(
+                    if admission.needs_no_token(dispatch::endpoint_properties(
                         Some(&core),
                         admission.operation,
                         admission.path,
@@ -447,8 +447,8 @@ async fn read_to_limit<B: RequestBody>(
 ) -> Result<Bytes, ApiError> {
     let mut body = pin!(body);
     // The declared length is not trusted, so little is preallocated.
-    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    let reserved = announced.min(max_bytes).min(MAX_PREALLOCATED_BODY_BYTES);
+    let declared_len = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    let reserved = declared_len.min(max_bytes).min(MAX_PREALLOCATED_BODY_BYTES);
     let mut reserved_kib = reserved.div_ceil(1024);
     reserve_memory(reserved_kib)?;
     let mut buffer = BytesMut::with_capacity(reserved);

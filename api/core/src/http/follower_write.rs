@@ -33,17 +33,24 @@ pub(super) enum FollowerWriteOutcome {
 pub(super) async fn try_on_follower(
     node: &Arc<dyn LocalNode>,
     core: &Arc<Core>,
-    api: &ApiRequest,
+    request: &ApiRequest,
 ) -> FollowerWriteOutcome {
     // The leader reports the error, or returns the help.
-    if api.path.ends_with('/') || api.wants_help {
+    if request.path.ends_with('/') || request.wants_help {
         return FollowerWriteOutcome::Forward;
     }
-    match Box::pin(dispatch::execute(node, core, api, DispatchMode::Prepare)).await {
-        Ok(finished) if finished.index > 0 => {
-            let mut response = finished.response;
+    match Box::pin(dispatch::execute(
+        node,
+        core,
+        request,
+        DispatchMode::PrepareOnFollower,
+    ))
+    .await
+    {
+        Ok(final_response) if final_response.index > 0 => {
+            let mut response = final_response.response;
             // This node may not have applied the write yet. A read that waits for this index sees it.
-            let index = finished.index.max(core.storage().applied());
+            let index = final_response.index.max(core.storage().applied());
             if let Some(value) = vault_index_header(core, index) {
                 response.headers.insert("x-vault-index", value);
             }

@@ -24,16 +24,21 @@ impl HttpServer {
     /// `OutcomeUnknown` if the request may have written something there. Any other error means that there is no usable response, or that this node leads.
     pub(super) async fn read_at_leader(
         &self,
-        api: &ApiRequest,
+        request: &ApiRequest,
         body: &Bytes,
     ) -> Result<HttpResponse, ApiError> {
-        if api.no_forwarding || !matches!(self.node.role(), NodeRole::Follower { .. }) {
+        if request.no_forwarding || !matches!(self.node.role(), NodeRole::Follower { .. }) {
             return Err(ApiError::NotLeader);
         }
         // If it writes something there and the response is lost, a retry must be recognized as the same request.
         let encode_id = RequestId::to_forwarded;
         let response = self
-            .forward(api, body, encode_id, leader_wait_deadline(api.deadline))
+            .forward(
+                request,
+                body,
+                encode_id,
+                leader_wait_deadline(request.deadline),
+            )
             .await?;
         // A leader that cannot respond now is no better than this node.
         if is_retryable_status(response.status) {
@@ -45,28 +50,28 @@ impl HttpServer {
     /// Sends the request to the leader, with its ID formatted by `encode_id`. After `NotLeader` or `NoLeader`, nothing was written.
     pub(super) async fn forward(
         &self,
-        api: &ApiRequest,
+        request: &ApiRequest,
         body: &Bytes,
         encode_id: fn(&RequestId) -> String,
         deadline: Instant,
     ) -> Result<HttpResponse, ApiError> {
-        let mut headers = api.headers.clone();
+        let mut headers = request.headers.clone();
         headers.insert(
             request::REQUEST_ID,
-            header_value(&encode_id(&api.request_id))?,
+            header_value(&encode_id(&request.request_id))?,
         );
         headers.remove(&CLIENT_CHOSEN_ID);
-        if api.has_client_request_id {
-            let attempt = if api.is_retry { "retry" } else { "first" };
+        if request.has_client_request_id {
+            let attempt = if request.is_retry { "retry" } else { "first" };
             headers.insert(&CLIENT_CHOSEN_ID, HeaderValue::from_static(attempt));
         }
-        headers.insert(&CLIENT_ADDR_HEADER, api.client.to_header_value()?);
-        certificate::add_forwarding_header(&api.certificates, &mut headers)?;
-        let mut request = Request::new(body.clone());
-        *request.method_mut() = api.label.method.clone();
-        *request.uri_mut() = api.label.uri.clone();
-        *request.headers_mut() = headers;
-        from_leader_response(self.node.forward(request, deadline).await)
+        headers.insert(&CLIENT_ADDR_HEADER, request.client.to_header_value()?);
+        certificate::add_forwarding_header(&request.certificates, &mut headers)?;
+        let mut forwarded = Request::new(body.clone());
+        *forwarded.method_mut() = request.shared.method.clone();
+        *forwarded.uri_mut() = request.shared.uri.clone();
+        *forwarded.headers_mut() = headers;
+        from_leader_response(self.node.forward(forwarded, deadline).await)
     }
 }
 

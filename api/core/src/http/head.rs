@@ -10,11 +10,11 @@ use zeroize::Zeroizing;
 
 use super::{ApiConnection, HttpServer, admit::AdmissionRequest, certificate, client, request};
 use crate::{
-    dispatch::{self, ApiRequest, EndpointFacts},
+    dispatch::{self, ApiRequest, EndpointProperties},
     message::{
         client::{Certificates, ClientAddr},
         error::ApiError,
-        label::RequestLabel,
+        request_state::SharedRequestState,
     },
     ports::RequestId,
     state::core::Core,
@@ -34,8 +34,8 @@ pub(super) struct RequestHead {
     pub(super) certificates: Certificates,
     pub(super) deadline: Instant,
     /// Becomes [`ApiRequest::shared`].
-    pub(super) label: Arc<RequestLabel>,
-    shares_suffice: bool,
+    pub(super) label: Arc<SharedRequestState>,
+    accepts_shares_without_token: bool,
 }
 
 impl HttpServer {
@@ -44,7 +44,7 @@ impl HttpServer {
         parts: Parts,
         connection: &ApiConnection,
         deadline: Instant,
-        label: Arc<RequestLabel>,
+        shared: Arc<SharedRequestState>,
     ) -> Result<RequestHead, ApiError> {
         let from_follower = self.from_follower;
         let mut headers = parts.headers;
@@ -58,7 +58,7 @@ impl HttpServer {
             &mut headers,
         )?;
         // Cannot fail: it is set only here.
-        let _ = label.client.set(client.ip());
+        let _ = shared.client.set(client.ip());
 
         let mut path = request::parse_path(&parts.uri)?;
         let query = request::parse_query(&parts.uri);
@@ -68,7 +68,8 @@ impl HttpServer {
         let mut namespace = request::namespace(&headers)?;
         // Node-local endpoints, which work while the node is sealed, ignore the client's namespace.
         if !namespace.is_empty()
-            && dispatch::endpoint_facts(None, operation, &path).placement == Placement::ThisNode
+            && dispatch::endpoint_properties(None, operation, &path).placement
+                == Placement::ThisNode
         {
             namespace.clear();
         }
@@ -77,7 +78,7 @@ impl HttpServer {
         }
 
         let listener_setting = (!from_follower).then_some(self.settings.shares_suffice);
-        let shares_suffice = sys::seal::shares::resolve_unauthenticated_access(
+        let accepts_shares_without_token = sys::seal::shares::resolve_unauthenticated_access(
             &path,
             &mut headers,
             listener_setting,
@@ -98,8 +99,8 @@ impl HttpServer {
             client,
             certificates,
             deadline,
-            label,
-            shares_suffice,
+            label: shared,
+            accepts_shares_without_token,
         })
     }
 
@@ -135,27 +136,27 @@ fn refuse_loaded_snapshot(query: &[(String, String)], headers: &HeaderMap) -> Re
 
 impl RequestHead {
     /// The endpoint's properties, according to this node's mount table.
-    pub(super) fn endpoint_facts(&self, core: Option<&Core>) -> EndpointFacts {
-        let facts = dispatch::endpoint_facts(core, self.operation, &self.path);
-        if self.wants_help && facts.placement == Placement::ThisNode && core.is_some() {
+    pub(super) fn endpoint_properties(&self, core: Option<&Core>) -> EndpointProperties {
+        let endpoint = dispatch::endpoint_properties(core, self.operation, &self.path);
+        if self.wants_help && endpoint.placement == Placement::ThisNode && core.is_some() {
             // On an unsealed node, help goes through the pipeline, so that it is audited.
-            return EndpointFacts {
+            return EndpointProperties {
                 placement: Placement::AnyNode,
-                ..facts
+                ..endpoint
             };
         }
-        facts
+        endpoint
     }
 
     pub(super) fn admission_request<'a>(
         &'a self,
-        facts: EndpointFacts,
+        endpoint: EndpointProperties,
         connection: &'a ApiConnection,
     ) -> AdmissionRequest<'a> {
         AdmissionRequest {
             operation: self.operation,
             path: &self.path,
-            facts,
+            endpoint,
             token: self.token.as_ref(),
             headers: &self.headers,
             client: self.client,
@@ -184,12 +185,12 @@ impl RequestHead {
             client: self.client,
             certificates: self.certificates,
             no_forwarding: no_forwarding.is_some_and(|value| value == "true"),
-            shares_suffice: self.shares_suffice,
+            accepts_shares_without_token: self.accepts_shares_without_token,
             has_client_request_id: false,
             is_retry: false,
             request_id,
             deadline: self.deadline,
-            label: self.label,
+            shared: self.label,
             headers: self.headers,
         }
     }

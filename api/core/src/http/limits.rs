@@ -22,7 +22,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::slots::{FairSlot, FairSlotPool};
 use crate::{
-    message::{error::ApiError, label::RequestLabel},
+    message::{error::ApiError, request_state::SharedRequestState},
     ports::Timer,
 };
 
@@ -31,7 +31,7 @@ const MAX_REQUESTS: usize = 8192;
 /// Memory for the bodies of clients' requests; forwarded requests get as much again. A body costs a few times its size while it is decoded.
 const MAX_BODY_MEMORY_BYTES: usize = 256 << 20;
 /// Ratio of [`SlotLifetime::Brief`] slots to [`SlotLifetime::UntilDone`] slots. A request in the latter may hold a body in memory, and few are needed at a time.
-const REQUESTS_PER_BODY: usize = 32;
+const BRIEF_SLOTS_PER_BODY_SLOT: usize = 32;
 
 /// The request pools that all listeners of a node share. Clones share them too.
 #[derive(Clone)]
@@ -39,7 +39,7 @@ pub struct RequestLimits(Arc<RequestPools>);
 
 struct RequestPools {
     clients: RequestPool,
-    nodes: RequestPool,
+    followers: RequestPool,
     unauthenticated: FairSlotPool,
     unauthenticated_bodies: FairSlotPool,
 }
@@ -82,10 +82,10 @@ impl RequestLimits {
             max_requests,
             memory_kib: Semaphore::new(memory.div_ceil(1024).min(Semaphore::MAX_PERMITS)),
         };
-        let bodies = max_requests.div_ceil(REQUESTS_PER_BODY);
+        let bodies = max_requests.div_ceil(BRIEF_SLOTS_PER_BODY_SLOT);
         Self(Arc::new(RequestPools {
             clients: pool(),
-            nodes: pool(),
+            followers: pool(),
             // The names are released values of a metric label. "Strangers" are unauthenticated clients.
             unauthenticated: FairSlotPool::new(max_requests, "strangers"),
             unauthenticated_bodies: FairSlotPool::new(bodies, "strangers_bodies"),
@@ -102,9 +102,9 @@ impl RequestLimits {
     }
 
     /// The pool for requests with a valid token: those of clients, or those that another node forwards.
-    pub(super) fn pool(&self, from_node: bool) -> &RequestPool {
-        if from_node {
-            &self.0.nodes
+    pub(super) fn pool(&self, from_follower: bool) -> &RequestPool {
+        if from_follower {
+            &self.0.followers
         } else {
             &self.0.clients
         }
@@ -254,19 +254,19 @@ impl RequestMetrics {
     /// Records the status and the duration of one response.
     pub(super) fn record_response(
         &self,
-        from_node: bool,
+        from_follower: bool,
         status: http::StatusCode,
-        label: &RequestLabel,
+        shared: &SharedRequestState,
     ) {
-        let elapsed = label.started_at.elapsed();
-        match label.is_login.get() {
+        let elapsed = shared.started_at.elapsed();
+        match shared.is_login.get() {
             Some(true) => HANDLE_LOGIN.record(elapsed, 1),
             Some(false) => HANDLE_REQUEST.record(elapsed, 1),
             None => {}
         }
 
         let code = status.as_u16();
-        if !from_node && let Some(code_counter) = self.codes.get(usize::from(code)) {
+        if !from_follower && let Some(code_counter) = self.codes.get(usize::from(code)) {
             let register = || {
                 let class = format!("{}xx", code / 100);
                 counter!(STATUS_CODE_METRIC, "code" => code.to_string(), "type" => class)
@@ -274,7 +274,7 @@ impl RequestMetrics {
             code_counter.get_or_init(register).increment(1);
         }
 
-        let (classes, duration) = if from_node {
+        let (classes, duration) = if from_follower {
             (&self.from_nodes, &self.node_duration)
         } else {
             (&self.from_clients, &self.client_duration)
@@ -311,8 +311,8 @@ mod tests {
     fn the_largest_body_always_finds_room() {
         for (largest, want) in [(0, 256 << 10), (32 << 20, 256 << 10), (1 << 30, 2 << 20)] {
             let limits = RequestLimits::for_bodies(largest);
-            for from_node in [false, true] {
-                let memory = &limits.pool(from_node).memory_kib;
+            for from_follower in [false, true] {
+                let memory = &limits.pool(from_follower).memory_kib;
                 assert_eq!(memory.available_permits(), want, "{largest}");
             }
         }

@@ -46,30 +46,30 @@ impl HttpServer {
 
     async fn serve_admitted_metrics(&self, head: RequestHead) -> Result<HttpResponse, ApiError> {
         let core = self.node.core();
-        let facts = dispatch::endpoint_facts(None, head.operation, &head.path);
-        let api = self.request_without_body(head, core.as_deref());
+        let endpoint = dispatch::endpoint_properties(None, head.operation, &head.path);
+        let request = self.request_without_body(head, core.as_deref());
 
         match self.settings.metrics {
             MetricsAccess::Nobody => Err(sys::unsupported_path_error()),
-            MetricsAccess::Everybody if api.operation == Operation::Read => {
-                let accept = api.headers.get(header::ACCEPT);
+            MetricsAccess::Everybody if request.operation == Operation::Read => {
+                let accept = request.headers.get(header::ACCEPT);
                 HttpResponse::from_response(
-                    &metrics::metrics_response(self.node.diagnostics(), &api.fields, accept),
+                    &metrics::metrics_response(self.node.diagnostics(), &request.fields, accept),
                     "",
                 )
             }
             MetricsAccess::Everybody => Err(ApiError::UnsupportedOperation),
             MetricsAccess::Token => {
                 let core = core.ok_or(ApiError::Sealed)?;
-                dispatch::enforce_rate_limit(&self.node, &core, &api, facts).await?;
-                if api.token.is_some() {
+                dispatch::enforce_rate_limit(&self.node, &core, &request, endpoint).await?;
+                if request.token.is_some() {
                     drop(
                         core.storage()
                             .linearize(Instant::now() + LEADER_TIMEOUT)
                             .await,
                     );
                 }
-                self.execute(&core, &api, DispatchMode::Execute).await
+                self.execute(&core, &request, DispatchMode::Execute).await
             }
         }
     }

@@ -74,7 +74,7 @@ use crate::{
     message::{
         error::{ApiError, HttpErrorMapping as _},
         hsm_outage, in_flight,
-        label::RequestLabel,
+        request_state::SharedRequestState,
         response::HttpResponse,
     },
     ports::{BodyStream, BoxError},
@@ -166,7 +166,7 @@ impl Service {
         };
         let deadline = started_at + max_duration;
 
-        let label = Arc::new(RequestLabel {
+        let shared = Arc::new(SharedRequestState {
             method: request.method().clone(),
             uri: request.uri().clone(),
             started_at,
@@ -180,14 +180,14 @@ impl Service {
         let presents_wrapping_token = sys::access::wrapping::presents_wrapping_token(&request);
 
         // This future is large, so it is pinned where it is created, not moved from one adapter into the next.
-        let future = pin!(self.route_request(request, connection, deadline, Arc::clone(&label)));
+        let future = pin!(self.route_request(request, connection, deadline, Arc::clone(&shared)));
         let mut future = pin!(hsm_outage::scope(future));
         let mut in_flight_guard = None;
         let caught = poll_fn(|context| {
             let polled = catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context)));
             match polled {
                 Ok(Poll::Pending) => {
-                    in_flight_guard.get_or_insert_with(|| in_flight::register(&label));
+                    in_flight_guard.get_or_insert_with(|| in_flight::register(&shared));
                     Poll::Pending
                 }
                 Ok(poll) => poll.map(Ok),
@@ -207,17 +207,17 @@ impl Service {
         };
 
         let mut response = outcome.unwrap_or_else(|error| {
-            label
+            shared
                 .span()
                 .in_scope(|| error.into_response(server.from_follower))
         });
         if !server.from_follower {
             response.headers.remove(&NOT_LEADER);
         }
-        if let Some(verdict) = label.rate_limit.get() {
-            verdict.set_headers(&mut response);
+        if let Some(decision) = shared.rate_limit.get() {
+            decision.set_headers(&mut response);
         }
-        request_metrics().record_response(server.from_follower, response.status, &label);
+        request_metrics().record_response(server.from_follower, response.status, &shared);
         response.into_http()
     }
 
@@ -226,7 +226,7 @@ impl Service {
         request: Request<B>,
         connection: &ApiConnection,
         deadline: Instant,
-        label: Arc<RequestLabel>,
+        shared: Arc<SharedRequestState>,
     ) -> Result<HttpResponse, ApiError> {
         let cleaned_path = clean_path(request.uri().path());
         if cleaned_path.is_none()
@@ -243,7 +243,7 @@ impl Service {
             Some(cleaned_path) => Ok(redirect(&cleaned_path, head.uri.query())),
             None => match self
                 .0
-                .decode_head(head, connection, deadline, Arc::clone(&label))
+                .decode_head(head, connection, deadline, Arc::clone(&shared))
             {
                 Ok(head) if head.is_streamed() => {
                     let body = unread_body
@@ -258,7 +258,7 @@ impl Service {
         };
 
         if must_drain && let Some(body) = unread_body {
-            let client = label.client.get().copied().unwrap_or(connection.ip());
+            let client = shared.client.get().copied().unwrap_or(connection.ip());
             let draining = self.0.drain_body(client.into(), body);
             // The response matters more than keeping the connection.
             let _ = Box::pin(tokio::time::timeout_at(

@@ -17,14 +17,14 @@ impl HttpServer {
         head: RequestHead,
         connection: &ApiConnection,
     ) -> Result<HttpResponse, ApiError> {
-        let facts = head.endpoint_facts(None);
+        let endpoint = head.endpoint_properties(None);
         let deadline = leader_wait_deadline(head.deadline);
         let admitted = match self
-            .admit(head.admission_request(facts, connection), deadline)
+            .admit(head.admission_request(endpoint, connection), deadline)
             .await
         {
             Ok(admitted) => admitted,
-            Err(error) => return self.reject(head, facts, error).await,
+            Err(error) => return self.reject(head, endpoint, error).await,
         };
         if self.from_follower {
             // Version 0.1.0 forwards a read when it falls behind.
@@ -34,12 +34,15 @@ impl HttpServer {
         }
 
         let core = admitted.core.ok_or(ApiError::Sealed)?;
-        let mut api = self.request_without_body(head, Some(&core));
-        api.cached_token = admitted.cached_token;
-        dispatch::enforce_rate_limit(&self.node, &core, &api, facts).await?;
-        let freshness =
-            wait_for_consistency(&core, &request::read_consistency(&api.headers)?, deadline)
-                .await?;
-        Ok(freshness.add_headers(self.execute(&core, &api, DispatchMode::Execute).await?))
+        let mut request = self.request_without_body(head, Some(&core));
+        request.cached_token = admitted.cached_token;
+        dispatch::enforce_rate_limit(&self.node, &core, &request, endpoint).await?;
+        let freshness = wait_for_consistency(
+            &core,
+            &request::read_consistency(&request.headers)?,
+            deadline,
+        )
+        .await?;
+        Ok(freshness.add_headers(self.execute(&core, &request, DispatchMode::Execute).await?))
     }
 }

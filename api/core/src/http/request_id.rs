@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 
 use super::{HttpServer, head::RequestHead, request};
 use crate::{
-    dispatch::EndpointFacts,
+    dispatch::EndpointProperties,
     message::{error::ApiError, headers::CLIENT_CHOSEN_ID},
     ports::RequestId,
     state::core::Core,
@@ -21,7 +21,7 @@ impl HttpServer {
         core: Option<&Core>,
         head: &RequestHead,
         body: &Bytes,
-        facts: EndpointFacts,
+        endpoint: EndpointProperties,
     ) -> Result<(RequestId, bool), ApiError> {
         let commit_index = core.map_or(0, |core| core.storage().committed());
         if self.from_follower
@@ -40,10 +40,10 @@ impl HttpServer {
             return Ok((RequestId::new(client_id, commit_index), true));
         };
 
-        let digest = core
-            .storage()
-            .barrier()
-            .hmac("request", &id_binding_input(client_id, head, body, facts));
+        let digest = core.storage().barrier().hmac(
+            "request",
+            &id_binding_input(client_id, head, body, endpoint),
+        );
         let mut id = [0; 16];
         id.iter_mut().zip(digest).for_each(|(to, from)| *to = from);
         Ok((RequestId::new(Uuid::from_bytes(id), commit_index), true))
@@ -57,7 +57,7 @@ fn id_binding_input(
     client_id: Uuid,
     head: &RequestHead,
     body: &[u8],
-    facts: EndpointFacts,
+    facts: EndpointProperties,
 ) -> Zeroizing<Vec<u8>> {
     let target = head.label.uri.path_and_query();
     let mut parts = vec![

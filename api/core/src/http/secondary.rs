@@ -37,7 +37,7 @@ impl HttpServer {
         admission: &AdmissionRequest<'_>,
         deadline: Instant,
     ) -> Result<Option<AdmittedRequest<'_>>, ApiError> {
-        let token = match secondary::access(admission.operation, admission.path) {
+        let token = match secondary::endpoint_access(admission.operation, admission.path) {
             SecondaryAccess::Unauthenticated => return Ok(None),
             SecondaryAccess::Operator => admission.token.map(|token| token.as_str()),
             SecondaryAccess::Disabled => {
@@ -56,7 +56,7 @@ impl HttpServer {
         // Refused clients must not crowd out the operator who promotes the cluster.
         let is_operation_token =
             token.is_some_and(|token| secondary::is_operation_token(&*self.node, token));
-        let verdict = if is_operation_token {
+        let classification = if is_operation_token {
             SecondaryAdmission::Operator
         } else {
             self.classify_on_secondary(core, admission, token, deadline)
@@ -64,7 +64,7 @@ impl HttpServer {
         };
 
         let limits = &self.settings.limits;
-        let permit = match verdict {
+        let permit = match classification {
             SecondaryAdmission::Promoted => return Ok(None),
             SecondaryAdmission::Operator => {
                 admission.connection.mark_authenticated();
@@ -97,7 +97,7 @@ impl HttpServer {
             .limits
             .acquire_unauthenticated(client, SlotLifetime::Brief)?;
 
-        let verdict = slot.run_until_evicted(async {
+        let classification = slot.run_until_evicted(async {
             if self.node.role() != NodeRole::NoLeader {
                 let deadline = deadline.min(Instant::now() + LEADER_TIMEOUT);
                 drop(storage.linearize(deadline).await);
@@ -116,6 +116,8 @@ impl HttpServer {
                 SecondaryAdmission::Operator
             }))
         });
-        verdict.await.unwrap_or(Err(TOO_MANY_UNAUTHENTICATED))
+        classification
+            .await
+            .unwrap_or(Err(TOO_MANY_UNAUTHENTICATED))
     }
 }

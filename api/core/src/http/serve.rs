@@ -17,7 +17,7 @@ use super::{
     timeouts::leader_wait_deadline,
 };
 use crate::{
-    dispatch::{self, ApiRequest, DispatchMode, EndpointFacts, failover, secondary},
+    dispatch::{self, ApiRequest, DispatchMode, EndpointProperties, failover, secondary},
     message::{
         error::{ApiError, is_unauthenticated},
         headers::{CLIENT_CHOSEN_ID, CONSISTENCY, VAULT_INDEX},
@@ -53,9 +53,9 @@ impl HttpServer {
         body: &mut Option<B>,
         connection: &ApiConnection,
     ) -> Result<HttpResponse, ApiError> {
-        let mut facts = head.endpoint_facts(self.node.core().as_deref());
+        let mut endpoint = head.endpoint_properties(self.node.core().as_deref());
         let is_head = head.label.method == Method::HEAD;
-        if is_head && !facts.supports_head {
+        if is_head && !endpoint.supports_head {
             return Err(ApiError::MethodNotAllowed);
         }
 
@@ -72,43 +72,45 @@ impl HttpServer {
 
         // 2. Admit the request, before any of its body is read.
         let admission = self.admit(
-            head.admission_request(facts, connection),
+            head.admission_request(endpoint, connection),
             leader_wait_deadline(head.deadline),
         );
         let mut admitted = match admission.await {
             Ok(admitted) => admitted,
-            Err(error) => return Box::pin(self.reject(head, facts, error)).await,
+            Err(error) => return Box::pin(self.reject(head, endpoint, error)).await,
         };
 
         // 3. Read and decode the body. The permit is held until the response is ready.
         let (body, fields) = self
-            .read_body_and_fields(&head, body, &mut admitted, &mut facts)
+            .read_body_and_fields(&head, body, &mut admitted, &mut endpoint)
             .await?;
         let core = admitted.core;
         admitted
             .permit
             .protect_from_eviction(core.as_deref(), &head.path)?;
-        let mut api = self.build_request(core.as_deref(), head, &body, fields, facts)?;
-        api.cached_token = admitted.cached_token;
+        let mut request = self.build_request(core.as_deref(), head, &body, fields, endpoint)?;
+        request.cached_token = admitted.cached_token;
 
         // 4. Endpoints about this node work while it is sealed, and bypass the pipeline.
-        if facts.placement == Placement::ThisNode {
-            return Box::pin(dispatch::serve_node_local(&self.node, &api)).await;
+        if endpoint.placement == Placement::ThisNode {
+            return Box::pin(dispatch::serve_node_local(&self.node, &request)).await;
         }
         let core = &core.ok_or(ApiError::Sealed)?;
 
         // 5. Quotas apply on the node that has received the request from the client.
         if !self.from_follower {
-            dispatch::enforce_rate_limit(&self.node, core, &api, facts).await?;
+            dispatch::enforce_rate_limit(&self.node, core, &request, endpoint).await?;
         }
 
         // 6. Execute it as a read if possible, and otherwise as a write.
-        let outcome = self.try_serve_as_read(core, &mut api, &body, facts).await?;
+        let outcome = self
+            .try_serve_as_read(core, &mut request, &body, endpoint)
+            .await?;
         let mut response = match outcome {
             ReadOutcome::Served(response) => response,
             ReadOutcome::NeedsWrite { maybe_applied } => {
                 // Boxed, or the future of every read would have its size.
-                Box::pin(self.execute_write(core, api, body, facts, maybe_applied)).await?
+                Box::pin(self.execute_write(core, request, body, endpoint, maybe_applied)).await?
             }
         };
 
@@ -128,7 +130,7 @@ impl HttpServer {
         head: &RequestHead,
         body: &mut Option<B>,
         admitted: &mut AdmittedRequest<'_>,
-        facts: &mut EndpointFacts,
+        endpoint: &mut EndpointProperties,
     ) -> Result<(Bytes, Map<String, Value>), ApiError> {
         let has_body = expects_body(head);
         let body = match body.take_if(|_| has_body) {
@@ -140,10 +142,10 @@ impl HttpServer {
             // A disconnect goes unnoticed while the body is unread. Yielding lets the connection be polled once more, so that a request that its client has abandoned is not executed later.
             tokio::task::yield_now().await;
             // The node may have learned of the mount meanwhile.
-            *facts = head.endpoint_facts(admitted.core.as_deref());
+            *endpoint = head.endpoint_properties(admitted.core.as_deref());
         }
 
-        let fields = if facts.takes_raw_body {
+        let fields = if endpoint.takes_raw_body {
             Map::new()
         } else if has_body {
             let parse = || admitted.permit.parse_fields(self, &head.headers, &body);
@@ -161,38 +163,38 @@ impl HttpServer {
         head: RequestHead,
         body: &Bytes,
         fields: Map<String, Value>,
-        facts: EndpointFacts,
+        endpoint: EndpointProperties,
     ) -> Result<ApiRequest, ApiError> {
-        let (id, has_client_request_id) = self.request_id(core, &head, body, facts)?;
-        let mut api = head.into_request(id, fields.into());
-        api.has_client_request_id = has_client_request_id;
-        api.is_retry = has_client_request_id
+        let (id, has_client_request_id) = self.request_id(core, &head, body, endpoint)?;
+        let mut request = head.into_request(id, fields.into());
+        request.has_client_request_id = has_client_request_id;
+        request.is_retry = has_client_request_id
             && self.from_follower
-            && api
+            && request
                 .headers
                 .get(&CLIENT_CHOSEN_ID)
                 .is_some_and(|attempt| attempt == "retry");
 
         // Wrapped help would give any token a wrapping token whose creation path is any path.
-        let wrap_ttl = request::wrap_ttl(&api.headers)?;
-        api.wrap_ttl = if api.wants_help { None } else { wrap_ttl };
-        if facts.takes_raw_body {
-            api.body = body.clone();
+        let wrap_ttl = request::wrap_ttl(&request.headers)?;
+        request.wrap_ttl = if request.wants_help { None } else { wrap_ttl };
+        if endpoint.takes_raw_body {
+            request.body = body.clone();
         }
-        Ok(api)
+        Ok(request)
     }
 
     /// Serves the request if it is a read: on the leader if this node lags, and otherwise here, once the state is recent enough.
     async fn try_serve_as_read(
         &self,
         core: &Arc<Core>,
-        api: &mut ApiRequest,
+        request: &mut ApiRequest,
         body: &Bytes,
-        facts: EndpointFacts,
+        endpoint: EndpointProperties,
     ) -> Result<ReadOutcome, ApiError> {
-        let consistency = effective_consistency(api, facts)?;
+        let consistency = effective_consistency(request, endpoint)?;
         let mut maybe_applied = false;
-        if !self.can_serve_as_read(core, api, facts, &consistency) {
+        if !self.can_serve_as_read(core, request, endpoint, &consistency) {
             if consistency.stale {
                 return Err(ApiError::bad_request(
                     "stale consistency applies only to reads: omit X-Strongroom-Consistency \
@@ -203,19 +205,20 @@ impl HttpServer {
         }
 
         // If the leader does not serve it, this node catches up and serves it.
-        if self.should_read_at_leader(api, &consistency) {
-            match Box::pin(self.read_at_leader(api, body)).await {
+        if self.should_read_at_leader(request, &consistency) {
+            match Box::pin(self.read_at_leader(request, body)).await {
                 Ok(response) => return Ok(ReadOutcome::Served(response)),
                 Err(error) => maybe_applied = matches!(error, ApiError::OutcomeUnknown),
             }
         }
 
         let freshness =
-            wait_for_consistency(core, &consistency, leader_wait_deadline(api.deadline)).await?;
-        match self.execute(core, api, DispatchMode::Execute).await {
+            wait_for_consistency(core, &consistency, leader_wait_deadline(request.deadline))
+                .await?;
+        match self.execute(core, request, DispatchMode::Execute).await {
             Ok(response) => Ok(ReadOutcome::Served(freshness.add_headers(response))),
-            Err(error) if must_retry_as_write(&error, api, facts) => {
-                Ok(convert_to_write(api, &error, maybe_applied))
+            Err(error) if must_retry_as_write(&error, request, endpoint) => {
+                Ok(convert_to_write(request, &error, maybe_applied))
             }
             Err(error) => Err(error),
         }
@@ -225,37 +228,38 @@ impl HttpServer {
     fn can_serve_as_read(
         &self,
         core: &Core,
-        api: &ApiRequest,
-        facts: EndpointFacts,
+        request: &ApiRequest,
+        endpoint: EndpointProperties,
         consistency: &ReadConsistency,
     ) -> bool {
         // The token was used up or revoked by an earlier attempt of the request, so this attempt only fetches the stored response, as a write does. A DR secondary is exempt, because its admission sets `cached_token` for no request.
         let is_replay_only = self.from_follower
-            && api.cached_token.is_none()
-            && api.token.is_some()
+            && request.cached_token.is_none()
+            && request.token.is_some()
             && !core.storage().barrier().dr_role().is_secondary();
         // A read that belongs on the leader is served here if the client accepts stale data: there may be no leader.
-        let is_stale_read = consistency.stale && !api.operation.is_write();
-        !is_replay_only && (is_read_for_any_node(facts) || is_stale_read)
+        let is_stale_read = consistency.stale && !request.operation.is_write();
+        !is_replay_only && (is_read_for_any_node(endpoint) || is_stale_read)
     }
 
     /// Whether a linearizable read is better forwarded, because this node would have to catch up first.
-    fn should_read_at_leader(&self, api: &ApiRequest, consistency: &ReadConsistency) -> bool {
+    fn should_read_at_leader(&self, request: &ApiRequest, consistency: &ReadConsistency) -> bool {
         !consistency.stale
             && !self.from_follower
             && self.node.falls_behind()
-            && !failover::is_node_local(api.operation, &api.path, &api.headers)
+            && !failover::is_node_local(request.operation, &request.path, &request.headers)
     }
 
     /// Ends a request that was not admitted. One without a valid token, or for an unknown namespace, counts against rate limit quotas and is audited. One that a DR secondary does not serve is only audited: refused clients must not use up the quota that a promotion needs. Other errors are not audited.
     pub(super) async fn reject(
         &self,
         head: RequestHead,
-        facts: EndpointFacts,
+        endpoint: EndpointProperties,
         error: ApiError,
     ) -> Result<HttpResponse, ApiError> {
-        let has_no_token = is_unauthenticated(&error) || error == namespaces::not_found();
-        let is_audited = has_no_token || error == secondary::disabled_error();
+        let lacks_valid_token_or_namespace =
+            is_unauthenticated(&error) || error == namespaces::not_found();
+        let is_audited = lacks_valid_token_or_namespace || error == secondary::disabled_error();
         let core = match self.node.core() {
             Some(core) if is_audited => core,
             Some(_) | None => return Err(error),
@@ -263,12 +267,12 @@ impl HttpServer {
 
         let limits = &self.settings.limits;
         let slot = limits.acquire_unauthenticated(head.client.ip(), SlotLifetime::Brief)?;
-        let api = self.request_without_body(head, Some(&core));
+        let request = self.request_without_body(head, Some(&core));
         let rejected = slot.run_until_evicted(async {
-            if has_no_token && !self.from_follower {
-                dispatch::enforce_rate_limit(&self.node, &core, &api, facts).await?;
+            if lacks_valid_token_or_namespace && !self.from_follower {
+                dispatch::enforce_rate_limit(&self.node, &core, &request, endpoint).await?;
             }
-            self.execute(&core, &api, DispatchMode::Reject(&error))
+            self.execute(&core, &request, DispatchMode::Reject(&error))
                 .await
         });
         rejected.await.unwrap_or(Err(TOO_MANY_UNAUTHENTICATED))
@@ -278,14 +282,14 @@ impl HttpServer {
     pub(super) async fn execute(
         &self,
         core: &Arc<Core>,
-        api: &ApiRequest,
+        request: &ApiRequest,
         mode: DispatchMode<'_>,
     ) -> Result<HttpResponse, ApiError> {
-        match Box::pin(dispatch::execute(&self.node, core, api, mode)).await {
-            Ok(finished) => Ok(finished.response),
+        match Box::pin(dispatch::execute(&self.node, core, request, mode)).await {
+            Ok(final_response) => Ok(final_response.response),
             Err(error) if matches!(mode, DispatchMode::Reject(_)) => Err(error),
             // The stages before the handler use the HSM too: for a root token, or for new keys.
-            Err(error) => Err(failover::reroute_on_hsm_error(&*self.node, api, error).await),
+            Err(error) => Err(failover::reroute_on_hsm_error(&*self.node, request, error).await),
         }
     }
 }
@@ -305,16 +309,16 @@ fn expects_body(head: &RequestHead) -> bool {
 
 /// The consistency that the client requests, without the options that it or the endpoint may not use.
 fn effective_consistency(
-    api: &ApiRequest,
-    facts: EndpointFacts,
+    request: &ApiRequest,
+    endpoint: EndpointProperties,
 ) -> Result<ReadConsistency, ApiError> {
-    let mut consistency = request::read_consistency(&api.headers)?;
-    if api.cached_token.is_none() {
+    let mut consistency = request::read_consistency(&request.headers)?;
+    if request.cached_token.is_none() {
         // An unauthenticated client cannot make the node wait for an index.
         consistency.seen_index = None;
     }
-    if sys::seal::shares::is_share_endpoint(&api.path)
-        || !(api.operation.is_write() || facts.read_only)
+    if sys::seal::shares::is_share_endpoint(&request.path)
+        || !(request.operation.is_write() || endpoint.read_only)
     {
         // Only the leader has the state of an operation that collects recovery shares, or can execute a read that writes.
         consistency.stale = false;
@@ -322,31 +326,37 @@ fn effective_consistency(
     Ok(consistency)
 }
 
-fn is_read_for_any_node(facts: EndpointFacts) -> bool {
-    facts.read_only && facts.placement == Placement::AnyNode
+fn is_read_for_any_node(endpoint: EndpointProperties) -> bool {
+    endpoint.read_only && endpoint.placement == Placement::AnyNode
 }
 
 /// Whether a read has failed because it writes something (a use of its token, a wrapped response) that could not be committed here, or because it needs this node's lost HSM.
-fn must_retry_as_write(error: &ApiError, api: &ApiRequest, facts: EndpointFacts) -> bool {
+fn must_retry_as_write(
+    error: &ApiError,
+    request: &ApiRequest,
+    endpoint: EndpointProperties,
+) -> bool {
     let is_commit_error = matches!(
         error,
         ApiError::NotLeader | ApiError::NoLeader | ApiError::Overtaken | ApiError::OutcomeUnknown
     );
     is_commit_error
-        && (is_read_for_any_node(facts) || api.wrap_ttl.is_some() || hsm_outage::was_rerouted())
+        && (is_read_for_any_node(endpoint)
+            || request.wrap_ttl.is_some()
+            || hsm_outage::was_rerouted())
 }
 
 /// Prepares a read that has failed with `error` for its retry as a write.
 fn convert_to_write(
-    api: &mut ApiRequest,
+    request: &mut ApiRequest,
     error: &ApiError,
     mut maybe_applied: bool,
 ) -> ReadOutcome {
-    maybe_applied |= matches!(error, ApiError::OutcomeUnknown) || api.request_id.take_changed();
+    maybe_applied |= matches!(error, ApiError::OutcomeUnknown) || request.request_id.take_changed();
     if matches!(error, ApiError::Overtaken) {
-        api.request_id = api.request_id.derive_retry();
+        request.request_id = request.request_id.derive_retry();
     }
     // A write is never stale.
-    api.headers.remove(&CONSISTENCY);
+    request.headers.remove(&CONSISTENCY);
     ReadOutcome::NeedsWrite { maybe_applied }
 }

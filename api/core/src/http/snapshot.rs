@@ -82,47 +82,51 @@ impl HttpServer {
     ) -> Result<HttpResponse, ApiError> {
         let is_restore = head.operation == Operation::Write;
         if is_restore && self.node.snapshots().is_empty() {
-            let api = self.request_without_body(head, None);
-            let path = api.path.trim_start_matches("sys/");
+            let request = self.request_without_body(head, None);
+            let path = request.path.trim_start_matches("sys/");
             let response =
-                snapshot::create_cluster(self.node.snapshots(), path, &api.fields, upload).await?;
-            return HttpResponse::from_response(&response, &api.request_id.to_string());
+                snapshot::create_cluster(self.node.snapshots(), path, &request.fields, upload)
+                    .await?;
+            return HttpResponse::from_response(&response, &request.request_id.to_string());
         }
 
         let leader_deadline =
             leader_wait_deadline(Instant::now() + self.settings.max_request_duration);
-        let facts = head.endpoint_facts(None);
+        let endpoint = head.endpoint_properties(None);
         let admitted = match self
-            .admit(head.admission_request(facts, connection), leader_deadline)
+            .admit(
+                head.admission_request(endpoint, connection),
+                leader_deadline,
+            )
             .await
         {
             Ok(admitted) => admitted,
-            Err(error) => return self.reject(head, facts, error).await,
+            Err(error) => return self.reject(head, endpoint, error).await,
         };
 
         let core = admitted.core.ok_or(ApiError::Sealed)?;
-        let mut api = self.request_without_body(head, Some(&core));
-        api.cached_token = admitted.cached_token;
-        api.upload = Some(upload.clone());
+        let mut request = self.request_without_body(head, Some(&core));
+        request.cached_token = admitted.cached_token;
+        request.upload = Some(upload.clone());
         if !self.from_follower {
-            dispatch::enforce_rate_limit(&self.node, &core, &api, facts).await?;
+            dispatch::enforce_rate_limit(&self.node, &core, &request, endpoint).await?;
         }
 
         if is_restore {
-            self.restore_snapshot(&core, &api, upload, leader_deadline)
+            self.restore_snapshot(&core, &request, upload, leader_deadline)
                 .await
         } else {
-            self.save_snapshot(&core, &api, leader_deadline).await
+            self.save_snapshot(&core, &request, leader_deadline).await
         }
     }
 
     async fn save_snapshot(
         &self,
         core: &Arc<Core>,
-        api: &ApiRequest,
+        request: &ApiRequest,
         leader_deadline: Instant,
     ) -> Result<HttpResponse, ApiError> {
-        let consistency = request::read_consistency(&api.headers)?;
+        let consistency = request::read_consistency(&request.headers)?;
         if consistency.stale {
             // A client may send that header with every request. Its snapshots are stale only if no read index arrives in time.
             let deadline = leader_deadline.min(Instant::now() + STALE_LEADER_TIMEOUT);
@@ -131,13 +135,13 @@ impl HttpServer {
             }
         }
         let freshness = wait_for_consistency(core, &consistency, leader_deadline).await?;
-        Ok(freshness.add_headers(self.execute(core, api, DispatchMode::Execute).await?))
+        Ok(freshness.add_headers(self.execute(core, request, DispatchMode::Execute).await?))
     }
 
     async fn restore_snapshot(
         &self,
         core: &Arc<Core>,
-        api: &ApiRequest,
+        request: &ApiRequest,
         upload: &UploadBody,
         leader_deadline: Instant,
     ) -> Result<HttpResponse, ApiError> {
@@ -146,21 +150,21 @@ impl HttpServer {
                 NodeRole::Leader => {
                     // This node may have been deposed without knowing, and would then miss new tokens and revocations.
                     core.storage().linearize(leader_deadline).await?;
-                    return self.execute(core, api, DispatchMode::Execute).await;
+                    return self.execute(core, request, DispatchMode::Execute).await;
                 }
                 NodeRole::Follower { .. } | NodeRole::NoLeader if self.from_follower => {
                     return Err(ApiError::NotLeader);
                 }
                 NodeRole::Follower { .. } => {
-                    let mut request = Request::new(upload.take());
-                    *request.method_mut() = api.label.method.clone();
-                    *request.uri_mut() = api.label.uri.clone();
-                    *request.headers_mut() = api.headers.clone();
-                    request
+                    let mut forwarded = Request::new(upload.take());
+                    *forwarded.method_mut() = request.shared.method.clone();
+                    *forwarded.uri_mut() = request.shared.uri.clone();
+                    *forwarded.headers_mut() = request.headers.clone();
+                    forwarded
                         .headers_mut()
-                        .insert(&CLIENT_ADDR_HEADER, api.client.to_header_value()?);
+                        .insert(&CLIENT_ADDR_HEADER, request.client.to_header_value()?);
                     return match from_leader_response(
-                        self.node.forward_stream(request, leader_deadline).await,
+                        self.node.forward_stream(forwarded, leader_deadline).await,
                     ) {
                         // The body is consumed, so the client must send it again.
                         Err(ApiError::NotLeader) => Err(ApiError::NoLeader),

@@ -16,7 +16,7 @@ use super::{
     timeouts::{LEADER_POLL_INTERVAL, deadline_with_margin, leader_wait_deadline},
 };
 use crate::{
-    dispatch::{ApiRequest, DispatchMode, EndpointFacts, Replay, failover},
+    dispatch::{ApiRequest, DispatchMode, EndpointProperties, Replay, failover},
     message::{
         error::{ApiError, HttpErrorMapping as _, is_retryable_status},
         hsm_outage,
@@ -38,21 +38,21 @@ impl HttpServer {
     pub(super) async fn execute_write(
         &self,
         core: &Arc<Core>,
-        mut api: ApiRequest,
+        mut request: ApiRequest,
         body: Bytes,
-        facts: EndpointFacts,
+        endpoint: EndpointProperties,
         mut maybe_applied: bool,
     ) -> Result<HttpResponse, ApiError> {
-        let leader_deadline = leader_wait_deadline(api.deadline);
+        let leader_deadline = leader_wait_deadline(request.deadline);
         // Whether nothing can have been committed under this ID yet. A client may have used its own ID before.
-        let mut is_first_copy = !api.has_client_request_id;
+        let mut is_first_attempt = !request.has_client_request_id;
 
-        if self.can_prepare_on_follower(&api, facts) {
-            match follower_write::try_on_follower(&self.node, core, &api).await {
+        if self.can_prepare_on_follower(&request, endpoint) {
+            match follower_write::try_on_follower(&self.node, core, &request).await {
                 FollowerWriteOutcome::Committed(response) => return Ok(response),
                 FollowerWriteOutcome::Forward => {}
                 FollowerWriteOutcome::ForwardWithNewId => {
-                    api.request_id = api.request_id.derive_retry()
+                    request.request_id = request.request_id.derive_retry()
                 }
                 FollowerWriteOutcome::OutcomeUnknown => maybe_applied = true,
             }
@@ -60,47 +60,56 @@ impl HttpServer {
 
         loop {
             // The next leader must recognize what an attempt here has committed.
-            is_first_copy &= !maybe_applied && !api.label.has_used_token.load(Ordering::Relaxed);
+            is_first_attempt &=
+                !maybe_applied && !request.shared.has_used_token.load(Ordering::Relaxed);
             // A command is rejected if its request was first seen before the oldest idempotency record, and this node's commit index may be that old. So for a first attempt the leader supplies the index. Later attempts carry the index at which the request arrived here.
-            let encode_id = if is_first_copy {
+            let encode_id = if is_first_attempt {
                 RequestId::to_first_forwarded
             } else {
                 RequestId::to_forwarded
             };
             let role = self.node.role();
-            api.is_retry |= maybe_applied;
-            is_first_copy &= matches!(role, NodeRole::Leader);
+            request.is_retry |= maybe_applied;
+            is_first_attempt &= matches!(role, NodeRole::Leader);
 
             let outcome = match role {
                 NodeRole::Leader => match self
-                    .execute_as_leader(core, &mut api, facts, maybe_applied)
+                    .execute_as_leader(core, &mut request, endpoint, maybe_applied)
                     .await
                 {
                     Ok(response) => Ok(response),
                     // Reading an earlier attempt's response may need the HSM.
                     Err(error) => {
-                        Err(failover::reroute_on_hsm_error(&*self.node, &api, error).await)
+                        Err(failover::reroute_on_hsm_error(&*self.node, &request, error).await)
                     }
                 },
                 NodeRole::Follower { .. } | NodeRole::NoLeader if self.from_follower => {
                     Err(ApiError::NotLeader)
                 }
                 // After a redirect, the client would send it again under another ID.
-                NodeRole::Follower { .. } if api.no_forwarding && maybe_applied => {
+                NodeRole::Follower { .. } if request.no_forwarding && maybe_applied => {
                     return Err(ApiError::OutcomeUnknown);
                 }
-                NodeRole::Follower { leader_api_addr } if api.no_forwarding => {
-                    let target = api.label.uri.path_and_query();
+                NodeRole::Follower { leader_api_addr } if request.no_forwarding => {
+                    let target = request.shared.uri.path_and_query();
                     let target = target.map_or("/", |target| target.as_str());
                     let leader = leader_api_addr.trim_end_matches('/');
                     return Ok(redirect(&format!("{leader}{target}"), None));
                 }
                 // The leader is known, so a slow operation there, such as removing much data, gets the request's full time.
                 NodeRole::Follower { .. } => {
-                    self.forward(&api, &body, encode_id, deadline_with_margin(api.deadline))
+                    self.forward(
+                        &request,
+                        &body,
+                        encode_id,
+                        deadline_with_margin(request.deadline),
+                    )
+                    .await
+                }
+                NodeRole::NoLeader => {
+                    self.forward(&request, &body, encode_id, leader_deadline)
                         .await
                 }
-                NodeRole::NoLeader => self.forward(&api, &body, encode_id, leader_deadline).await,
             };
 
             maybe_applied |= matches!(outcome, Err(ApiError::OutcomeUnknown));
@@ -111,7 +120,7 @@ impl HttpServer {
                     outcome => outcome,
                 };
             }
-            if !should_retry(&outcome, facts, maybe_applied) {
+            if !should_retry(&outcome, endpoint, maybe_applied) {
                 return final_outcome(outcome, maybe_applied);
             }
             if Instant::now() >= leader_deadline {
@@ -126,10 +135,10 @@ impl HttpServer {
     }
 
     /// Whether to try executing the write here, and sending only its command to the leader.
-    fn can_prepare_on_follower(&self, api: &ApiRequest, facts: EndpointFacts) -> bool {
+    fn can_prepare_on_follower(&self, request: &ApiRequest, endpoint: EndpointProperties) -> bool {
         !self.from_follower
-            && !api.no_forwarding
-            && facts.placement == Placement::AnyNode
+            && !request.no_forwarding
+            && endpoint.placement == Placement::AnyNode
             && matches!(self.node.role(), NodeRole::Follower { .. })
             && !self.node.falls_behind()
             && !hsm_outage::was_rerouted()
@@ -141,32 +150,35 @@ impl HttpServer {
     async fn execute_as_leader(
         &self,
         core: &Arc<Core>,
-        api: &mut ApiRequest,
-        facts: EndpointFacts,
+        request: &mut ApiRequest,
+        endpoint: EndpointProperties,
         maybe_applied: bool,
     ) -> Result<HttpResponse, ApiError> {
         let storage = core.storage();
         let term = storage.leading_term().ok_or(ApiError::NotLeader)?;
         let mut conflict_guard = None;
         let mut mounts_guard = None;
-        if facts.changes_mounts {
+        if endpoint.changes_mounts {
             mounts_guard = Some(core.mounts().acquire_change_permit().await);
         }
         // Clears the flag that the request has changed something. An earlier attempt, maybe as a follower, says nothing about this one.
-        api.request_id.take_changed();
+        request.request_id.take_changed();
 
         for attempt in 0..MAX_CONFLICT_ATTEMPTS {
             let mut replay = None;
-            if maybe_applied || self.from_follower || api.has_client_request_id {
+            if maybe_applied || self.from_follower || request.has_client_request_id {
                 // An earlier attempt may have been applied, and then its response is the one to return.
-                match storage.idempotency_record(&api.request_id).await? {
-                    Some(IdempotencyRecord::Applied { index, answer }) if !answer.is_empty() => {
-                        replay = Some(Replay::new(index, answer));
+                match storage.idempotency_record(&request.request_id).await? {
+                    Some(IdempotencyRecord::Applied {
+                        index,
+                        answer: stored_response,
+                    }) if !stored_response.is_empty() => {
+                        replay = Some(Replay::new(index, stored_response));
                     }
                     // No response is stored, because the command was one step of several or its response was empty. The request is executed again, and its ID keeps that command from being applied twice.
                     Some(IdempotencyRecord::Applied { .. }) | None => {}
                     Some(IdempotencyRecord::CheckFailed) => {
-                        api.request_id = api.request_id.derive_retry();
+                        request.request_id = request.request_id.derive_retry();
                         continue;
                     }
                 }
@@ -177,25 +189,26 @@ impl HttpServer {
                 .as_ref()
                 .map_or(DispatchMode::Execute, DispatchMode::Replay);
             let was_rerouted = hsm_outage::was_rerouted();
-            let outcome = self.execute(core, api, mode).await;
+            let outcome = self.execute(core, request, mode).await;
             let is_rerouted = !was_rerouted && hsm_outage::was_rerouted();
-            let has_written = api.request_id.take_changed();
+            let has_written = request.request_id.take_changed();
             let status = outcome_status(&outcome);
 
             match &outcome {
                 // A write conflict: a value that the request has read has changed since.
                 Err(ApiError::Overtaken) if !has_written => {
-                    api.request_id = api.request_id.derive_retry();
+                    request.request_id = request.request_id.derive_retry();
                     // Conflicting requests are retried one at a time, unless one of them takes long.
                     if conflict_guard.is_none() {
-                        let waited =
+                        let lock_result =
                             tokio::time::timeout(CONFLICT_LOCK_TIMEOUT, core.conflict_lock()).await;
-                        conflict_guard = waited.ok();
+                        conflict_guard = lock_result.ok();
                     }
                     // A login or a lease is conditional on the mount table, and would lose to every change in a long queue.
                     let mounts_changed =
                         core.mounts().current(storage).await?.version != mounts_version;
-                    if facts.is_engine && attempt > 0 && mounts_changed && mounts_guard.is_none() {
+                    if endpoint.is_engine && attempt > 0 && mounts_changed && mounts_guard.is_none()
+                    {
                         mounts_guard = Some(core.mounts().acquire_change_permit().await);
                     }
                     continue;
@@ -211,8 +224,8 @@ impl HttpServer {
                 }
                 // The next leader must know that its attempt is a retry, or it consumes another use of the token.
                 Err(ApiError::NotLeader | ApiError::NoLeader)
-                    if api.has_client_request_id
-                        && api.label.has_used_token.load(Ordering::Relaxed) =>
+                    if request.has_client_request_id
+                        && request.shared.has_used_token.load(Ordering::Relaxed) =>
                 {
                     return Err(ApiError::OutcomeUnknown);
                 }
@@ -227,7 +240,7 @@ impl HttpServer {
             // A server error or a retryable one is not a decision based on the state.
             if !has_written && !status.is_server_error() && !is_retryable_status(status) {
                 storage
-                    .confirm_leader(term, leader_wait_deadline(api.deadline))
+                    .confirm_leader(term, leader_wait_deadline(request.deadline))
                     .await?;
             }
             return outcome;
@@ -246,12 +259,12 @@ fn outcome_status(outcome: &Result<HttpResponse, ApiError>) -> StatusCode {
 /// Whether to send a write again after this outcome of its latest attempt.
 fn should_retry(
     outcome: &Result<HttpResponse, ApiError>,
-    facts: EndpointFacts,
+    endpoint: EndpointProperties,
     maybe_applied: bool,
 ) -> bool {
     match outcome {
         Err(ApiError::NotLeader | ApiError::NoLeader) => true,
-        Err(ApiError::OutcomeUnknown) => facts.is_retryable,
+        Err(ApiError::OutcomeUnknown) => endpoint.is_idempotent,
         // An earlier attempt may have been applied: "nothing was written" is true of this one only.
         Err(
             ApiError::Unavailable(_)

@@ -19,7 +19,7 @@ pub(super) struct ImportReminder {
 
 impl ImportReminder {
     pub(super) fn update(&mut self, import: &ImportState) {
-        let is_paused = import.is_paused();
+        let is_paused = import.is_unactivated();
         if self.is_paused.replace(is_paused) != Some(is_paused) {
             describe_gauge!(
                 IMPORT_PAUSED_METRIC,

@@ -30,10 +30,10 @@ pub(crate) async fn remove_namespace(
     let storage = core.storage();
     let id = RequestId::random();
     let table = core.mounts().current(storage).await?;
-    let system = table
+    let system_mount = table
         .system_mount(namespace)
-        .filter(|system| system.state.tainted);
-    let Some((system, folder)) = system.zip(namespace.storage_folder()) else {
+        .filter(|system_mount| system_mount.state.tainted);
+    let Some((system_mount, folder)) = system_mount.zip(namespace.storage_folder()) else {
         return Ok(());
     };
 
@@ -54,18 +54,18 @@ pub(crate) async fn remove_namespace(
         let other_mounts = table
             .in_namespace(namespace)
             .iter()
-            .filter(|mount| mount.uuid != system.uuid);
+            .filter(|mount| mount.uuid != system_mount.uuid);
         let mut removed_mounts: Vec<_> = other_mounts
             .take(MOUNTS_PER_COMMAND)
             .map(Arc::as_ref)
             .collect();
         let is_last = removed_mounts.is_empty();
         if is_last {
-            removed_mounts.push(system);
+            removed_mounts.push(system_mount);
         }
 
         let mut batch = Batch::default();
-        table.rewrite(&[], &removed_mounts, &mut batch)?;
+        table.write_changes(&[], &removed_mounts, &mut batch)?;
         storage
             .commit_maintenance(batch, &id.derive_unique(), clock.deadline())
             .await?;

@@ -58,9 +58,10 @@ async fn try_step(
     let in_use = storage.barrier().keys_in_use();
     let was_secondary = storage.barrier().dr_role().is_secondary();
     let (progress, precondition) = RewrapProgress::load(storage).await?;
-    let partial = last_partial_wrap_index(storage).await?;
-    let resumable = progress.filter(|progress| progress.is_for(&in_use) && !progress.done);
-    let mut progress = resumable.unwrap_or_else(|| RewrapProgress::new(&in_use, partial, now_ms));
+    let partial_wrap_index = last_partial_wrap_index(storage).await?;
+    let resumable = progress.filter(|progress| progress.targets(&in_use) && !progress.done);
+    let mut progress =
+        resumable.unwrap_or_else(|| RewrapProgress::new(&in_use, partial_wrap_index, now_ms));
     let keys = progress.keys();
     // The progress record is skipped: this step's command writes it anyway.
     let progress_key = storage.stored_key(PATH)?;
@@ -72,7 +73,7 @@ async fn try_step(
     let max_bytes = storage.max_batch_bytes();
     // A slow HSM must leave time to commit the step's progress.
     let started_at = Instant::now();
-    let budget = deadline.saturating_duration_since(Instant::now()) / 2;
+    let time_budget = deadline.saturating_duration_since(Instant::now()) / 2;
 
     'step: while values < VALUES_PER_COMMAND
         && progress.processed - processed_before < KEYS_PER_CHECKPOINT
@@ -93,22 +94,20 @@ async fn try_step(
                 progress.after = BASE64.encode(&key);
                 continue;
             }
-            let examined = match storage.reencrypt_prefetched(&key, read, &keys).await {
-                Ok(Some(examined))
-                    if one_per_command || examined.command_bytes() > max_bytes / 2 =>
-                {
-                    rewrap_single_value(storage, &key, &keys, examined, deadline).await
+            let outcome = match storage.reencrypt_prefetched(&key, read, &keys).await {
+                Ok(Some(outcome)) if one_per_command || outcome.command_bytes() > max_bytes / 2 => {
+                    rewrap_single_value(storage, &key, &keys, outcome, deadline).await
                 }
-                examined => examined,
+                outcome => outcome,
             };
 
             progress.after = BASE64.encode(&key);
             progress.processed += 1;
-            match examined {
-                Ok(Some(examined)) => {
-                    progress.count_value(&examined);
-                    bytes += examined.command_bytes();
-                    if let Some(reencrypted) = examined.reencrypted {
+            match outcome {
+                Ok(Some(outcome)) => {
+                    progress.count_value(&outcome);
+                    bytes += outcome.command_bytes();
+                    if let Some(reencrypted) = outcome.reencrypted {
                         values += 1;
                         batch.put_reencrypted(reencrypted);
                     }
@@ -121,7 +120,10 @@ async fn try_step(
                         .await?
                 }
             }
-            if values >= VALUES_PER_COMMAND || bytes > max_bytes || started_at.elapsed() > budget {
+            if values >= VALUES_PER_COMMAND
+                || bytes > max_bytes
+                || started_at.elapsed() > time_budget
+            {
                 break 'step;
             }
         }
@@ -149,12 +151,12 @@ async fn rewrap_single_value(
     storage: &Storage,
     key: &[u8],
     keys: &KeysInUse,
-    mut examined: ReencryptOutcome,
+    mut outcome: ReencryptOutcome,
     deadline: Instant,
 ) -> Result<Option<ReencryptOutcome>, StorageError> {
     for _ in 0..MAX_SINGLE_VALUE_ATTEMPTS {
-        let Some(reencrypted) = examined.reencrypted.take() else {
-            return Ok(Some(examined));
+        let Some(reencrypted) = outcome.reencrypted.take() else {
+            return Ok(Some(outcome));
         };
         let mut batch = Batch::default();
         batch.put_reencrypted(reencrypted);
@@ -163,15 +165,15 @@ async fn rewrap_single_value(
             .await
         {
             Ok(_) => {
-                examined.is_written = true;
-                return Ok(Some(examined));
+                outcome.is_committed = true;
+                return Ok(Some(outcome));
             }
             Err(StorageError::Store(StoreError::CheckFailed)) => {}
             Err(error) => return Err(error),
         }
 
         match storage.reencrypt(key, keys).await? {
-            Some(newer) => examined = newer,
+            Some(newer) => outcome = newer,
             None => return Ok(None),
         }
     }

@@ -69,7 +69,7 @@ impl SealWrapConverter {
     pub async fn step(
         &mut self,
         core: &Core,
-        disabled: bool,
+        disable_sealwrap: bool,
         deadline: Instant,
     ) -> Result<bool, StorageError> {
         let table = core.mounts().current(core.storage()).await?;
@@ -89,16 +89,16 @@ impl SealWrapConverter {
 
         // Settings come first: they determine the layer of new writes, and a conversion may take hours.
         for mount in mounts() {
-            let must_switch = if disabled {
+            let must_toggle_suspension = if disable_sealwrap {
                 mount.data_layer() != Layer::Barrier
             } else {
                 mount
                     .seal_wrap_changed
                     .is_some_and(|change| change.suspended)
             };
-            if must_switch {
+            if must_toggle_suspension {
                 update_mount_if_unchanged(core, mount, deadline, |mount| {
-                    mount.record_seal_wrap_change(disabled)
+                    mount.record_seal_wrap_change(disable_sealwrap)
                 })
                 .await?;
                 return Ok(true);
@@ -175,17 +175,17 @@ impl SealWrapConverter {
         let mut last_key = None;
         // Each value with direct seal wrap takes an HSM call: a slow HSM must leave time to commit what was read.
         let started_at = Instant::now();
-        let budget = deadline.saturating_duration_since(started_at) / 4;
+        let time_budget = deadline.saturating_duration_since(started_at) / 4;
 
         for key in storage
             .keys_after(&mount.folder(), self.last_key.as_deref(), limit)
             .await?
         {
-            let stale_value = match storage
+            let unconverted = match storage
                 .read_if_in_other_layer(&key, mount.data_layer(), only_mode)
                 .await
             {
-                Ok(stale_value) => stale_value,
+                Ok(unconverted) => unconverted,
                 Err(error) => {
                     if let Some(value) = RewrapFailure::diagnose(storage, &key, error).await? {
                         tracing::warn!(
@@ -196,7 +196,7 @@ impl SealWrapConverter {
                     None
                 }
             };
-            if let Some((path, mut entry)) = stale_value {
+            if let Some((path, mut entry)) = unconverted {
                 bytes += entry.value.len() + 2 * key.len() + VALUE_OVERHEAD_BYTES;
                 if bytes > storage.max_batch_bytes() && batch.has_changes() {
                     break;
@@ -205,7 +205,7 @@ impl SealWrapConverter {
                 batch.put(path, std::mem::take(&mut *entry.value), mount.data_layer());
             }
             last_key = Some(key);
-            if started_at.elapsed() >= budget {
+            if started_at.elapsed() >= time_budget {
                 break;
             }
         }

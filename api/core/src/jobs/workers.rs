@@ -97,7 +97,7 @@ impl LeaderTasks {
         let clock = RevocationClock::new(now_ms, None);
         let table = core.mounts().current(core.storage()).await?;
         // `import` is a pair of log index and import state. Until an import is activated, nothing is revoked and no periodic task runs.
-        let is_paused = table.import.1.is_paused();
+        let is_paused = table.import.1.is_unactivated();
         // Hash order makes the order of mounts and queues differ each time, so that the same ones do not always miss a slot.
         let mut mounts = HashMap::new();
         if !is_paused {
@@ -154,23 +154,23 @@ impl LeaderTasks {
         }
 
         // A namespace that is being deleted has the state `tainted` in its `sys/` mount.
-        for system in table
+        for system_mount in table
             .namespaces
             .values()
-            .filter(|system| system.state.tainted)
+            .filter(|system_mount| system_mount.state.tainted)
         {
             let key = (
                 LeaderTaskKind::NamespaceRemoval,
-                system.namespace.id().to_owned(),
+                system_mount.namespace.id().to_owned(),
             );
-            let tenant = system.namespace.tenant();
+            let tenant = system_mount.namespace.tenant();
             let took_last_slot = self.free_slots(LeaderTaskKind::NamespaceRemoval, tenant) == 1;
             self.spawn_if_ready(key, tenant, now, |state| {
                 // The deletion may wait for days for a database, so it releases its slot between rounds.
                 state.not_before = Some(now + NAMESPACE_REMOVAL_INTERVAL);
                 run_namespace_removal(
                     Arc::clone(core),
-                    system.namespace.clone(),
+                    system_mount.namespace.clone(),
                     clock,
                     took_last_slot,
                 )

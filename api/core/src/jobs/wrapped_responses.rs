@@ -9,8 +9,8 @@ use crate::{
     ports::{Precondition, RequestId, StoreError},
     state::{
         mounts::{Mount, MountTable},
+        response_wrapping,
         rewrap::unreadable::RewrapFailure,
-        wrapped,
     },
     storage::{Batch, Storage, StorageError},
 };
@@ -46,7 +46,7 @@ impl WrappedResponsePass {
         table: &MountTable,
         deadline: Instant,
     ) -> Result<bool, StorageError> {
-        if !wrapped::may_have_seal_wrap(storage) {
+        if !response_wrapping::may_have_seal_wrap(storage) {
             return Ok(false);
         }
 
@@ -67,7 +67,7 @@ impl WrappedResponsePass {
         }
 
         let started_at = Instant::now();
-        let budget = deadline.saturating_duration_since(started_at) / 4;
+        let time_budget = deadline.saturating_duration_since(started_at) / 4;
         while let Some(uuid) = self.remaining_cubbyholes.last() {
             let mut keys = Vec::new();
             if let Some(cubbyhole) = table.find_by_uuid(uuid) {
@@ -81,7 +81,7 @@ impl WrappedResponsePass {
                         Ok(()) => {}
                     }
                     self.last_key = Some(key.clone());
-                    if started_at.elapsed() >= budget {
+                    if started_at.elapsed() >= time_budget {
                         return Ok(true);
                     }
                 }
@@ -109,8 +109,8 @@ async fn convert_response(
     deadline: Instant,
 ) -> Result<(), StorageError> {
     let path = storage.barrier().path(key)?.unwrap_or_default();
-    let token = wrapped::wrapping_token_at(storage, cubbyhole, &path).await?;
-    let Some(mount) = token.and_then(|token| wrapped::origin_mount(table, &token)) else {
+    let token = response_wrapping::wrapping_token_at(storage, cubbyhole, &path).await?;
+    let Some(mount) = token.and_then(|token| response_wrapping::origin_mount(table, &token)) else {
         return Ok(());
     };
     // As for the mount's own values, `disable_sealwrap` removes seal wrap from nothing that is stored.
@@ -122,7 +122,7 @@ async fn convert_response(
         return Ok(());
     }
 
-    let layer = wrapped::response_layer(storage, mount.data_layer());
+    let layer = response_wrapping::response_layer(storage, mount.data_layer());
     let Some((path, mut entry)) = storage.read_if_in_other_layer(key, layer, false).await? else {
         return Ok(());
     };

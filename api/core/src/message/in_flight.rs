@@ -8,23 +8,24 @@ use std::{
     },
 };
 
-use super::label::RequestLabel;
+use super::request_state::SharedRequestState;
 
 /// Keyed by a sequence number, so in the order of registration.
-static IN_FLIGHT_REQUESTS: Mutex<BTreeMap<u64, Arc<RequestLabel>>> = Mutex::new(BTreeMap::new());
+static IN_FLIGHT_REQUESTS: Mutex<BTreeMap<u64, Arc<SharedRequestState>>> =
+    Mutex::new(BTreeMap::new());
 static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
 
 /// Keeps a request registered until it is dropped.
 pub(crate) struct InFlightRequestGuard(u64);
 
-fn lock() -> MutexGuard<'static, BTreeMap<u64, Arc<RequestLabel>>> {
+fn lock() -> MutexGuard<'static, BTreeMap<u64, Arc<SharedRequestState>>> {
     IN_FLIGHT_REQUESTS
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Registers a request as in flight.
-pub(crate) fn register(request: &Arc<RequestLabel>) -> InFlightRequestGuard {
+pub(crate) fn register(request: &Arc<SharedRequestState>) -> InFlightRequestGuard {
     let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
     lock().insert(number, Arc::clone(request));
     InFlightRequestGuard(number)
@@ -37,7 +38,7 @@ impl Drop for InFlightRequestGuard {
 }
 
 /// All registered requests, with their sequence numbers.
-pub(crate) fn list_requests() -> Vec<(u64, Arc<RequestLabel>)> {
+pub(crate) fn list_requests() -> Vec<(u64, Arc<SharedRequestState>)> {
     lock()
         .iter()
         .map(|(number, request)| (*number, Arc::clone(request)))

@@ -6,10 +6,10 @@ pub(crate) mod fields;
 pub(crate) mod headers;
 pub(crate) mod hsm_outage;
 pub(crate) mod in_flight;
-pub(crate) mod label;
 pub(crate) mod path;
 pub(crate) mod pgp;
 pub(crate) mod rate_limit_decision;
+pub(crate) mod request_state;
 pub mod response;
 pub(crate) mod upload;
 

@@ -101,7 +101,7 @@ pub(crate) struct AttemptSlotState<Params> {
 pub(crate) struct OperatorAttempt<Params> {
     pub(crate) collected_shares: ShareCollection,
     /// Whether the attempt was started with a token.
-    pub(crate) is_authenticated: bool,
+    pub(crate) was_started_with_token: bool,
     /// When the attempt was started or last received a share.
     pub(crate) last_activity_at: Instant,
     pub(crate) params: Params,

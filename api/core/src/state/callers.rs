@@ -11,7 +11,7 @@ use super::{
     acl_cache::{AclSources, CompiledAcl},
     core::Core,
     effective_policies::EffectivePolicies,
-    mount_rows::{MountRows, to_batch},
+    mount_storage::{MountStorage, to_batch},
     mounts::MountTable,
     namespaces::Namespace,
     policy::{Acl, AclPolicy, PolicySubject},
@@ -26,7 +26,7 @@ use crate::{
 /// The maximum number of attempts to load a token's policies while concurrent changes interfere.
 const MAX_ATTEMPTS: usize = 16;
 /// The maximum number of group records with individual preconditions in a login's batch. That many take a third of the default `max_entry_size`.
-const MAX_GROUP_CONDITIONS: usize = 1536;
+const MAX_GROUP_PRECONDITIONS: usize = 1536;
 
 impl Core {
     /// The stored key whose `mod_index` is the policy version: the index of the last change that can affect capabilities.
@@ -98,7 +98,8 @@ impl Core {
             // The reads are consistent only if nothing changed between them. Records that exist prove that by their own log indexes, so a token with many groups is not recompiled after every unrelated change.
             let version = policies.version(storage).await?;
             let mounts = self.mounts().current(storage).await?;
-            let Some(until_ms) = ancestors_valid_until_ms(storage, &mounts, entry, now_ms).await?
+            let Some(valid_until_ms) =
+                ancestors_valid_until_ms(storage, &mounts, entry, now_ms).await?
             else {
                 if policies.version(storage).await? == version {
                     return Ok(None);
@@ -106,12 +107,12 @@ impl Core {
                 continue;
             };
 
-            let is_fresh = cached_acl.is_none();
+            let is_newly_compiled = cached_acl.is_none();
             let compiled = match cached_acl.take() {
                 Some(compiled) => compiled,
                 None => self.compile_acl(&mounts, entry).await?,
             };
-            if !is_fresh && !compiled.sources.are_still_absent(storage).await? {
+            if !is_newly_compiled && !compiled.sources.are_still_absent(storage).await? {
                 continue;
             }
             if policies.version(storage).await? != version {
@@ -119,7 +120,7 @@ impl Core {
                 continue;
             }
 
-            if is_fresh || compiled.sources.are_unchanged(storage).await? {
+            if is_newly_compiled || compiled.sources.are_unchanged(storage).await? {
                 policies.acls.insert(&cache_key, &compiled);
                 return Ok(compiled.acl.map(|acl| {
                     Arc::new(EffectivePolicies {
@@ -127,7 +128,7 @@ impl Core {
                         namespace: cache_key.0,
                         acl,
                         identity_policies: compiled.identity_policies.to_vec(),
-                        valid_until_ms: until_ms,
+                        valid_until_ms,
                     })
                 }));
             }
@@ -149,11 +150,14 @@ impl Core {
         if !entry.entity_id.is_empty() {
             let mount = mounts.in_namespace(namespace).get("identity/");
             let mount = mount.ok_or(StorageError::Malformed("mount table"))?;
-            let rows = MountRows::new(storage, mount);
-            let store = Transaction::new(&rows);
+            let mount_storage = MountStorage::new(storage, mount);
+            let store = Transaction::new(&mount_storage);
             let resolved_entity = identity::effective_policies(&store, &entry.entity_id).await?;
             for (path, mod_index) in store.finish().reads {
-                sources.add(storage.stored_key(&rows.full_path(&path))?, mod_index);
+                sources.add(
+                    storage.stored_key(&mount_storage.full_path(&path))?,
+                    mod_index,
+                );
             }
             let Some(resolved_entity) =
                 resolved_entity.filter(|resolved| !resolved.entity.disabled)
@@ -188,11 +192,11 @@ impl Core {
     /// Like [`to_batch`], for a login's changes to an identity store. Preconditions on thousands of groups would not fit in one Raft entry. They are checked here instead, and replaced by one on the policy version, which every group change bumps.
     pub(crate) async fn login_batch(
         &self,
-        rows: &MountRows<'_>,
+        mount_storage: &MountStorage<'_>,
         mut changes: ReadWriteSet,
     ) -> Result<Batch, ApiError> {
-        if changes.reads.len() <= MAX_GROUP_CONDITIONS {
-            return Ok(to_batch(rows, changes));
+        if changes.reads.len() <= MAX_GROUP_PRECONDITIONS {
+            return Ok(to_batch(mount_storage, changes));
         }
 
         changes.reads.sort_unstable();
@@ -203,8 +207,8 @@ impl Core {
             .iter()
             .filter(|read| is_group_read(read))
             .count();
-        if group_read_count <= MAX_GROUP_CONDITIONS {
-            return Ok(to_batch(rows, changes));
+        if group_read_count <= MAX_GROUP_PRECONDITIONS {
+            return Ok(to_batch(mount_storage, changes));
         }
 
         let (groups, others): (Vec<_>, _) = changes.reads.into_iter().partition(is_group_read);
@@ -213,13 +217,13 @@ impl Core {
         let key = self.policy_version_key()?;
         let version = storage.mod_index(key).await?;
         for (path, mod_index) in groups {
-            let key = storage.stored_key(&rows.full_path(&path))?;
+            let key = storage.stored_key(&mount_storage.full_path(&path))?;
             if storage.mod_index(&key).await? != mod_index {
                 return Err(ApiError::Overtaken);
             }
         }
 
-        let mut batch = to_batch(rows, changes);
+        let mut batch = to_batch(mount_storage, changes);
         let precondition = version.map_or(Precondition::Absent, Precondition::ModIndex);
         batch.check_stored(key.to_vec(), precondition);
         Ok(batch)
@@ -260,12 +264,14 @@ async fn ancestors_valid_until_ms(
     entry: &TokenEntry,
     now_ms: u64,
 ) -> Result<Option<u64>, ApiError> {
-    if !mounts.is_alive(&entry.namespace) || entry.is_invalidated_by(&mounts.import.1) {
+    if !mounts.exists_and_not_deleting(&entry.namespace)
+        || entry.is_invalidated_by(&mounts.import.1)
+    {
         return Ok(None);
     }
 
     let mut ancestor_id = entry.parent.clone();
-    let mut until_ms = 0;
+    let mut valid_until_ms = 0;
     let mut depth = 0;
     while !ancestor_id.is_empty() {
         let ancestor = token::read(storage, &ancestor_id).await?;
@@ -274,10 +280,10 @@ async fn ancestors_valid_until_ms(
         };
 
         let expires_ms = ancestor.entry.expires_ms;
-        until_ms = if until_ms == 0 || expires_ms == 0 {
-            until_ms.max(expires_ms)
+        valid_until_ms = if valid_until_ms == 0 || expires_ms == 0 {
+            valid_until_ms.max(expires_ms)
         } else {
-            until_ms.min(expires_ms)
+            valid_until_ms.min(expires_ms)
         };
 
         ancestor_id = ancestor.entry.parent;
@@ -286,7 +292,7 @@ async fn ancestors_valid_until_ms(
             return Err(ApiError::bad_request("the token has too many ancestors"));
         }
     }
-    Ok(Some(until_ms))
+    Ok(Some(valid_until_ms))
 }
 
 /// Whether this is a root token whose validity and capabilities depend only on its own entry.

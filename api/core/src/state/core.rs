@@ -131,7 +131,7 @@ impl Core {
             path: "sys/audit/test",
             ..AuditRecord::default()
         };
-        self.audit.retest(&record).await;
+        self.audit.retest_failing_devices(&record).await;
     }
 
     /// Audits an event that happened at `time_ms`, while the node was sealed, as a request to `path`.

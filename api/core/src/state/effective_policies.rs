@@ -138,11 +138,11 @@ impl PolicyCache {
             return Ok(exact);
         }
 
-        let loose = name.loose_case();
-        if loose != name
-            && StoredPolicy::built_in(&loose).is_none()
+        let loose_name = name.loose_case();
+        if loose_name != name
+            && StoredPolicy::built_in(&loose_name).is_none()
             && let Some(policy) = self
-                .read_exact_policy(storage, namespace, &loose, sources)
+                .read_exact_policy(storage, namespace, &loose_name, sources)
                 .await?
         {
             return Ok(Some(policy));
@@ -151,9 +151,9 @@ impl PolicyCache {
         let folder = namespace.storage_path(POLICIES_FOLDER.to_owned());
         let version = self.version(storage).await?;
         let names = &self.legacy_names;
-        match Box::pin(names.find(storage, &folder, &loose, version)).await? {
-            Some(legacy) => {
-                self.read_exact_policy(storage, namespace, &legacy, sources)
+        match Box::pin(names.find(storage, &folder, &loose_name, version)).await? {
+            Some(legacy_name) => {
+                self.read_exact_policy(storage, namespace, &legacy_name, sources)
                     .await
             }
             None => Ok(None),

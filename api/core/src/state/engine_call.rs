@@ -11,7 +11,7 @@ use super::{
     core::Core,
     leases::EarlyCommit,
     managed_keys::MountManagedKeys,
-    mount_rows::{MountRows, NoMounts, to_batch},
+    mount_storage::{EmptyLookups, MountStorage, to_batch},
     mounts::{Mount, MountTable},
 };
 use crate::{message::hsm_outage, storage::Batch};
@@ -36,7 +36,7 @@ pub(crate) async fn run(
     deadline: Instant,
 ) -> Result<(Option<Lease>, Batch), Failure> {
     mount.check_supported()?;
-    mounts.import.1.require_unpaused()?;
+    mounts.import.1.require_external_changes_allowed()?;
     let Some(endpoints) = mount.engine() else {
         return Ok((None, Batch::default()));
     };
@@ -44,17 +44,17 @@ pub(crate) async fn run(
     let no_fields = RequestFields::default();
     let mut renewal = RenewalParams::default();
     let fields = match call {
-        EngineCall::Revoke(internal) => internal,
-        EngineCall::Renew(internal, requested) => {
+        EngineCall::Revoke(internal_data) => internal_data,
+        EngineCall::Renew(internal_data, requested) => {
             renewal = requested;
-            internal
+            internal_data
         }
         EngineCall::Periodic => &no_fields,
     };
 
     let early_commit = EarlyCommit::new(core.storage(), deadline, None);
-    let rows = MountRows::new(core.storage(), mount).with_early_commit(&early_commit);
-    let store = Transaction::new(&rows);
+    let mount_storage = MountStorage::new(core.storage(), mount).with_early_commit(&early_commit);
+    let store = Transaction::new(&mount_storage);
     let request = Request {
         operation: Operation::Write,
         path: "",
@@ -70,7 +70,7 @@ pub(crate) async fn run(
         renewal,
         mount: mount.to_engine_view(),
         mounts: &mounts.in_namespace(&mount.namespace),
-        identities: &NoMounts,
+        identities: &EmptyLookups,
         managed_keys: &MountManagedKeys {
             core,
             storage: core.storage(),
@@ -85,12 +85,12 @@ pub(crate) async fn run(
     };
 
     let lease = match call {
-        EngineCall::Revoke(internal) => {
-            with_external_timeout(endpoints.revoke_lease(cx, internal)).await?;
+        EngineCall::Revoke(internal_data) => {
+            with_external_timeout(endpoints.revoke_lease(cx, internal_data)).await?;
             None
         }
-        EngineCall::Renew(internal, _) => {
-            with_external_timeout(endpoints.renew_lease(cx, internal)).await?
+        EngineCall::Renew(internal_data, _) => {
+            with_external_timeout(endpoints.renew_lease(cx, internal_data)).await?
         }
         // No overall timeout: the task may have much to do, and bounds each step itself.
         EngineCall::Periodic => {
@@ -100,5 +100,5 @@ pub(crate) async fn run(
     };
 
     hsm_outage::forbid_retry();
-    Ok((lease, to_batch(&rows, store.finish())))
+    Ok((lease, to_batch(&mount_storage, store.finish())))
 }

@@ -63,7 +63,7 @@ impl ImportState {
     }
 
     /// Whether there is an import that is not activated. External systems must then not be changed, because the source cluster may still manage them.
-    pub(crate) fn is_paused(&self) -> bool {
+    pub(crate) fn is_unactivated(&self) -> bool {
         !matches!(self.phase, ImportPhase::None | ImportPhase::Active)
     }
 
@@ -81,8 +81,8 @@ impl ImportState {
     }
 
     /// Fails while an import [is not activated](ImportState::is_unactivated). The status is 400 rather than 503, because a retry would not help.
-    pub(crate) fn require_unpaused(&self) -> Result<(), Failure> {
-        if !self.is_paused() {
+    pub(crate) fn require_external_changes_allowed(&self) -> Result<(), Failure> {
+        if !self.is_unactivated() {
             return Ok(());
         }
         Err(Failure::bad_request(

@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 
 use super::{
     core::Core,
-    mount_rows::MountRows,
+    mount_storage::MountStorage,
     mounts::{Mount, MountTable},
 };
 use crate::{
@@ -267,8 +267,8 @@ impl MountManagedKeys<'_> {
             .in_namespace(&self.mount.namespace)
             .get("sys/")
             .ok_or_else(not_allowed)?;
-        let rows = MountRows::new(self.storage, system_mount);
-        let store = Transaction::new(&rows);
+        let mount_storage = MountStorage::new(self.storage, system_mount);
+        let store = Transaction::new(&mount_storage);
 
         let name = match reference {
             ManagedKeyRef::Name(text) | ManagedKeyRef::Id(text) if !is_generic_name(text) => {

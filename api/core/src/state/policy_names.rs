@@ -28,18 +28,18 @@ impl LegacyPolicyNames {
         &self,
         storage: &Storage,
         folder: &str,
-        loose: &str,
+        loose_name: &str,
         policy_version: u64,
     ) -> Result<Option<String>, StorageError> {
         let listings = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(listing) = listings().get(folder)
             && listing.policy_version == policy_version
         {
-            return Ok(listing.names.get(loose).cloned());
+            return Ok(listing.names.get(loose_name).cloned());
         }
 
         let names = list_legacy_names(storage, folder).await?;
-        let stored_name = names.get(loose).cloned();
+        let stored_name = names.get(loose_name).cloned();
         let listing = LegacyPolicyListing {
             policy_version,
             names,
@@ -64,11 +64,11 @@ async fn list_legacy_names(
         let path = format!("{folder}/{prefix}");
         for child in storage.list(path.trim_end_matches('/')).await? {
             let name = [prefix.as_str(), &child].concat();
-            let loose = name.loose_case();
+            let loose_name = name.loose_case();
             if name.ends_with('/') {
                 prefixes.push(name);
-            } else if loose != name {
-                names.entry(loose).or_insert(name);
+            } else if loose_name != name {
+                names.entry(loose_name).or_insert(name);
             }
         }
     }

@@ -40,21 +40,21 @@ impl Quotas {
         (quotas, index): (&'q BTreeMap<String, T>, &QuotaIndex),
         scope: impl Fn(&'q T) -> (&'q QuotaScope, bool),
         (mounts, namespace): (&MountTable, &Namespace),
-        (mount, path, role): (&str, &str, &str),
+        (mount_accessor, path, role): (&str, &str, &str),
     ) -> Option<(&'q String, &'q T)> {
         let rank = |name: &str| {
             let (name, quota) = quotas.get_key_value(name)?;
             let (scope, inheritable) = scope(quota);
-            let specificity = scope.specificity_for(mount, path, role)?;
+            let specificity = scope.specificity_for(mount_accessor, path, role)?;
             let quota_namespace = &scope.namespace;
             let applies = quota_namespace == namespace
                 || (inheritable
                     && quota_namespace.contains(namespace)
-                    && mounts.is_alive(quota_namespace));
+                    && mounts.exists_and_not_deleting(quota_namespace));
             applies.then_some((specificity, name))
         };
         let mut best = None;
-        index.visit_candidates(namespace, (mount, path, role), |name| {
+        index.visit_candidates(namespace, (mount_accessor, path, role), |name| {
             best = rank(name).max(best);
         });
         quotas.get_key_value(best?.1)
@@ -65,7 +65,7 @@ impl Quotas {
         &self,
         mounts: &MountTable,
         address: IpAddr,
-        (path, mount, relative_path, role): (&str, &str, &str, &str),
+        (path, mount_accessor, relative_path, role): (&str, &str, &str, &str),
         now_ms: u64,
     ) -> Option<RateLimitDecision> {
         let absolute = &self.config.absolute_rate_limit_exempt_paths;
@@ -81,7 +81,7 @@ impl Quotas {
             (&self.rates, self.rate_index()),
             |rate| (&rate.scope, rate.inheritable),
             (mounts, mounts.namespace_of(path)),
-            (mount, relative_path, role),
+            (mount_accessor, relative_path, role),
         )?;
 
         let clients = self.counted.clients.get_or_init(|| {
@@ -181,7 +181,7 @@ impl QuotaScope {
     /// The path in the form that operators write, or `None` if its mount or namespace no longer exists.
     pub(crate) fn path(&self, mounts: &MountTable) -> Option<String> {
         if self.mount.is_empty() {
-            if !mounts.is_alive(&self.namespace) {
+            if !mounts.exists_and_not_deleting(&self.namespace) {
                 return None;
             }
             return Some(self.namespace.path().to_owned());

@@ -156,7 +156,7 @@ impl QuotaIndex {
     pub(super) fn visit_candidates(
         &self,
         namespace: &Namespace,
-        (mount, path, role): (&str, &str, &str),
+        (mount_accessor, path, role): (&str, &str, &str),
         mut visit: impl FnMut(&str),
     ) {
         let namespace_path = namespace.path();
@@ -165,7 +165,7 @@ impl QuotaIndex {
             .filter_map(|(index, _)| namespace_path.get(..=index));
         let keys = ancestor_paths
             .chain([""])
-            .chain((!mount.is_empty()).then_some(mount));
+            .chain((!mount_accessor.is_empty()).then_some(mount_accessor));
         for entry in keys.filter_map(|key| self.0.get(key)) {
             let roles = [Some(""), (!role.is_empty()).then_some(role)];
             for names_by_path in roles.into_iter().filter_map(|role| entry.names.get(role?)) {
@@ -215,12 +215,12 @@ impl QuotaScope {
     /// The scope's specificity, if it applies to a request to `path` in the mount with this accessor.
     pub(super) fn specificity_for(
         &self,
-        mount: &str,
+        mount_accessor: &str,
         path: &str,
         role: &str,
     ) -> Option<QuotaSpecificity> {
         let is_exact = !self.inside.is_empty() && !self.inside.ends_with('*');
-        let applies = (self.mount.is_empty() || self.mount == mount)
+        let applies = (self.mount.is_empty() || self.mount == mount_accessor)
             && (self.role.is_empty() || self.role == role)
             && matches_path(&self.inside, path);
         let specificity = QuotaSpecificity {
@@ -267,10 +267,10 @@ impl Quotas {
 impl RateLimitWindow {
     pub(super) fn count_request(
         &mut self,
-        rate: &RateLimitQuota,
+        quota: &RateLimitQuota,
         now_ms: u64,
     ) -> RateLimitDecision {
-        let interval_ms = rate.interval.0.saturating_mul(1000).max(1000);
+        let interval_ms = quota.interval.0.saturating_mul(1000).max(1000);
         // If the clock was set back, shift the window so that the client need not wait for it to catch up. A step of less than an interval comes from requests that arrive out of order.
         if now_ms.saturating_add(interval_ms) < self.started_ms {
             self.blocked_until_ms = self
@@ -288,7 +288,7 @@ impl RateLimitWindow {
             clippy::cast_sign_loss,
             reason = "a rate is positive, and the cast saturates for a large one"
         )]
-        let limit = (rate.rate.round() as u64).max(1);
+        let limit = (quota.rate.round() as u64).max(1);
         let secs_until = |end_ms: u64| end_ms.saturating_sub(now_ms).div_ceil(1000);
         let is_blocked = now_ms < self.blocked_until_ms;
         let is_rejected = is_blocked || self.request_count >= limit;
@@ -296,7 +296,7 @@ impl RateLimitWindow {
             self.request_count += 1;
         } else if !is_blocked {
             self.blocked_until_ms =
-                now_ms.saturating_add(rate.block_interval.0.saturating_mul(1000));
+                now_ms.saturating_add(quota.block_interval.0.saturating_mul(1000));
         }
 
         let window_end_ms = self.started_ms.saturating_add(interval_ms);

@@ -68,7 +68,7 @@ pub(crate) async fn attempt_revocation(
     let storage = core.storage();
     // Nothing is revoked while an import is not activated. That does not count as a failed attempt, and must not let a forced revocation drop the record.
     let mounts = core.mounts().current(storage).await?;
-    mounts.import.1.require_unpaused()?;
+    mounts.import.1.require_external_changes_allowed()?;
 
     for _ in 0..MAX_ATTEMPTS {
         let stored = match read(storage, queue_path).await {

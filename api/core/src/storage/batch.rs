@@ -117,7 +117,10 @@ impl Batch {
     }
 
     /// Whether the batch changes data that a DR secondary receives from its primary. Re-encrypted values do not count, because their content is unchanged.
-    pub(super) fn changes_replicated(&self, barrier: &dyn Barrier) -> Result<bool, BarrierError> {
+    pub(super) fn changes_replicated_data(
+        &self,
+        barrier: &dyn Barrier,
+    ) -> Result<bool, BarrierError> {
         for key in &self.stored_deletes {
             if barrier
                 .path(key)?

@@ -11,7 +11,7 @@ use super::{Storage, StorageEntry, StorageError, pages::FolderIndexCache};
 /// The capacity of the cache of unwrapped values, which are still barrier-encrypted.
 pub(super) const UNWRAPPED_CACHE_BYTES: u64 = 32 << 20;
 /// The size from which the store is told to evict a value that is cached here unwrapped.
-const MIN_RELEASE_BYTES: usize = 4 << 10;
+const MIN_STORE_EVICTION_BYTES: usize = 4 << 10;
 /// The capacity of the cache of parsed values.
 pub(super) const PARSED_CACHE_BYTES: u64 = 32 << 20;
 /// The capacity of the cache of stored keys.
@@ -94,9 +94,9 @@ impl Storage {
     }
 
     /// Lets the store drop its own cached copy of a value of `len` bytes that is cached here unwrapped.
-    pub(super) fn release_store_copy(&self, key: &[u8], len: usize) {
+    pub(super) fn evict_store_copy(&self, key: &[u8], len: usize) {
         // If this cache is nearly full, keep the copy in the store's larger cache, so that an eviction here does not cause a disk read.
-        if len >= MIN_RELEASE_BYTES
+        if len >= MIN_STORE_EVICTION_BYTES
             && self.caches.unwrapped.weight() < UNWRAPPED_CACHE_BYTES / 4 * 3
         {
             self.store.release(key);

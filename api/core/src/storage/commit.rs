@@ -33,7 +33,7 @@ pub struct ReadSetGuard {
     /// Stored keys, each with the log index of its last write when it was read.
     read_set: Vec<(Vec<u8>, u64)>,
     /// The reads that were made later, outside the request's transaction.
-    side_reads: Mutex<Vec<(Vec<u8>, Precondition)>>,
+    later_reads: Mutex<Vec<(Vec<u8>, Precondition)>>,
     /// Whether a value that was read had changed, so that nothing was written.
     has_conflict: AtomicBool,
     /// The log index of the write.
@@ -50,9 +50,9 @@ impl ReadSetGuard {
         }
     }
 
-    fn side_reads(&self) -> MutexGuard<'_, Vec<(Vec<u8>, Precondition)>> {
-        let side_reads = self.side_reads.lock();
-        side_reads.unwrap_or_else(PoisonError::into_inner)
+    fn later_reads(&self) -> MutexGuard<'_, Vec<(Vec<u8>, Precondition)>> {
+        let later_reads = self.later_reads.lock();
+        later_reads.unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether the write was rejected because a value that was read had changed.
@@ -70,15 +70,15 @@ impl ReadSetGuard {
 
 impl Storage {
     /// Whether this storage turns its reads into preconditions of the command, because it prepares that on a node that need not be the leader; see [`Storage::guarded`].
-    pub(crate) fn is_guarded(&self) -> bool {
-        self.guard.is_some()
+    pub(crate) fn tracks_read_set(&self) -> bool {
+        self.read_set_guard.is_some()
     }
 
     /// If this storage [tracks its read set](Storage::tracks_read_set), makes the command conditional on `key` still having this `mod_index`.
     pub(crate) fn record_read(&self, key: &[u8], mod_index: Option<u64>) {
-        if let Some(guard) = &self.guard {
+        if let Some(guard) = &self.read_set_guard {
             let precondition = mod_index.map_or(Precondition::Absent, Precondition::ModIndex);
-            guard.side_reads().push((key.to_vec(), precondition));
+            guard.later_reads().push((key.to_vec(), precondition));
         }
     }
 
@@ -176,7 +176,7 @@ impl Storage {
         let seal_key_version = self.barrier.keys_in_use().seal_key;
         let keyring_precondition = self.barrier.condition();
         // Check the DR role after taking the precondition: the role is in the keyring, so a node that has not seen a demotion yet has an outdated precondition.
-        if self.barrier.dr_role().is_secondary() && batch.changes_replicated(&*self.barrier)? {
+        if self.barrier.dr_role().is_secondary() && batch.changes_replicated_data(&*self.barrier)? {
             return Err(StoreError::Secondary.into());
         }
 
@@ -210,7 +210,7 @@ impl Storage {
 
         let committed = match result {
             // The keyring precondition may have failed, and the retry needs the new keys.
-            Err(StoreError::CheckFailed) if self.guard.is_none() => {
+            Err(StoreError::CheckFailed) if self.read_set_guard.is_none() => {
                 self.barrier.catch_up().await?;
                 return Err(StoreError::CheckFailed.into());
             }
@@ -219,7 +219,10 @@ impl Storage {
         request_id.mark_changed();
 
         // A value is often read right after its write, so caching it saves an HSM decryption. Cache only what is certainly stored: a retried request was applied with the first copy's envelopes, and of two values for one key only one wins. A follower caches nothing, because the next read seldom reaches the same follower.
-        if committed.first.is_none() && wrapped_count == unwrapped.len() && self.guard.is_none() {
+        if committed.first.is_none()
+            && wrapped_count == unwrapped.len()
+            && self.read_set_guard.is_none()
+        {
             for (key, ciphertext) in unwrapped {
                 if let Some(ciphertext) = ciphertext {
                     self.cache_unwrapped(key, committed.index, &ciphertext);
@@ -234,7 +237,7 @@ impl Storage {
         mut batch: StoredBatch,
         deadline: Instant,
     ) -> Result<Committed, StoreError> {
-        let Some(guard) = &self.guard else {
+        let Some(guard) = &self.read_set_guard else {
             if self.is_maintenance {
                 return self.store.commit_maintenance(batch, deadline).await;
             }
@@ -243,7 +246,7 @@ impl Storage {
         let read_set = guard.read_set.iter();
         let checks = read_set.map(|(key, index)| (key.clone(), Precondition::ModIndex(*index)));
         batch.checks.extend(checks);
-        batch.checks.append(&mut guard.side_reads());
+        batch.checks.append(&mut guard.later_reads());
         let committed = self.store.commit_anywhere(batch, deadline).await;
         match &committed {
             Ok(committed) => guard.commit_index.store(committed.index, Ordering::Relaxed),

@@ -27,7 +27,7 @@ impl Layer {
     }
 
     /// Whether a value may be cached with this layer removed.
-    pub(crate) fn is_cached(self) -> bool {
+    pub(crate) fn may_be_cached(self) -> bool {
         self != Self::Direct { cached: false }
     }
 

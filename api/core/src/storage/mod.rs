@@ -74,7 +74,7 @@ pub struct Storage {
     seal_wrap: Arc<dyn SealWrap>,
     caches: Arc<StorageCaches>,
     /// Set on a copy for a request that this node executes without being the leader; see [`Storage::guarded`].
-    guard: Option<Arc<ReadSetGuard>>,
+    read_set_guard: Option<Arc<ReadSetGuard>>,
     feature_level: Arc<AtomicU32>,
     /// Set on a copy for [`Storage::commit_maintenance`].
     is_maintenance: bool,
@@ -98,7 +98,7 @@ impl Storage {
             barrier,
             seal_wrap,
             caches,
-            guard: None,
+            read_set_guard: None,
             is_maintenance: false,
             feature_level: Arc::new(AtomicU32::new(strongroom_kit::feature::MIN_LEVEL)),
         }
@@ -119,7 +119,7 @@ impl Storage {
     #[must_use]
     pub fn guarded(&self, guard: Arc<ReadSetGuard>) -> Self {
         Self {
-            guard: Some(guard),
+            read_set_guard: Some(guard),
             ..self.clone()
         }
     }
@@ -185,8 +185,8 @@ impl Storage {
         key: &[u8],
         layer: Option<Layer>,
     ) -> Result<Option<StorageEntry>, StorageError> {
-        let is_cached = layer.is_none_or(Layer::is_cached);
-        self.read_with(path, key, layer, is_cached).await
+        let may_cache = layer.is_none_or(Layer::may_be_cached);
+        self.read_with(path, key, layer, may_cache).await
     }
 
     /// Like [`Storage::read`]. Unless `may_cache`, the seal unwraps the value on every read, and it is not cached.
@@ -195,12 +195,13 @@ impl Storage {
         path: &str,
         key: &[u8],
         layer: Option<Layer>,
-        is_cached: bool,
+        may_cache: bool,
     ) -> Result<Option<StorageEntry>, StorageError> {
         let _timing = GET_TIMER.start();
-        let is_wrapped = is_cached && layer.is_some_and(|layer| layer != Layer::Barrier);
+        let expects_cacheable_seal_wrap =
+            may_cache && layer.is_some_and(|layer| layer != Layer::Barrier);
         // A cache hit needs only the log index, not the stored value, which the store may no longer have in memory.
-        if is_wrapped
+        if expects_cacheable_seal_wrap
             && let Some((mod_index, ciphertext)) = self.caches.unwrapped.get(key)
             && self.store.mod_index(key).await? == Some(mod_index)
         {
@@ -215,7 +216,7 @@ impl Storage {
         let layer = layer.unwrap_or_else(|| self.layer_of(&stored.value));
         let ciphertext = match layer {
             Layer::Barrier => stored.value,
-            _ if !is_cached => self.unwrap(path, &stored.value, layer).await?,
+            _ if !may_cache => self.unwrap(path, &stored.value, layer).await?,
             Layer::SealWrapped | Layer::HsmSealed | Layer::Direct { .. } => {
                 let cached = self.caches.unwrapped.get(key);
                 match cached.filter(|(index, _)| *index == mod_index) {
@@ -223,8 +224,8 @@ impl Storage {
                     None => {
                         let ciphertext = self.unwrap(path, &stored.value, layer).await?;
                         self.cache_unwrapped(key.to_vec(), mod_index, &ciphertext);
-                        if is_wrapped {
-                            self.release_store_copy(key, ciphertext.len());
+                        if expects_cacheable_seal_wrap {
+                            self.evict_store_copy(key, ciphertext.len());
                         }
                         ciphertext
                     }

@@ -29,7 +29,7 @@ pub(crate) struct ReencryptOutcome {
     /// `None` if the value is already encrypted with the current keys.
     pub(crate) reencrypted: Option<ReencryptedValue>,
     /// Whether the rewrap has just committed `reencrypted`. Always `false` until its caller does so.
-    pub(crate) is_written: bool,
+    pub(crate) is_committed: bool,
 }
 
 impl ReencryptOutcome {
@@ -49,7 +49,7 @@ pub(crate) struct StoredValueInfo {
     /// Version of the seal key that wraps it.
     pub(crate) seal_key_version: Option<u32>,
     /// Whether this node has no seal key that decrypts the value, as opposed to an unavailable HSM.
-    pub(crate) lacks_key: bool,
+    pub(crate) lacks_seal_key: bool,
 }
 
 impl Storage {
@@ -60,9 +60,9 @@ impl Storage {
     pub(crate) async fn reencrypt(
         &self,
         key: &[u8],
-        keys: &KeysInUse,
+        keys_in_use: &KeysInUse,
     ) -> Result<Option<ReencryptOutcome>, StorageError> {
-        self.reencrypt_prefetched(key, self.store.get(key).await, keys)
+        self.reencrypt_prefetched(key, self.store.get(key).await, keys_in_use)
             .await
     }
 
@@ -85,7 +85,7 @@ impl Storage {
         &self,
         key: &[u8],
         read: StoredReadResult,
-        keys: &KeysInUse,
+        keys_in_use: &KeysInUse,
     ) -> Result<Option<ReencryptOutcome>, StorageError> {
         let Some(stored) = read? else {
             return Ok(None);
@@ -94,9 +94,9 @@ impl Storage {
         let up_to_date = ReencryptOutcome {
             seal_key_version,
             reencrypted: None,
-            is_written: false,
+            is_committed: false,
         };
-        let is_partial = self.seal_wrap.is_partial(&stored.value);
+        let lacks_some_seal = self.seal_wrap.is_partial(&stored.value);
         let Some(path) = self.barrier.path(key)? else {
             return Ok(None);
         };
@@ -121,10 +121,11 @@ impl Storage {
         let keyring_precondition = self.barrier.condition();
         // On a DR secondary, a replicated value keeps its barrier ciphertext. Only the primary encrypts such values, because it counts the uses of the barrier key that both clusters share.
         let is_replicated = self.barrier.dr_role().is_secondary() && !is_cluster_local(&path);
-        let has_old_term = !is_replicated && self.barrier.term(&ciphertext) != Some(keys.term);
+        let has_old_term =
+            !is_replicated && self.barrier.term(&ciphertext) != Some(keys_in_use.term);
         if !has_old_term
-            && !is_partial
-            && seal_key_version.is_none_or(|version| version == keys.seal_key)
+            && !lacks_some_seal
+            && seal_key_version.is_none_or(|version| version == keys_in_use.seal_key)
         {
             return Ok(Some(up_to_date));
         }
@@ -143,7 +144,7 @@ impl Storage {
             Layer::Direct { .. } => self.seal_wrap.wrap_direct(&path, &ciphertext).await?.into(),
         };
 
-        self.reject_older_seal_key(&value, keys.seal_key)?;
+        self.reject_older_seal_key(&value, keys_in_use.seal_key)?;
         if self.seal_wrap.is_partial(&value) {
             let reason = "one of the seals is unavailable; re-encryption resumes when it \
                           recovers or is removed";
@@ -158,7 +159,7 @@ impl Storage {
                 keyring_precondition,
                 value,
             }),
-            is_written: false,
+            is_committed: false,
         }))
     }
 
@@ -170,7 +171,7 @@ impl Storage {
         Ok(self.store.get(key).await?.map(|stored| StoredValueInfo {
             mod_index: stored.mod_index,
             seal_key_version: self.seal_wrap.wrapped_by(&stored.value),
-            lacks_key: self.seal_wrap.lacks_key_for(&stored.value),
+            lacks_seal_key: self.seal_wrap.lacks_key_for(&stored.value),
         }))
     }
 
@@ -179,18 +180,20 @@ impl Storage {
         &self,
         key: &[u8],
         layer: Layer,
-        only_wrapped: bool,
+        only_seal_wrapped: bool,
     ) -> Result<Option<(String, StorageEntry)>, StorageError> {
         let stored = self.store.get(key).await?;
         let stored_layer = stored.map(|stored| self.layer_of(&stored.value));
         let other_layer = stored_layer.filter(|stored_layer| {
             !stored_layer.has_same_form_as(layer)
-                && (!only_wrapped || *stored_layer != Layer::Barrier)
+                && (!only_seal_wrapped || *stored_layer != Layer::Barrier)
         });
         let Some(path) = other_layer.and(self.barrier.path(key)?) else {
             return Ok(None);
         };
-        let entry = self.read_with(&path, key, None, layer.is_cached()).await?;
+        let entry = self
+            .read_with(&path, key, None, layer.may_be_cached())
+            .await?;
         Ok(entry.map(|entry| (path, entry)))
     }
 }

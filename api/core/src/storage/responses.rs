@@ -30,7 +30,7 @@ impl Storage {
         };
         match wrapped {
             Ok(wrapped) if wrapped.len() <= MAX_STORED_RESPONSE_BYTES => Ok(wrapped),
-            Err(error) if !layer.is_cached() => Err(error),
+            Err(error) if !layer.may_be_cached() => Err(error),
             Ok(_) | Err(_) => self.barrier.encrypt(&path, &OMITTED_MARKER),
         }
     }

@@ -4,7 +4,6 @@ pub(crate) mod access;
 mod bulk;
 pub(crate) mod cluster;
 pub(crate) mod diagnostics;
-mod level;
 pub(crate) mod mounts;
 pub(crate) mod node;
 pub mod reference;
@@ -14,6 +13,7 @@ mod system;
 mod table;
 mod token;
 mod tools;
+mod vault_settings;
 
 use std::sync::LazyLock;
 

@@ -18,11 +18,11 @@ use crate::{
     ports::RequestId,
     state::{
         core::Core,
-        mount_rows::MountRows,
+        mount_storage::MountStorage,
         mounts::MountTable,
         namespaces::{self, Namespace},
+        response_wrapping::ResponseOrigin,
         token::{AuthenticatedCaller, CachedToken, IssuedToken, TokenEntry},
-        wrapped::ResponseOrigin,
     },
     storage::Batch,
 };
@@ -31,7 +31,7 @@ use crate::{
 pub(crate) struct Sys {
     pub(crate) node: Arc<dyn LocalNode>,
     /// `None` while the node is sealed. Then only the endpoints that every node handles locally are called.
-    pub(crate) unsealed: Option<Arc<Core>>,
+    pub(crate) unsealed_core: Option<Arc<Core>>,
     /// The namespace that the request runs in.
     pub(crate) namespace: Namespace,
     /// The namespace that the request was sent to. It differs from `namespace` if the request was moved to the namespace of the token or lease that it refers to.
@@ -63,17 +63,17 @@ pub(crate) struct HandlerEffects {
     /// Whether the cached effective policies of tokens must be invalidated.
     pub(crate) policies_changed: bool,
     /// The token that the request issues.
-    pub(crate) issued: Option<Box<IssuedToken>>,
+    pub(crate) issued_token: Option<Box<IssuedToken>>,
     /// The ID and new entry of an updated token. It may be the caller's own token, whose use count has yet to be decremented.
     pub(crate) updated_token: Option<(String, Box<TokenEntry>)>,
     /// An earlier response to wrap instead of the handler's.
     pub(crate) rewrapped: Option<RewrappedResponse>,
     /// The mount that produced the response, if it was wrapped before.
-    pub(crate) origin: Option<ResponseOrigin>,
+    pub(crate) response_origin: Option<ResponseOrigin>,
     /// A `wrap_info` that is returned as it is, with no stored wrapping token or response: the activation token of a DR secondary.
     pub(crate) wrap_info: Option<Box<WrapInfo>>,
     /// A response with a streamed body, which is returned instead of the handler's.
-    pub(crate) stream: Option<Box<HttpResponse>>,
+    pub(crate) streamed_response: Option<Box<HttpResponse>>,
 }
 
 /// A previously wrapped response that is moved to a new wrapping token.
@@ -88,7 +88,7 @@ pub(crate) struct RewrappedResponse {
 impl Sys {
     /// The node's core. Fails if the node is sealed.
     pub(crate) fn core(&self) -> Result<&Arc<Core>, Failure> {
-        self.unsealed.as_ref().ok_or(Failure::Sealed)
+        self.unsealed_core.as_ref().ok_or(Failure::Sealed)
     }
 
     /// The authenticated caller. Fails if there is none.
@@ -144,7 +144,7 @@ impl Sys {
 
     /// Records that the request issues this token.
     pub(crate) fn set_issued_token(&self, issued: IssuedToken) {
-        self.effects().issued = Some(Box::new(issued));
+        self.effects().issued_token = Some(Box::new(issued));
     }
 
     /// Records that the request changes the entry of the token `id`.
@@ -154,7 +154,7 @@ impl Sys {
 
     /// Records that `origin` produced the response earlier.
     pub(crate) fn set_response_origin(&self, origin: ResponseOrigin) {
-        self.effects().origin = Some(origin);
+        self.effects().response_origin = Some(origin);
     }
 
     /// Wraps an earlier response again, unchanged, instead of the handler's response.
@@ -173,7 +173,7 @@ impl Sys {
 
     /// Returns `response`, whose body is streamed.
     pub(crate) fn set_streamed_response(&self, response: HttpResponse) {
-        self.effects().stream = Some(Box::new(response));
+        self.effects().streamed_response = Some(Box::new(response));
     }
 
     /// Records that the handler has changed something outside the request's final command, so that the pipeline does not treat the request as not executed.
@@ -192,8 +192,8 @@ impl Sys {
             .in_namespace(&self.namespace)
             .get("auth/token/")
             .ok_or(Failure::NotFound)?;
-        let rows = MountRows::new(core.storage(), mount);
-        Transaction::new(&rows).get(name).await
+        let mount_storage = MountStorage::new(core.storage(), mount);
+        Transaction::new(&mount_storage).get(name).await
     }
 }
 

@@ -17,8 +17,8 @@ use strongroom_kit::{Cx, Failure};
 
 use self::{mysql::MySqlDriver, postgresql::PostgresqlDriver, redis::RedisDriver};
 use crate::{
+    driver_api::DatabaseDriver,
     records::{connection::DatabaseConnection, kind::DatabaseKind},
-    server::DatabaseDriver,
 };
 
 /// The limit of the cache, for all mounts together. When it is reached, the cache is emptied, and drivers are created again on demand.
@@ -86,6 +86,6 @@ pub(crate) fn cached_driver(
 }
 
 /// Removes a driver from the cache. Its connections close once no call is in flight on them.
-pub(crate) fn evict(cx: Cx<'_>, name: &str) {
+pub(crate) fn evict_driver(cx: Cx<'_>, name: &str) {
     lock_cache().remove(&cache_key(cx, name));
 }

@@ -12,14 +12,14 @@ use async_trait::async_trait;
 use mysql_async::{Conn, Error, Row, prelude::Queryable as _};
 use strongroom_kit::{Failure, Secret};
 
-use self::connector::{InvalidSettings, MySqlConnector, error_code, error_message};
+use self::connector::{InvalidSessionSettingPolicy, MySqlConnector, error_code, error_message};
 use super::pool::{ConnectionPoolLimits, DatabasePool, PooledConnection};
 use crate::{
-    records::connection::DatabaseConnection,
-    server::{
+    driver_api::{
         CreateUserError, DatabaseDriver, DatabaseUserRevocation, GENERATED_SQL_MARKER,
         NewDatabaseUser, none_if_rejected, redact_password, rejected, unavailable,
     },
+    records::connection::DatabaseConnection,
     statements::{PlaceholderValues, SqlDialect, fill_placeholders, split_statements},
 };
 
@@ -52,7 +52,10 @@ impl MySqlDriver {
         loop {
             let mut pooled = self
                 .pool
-                .acquire(|_| true, self.connector.connect(InvalidSettings::Skip))
+                .acquire(
+                    |_| true,
+                    self.connector.connect(InvalidSessionSettingPolicy::Skip),
+                )
                 .await?;
             // `mysql_async` does not notice that the server has closed an idle connection.
             if pooled.is_new() || pooled.conn.ping().await.is_ok() {
@@ -94,7 +97,7 @@ impl MySqlDriver {
     }
 
     /// The hosts of a user's accounts. `None`: the connection's user may not read them.
-    async fn account_hosts(&self, name: &str) -> Result<Option<Vec<String>>, Failure> {
+    async fn query_account_hosts(&self, name: &str) -> Result<Option<Vec<String>>, Failure> {
         let query = "SELECT Host FROM mysql.user WHERE User = '{{name}}'";
         none_if_rejected(self.query_column(query, name).await)
     }
@@ -102,7 +105,7 @@ impl MySqlDriver {
     /// The default revocation: drops every account of a user. If the accounts cannot be listed, it tries the likely hosts, and fails unless one of them had an account.
     async fn drop_accounts(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure> {
         let name = revocation.name;
-        if let Some(hosts) = self.account_hosts(name).await? {
+        if let Some(hosts) = self.query_account_hosts(name).await? {
             for host in &hosts {
                 self.execute(
                     &[DROP_USER_IF_EXISTS_SQL.to_owned()],
@@ -156,8 +159,8 @@ impl MySqlDriver {
 
 /// Classifies an error: the server rejected the statement, or it is unavailable.
 fn to_failure(error: &Error) -> Failure {
-    let is_refused = error_code(error).is_some_and(|code| !TRANSIENT_ERROR_CODES.contains(&code));
-    if is_refused {
+    let is_rejected = error_code(error).is_some_and(|code| !TRANSIENT_ERROR_CODES.contains(&code));
+    if is_rejected {
         rejected(error_message(error))
     } else {
         unavailable(error_message(error))
@@ -178,7 +181,10 @@ impl DatabaseDriver for MySqlDriver {
     }
 
     async fn verify_connection(&self) -> Result<(), Failure> {
-        let conn = self.connector.connect(InvalidSettings::Reject).await?;
+        let conn = self
+            .connector
+            .connect(InvalidSessionSettingPolicy::Reject)
+            .await?;
         conn.disconnect().await.map_err(|error| to_failure(&error))
     }
 
@@ -188,7 +194,7 @@ impl DatabaseDriver for MySqlDriver {
 
     async fn user_exists(&self, name: &str) -> Result<Option<bool>, Failure> {
         Ok(self
-            .account_hosts(name)
+            .query_account_hosts(name)
             .await?
             .map(|hosts| !hosts.is_empty()))
     }
@@ -210,8 +216,10 @@ impl DatabaseDriver for MySqlDriver {
         for statement in split_statements(statements, SqlDialect::MySql, is_single_statement) {
             let statement = fill_placeholders(&statement, &values, SqlDialect::MySql);
             if let Err(error) = pooled.conn.query_drop(statement.as_str()).await {
-                let mut error =
-                    CreateUserError::atomic(redact_password(to_failure(&error), user.password));
+                let mut error = CreateUserError::from_atomic_change(redact_password(
+                    to_failure(&error),
+                    user.password,
+                ));
                 error.may_have_created |= may_have_created;
                 return Err(error);
             }

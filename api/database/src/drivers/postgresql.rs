@@ -18,11 +18,11 @@ use self::{
 };
 use super::pool::{ConnectionPoolLimits, DatabasePool, PooledConnection};
 use crate::{
-    records::connection::DatabaseConnection,
-    server::{
+    driver_api::{
         CreateUserError, DatabaseDriver, DatabaseUserRevocation, NewDatabaseUser, none_if_rejected,
         redact_password,
     },
+    records::connection::DatabaseConnection,
     statements::{
         PlaceholderValues, SqlDialect, fill_placeholders, quote_identifier, split_statements,
     },
@@ -216,7 +216,8 @@ impl DatabaseDriver for PostgresqlDriver {
                 &values,
             )
             .await;
-        result.map_err(|error| CreateUserError::atomic(redact_password(error, &password)))
+        result
+            .map_err(|error| CreateUserError::from_atomic_change(redact_password(error, &password)))
     }
 
     async fn set_password(

@@ -22,11 +22,11 @@ use super::{
     tls::{self, PemSetting},
 };
 use crate::{
-    records::connection::DatabaseConnection,
-    server::{
+    driver_api::{
         CreateUserError, DatabaseDriver, DatabaseUserRevocation, NewDatabaseUser, none_if_rejected,
         redact_password, rejected, unavailable,
     },
+    records::connection::DatabaseConnection,
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -62,7 +62,9 @@ pub(crate) struct RedisDriver {
 impl RedisDriver {
     pub(crate) fn new(connection: &DatabaseConnection) -> Result<Self, Failure> {
         let missing = |field: &str| Failure::BadRequest(format!("{field} cannot be empty"));
-        let text = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
+        let non_empty = |non_empty: &Option<String>| {
+            non_empty.clone().filter(|non_empty| !non_empty.is_empty())
+        };
         let tls = if connection.tls == Some(true) {
             let verification = match connection.insecure_tls {
                 Some(true) => ServerVerificationMode::None,
@@ -76,13 +78,13 @@ impl RedisDriver {
         };
 
         Ok(Self {
-            host: text(&connection.host).ok_or_else(|| missing("host"))?,
+            host: non_empty(&connection.host).ok_or_else(|| missing("host"))?,
             port: connection
                 .port
                 .filter(|port| *port > 0)
                 .ok_or_else(|| missing("port"))?,
             tls,
-            username: text(&connection.username).ok_or_else(|| missing("username"))?,
+            username: non_empty(&connection.username).ok_or_else(|| missing("username"))?,
             passwords: connection.candidate_passwords(),
             pool: DatabasePool::new(ConnectionPoolLimits::from_connection(connection)),
         })
@@ -231,7 +233,9 @@ impl DatabaseDriver for RedisDriver {
         let mut arguments = vec!["ACL", "SETUSER", user.name, "ON", &password];
         arguments.extend(rules.iter().map(String::as_str));
         let result = self.execute(&arguments).await.map(drop);
-        result.map_err(|error| CreateUserError::atomic(redact_password(error, user.password)))
+        result.map_err(|error| {
+            CreateUserError::from_atomic_change(redact_password(error, user.password))
+        })
     }
 
     async fn set_password(

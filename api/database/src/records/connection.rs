@@ -125,8 +125,8 @@ impl DatabaseConnection {
 
     /// The passwords that the database may have, newest first.
     pub(crate) fn candidate_passwords(&self) -> Vec<Secret> {
-        let slots = [&self.next_password, &self.password];
-        let candidates: Vec<_> = slots.into_iter().flatten().cloned().collect();
+        let stored_passwords = [&self.next_password, &self.password];
+        let candidates: Vec<_> = stored_passwords.into_iter().flatten().cloned().collect();
         if candidates.is_empty() {
             vec![Secret::default()]
         } else {

@@ -126,7 +126,7 @@ impl<'s> SqlScanner<'s> {
     }
 
     /// Changes the context at a delimiter of `len` bytes, and returns `len`.
-    fn enter(&mut self, context: SqlContext, len: usize) -> usize {
+    fn enter_context(&mut self, context: SqlContext, len: usize) -> usize {
         self.context = context;
         len
     }
@@ -137,7 +137,7 @@ impl<'s> SqlScanner<'s> {
         let mut tags = self.dollar_tags.iter().copied().enumerate();
         let (index, tag) = tags.find(|(_, tag)| rest.starts_with(tag))?;
         self.dollar_tags.truncate(index);
-        Some(self.enter(SqlContext::Code, tag.len()))
+        Some(self.enter_context(SqlContext::Code, tag.len()))
     }
 
     fn scan_code(&mut self, character: char) -> Option<usize> {
@@ -149,7 +149,7 @@ impl<'s> SqlScanner<'s> {
                     SqlDialect::Postgresql => character == '\'' && self.follows_escape_prefix(),
                     SqlDialect::MySql => character != '`',
                 };
-                Some(self.enter(
+                Some(self.enter_context(
                     SqlContext::Quoted {
                         quote: character,
                         has_backslash_escapes,
@@ -157,7 +157,7 @@ impl<'s> SqlScanner<'s> {
                     1,
                 ))
             }
-            '#' if is_mysql => Some(self.enter(SqlContext::LineComment, 1)),
+            '#' if is_mysql => Some(self.enter_context(SqlContext::LineComment, 1)),
             '-' => {
                 let after = rest.strip_prefix("--")?;
                 if is_mysql
@@ -165,14 +165,14 @@ impl<'s> SqlScanner<'s> {
                 {
                     return None;
                 }
-                Some(self.enter(SqlContext::LineComment, 2))
+                Some(self.enter_context(SqlContext::LineComment, 2))
             }
             '/' if is_mysql && (rest.starts_with("/*!") || rest.starts_with("/*M!")) => {
                 self.is_in_executable_comment = true;
                 Some(2)
             }
             '/' if rest.starts_with("/*") => {
-                Some(self.enter(SqlContext::BlockComment { depth: 1 }, 2))
+                Some(self.enter_context(SqlContext::BlockComment { depth: 1 }, 2))
             }
             '*' if self.is_in_executable_comment && rest.starts_with("*/") => {
                 self.is_in_executable_comment = false;
@@ -207,12 +207,12 @@ impl<'s> SqlScanner<'s> {
             // A doubled quote stands for itself.
             return Some(2);
         }
-        Some(self.enter(SqlContext::Code, 1))
+        Some(self.enter_context(SqlContext::Code, 1))
     }
 
     fn scan_line_comment(&mut self, character: char) -> Option<usize> {
         if character == '\n' || (character == '\r' && self.dialect == SqlDialect::Postgresql) {
-            return Some(self.enter(SqlContext::Code, 1));
+            return Some(self.enter_context(SqlContext::Code, 1));
         }
         None
     }
@@ -226,7 +226,7 @@ impl<'s> SqlScanner<'s> {
             }
             _ => return None,
         };
-        Some(self.enter(context, 2))
+        Some(self.enter_context(context, 2))
     }
 
     fn scanned(&self) -> &'s str {

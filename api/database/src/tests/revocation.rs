@@ -10,7 +10,7 @@ async fn set_role(mount: &Mount, fields: Value) {
 async fn issue(mount: &Mount) -> Response {
     let issued = mount.run(Read, "creds/app", "{}").await.unwrap();
     // The response has taken it over.
-    let _ = mount.data.take_pending_leases();
+    let _ = mount.data.take_provisional_leases();
     issued
 }
 
@@ -23,7 +23,7 @@ fn logs_in(database: &Database, issued: &Response) -> bool {
 
 /// Revokes what failed requests have left announced, as the server does, and returns how much that was.
 async fn clean_up(mount: &Mount) -> usize {
-    let leases = mount.data.take_pending_leases();
+    let leases = mount.data.take_provisional_leases();
     for lease in &leases {
         revoke(mount, &kept(&Response::default().with_lease(lease.clone())))
             .await
@@ -58,7 +58,7 @@ async fn a_failed_request_drops_only_its_own_user(
         futures_util::future::join_all((0..3).map(|_| mount.run(Read, "creds/app", "{}"))).await;
     let issued: Vec<_> = all.into_iter().flatten().collect();
     assert_eq!(
-        (issued.len(), mount.data.take_pending_leases().len()),
+        (issued.len(), mount.data.take_provisional_leases().len()),
         (1, 1)
     );
     assert!(mount.run(Read, "creds/app", "{}").await.is_err());

@@ -72,10 +72,10 @@ impl KvAttributions {
         mut self,
         cx: Cx<'_>,
         path: &str,
-        key: &KvKeyMetadata,
+        metadata: &KvKeyMetadata,
     ) -> Result<(), Failure> {
         for by_version in [&mut self.created_by, &mut self.deleted_by] {
-            by_version.retain(|number, _| *number >= key.oldest_version);
+            by_version.retain(|number, _| *number >= metadata.oldest_version);
             while by_version.len() > MAX_ATTRIBUTED_VERSIONS {
                 by_version.pop_first();
             }
@@ -90,10 +90,10 @@ pub(super) async fn record_event(
     path: &str,
     event: KvVersionEvent<'_>,
 ) -> Result<(), Failure> {
-    let key: KvKeyMetadata = cx.store.get_or_not_found(path).await?;
+    let metadata: KvKeyMetadata = cx.store.get_or_not_found(path).await?;
     let mut attributions: KvAttributions = cx.store.get(path).await?.unwrap_or_default();
 
-    let is_new = key.current_version == 1 && key.settings_version == 0;
+    let is_new = metadata.current_version == 1 && metadata.settings_version == 0;
     let operation = match (event, cx.request.operation) {
         (KvVersionEvent::Undeleted(_), _) => "undelete",
         (_, Operation::Patch) => "patch",
@@ -116,7 +116,7 @@ pub(super) async fn record_event(
         KvVersionEvent::Created => {
             attributions
                 .created_by
-                .insert(key.current_version, attribution.clone());
+                .insert(metadata.current_version, attribution.clone());
         }
         KvVersionEvent::Deleted(version_numbers) => {
             attributions.deleted_by.extend(
@@ -133,5 +133,5 @@ pub(super) async fn record_event(
     }
 
     attributions.last_updated_by = Some(attribution);
-    attributions.save(cx, path, &key)
+    attributions.save(cx, path, &metadata)
 }

@@ -117,8 +117,8 @@ pub(super) async fn update_config(
 
     config.cas_required = params.cas_required.unwrap_or(config.cas_required);
     config.max_versions = params.max_versions.unwrap_or(config.max_versions);
-    let required = params.metadata_cas_required;
-    config.metadata_cas_required = required.unwrap_or(config.metadata_cas_required);
+    let metadata_cas_required = params.metadata_cas_required;
+    config.metadata_cas_required = metadata_cas_required.unwrap_or(config.metadata_cas_required);
 
     if let Some(record_attribution) = params.record_attribution {
         if config.record_attribution && !record_attribution {

@@ -44,9 +44,9 @@ pub(super) struct KvSubkeysResponse {
 fn response_with_metadata(
     field_name: &str,
     data: Option<&ZeroizingVec>,
-    info: &KvVersionResponse,
+    version_response: &KvVersionResponse,
 ) -> Result<Response, Failure> {
-    let metadata = response::to_json_bytes(info)?;
+    let metadata = response::to_json_bytes(version_response)?;
     let parts: [&[u8]; 7] = [
         b"{\"",
         field_name.as_bytes(),
@@ -78,9 +78,12 @@ pub(super) async fn read_secret(
     cx: Cx<'_>,
     params: ReadKvSecretRequest,
 ) -> Result<Response, Failure> {
-    let KvLoadedVersion { info, data, .. } =
-        KvKeyMetadata::load_version(cx, &params.path, params.version).await?;
-    response_with_metadata("data", data.as_ref(), &info)
+    let KvLoadedVersion {
+        version_response,
+        data,
+        ..
+    } = KvKeyMetadata::load_version(cx, &params.path, params.version).await?;
+    response_with_metadata("data", data.as_ref(), &version_response)
 }
 
 /// Selects a version of a secret, and the depth of the returned keys.
@@ -101,8 +104,11 @@ pub(super) async fn read_subkeys(
     cx: Cx<'_>,
     params: ReadKvSubkeysRequest,
 ) -> Result<Response, Failure> {
-    let KvLoadedVersion { info, data, .. } =
-        KvKeyMetadata::load_version(cx, &params.path, params.version).await?;
+    let KvLoadedVersion {
+        version_response,
+        data,
+        ..
+    } = KvKeyMetadata::load_version(cx, &params.path, params.version).await?;
     let subkeys_json = match data {
         Some(data) => Some(response::to_json_bytes(&subkeys(
             &*parse_secret(&data)?,
@@ -110,7 +116,7 @@ pub(super) async fn read_subkeys(
         ))?),
         None => None,
     };
-    response_with_metadata("subkeys", subkeys_json.as_ref(), &info)
+    response_with_metadata("subkeys", subkeys_json.as_ref(), &version_response)
 }
 
 /// Returns the keys of `data` down to `depth` levels, with `null` in place of values. A `depth` of 0 means no limit.
@@ -182,13 +188,13 @@ fn data_field(cx: Cx<'_>) -> Result<&Value, Failure> {
 }
 
 /// Checks `options.cas` against the current version. It may be omitted unless the mount or the secret has `cas_required`.
-fn check_cas(cx: Cx<'_>, config: &KvConfig, key: &KvKeyMetadata) -> Result<(), Failure> {
+fn check_cas(cx: Cx<'_>, config: &KvConfig, metadata: &KvKeyMetadata) -> Result<(), Failure> {
     let cas = match object_field(cx, "options")? {
         Some(Value::Array(list)) => list.iter().rev().find_map(|options| options.get("cas")),
         options => options.and_then(|options| options.get("cas")),
     };
     let Some(cas) = cas else {
-        if config.cas_required || key.settings.cas_required {
+        if config.cas_required || metadata.settings.cas_required {
             return Err(Failure::bad_request(
                 "check-and-set parameter required for this call",
             ));
@@ -197,7 +203,7 @@ fn check_cas(cx: Cx<'_>, config: &KvConfig, key: &KvKeyMetadata) -> Result<(), F
     };
     let cas = lenient_integer(cas)
         .ok_or_else(|| Failure::bad_request("error parsing check-and-set parameter"))?;
-    if u64::try_from(cas) != Ok(key.current_version) {
+    if u64::try_from(cas) != Ok(metadata.current_version) {
         return Err(Failure::bad_request(
             // The console and hvac's tests match this text.
             "check-and-set parameter did not match the current version",
@@ -233,9 +239,9 @@ pub(super) async fn write_secret(
     };
 
     let config = KvConfig::load(cx).await?;
-    let key = KvKeyMetadata::find(cx, &path).await?.unwrap_or_default();
-    check_cas(cx, &config, &key)?;
-    let info = key.add_version(cx, &config, &path, data)?;
+    let metadata = KvKeyMetadata::find(cx, &path).await?.unwrap_or_default();
+    check_cas(cx, &config, &metadata)?;
+    let version_response = metadata.add_version(cx, &config, &path, data)?;
 
     if config.record_attribution {
         Box::pin(attribution::record_event(
@@ -246,7 +252,7 @@ pub(super) async fn write_secret(
         .await?;
     }
 
-    Ok(Response::from_data(&info)?.with_unknown_fields_warning(&unknown_fields(cx)))
+    Ok(Response::from_data(&version_response)?.with_unknown_fields_warning(&unknown_fields(cx)))
 }
 
 pub(super) async fn patch_secret(
@@ -255,19 +261,25 @@ pub(super) async fn patch_secret(
 ) -> Result<Response, Failure> {
     let KvSecretPath { path } = path;
     let changes = data_field(cx)?;
-    let KvLoadedVersion { key, info, data } = KvKeyMetadata::load_version(cx, &path, 0).await?;
+    let KvLoadedVersion {
+        metadata,
+        version_response,
+        data,
+    } = KvKeyMetadata::load_version(cx, &path, 0).await?;
     let config = KvConfig::load(cx).await?;
-    check_cas(cx, &config, &key)?;
+    check_cas(cx, &config, &metadata)?;
 
     let Some(current_data) = data else {
         return Ok(Response {
             status: Some(404),
-            ..Response::from_data(&info)?
+            ..Response::from_data(&version_response)?
         });
     };
 
-    let list = changes.as_array().map(|list| flatten_objects(list));
-    let data = match list.as_deref().or(changes.as_object()) {
+    let flattened_changes = changes
+        .as_array()
+        .map(|flattened_changes| flatten_objects(flattened_changes));
+    let data = match flattened_changes.as_deref().or(changes.as_object()) {
         Some(changes) => {
             let patched = RequestFields::from(merge_patch(&*parse_secret(&current_data)?, changes));
             response::object_to_json_bytes(&patched)?
@@ -275,7 +287,7 @@ pub(super) async fn patch_secret(
         None => response::to_json_bytes(changes)?,
     };
 
-    let info = Arc::unwrap_or_clone(key).add_version(cx, &config, &path, data)?;
+    let version_response = Arc::unwrap_or_clone(metadata).add_version(cx, &config, &path, data)?;
     if config.record_attribution {
         Box::pin(attribution::record_event(
             cx,
@@ -285,7 +297,7 @@ pub(super) async fn patch_secret(
         .await?;
     }
 
-    Ok(Response::from_data(&info)?.with_unknown_fields_warning(&unknown_fields(cx)))
+    Ok(Response::from_data(&version_response)?.with_unknown_fields_warning(&unknown_fields(cx)))
 }
 
 /// Applies `changes` to `target` as a JSON merge patch (RFC 7396).
@@ -311,15 +323,15 @@ pub(super) async fn delete_latest_version(
     cx: Cx<'_>,
     KvSecretPath { path }: KvSecretPath,
 ) -> Result<(), Failure> {
-    let Some(mut key) = KvKeyMetadata::find(cx, &path).await? else {
+    let Some(mut metadata) = KvKeyMetadata::find(cx, &path).await? else {
         return Ok(());
     };
-    let Some(latest) = key.find_version_mut(key.current_version) else {
+    let Some(latest) = metadata.find_version_mut(metadata.current_version) else {
         return Ok(());
     };
     let was_live = latest.delete(cx.request.now_ms);
-    let deleted = was_live.then_some(key.current_version);
-    key.save(cx, &path)?;
+    let deleted = was_live.then_some(metadata.current_version);
+    metadata.save(cx, &path)?;
     record_attribution(cx, &path, deleted.as_slice(), KvVersionEvent::Deleted).await
 }
 
@@ -328,8 +340,8 @@ pub(super) async fn delete_versions(cx: Cx<'_>, params: KvVersionsRequest) -> Re
         return Err(Failure::bad_request("No version number provided"));
     }
     let change = |_, _, version: &mut KvVersionRecord| version.delete(cx.request.now_ms);
-    let changed = update_versions(cx, &params, change).await?;
-    record_attribution(cx, &params.path, &changed, KvVersionEvent::Deleted).await
+    let changed_numbers = update_versions(cx, &params, change).await?;
+    record_attribution(cx, &params.path, &changed_numbers, KvVersionEvent::Deleted).await
 }
 
 pub(super) async fn undelete_versions(
@@ -345,8 +357,14 @@ pub(super) async fn undelete_versions(
         version.undelete(config.deletion_time_ms(cx.request.now_ms, delete_after));
         was_deleted
     };
-    let changed = update_versions(cx, &params, change).await?;
-    record_attribution(cx, &params.path, &changed, KvVersionEvent::Undeleted).await
+    let changed_numbers = update_versions(cx, &params, change).await?;
+    record_attribution(
+        cx,
+        &params.path,
+        &changed_numbers,
+        KvVersionEvent::Undeleted,
+    )
+    .await
 }
 
 pub(super) async fn destroy_versions(cx: Cx<'_>, params: KvVersionsRequest) -> Result<(), Failure> {
@@ -369,33 +387,33 @@ async fn update_versions(
     params: &KvVersionsRequest,
     change: impl Fn(Seconds, u64, &mut KvVersionRecord) -> bool,
 ) -> Result<Vec<u64>, Failure> {
-    let mut changed = Vec::new();
-    let Some(mut key) = KvKeyMetadata::find(cx, &params.path).await? else {
-        return Ok(changed);
+    let mut changed_numbers = Vec::new();
+    let Some(mut metadata) = KvKeyMetadata::find(cx, &params.path).await? else {
+        return Ok(changed_numbers);
     };
     let numbers = params.versions.iter();
-    let delete_after = key.settings.delete_version_after;
+    let delete_after = metadata.settings.delete_version_after;
     for number in numbers.filter_map(|number| u64::try_from(*number).ok()) {
-        let version = key.find_version_mut(number);
+        let version = metadata.find_version_mut(number);
         if version
             .is_some_and(|version| !version.destroyed && change(delete_after, number, version))
         {
-            changed.push(number);
+            changed_numbers.push(number);
         }
     }
-    key.save(cx, &params.path)?;
-    Ok(changed)
+    metadata.save(cx, &params.path)?;
+    Ok(changed_numbers)
 }
 
 /// Attributes the change of the versions in `changed_numbers` to the caller, if the mount has `record_attribution`.
 async fn record_attribution<'a>(
     cx: Cx<'_>,
     path: &str,
-    changed: &'a [u64],
+    changed_numbers: &'a [u64],
     event: impl FnOnce(&'a [u64]) -> KvVersionEvent<'a>,
 ) -> Result<(), Failure> {
-    if changed.is_empty() || !KvConfig::load(cx).await?.record_attribution {
+    if changed_numbers.is_empty() || !KvConfig::load(cx).await?.record_attribution {
         return Ok(());
     }
-    attribution::record_event(cx, path, event(changed)).await
+    attribution::record_event(cx, path, event(changed_numbers)).await
 }

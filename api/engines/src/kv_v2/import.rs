@@ -110,19 +110,19 @@ pub fn kv_version_data(
 
 /// Stores `history` as the metadata of the secret at `path`. Returns whether it has any attribution, in which case the mount needs `record_attribution`.
 pub fn kv_history(cx: Cx<'_>, path: &str, history: KvHistory) -> Result<bool, Failure> {
-    let current = history.current_version;
-    let pruned_count = match current.checked_sub(history.versions.len() as u64) {
-        Some(count) if i64::try_from(current).is_ok() => count,
+    let current_version = history.current_version;
+    let pruned_count = match current_version.checked_sub(history.versions.len() as u64) {
+        Some(count) if i64::try_from(current_version).is_ok() => count,
         _ => return Err(Failure::bad_request("its version numbers are invalid")),
     };
 
-    let mut key = KvKeyMetadata::default();
-    key.current_version = current;
-    key.oldest_version = history.oldest_version.min(current);
-    key.settings_version = history.metadata_version;
-    key.created = history.created;
-    key.updated = history.updated;
-    key.settings = KvSecretSettings {
+    let mut metadata = KvKeyMetadata::default();
+    metadata.current_version = current_version;
+    metadata.oldest_version = history.oldest_version.min(current_version);
+    metadata.settings_version = history.metadata_version;
+    metadata.created = history.created;
+    metadata.updated = history.updated;
+    metadata.settings = KvSecretSettings {
         max_versions: history.max_versions,
         cas_required: history.cas_required,
         metadata_cas_required: history.metadata_cas_required,
@@ -143,7 +143,7 @@ pub fn kv_history(cx: Cx<'_>, path: &str, history: KvHistory) -> Result<bool, Fa
             scheduled => version.deletion = scheduled,
         }
         version.destroyed = imported.destroyed;
-        key.versions.push_back(version);
+        metadata.versions.push_back(version);
 
         let numbered = |actor: KvActor| (number, KvAttribution::from(actor));
         attributions
@@ -153,13 +153,13 @@ pub fn kv_history(cx: Cx<'_>, path: &str, history: KvHistory) -> Result<bool, Fa
             .deleted_by
             .extend(imported.deleted_by.map(numbered));
     }
-    key.save(cx, path)?;
+    metadata.save(cx, path)?;
 
     let is_attributed = attributions.last_updated_by.is_some()
         || !attributions.created_by.is_empty()
         || !attributions.deleted_by.is_empty();
     if is_attributed {
-        attributions.save(cx, path, &key)?;
+        attributions.save(cx, path, &metadata)?;
     }
     Ok(is_attributed)
 }

@@ -141,7 +141,7 @@ impl StoredRecord for KvUpgradeTime {
 }
 
 impl KvUpgradeTime {
-    pub(super) fn write(now_ms: u64) -> StorageWrite {
+    pub(super) fn to_storage_write(now_ms: u64) -> StorageWrite {
         StorageWrite {
             path: <Self as StoredRecord>::FOLDER.to_owned(),
             value: Some(ZeroizingVec::new(now_ms.to_string().into_bytes())),
@@ -157,8 +157,8 @@ pub(super) fn version_data_path(path: &str, slot: u64) -> String {
 
 /// A version of a secret, with its data and the secret's metadata.
 pub(super) struct KvLoadedVersion {
-    pub(super) key: Arc<KvKeyMetadata>,
-    pub(super) info: KvVersionResponse,
+    pub(super) metadata: Arc<KvKeyMetadata>,
+    pub(super) version_response: KvVersionResponse,
     /// `None` if the version is deleted or destroyed.
     pub(super) data: Option<ZeroizingVec>,
 }
@@ -168,8 +168,8 @@ impl KvKeyMetadata {
         if !is_secret_path(path) {
             return Ok(None);
         }
-        if let Some(key) = cx.store.get::<Self>(path).await? {
-            return Ok(Some(key));
+        if let Some(metadata) = cx.store.get::<Self>(path).await? {
+            return Ok(Some(metadata));
         }
         Self::from_v1_secret(cx, path).await
     }
@@ -182,12 +182,12 @@ impl KvKeyMetadata {
     }
 
     /// Like [`KvKeyMetadata::find`], but returns a shared value from the cache, for requests that only read.
-    async fn find_shared(cx: Cx<'_>, path: &str) -> Result<Option<Arc<Self>>, Failure> {
+    async fn find_cached(cx: Cx<'_>, path: &str) -> Result<Option<Arc<Self>>, Failure> {
         if !is_secret_path(path) {
             return Ok(None);
         }
         match cx.store.get_cached(path).await? {
-            Some(key) => Ok(Some(key)),
+            Some(metadata) => Ok(Some(metadata)),
             None => Ok(Box::pin(Self::from_v1_secret(cx, path))
                 .await?
                 .map(Arc::new)),
@@ -243,22 +243,26 @@ impl KvKeyMetadata {
     ) -> Result<KvLoadedVersion, Failure> {
         // A concurrent write may remove or replace the data after the metadata was read. Reading the metadata again shows that change.
         for _ in 0..3 {
-            let key = Self::find_shared(cx, path)
+            let metadata = Self::find_cached(cx, path)
                 .await?
                 .ok_or(Failure::NotFound)?;
 
             let number = match u64::try_from(number) {
-                Ok(0) | Err(_) => key.current_version,
+                Ok(0) | Err(_) => metadata.current_version,
                 Ok(number) => number,
             };
-            let version = key.find_version(number).ok_or(Failure::NotFound)?;
-            let info = key.version_info(number, version);
+            let version = metadata.find_version(number).ok_or(Failure::NotFound)?;
+            let version_response = metadata.version_response(number, version);
             if version.is_deleted_or_destroyed(cx.request.now_ms) {
                 let data = None;
-                return Ok(KvLoadedVersion { key, info, data });
+                return Ok(KvLoadedVersion {
+                    metadata,
+                    version_response,
+                    data,
+                });
             }
 
-            let data = match &key.left {
+            let data = match &metadata.left {
                 Some(v1_data) => Some(v1_data.clone()),
                 None => {
                     let data_path = version_data_path(path, version.slot(number));
@@ -267,7 +271,11 @@ impl KvKeyMetadata {
                 }
             };
             if data.is_some() {
-                return Ok(KvLoadedVersion { key, info, data });
+                return Ok(KvLoadedVersion {
+                    metadata,
+                    version_response,
+                    data,
+                });
             }
         }
         Err(Failure::Overtaken)
@@ -313,7 +321,7 @@ impl KvKeyMetadata {
 
         let deletion = config.deletion_time_ms(now_ms, self.settings.delete_version_after);
         let version = KvVersionRecord::new(now_ms, deletion, free_slot);
-        let info = self.version_info(number, &version);
+        let version_response = self.version_response(number, &version);
         let data_path = version_data_path(path, version.slot(number));
         let stored = version.encode_slot(number, data);
         cx.store.write(data_path, Some(stored), SEAL_WRAPPED);
@@ -321,7 +329,7 @@ impl KvKeyMetadata {
         self.versions.push_back(version);
         self.current_version = number;
         self.save(cx, path)?;
-        Ok(info)
+        Ok(version_response)
     }
 
     /// Removes the data of a version.
@@ -361,7 +369,7 @@ impl KvKeyMetadata {
         cx.store.remove::<Self>(path);
     }
 
-    fn version_info(&self, number: u64, version: &KvVersionRecord) -> KvVersionResponse {
+    fn version_response(&self, number: u64, version: &KvVersionRecord) -> KvVersionResponse {
         KvVersionResponse {
             created_time: rfc3339(version.created),
             custom_metadata: self.settings.custom_metadata(),

@@ -70,15 +70,15 @@ struct KvVersionMetadata {
 
 impl KvMetadataResponse {
     async fn load(cx: Cx<'_>, config: &KvConfig, path: &str) -> Result<Option<Self>, Failure> {
-        let Some(key) = KvKeyMetadata::find(cx, path).await? else {
+        let Some(metadata) = KvKeyMetadata::find(cx, path).await? else {
             return Ok(None);
         };
         let attributions = KvAttributions::load(cx, config, path).await?;
-        Ok(Some(Self::new(&key, attributions.as_ref())))
+        Ok(Some(Self::new(&metadata, attributions.as_ref())))
     }
 
-    pub(super) fn new(key: &KvKeyMetadata, attributions: Option<&KvAttributions>) -> Self {
-        let versions = key.versions().map(|(number, version)| {
+    pub(super) fn new(metadata: &KvKeyMetadata, attributions: Option<&KvAttributions>) -> Self {
+        let versions = metadata.versions().map(|(number, version)| {
             let version_metadata = KvVersionMetadata {
                 created_by: attributions.map(|recorded| recorded.created_by.get(&number).cloned()),
                 created_time: rfc3339(version.created),
@@ -89,20 +89,20 @@ impl KvMetadataResponse {
             (number, version_metadata)
         });
 
-        let settings = &key.settings;
+        let settings = &metadata.settings;
         let delete_after = Duration::from_secs(settings.delete_version_after.0);
         Self {
             cas_required: settings.cas_required,
-            created_time: rfc3339(key.created),
-            current_metadata_version: key.settings_version,
-            current_version: key.current_version,
+            created_time: rfc3339(metadata.created),
+            current_metadata_version: metadata.settings_version,
+            current_version: metadata.current_version,
             custom_metadata: settings.custom_metadata(),
             delete_version_after: duration::format_go(delete_after),
             last_updated_by: attributions.map(|recorded| recorded.last_updated_by.clone()),
             max_versions: settings.max_versions,
             metadata_cas_required: settings.metadata_cas_required,
-            oldest_version: key.oldest_version,
-            updated_time: rfc3339(key.updated),
+            oldest_version: metadata.oldest_version,
+            updated_time: rfc3339(metadata.updated),
             versions: versions.collect(),
         }
     }
@@ -121,8 +121,8 @@ pub(super) async fn delete_metadata(
     cx: Cx<'_>,
     KvSecretPath { path }: KvSecretPath,
 ) -> Result<(), Failure> {
-    if let Some(key) = KvKeyMetadata::find(cx, &path).await? {
-        key.remove(cx, &path);
+    if let Some(metadata) = KvKeyMetadata::find(cx, &path).await? {
+        metadata.remove(cx, &path);
         if KvConfig::load(cx).await?.record_attribution {
             cx.store.remove::<KvAttributions>(&path);
         }
@@ -156,24 +156,24 @@ impl ListKvMetadataRequest {
             after: page.after.clone(),
             limit: page.limit.map(|limit| limit.max(MIN_SCAN_PAGE_SIZE)),
         };
-        let mut live = Vec::new();
+        let mut live_names = Vec::new();
         loop {
             let mut names = self.list_stored_names(cx, &scan_page).await?;
             for name in &names {
-                let key = KvKeyMetadata::find(cx, &self.child_path(name)).await?;
-                let current = key
+                let metadata = KvKeyMetadata::find(cx, &self.child_path(name)).await?;
+                let current = metadata
                     .as_ref()
-                    .and_then(|key| key.find_version(key.current_version));
+                    .and_then(|metadata| metadata.find_version(metadata.current_version));
                 if !current.is_some_and(|version| version.is_deleted(cx.request.now_ms)) {
-                    live.push(name.clone());
+                    live_names.push(name.clone());
                 }
-                if page.is_full(live.len()) {
-                    return Ok(live);
+                if page.is_full(live_names.len()) {
+                    return Ok(live_names);
                 }
             }
 
             if !scan_page.is_full(names.len()) {
-                return Ok(live);
+                return Ok(live_names);
             }
             scan_page.after = names.pop().unwrap_or_default();
         }
@@ -186,11 +186,14 @@ impl ListKvMetadataRequest {
             .names_page::<KvKeyMetadata>(&self.path, page)
             .await?;
         // Add the secrets that KV version 1 stored. At the mount's root, that listing also contains the internal folder `./`, so request one more name.
-        let with_internal = Page {
+        let page_with_internal_folder = Page {
             after: page.after.clone(),
             limit: page.limit.map(|limit| limit.saturating_add(1)),
         };
-        let v1_names = cx.store.list_page(&self.path, &with_internal).await?;
+        let v1_names = cx
+            .store
+            .list_page(&self.path, &page_with_internal_folder)
+            .await?;
         names.extend(v1_names.into_iter().filter(|name| name != "./"));
         Ok(page.select_unsorted(names))
     }
@@ -297,11 +300,11 @@ pub(super) async fn update_metadata(
 
     let is_patch = cx.request.operation == Operation::Patch;
     let config = KvConfig::load(cx).await?;
-    let mut key = match KvKeyMetadata::find(cx, &params.path).await? {
+    let mut metadata = match KvKeyMetadata::find(cx, &params.path).await? {
         None if is_patch => return Err(Failure::NotFound),
-        key => key.unwrap_or_default(),
+        metadata => metadata.unwrap_or_default(),
     };
-    check_metadata_cas(&config, &key, params.metadata_cas)?;
+    check_metadata_cas(&config, &metadata, params.metadata_cas)?;
 
     let KvSecretSettings {
         max_versions,
@@ -309,7 +312,7 @@ pub(super) async fn update_metadata(
         metadata_cas_required,
         delete_version_after,
         custom_metadata,
-    } = &mut key.settings;
+    } = &mut metadata.settings;
     if clears_custom_metadata || (!is_patch && params.custom_metadata.is_some()) {
         custom_metadata.clear();
     }
@@ -323,12 +326,12 @@ pub(super) async fn update_metadata(
     let required = params.metadata_cas_required;
     *metadata_cas_required = required.unwrap_or(*metadata_cas_required);
 
-    key.settings_version += 1;
-    key.updated = cx.request.now_ms;
-    if key.created == 0 {
-        key.created = key.updated;
+    metadata.settings_version += 1;
+    metadata.updated = cx.request.now_ms;
+    if metadata.created == 0 {
+        metadata.created = metadata.updated;
     }
-    key.save(cx, &params.path)?;
+    metadata.save(cx, &params.path)?;
 
     if config.cas_required && params.cas_required == Some(false) {
         return Ok(Response::default().with_warning(
@@ -342,14 +345,16 @@ pub(super) async fn update_metadata(
 /// Checks `metadata_cas` against the current metadata version. It may be omitted unless the mount or the secret has `metadata_cas_required`.
 fn check_metadata_cas(
     config: &KvConfig,
-    key: &KvKeyMetadata,
+    metadata: &KvKeyMetadata,
     cas: Option<i64>,
 ) -> Result<(), Failure> {
     match cas {
-        Some(cas) if u64::try_from(cas) != Ok(key.settings_version) => Err(Failure::bad_request(
-            "metadata check-and-set failed: metadata_cas is not the current metadata version",
-        )),
-        None if config.metadata_cas_required || key.settings.metadata_cas_required => Err(
+        Some(cas) if u64::try_from(cas) != Ok(metadata.settings_version) => {
+            Err(Failure::bad_request(
+                "metadata check-and-set failed: metadata_cas is not the current metadata version",
+            ))
+        }
+        None if config.metadata_cas_required || metadata.settings.metadata_cas_required => Err(
             Failure::bad_request("metadata check-and-set parameter required for this call"),
         ),
         Some(_) | None => Ok(()),

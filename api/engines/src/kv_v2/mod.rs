@@ -78,7 +78,7 @@ pub(crate) fn endpoints() -> Endpoints {
 /// Returns the only write needed in the transaction that upgrades a mount from KV version 1 to 2. It records the upgrade time, which becomes the creation time of the existing secrets.
 #[must_use]
 pub fn kv_upgrade(now_ms: u64) -> StorageWrite {
-    KvUpgradeTime::write(now_ms)
+    KvUpgradeTime::to_storage_write(now_ms)
 }
 
 async fn secret_exists(

@@ -50,7 +50,7 @@ impl StoredRecord for SshIssuersConfig {
     const FOLDER: &str = "config/issuers";
 }
 
-async fn load_all(store: &Transaction<'_>) -> Result<Vec<SshIssuer>, Failure> {
+async fn load_all_issuers(store: &Transaction<'_>) -> Result<Vec<SshIssuer>, Failure> {
     let mut issuers = Vec::new();
     for id in store.names::<SshIssuer>("").await? {
         issuers.extend(store.get::<SshIssuer>(&id).await?);
@@ -77,7 +77,7 @@ pub(super) async fn resolve_issuer(
     if let Some(issuer) = store.get::<SshIssuer>(issuer_ref).await? {
         return Ok(issuer);
     }
-    let mut issuers = load_all(store).await?.into_iter();
+    let mut issuers = load_all_issuers(store).await?.into_iter();
     issuers
         .find(|issuer| issuer.name == issuer_ref)
         .ok_or_else(|| {
@@ -119,7 +119,7 @@ async fn check_issuer_name(
         ));
     }
 
-    let issuers = load_all(store).await?;
+    let issuers = load_all_issuers(store).await?;
     if issuers
         .iter()
         .any(|issuer| issuer.name == name && issuer.id != own_id)
@@ -271,7 +271,7 @@ pub(super) async fn create_issuer(
         };
     check_issuer_name(cx.store, &params.issuer_name, "").await?;
 
-    let issuers = load_all(cx.store).await?;
+    let issuers = load_all_issuers(cx.store).await?;
     let existing = issuers
         .iter()
         .find(|issuer| issuer.public_key == public_key && issuer.managed_key_id == managed_key_id);

@@ -157,7 +157,7 @@ pub(super) fn mpint_bytes(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes `bytes` as an SSH `string` (RFC 4251): a 32-bit length, then the bytes.
-pub(super) fn length_prefixed(bytes: &[u8]) -> Result<Vec<u8>, Failure> {
+pub(super) fn encode_ssh_string(bytes: &[u8]) -> Result<Vec<u8>, Failure> {
     let len = u32::try_from(bytes.len()).map_err(crypto_failure)?;
     Ok([&len.to_be_bytes(), bytes].concat())
 }
@@ -171,7 +171,7 @@ impl SshPrivateKey {
     }
 
     /// Runs `operation` with this key: inline for the fast key types, and on the CPU pool for the others.
-    pub(super) async fn run_scheduled<T: Send + 'static>(
+    pub(super) async fn run_operation<T: Send + 'static>(
         self,
         operation: impl FnOnce(Self) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
@@ -363,8 +363,8 @@ impl SshPrivateKey {
                 let signature = pair.sign(&random, message).map_err(crypto_failure)?;
                 let (r, s) = signature.as_ref().split_at(signature.as_ref().len() / 2);
                 let blob = [
-                    length_prefixed(&mpint_bytes(r))?,
-                    length_prefixed(&mpint_bytes(s))?,
+                    encode_ssh_string(&mpint_bytes(r))?,
+                    encode_ssh_string(&mpint_bytes(s))?,
                 ]
                 .concat();
                 (self.public_key()?.algorithm(), blob)

@@ -16,7 +16,7 @@ use strongroom_kit::{
 };
 use x509_parser::{prelude::FromDer as _, public_key::RSAPublicKey, x509::SubjectPublicKeyInfo};
 
-use super::keys::{crypto_failure, length_prefixed, mpint_bytes};
+use super::keys::{crypto_failure, encode_ssh_string, mpint_bytes};
 
 /// Returns the public key of a managed key in SSH form.
 pub(super) fn public_key(key: &ManagedKey) -> Result<PublicKey, Failure> {
@@ -40,7 +40,7 @@ pub(super) fn public_key(key: &ManagedKey) -> Result<PublicKey, Failure> {
 
 /// A signer that holds the signature of one certificate, and refuses to sign any other.
 pub(super) struct SshManagedKeySigner {
-    public: KeyData,
+    public_key_data: KeyData,
     /// The message of the first call to sign, which is the only one that `signature` is returned for.
     message: OnceLock<Vec<u8>>,
     signature: Option<Signature>,
@@ -69,24 +69,24 @@ impl SshManagedKeySigner {
         };
 
         let mut signer = Self {
-            public,
+            public_key_data: public,
             message: OnceLock::new(),
             signature: None,
         };
         // This fails because there is no signature yet, but it captures the message to sign.
         drop(builder.sign(&signer));
-        let hashed = digest(
+        let message_digest = digest(
             hash,
             signer.message.get().ok_or(()).map_err(crypto_failure)?,
         );
 
         // `false` selects PKCS#1 v1.5 instead of PSS for an RSA key.
-        let mut signature = key.signer.sign(hashed.as_ref(), false).await?;
+        let mut signature = key.signer.sign(message_digest.as_ref(), false).await?;
         if matches!(key.key_type, ManagedKeyType::Ec(_)) {
             let (r, s) = signature.split_at(signature.len() / 2);
             signature = [
-                length_prefixed(&mpint_bytes(r))?,
-                length_prefixed(&mpint_bytes(s))?,
+                encode_ssh_string(&mpint_bytes(r))?,
+                encode_ssh_string(&mpint_bytes(s))?,
             ]
             .concat();
         }
@@ -97,7 +97,7 @@ impl SshManagedKeySigner {
 
 impl From<&SshManagedKeySigner> for KeyData {
     fn from(signer: &SshManagedKeySigner) -> Self {
-        signer.public.clone()
+        signer.public_key_data.clone()
     }
 }
 

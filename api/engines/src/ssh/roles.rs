@@ -92,7 +92,7 @@ impl Default for SshRole {
     fn default() -> Self {
         Self {
             key_type: String::new(),
-            algorithm_signer: DEFAULT.to_owned(),
+            algorithm_signer: DEFAULT_SELECTOR.to_owned(),
             allow_bare_domains: false,
             allow_commas_in_identity_templates: false,
             allow_empty_principals: false,
@@ -113,7 +113,7 @@ impl Default for SshRole {
             default_extensions_template: false,
             default_user: String::new(),
             default_user_template: false,
-            issuer_ref: DEFAULT.to_owned(),
+            issuer_ref: DEFAULT_SELECTOR.to_owned(),
             key_id_format: String::new(),
             max_ttl: Seconds(0),
             not_before_duration: Seconds(30),
@@ -127,7 +127,7 @@ impl Default for SshRole {
 }
 
 /// The value of `algorithm_signer` and `issuer_ref` that selects the default algorithm or issuer.
-const DEFAULT: &str = "default";
+const DEFAULT_SELECTOR: &str = "default";
 const ALLOW_COMMAS_FIELD: &str = "allow_commas_in_identity_templates";
 /// The fields that reading an OTP role returns.
 const OTP_ROLE_FIELDS: [&str; 6] = [
@@ -202,13 +202,13 @@ impl SshRole {
     fn normalize_and_validate_ca(&mut self) -> Result<(), Failure> {
         for text in [&mut self.algorithm_signer, &mut self.issuer_ref] {
             if text.is_empty() {
-                DEFAULT.clone_into(text);
+                DEFAULT_SELECTOR.clone_into(text);
             }
         }
         let signer = self.algorithm_signer.as_str();
         if !matches!(
             signer,
-            DEFAULT | "ssh-rsa" | "rsa-sha2-256" | "rsa-sha2-512"
+            DEFAULT_SELECTOR | "ssh-rsa" | "rsa-sha2-256" | "rsa-sha2-512"
         ) {
             return Err(Failure::BadRequest(format!(
                 "unknown algorithm signer {signer:?}"
@@ -260,9 +260,9 @@ pub(super) struct SshRolePath {
 }
 
 /// Creates or replaces a role. Omitted fields get their defaults, not their previous values.
-pub(super) async fn write_role(cx: Cx<'_>, change: PartialUpdate<SshRole>) -> Result<(), Failure> {
-    check_name_with_at(&change.name)?;
-    let mut role = change.apply_to(None)?;
+pub(super) async fn write_role(cx: Cx<'_>, update: PartialUpdate<SshRole>) -> Result<(), Failure> {
+    check_name_with_at(&update.name)?;
+    let mut role = update.apply_to(None)?;
 
     // These two maps may also be given as strings of comma-separated pairs.
     for (name, pairs) in [
@@ -285,10 +285,10 @@ pub(super) async fn write_role(cx: Cx<'_>, change: PartialUpdate<SshRole>) -> Re
 
     role.normalize_and_validate()?;
     // `splits_metadata` is a third state of `allow_commas_in_identity_templates`, for a request that omits it: only metadata templates may expand to lists. Older nodes cannot read the field, so it needs the feature level.
-    role.splits_metadata = !change.has_field(ALLOW_COMMAS_FIELD)
+    role.splits_metadata = !update.has_field(ALLOW_COMMAS_FIELD)
         && role.has_metadata_template()
         && cx.store.feature_level() >= Feature::VaultSettings.level();
-    cx.store.put(&change.name, &role)
+    cx.store.put(&update.name, &role)
 }
 
 pub(super) async fn read_role(

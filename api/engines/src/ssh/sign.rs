@@ -137,7 +137,7 @@ pub(super) async fn issue_certificate(
     let key_spec = SshKeySpec::parse(&params.key_type, params.key_bits)?;
     let key = key_spec.generate().await?;
     let (public, private) = key
-        .run_scheduled(|key| Ok((key.public_key()?, key.to_pem()?)))
+        .run_operation(|key| Ok((key.public_key()?, key.to_pem()?)))
         .await?;
 
     let (type_names, bits) = key_type_names_and_bits(public.key_data());
@@ -382,15 +382,18 @@ fn resolve_key_id(
         return Ok(params.key_id.clone());
     }
 
-    let caller = cx.request.caller.map_or("", |caller| caller.display_name);
+    let display_name = cx
+        .request
+        .caller
+        .map_or("", |display_name| display_name.display_name);
     let template = match role.key_id_format.as_str() {
-        "" if caller.is_empty() => "vault-{{public_key_hash}}",
+        "" if display_name.is_empty() => "vault-{{public_key_hash}}",
         "" => "vault-{{token_display_name}}-{{public_key_hash}}",
         template => template,
     };
-    let key = key.to_bytes().map_err(|_| build_failure())?;
+    let key = key.to_bytes().map_err(|_| certificate_build_failure())?;
     Ok(template
-        .replace("{{token_display_name}}", caller)
+        .replace("{{token_display_name}}", display_name)
         .replace("{{role_name}}", &params.role)
         .replace("{{public_key_hash}}", &hex::encode(Sha256::digest(key))))
 }
@@ -490,7 +493,7 @@ fn resolve_cert_type(role: &SshRole, params: &SignSshKeyRequest) -> Result<CertT
     Ok(cert_type)
 }
 
-fn build_failure() -> Failure {
+fn certificate_build_failure() -> Failure {
     Failure::Internal("failed to build an SSH certificate".to_owned())
 }
 
@@ -511,7 +514,12 @@ async fn sign_certificate(
 
     let nonce = random::bytes(32)?.to_vec();
     let serial = random::bytes(8)?;
-    let serial = u64::from_be_bytes(serial.as_slice().try_into().map_err(|_| build_failure())?);
+    let serial = u64::from_be_bytes(
+        serial
+            .as_slice()
+            .try_into()
+            .map_err(|_| certificate_build_failure())?,
+    );
     let valid_after = cx.now().saturating_sub(role.not_before_duration.0);
     let valid_before = cx.now().saturating_add(ttl);
 
@@ -559,7 +567,7 @@ async fn sign_certificate(
         None => {
             let key = issuer.load_private_key(cx.store).await?;
             let algorithm = algorithm.clone();
-            key.run_scheduled(move |key| Ok(builder.sign(&key.signer(&algorithm)?)))
+            key.run_operation(move |key| Ok(builder.sign(&key.signer(&algorithm)?)))
                 .await?
         }
     };

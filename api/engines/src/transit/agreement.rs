@@ -48,7 +48,7 @@ pub(super) async fn derive_key(cx: Cx<'_>, params: DeriveTransitKeyRequest) -> R
     }
     let kind = keys::parse_key_type(&params.derived_key_type)?;
     let len = match kind.secret_len() {
-        Some(len) if kind.is_symmetric() => len,
+        Some(len) if kind.is_symmetric_cipher() => len,
         _ => {
             return Err(Failure::BadRequest(format!(
                 "unknown key type {}",

@@ -191,28 +191,34 @@ fn coordinate_len(curve: &TransitCurve) -> usize {
 impl TransitBackupEntry {
     /// Converts the entry to a stored version. Returns `None` if it is not a valid key of type `kind`.
     fn to_version(&self, kind: TransitKeyType, is_derived: bool) -> Option<TransitVersionRecord> {
-        let raw = self.key.as_ref().map(|key| decode_base64(key.reveal()));
-        let raw = raw.transpose().ok()?.unwrap_or_default();
+        let secret_bytes = self.key.as_ref().map(|key| decode_base64(key.reveal()));
+        let secret_bytes = secret_bytes.transpose().ok()?.unwrap_or_default();
 
         let (key, public) = match kind.family() {
             TransitKeyFamily::Aead(_) | TransitKeyFamily::XChaCha
-                if kind.secret_len() == Some(raw.len()) =>
+                if kind.secret_len() == Some(secret_bytes.len()) =>
             {
-                (raw, Vec::new())
+                (secret_bytes, Vec::new())
             }
-            TransitKeyFamily::Hmac if HMAC_KEY_SIZES.contains(&raw.len()) => (raw, Vec::new()),
+            TransitKeyFamily::Hmac if HMAC_KEY_SIZES.contains(&secret_bytes.len()) => {
+                (secret_bytes, Vec::new())
+            }
             TransitKeyFamily::Aead(_) | TransitKeyFamily::XChaCha | TransitKeyFamily::Hmac => {
                 return None;
             }
-            TransitKeyFamily::Ed25519 | TransitKeyFamily::MlDsa(_) => match raw.get(..32) {
-                // Keep only the seed: the public key that may follow it is derived again.
-                Some(seed) => (Zeroizing::new(seed.to_vec()), Vec::new()),
-                None if is_derived => return None,
-                None => (ZeroizingBytes::default(), self.public_key_der(kind)?),
-            },
-            TransitKeyFamily::MlKem(_) if raw.is_empty() => (raw, self.public_key_der(kind)?),
-            TransitKeyFamily::MlKem(ml_kem) if ml_kem.is_valid_private_key(&raw) => {
-                (raw, Vec::new())
+            TransitKeyFamily::Ed25519 | TransitKeyFamily::MlDsa(_) => {
+                match secret_bytes.get(..32) {
+                    // Keep only the seed: the public key that may follow it is derived again.
+                    Some(seed) => (Zeroizing::new(seed.to_vec()), Vec::new()),
+                    None if is_derived => return None,
+                    None => (ZeroizingBytes::default(), self.public_key_der(kind)?),
+                }
+            }
+            TransitKeyFamily::MlKem(_) if secret_bytes.is_empty() => {
+                (secret_bytes, self.public_key_der(kind)?)
+            }
+            TransitKeyFamily::MlKem(ml_kem) if ml_kem.is_valid_private_key(&secret_bytes) => {
+                (secret_bytes, Vec::new())
             }
             TransitKeyFamily::MlKem(_) => return None,
             TransitKeyFamily::Ec(curve) => match &self.ec_d {
@@ -267,29 +273,35 @@ impl TransitBackupEntry {
 
     /// Parses the public key, in PEM or base64, of a version that has no private key.
     fn public_key_der(&self, kind: TransitKeyType) -> Option<Vec<u8>> {
-        let raw = match pem::first(&self.public_key) {
+        let public_key_bytes = match pem::first(&self.public_key) {
             Some(der) => der,
             None => decode_base64(&self.public_key).ok()?,
         };
         let der: Option<PublicKeyX509Der<'_>> = match kind.family() {
-            TransitKeyFamily::Ed25519 => UnparsedPublicKey::new(&signature::ED25519, raw)
-                .parse()
-                .ok()?
-                .as_der()
-                .ok(),
-            TransitKeyFamily::Ec(curve) => UnparsedPublicKey::new(curve.asn1.verification, raw)
-                .parse()
-                .ok()?
-                .as_der()
-                .ok(),
-            TransitKeyFamily::MlDsa(ml_dsa) => UnparsedPublicKey::new(ml_dsa.verification, raw)
-                .parse()
-                .ok()?
-                .as_der()
-                .ok(),
+            TransitKeyFamily::Ed25519 => {
+                UnparsedPublicKey::new(&signature::ED25519, public_key_bytes)
+                    .parse()
+                    .ok()?
+                    .as_der()
+                    .ok()
+            }
+            TransitKeyFamily::Ec(curve) => {
+                UnparsedPublicKey::new(curve.asn1.verification, public_key_bytes)
+                    .parse()
+                    .ok()?
+                    .as_der()
+                    .ok()
+            }
+            TransitKeyFamily::MlDsa(ml_dsa) => {
+                UnparsedPublicKey::new(ml_dsa.verification, public_key_bytes)
+                    .parse()
+                    .ok()?
+                    .as_der()
+                    .ok()
+            }
             TransitKeyFamily::MlKem(ml_kem) => {
-                return if ml_kem.is_valid_public_key(&raw) {
-                    Some(raw.to_vec())
+                return if ml_kem.is_valid_public_key(&public_key_bytes) {
+                    Some(public_key_bytes.to_vec())
                 } else {
                     None
                 };
@@ -349,7 +361,7 @@ impl TransitBackupEntry {
             }
             TransitKeyFamily::Ec(curve) => {
                 let public =
-                    UnparsedPublicKey::new(curve.asn1.verification, material.public_der()?);
+                    UnparsedPublicKey::new(curve.asn1.verification, material.public_key_der()?);
                 let public = public.parse().map_err(crypto_failure)?;
                 let point: PublicKeyX509Der<'_> = public.as_der().map_err(crypto_failure)?;
                 // The DER ends with the point's two coordinates, which have the same length.
@@ -363,7 +375,7 @@ impl TransitBackupEntry {
                 self.ec_y = Some(bytes_to_json_number(y)?);
 
                 if material.has_secret() {
-                    let pair = EcdsaKeyPair::from_pkcs8(curve.asn1.signing, material.key)
+                    let pair = EcdsaKeyPair::from_pkcs8(curve.asn1.signing, material.secret)
                         .map_err(crypto_failure)?;
                     let secret: EcPrivateKeyBin<'_> =
                         pair.private_key().as_be_bytes().map_err(crypto_failure)?;
@@ -371,7 +383,7 @@ impl TransitBackupEntry {
                 }
             }
             TransitKeyFamily::Rsa(_) if material.has_secret() => {
-                let key = PrivateKey::from_pkcs8_der(material.key).map_err(crypto_failure)?;
+                let key = PrivateKey::from_pkcs8_der(material.secret).map_err(crypto_failure)?;
                 let primes = key.primes().iter().map(|prime| uint_to_json(prime));
                 self.public_key.clear();
                 self.rsa_key = Some(TransitBackupRsaKey {

@@ -38,16 +38,16 @@ const EMPTY_ATTRIBUTES: &[u8] = &[0xa0, 0];
 /// Returns the X.509 `AlgorithmIdentifier` of a key type's signatures, and the name of the hash to sign with.
 fn signature_algorithm(kind: TransitKeyType) -> Result<(Vec<u8>, &'static str), Failure> {
     // DER-encoded OIDs: 1.2.840.10045.4.3.N (ECDSA with SHA-2) and 2.16.840.1.101.3.4.3.N (NIST's signature algorithms).
-    let ecdsa = |last_arc| vec![6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, last_arc];
-    let nist = |last_arc| vec![6, 9, 0x60, 0x86, 0x48, 1, 0x65, 3, 4, 3, last_arc];
+    let ecdsa_oid = |last_arc| vec![6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, last_arc];
+    let nist_signature_oid = |last_arc| vec![6, 9, 0x60, 0x86, 0x48, 1, 0x65, 3, 4, 3, last_arc];
     let (identifier, hash) = match kind {
-        TransitKeyType::P256 => (ecdsa(2), "sha2-256"),
-        TransitKeyType::P384 => (ecdsa(3), "sha2-384"),
-        TransitKeyType::P521 => (ecdsa(4), "sha2-512"),
+        TransitKeyType::P256 => (ecdsa_oid(2), "sha2-256"),
+        TransitKeyType::P384 => (ecdsa_oid(3), "sha2-384"),
+        TransitKeyType::P521 => (ecdsa_oid(4), "sha2-512"),
         TransitKeyType::Ed25519 => (vec![6, 3, 0x2b, 0x65, 0x70], "none"),
-        TransitKeyType::MlDsa44 => (nist(17), "none"),
-        TransitKeyType::MlDsa65 => (nist(18), "none"),
-        TransitKeyType::MlDsa87 => (nist(19), "none"),
+        TransitKeyType::MlDsa44 => (nist_signature_oid(17), "none"),
+        TransitKeyType::MlDsa65 => (nist_signature_oid(18), "none"),
+        TransitKeyType::MlDsa87 => (nist_signature_oid(19), "none"),
         // sha256WithRSAEncryption, whose parameters must be NULL (RFC 4055).
         TransitKeyType::Rsa2048 | TransitKeyType::Rsa3072 | TransitKeyType::Rsa4096 => (
             vec![6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 11, 5, 0],
@@ -110,7 +110,7 @@ fn build_csr(key: &TransitKeyMaterial<'_>, template: &str) -> Result<Vec<u8>, Fa
         jws: false,
     };
     let (subject, attributes) = subject_and_attributes(template)?;
-    let public = key.public_der()?;
+    let public = key.public_key_der()?;
     let info = encode_der(SEQUENCE, &[CSR_VERSION, &subject, &public, &attributes])?;
     let signature = encode_der(BIT_STRING, &[&[0], &key.sign(&info, &options)?])?;
     encode_der(SEQUENCE, &[&info, &algorithm, &signature])
@@ -164,7 +164,7 @@ pub(super) async fn generate_csr(
     params: GenerateTransitCsrRequest,
 ) -> Result<Data<TransitCsrResponse>, Failure> {
     let mut loaded_key = load_signing_key(cx, &params.name).await?;
-    let kind = loaded_key.metadata.type_name();
+    let type_name = loaded_key.metadata.type_name();
     let version = params
         .version
         .unwrap_or(loaded_key.metadata.latest_version());
@@ -183,7 +183,7 @@ pub(super) async fn generate_csr(
     let csr = pem::encode("CERTIFICATE REQUEST", &csr_der.await?).to_string();
     Ok(Data(TransitCsrResponse {
         name: params.name,
-        kind,
+        kind: type_name,
         csr,
     }))
 }
@@ -230,7 +230,7 @@ fn validate_chain(text: &str, key: &TransitKeyMaterial<'_>) -> Result<Vec<String
             if certificate.is_ca() {
                 return Err(rejection("the chain must begin with a leaf certificate"));
             }
-            if certificate.public_key().raw != key.public_der()? {
+            if certificate.public_key().raw != key.public_key_der()? {
                 return Err(rejection(
                     "the leaf certificate is not for this version of the key",
                 ));

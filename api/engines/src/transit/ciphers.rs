@@ -285,7 +285,7 @@ pub(super) async fn encrypt(
                 convergent: params.convergent_encryption,
                 ..TransitKeyMetadata::default()
             };
-            if !key.kind.is_symmetric() {
+            if !key.kind.is_symmetric_cipher() {
                 return Err(Failure::BadRequest(format!(
                     "unknown key type {}",
                     key.kind.name()
@@ -321,7 +321,7 @@ pub(super) async fn encrypt(
         let process_item = |item: TransitEncryptItem| async move {
             encrypt_in_hsm(cx, key, &item.plaintext()?, &item.encrypt_options()).await
         };
-        Box::pin(items.process_sequentially(partial_failure_status, process_item)).await?
+        Box::pin(items.process_in_hsm(partial_failure_status, process_item)).await?
     } else {
         let process_item = |loaded_key: &LoadedTransitKey, item: TransitEncryptItem| {
             encrypt_in_software(loaded_key, &item.plaintext()?, &item.encrypt_options())
@@ -544,7 +544,7 @@ pub(super) async fn decrypt(
             let plaintext = encode_base64(&decrypt_in_hsm(cx, key, &item).await?);
             Ok(TransitDecryptResponse { plaintext })
         };
-        Box::pin(items.process_sequentially(partial_failure_status, process_item)).await?
+        Box::pin(items.process_in_hsm(partial_failure_status, process_item)).await?
     } else {
         let process_item = |loaded_key: &LoadedTransitKey, item: TransitDecryptItem| {
             let plaintext = encode_base64(&decrypt_in_software(loaded_key, &item)?);
@@ -584,7 +584,7 @@ pub(super) async fn rewrap(
             let plaintext = decrypt_in_hsm(cx, key, &item).await?;
             encrypt_in_hsm(cx, key, &plaintext, &item.encrypt_options()).await
         };
-        Box::pin(items.process_sequentially(None, process_item)).await?
+        Box::pin(items.process_in_hsm(None, process_item)).await?
     } else {
         let process_item = |loaded_key: &LoadedTransitKey, item: TransitDecryptItem| {
             encrypt_in_software(
@@ -670,18 +670,18 @@ pub(super) async fn generate_data_key(
         std::iter::once(&mut item.padding_scheme),
     );
 
-    let key = random::bytes(len)?;
+    let data_key = random::bytes(len)?;
     let plaintext = if returns_plaintext {
-        Some(encode_base64(&key))
+        Some(encode_base64(&data_key))
     } else {
         None
     };
     let encrypted = if loaded_key.metadata.encrypts_in_hsm() {
-        encrypt_in_hsm(cx, &loaded_key.metadata, &key, &item.encrypt_options()).await?
+        encrypt_in_hsm(cx, &loaded_key.metadata, &data_key, &item.encrypt_options()).await?
     } else {
         loaded_key
             .run_operation(move |loaded_key| {
-                encrypt_in_software(loaded_key, &key, &item.encrypt_options())
+                encrypt_in_software(loaded_key, &data_key, &item.encrypt_options())
             })
             .await?
     };

@@ -485,7 +485,8 @@ pub(super) async fn import_key_version(
         "this key version has its public key already"
     } else {
         let private_key = decode_base64(secret.reveal())?;
-        let matches_public_key = TransitKeyMaterial::new(key.kind, &private_key).public_der()?
+        let matches_public_key = TransitKeyMaterial::new(key.kind, &private_key)
+            .public_key_der()?
             == *decode_base64(&existing.public)?;
         if matches_public_key {
             let completed = TransitVersionRecord {
@@ -560,27 +561,30 @@ pub(super) async fn byok_export(
     destination
         .load_versions(cx, &params.destination, vec![latest])
         .await?;
-    let public = destination
-        .run_operation(move |loaded_key| loaded_key.base_material(latest)?.public_der())
+    let wrapping_key_der = destination
+        .run_operation(move |loaded_key| loaded_key.base_material(latest)?.public_key_der())
         .await?;
 
     let versions = source.metadata.exported_versions(&params.version)?;
     source
         .load_versions(cx, &params.source, versions.clone())
         .await?;
-    let kind = source.metadata.type_name();
+    let type_name = source.metadata.type_name();
     let keys = run_each(versions, move |version| {
         let material = source.base_material(version)?;
         if !material.has_secret() {
             return Err(Failure::bad_request("this key version has no private key"));
         }
         let secret = material.encode_for_byok()?;
-        Ok((version, wrap_for_export(&secret, &public, algorithm)?))
+        Ok((
+            version,
+            wrap_for_export(&secret, &wrapping_key_der, algorithm)?,
+        ))
     });
     let keys = keys.await?.into_iter().collect();
     Ok(Data(ByokExportResponse {
         name: params.source,
-        kind,
+        kind: type_name,
         keys,
     }))
 }

@@ -191,11 +191,11 @@ impl TransitKeyType {
 
     /// Whether a key of this type can be `derived`, which derives a separate key from it for each context.
     pub(super) fn supports_derivation(self) -> bool {
-        self.is_symmetric() || self == Self::Ed25519
+        self.is_symmetric_cipher() || self == Self::Ed25519
     }
 
     /// Whether the key is for a symmetric cipher. HMAC keys are not.
-    pub(super) fn is_symmetric(self) -> bool {
+    pub(super) fn is_symmetric_cipher(self) -> bool {
         matches!(
             self.family(),
             TransitKeyFamily::Aead(_) | TransitKeyFamily::XChaCha
@@ -204,11 +204,11 @@ impl TransitKeyType {
 
     /// Whether the key has a public key.
     pub(super) fn is_asymmetric(self) -> bool {
-        !self.is_symmetric() && self != Self::Hmac
+        !self.is_symmetric_cipher() && self != Self::Hmac
     }
 
     pub(super) fn supports_encryption(self) -> bool {
-        self.is_symmetric()
+        self.is_symmetric_cipher()
             || matches!(
                 self.family(),
                 TransitKeyFamily::Rsa(_) | TransitKeyFamily::MlKem(_)

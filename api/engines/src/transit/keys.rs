@@ -123,7 +123,8 @@ impl TransitKeyResponse {
         };
 
         let key = loaded_key.metadata;
-        let encrypts = key.encrypts_in_hsm() || (kind.supports_encryption() && !key.is_managed());
+        let can_encrypt =
+            key.encrypts_in_hsm() || (kind.supports_encryption() && !key.is_managed());
         Ok(Self {
             name: name.to_owned(),
             kind: if key.is_managed() {
@@ -152,8 +153,8 @@ impl TransitKeyResponse {
             soft_deleted: key.soft_deleted,
             imported_key: key.imported,
             imported_key_allow_rotation: key.imported.then_some(key.allow_rotation),
-            supports_encryption: encrypts,
-            supports_decryption: encrypts,
+            supports_encryption: can_encrypt,
+            supports_decryption: can_encrypt,
             supports_derivation: kind.supports_derivation() && !key.is_managed(),
             supports_signing: kind.supports_signing(),
         })
@@ -296,7 +297,7 @@ async fn create_key_if_absent(
         ));
     }
     if params.derived && !kind.supports_derivation()
-        || params.convergent_encryption && !kind.is_symmetric()
+        || params.convergent_encryption && !kind.is_symmetric_cipher()
     {
         return Err(derivation_unsupported_error(kind));
     }
@@ -450,7 +451,7 @@ pub(super) async fn update_key_config(
     key.deletion_allowed = params.deletion_allowed.unwrap_or(key.deletion_allowed);
     key.exportable |= params.exportable.unwrap_or_default();
     key.allow_plaintext_backup |= params.allow_plaintext_backup.unwrap_or_default();
-    key.check_managed_settings()?;
+    key.check_settings_if_managed()?;
 
     cx.store.put(&params.name, &key)?;
     let response =

@@ -68,7 +68,7 @@ fn check_output(output: Option<ZeroizingBytes>, expected: &[u8]) -> bool {
 fn derive_key(key: &[u8], context: &[u8], len: usize) -> Option<ZeroizingBytes> {
     let mut material = TransitKeyMaterial::new(TransitKeyType::Aes256, key);
     material.context = Some(context);
-    material.effective_secret(len).ok()
+    material.secret_for_context(len).ok()
 }
 
 fn signature_options(group: &Value) -> TransitSignatureOptions {
@@ -285,8 +285,8 @@ fn ml_dsa() {
         check_vectors(
             vectors!(mldsa_sign, "mldsa_{size}_sign_seed"),
             |group, test| {
-                let public =
-                    TransitKeyMaterial::new(kind, &decode_hex(&group["privateSeed"])).public_der();
+                let public = TransitKeyMaterial::new(kind, &decode_hex(&group["privateSeed"]))
+                    .public_key_der();
                 if !decode_hex(&test["ctx"]).is_empty() {
                     return None;
                 }

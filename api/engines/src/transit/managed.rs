@@ -24,7 +24,7 @@ impl TransitKeyMetadata {
 
     /// Whether this is a managed AES key.
     pub(super) fn encrypts_in_hsm(&self) -> bool {
-        self.is_managed() && self.kind.is_symmetric()
+        self.is_managed() && self.kind.is_symmetric_cipher()
     }
 
     /// Returns the HSM cipher for a version of a managed AES key.
@@ -51,7 +51,7 @@ impl TransitKeyMetadata {
     }
 
     /// Refuses settings that a managed key cannot have.
-    pub(super) fn check_managed_settings(&self) -> Result<(), Failure> {
+    pub(super) fn check_settings_if_managed(&self) -> Result<(), Failure> {
         let needs_secret = self.derived
             || self.exportable
             || self.allow_plaintext_backup
@@ -93,7 +93,7 @@ impl TransitKeyMetadata {
         self.kind = kind;
         self.managed
             .insert(self.latest_version().saturating_add(1), id);
-        self.check_managed_settings()?;
+        self.check_settings_if_managed()?;
         self.add_version(cx, name, Secret::default(), BASE64_STANDARD.encode(public))
     }
 }

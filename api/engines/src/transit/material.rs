@@ -123,7 +123,7 @@ impl ParsedEcdsaKeyPairs {
 pub(super) struct TransitKeyMaterial<'k> {
     pub(super) kind: TransitKeyType,
     /// The secret or private key. Empty if the version has only a public key.
-    pub(super) key: &'k [u8],
+    pub(super) secret: &'k [u8],
     /// `SubjectPublicKeyInfo`, if the version has no private key.
     pub(super) public_key: &'k [u8],
     /// Cache for the parsed form of an ECDSA `secret`.
@@ -142,7 +142,7 @@ impl<'k> TransitKeyMaterial<'k> {
     pub(super) fn new(kind: TransitKeyType, key: &'k [u8]) -> Self {
         Self {
             kind,
-            key,
+            secret: key,
             public_key: &[],
             parsed_pairs: None,
             context: None,
@@ -154,21 +154,21 @@ impl<'k> TransitKeyMaterial<'k> {
 
     /// Whether there is a private key, or a secret.
     pub(super) fn has_secret(&self) -> bool {
-        !self.key.is_empty()
+        !self.secret.is_empty()
     }
 
     /// Returns `len` bytes derived for the context, or the secret itself if there is no context.
-    pub(super) fn effective_secret(&self, len: usize) -> Result<ZeroizingBytes, Failure> {
+    pub(super) fn secret_for_context(&self, len: usize) -> Result<ZeroizingBytes, Failure> {
         let Some(context) = self.context else {
-            return Ok(Zeroizing::new(self.key.to_vec()));
+            return Ok(Zeroizing::new(self.secret.to_vec()));
         };
 
         // For Ed25519, Vault derives from the seed followed by the public key.
         let input_key = if self.kind == TransitKeyType::Ed25519 {
-            let pair = Ed25519KeyPair::from_seed_unchecked(self.key).map_err(crypto_failure)?;
-            Zeroizing::new([self.key, pair.public_key().as_ref()].concat())
+            let pair = Ed25519KeyPair::from_seed_unchecked(self.secret).map_err(crypto_failure)?;
+            Zeroizing::new([self.secret, pair.public_key().as_ref()].concat())
         } else {
-            Zeroizing::new(self.key.to_vec())
+            Zeroizing::new(self.secret.to_vec())
         };
 
         let mut out = Zeroizing::new(vec![0; len]);
@@ -205,7 +205,7 @@ impl<'k> TransitKeyMaterial<'k> {
     /// Returns the cipher, and the key from which convergent encryption derives nonces. That key is empty without convergence.
     fn cipher_and_nonce_key(&self) -> Result<(TransitAead, ZeroizingBytes), Failure> {
         let len = self.kind.secret_len().ok_or(()).map_err(crypto_failure)?;
-        let secret = self.effective_secret(len + if self.convergent { 32 } else { 0 })?;
+        let secret = self.secret_for_context(len + if self.convergent { 32 } else { 0 })?;
         let (key, nonce_key) = secret
             .split_at_checked(len)
             .ok_or(())
@@ -239,10 +239,10 @@ impl<'k> TransitKeyMaterial<'k> {
     ) -> Result<Vec<u8>, Failure> {
         self.check_associated_data(associated_data)?;
         if self.kind.is_rsa() {
-            return rsa_encryption::encrypt(&self.public_der()?, plaintext, self.padding);
+            return rsa_encryption::encrypt(&self.public_key_der()?, plaintext, self.padding);
         }
         if let TransitKeyFamily::MlKem(ml_kem) = self.kind.family() {
-            let (encapsulation, secret) = ml_kem.encapsulate(&self.public_der()?)?;
+            let (encapsulation, secret) = ml_kem.encapsulate(&self.public_key_der()?)?;
             let body = TransitKeyMaterial::new(TransitKeyType::Aes256, secret.as_ref())
                 .encrypt(plaintext, associated_data)?;
             return Ok([encapsulation.as_ref(), &body].concat());
@@ -253,7 +253,7 @@ impl<'k> TransitKeyMaterial<'k> {
             && self.kind.is_fips_approved()
             && !self.convergent
         {
-            let key = self.effective_secret(algorithm.key_len())?;
+            let key = self.secret_for_context(algorithm.key_len())?;
             return encrypt_with_internal_nonce(algorithm, &key, plaintext, associated_data);
         }
 
@@ -297,10 +297,10 @@ impl<'k> TransitKeyMaterial<'k> {
         self.check_associated_data(associated_data)?;
 
         if self.kind.is_rsa() {
-            return rsa_encryption::decrypt(self.key, ciphertext, self.padding);
+            return rsa_encryption::decrypt(self.secret, ciphertext, self.padding);
         }
         if let TransitKeyFamily::MlKem(ml_kem) = self.kind.family() {
-            let (secret, body) = ml_kem.decapsulate(self.key, ciphertext)?;
+            let (secret, body) = ml_kem.decapsulate(self.secret, ciphertext)?;
             return TransitKeyMaterial::new(TransitKeyType::Aes256, secret.as_ref())
                 .decrypt(body, associated_data);
         }
@@ -314,7 +314,7 @@ impl<'k> TransitKeyMaterial<'k> {
     }
 
     fn ed25519_key_pair(&self) -> Result<Ed25519KeyPair, Failure> {
-        Ed25519KeyPair::from_seed_unchecked(&self.effective_secret(32)?).map_err(crypto_failure)
+        Ed25519KeyPair::from_seed_unchecked(&self.secret_for_context(32)?).map_err(crypto_failure)
     }
 
     pub(super) fn sign(
@@ -334,7 +334,7 @@ impl<'k> TransitKeyMaterial<'k> {
             }
             TransitKeyFamily::MlDsa(ml_dsa) => {
                 let pair =
-                    PqdsaKeyPair::from_seed(ml_dsa.signing, self.key).map_err(crypto_failure)?;
+                    PqdsaKeyPair::from_seed(ml_dsa.signing, self.secret).map_err(crypto_failure)?;
                 let mut signature = vec![0; ml_dsa.signing.signature_len()];
                 pair.sign(message, &mut signature).map_err(crypto_failure)?;
                 Ok(signature)
@@ -344,7 +344,7 @@ impl<'k> TransitKeyMaterial<'k> {
                 let pair = self.parsed_pairs.unwrap_or(&uncached_pairs).get_or_parse(
                     curve,
                     options.jws,
-                    self.key,
+                    self.secret,
                 )?;
                 if curve.hashes_in_fips_module(options) {
                     let signature = pair.sign(&SystemRandom::new(), message);
@@ -357,7 +357,7 @@ impl<'k> TransitKeyMaterial<'k> {
                     Err(error) => Err(crypto_failure(error)),
                 }
             }
-            TransitKeyFamily::Rsa(_) => rsa_signatures::sign(self.key, message, options),
+            TransitKeyFamily::Rsa(_) => rsa_signatures::sign(self.secret, message, options),
             TransitKeyFamily::Aead(_)
             | TransitKeyFamily::XChaCha
             | TransitKeyFamily::MlKem(_)
@@ -372,7 +372,7 @@ impl<'k> TransitKeyMaterial<'k> {
         signature: &[u8],
         options: &TransitSignatureOptions,
     ) -> Result<bool, Failure> {
-        let public = self.public_der()?;
+        let public = self.public_key_der()?;
         match self.kind.family() {
             TransitKeyFamily::Ed25519 => {
                 let public = UnparsedPublicKey::new(&signature::ED25519, &public);
@@ -402,7 +402,7 @@ impl<'k> TransitKeyMaterial<'k> {
     }
 
     /// Returns the public key of an asymmetric key as `SubjectPublicKeyInfo` (RFC 5280).
-    pub(super) fn public_der(&self) -> Result<Vec<u8>, Failure> {
+    pub(super) fn public_key_der(&self) -> Result<Vec<u8>, Failure> {
         if !self.has_secret() {
             return Ok(self.public_key.to_vec());
         }
@@ -414,19 +414,19 @@ impl<'k> TransitKeyMaterial<'k> {
             }
             TransitKeyFamily::MlDsa(ml_dsa) => {
                 let pair =
-                    PqdsaKeyPair::from_seed(ml_dsa.signing, self.key).map_err(crypto_failure)?;
+                    PqdsaKeyPair::from_seed(ml_dsa.signing, self.secret).map_err(crypto_failure)?;
                 pair.public_key().as_der().map_err(crypto_failure)?
             }
             TransitKeyFamily::Ec(curve) => {
-                let pair = EcdsaKeyPair::from_pkcs8(curve.asn1.signing, self.key)
+                let pair = EcdsaKeyPair::from_pkcs8(curve.asn1.signing, self.secret)
                     .map_err(crypto_failure)?;
                 pair.public_key().as_der().map_err(crypto_failure)?
             }
             TransitKeyFamily::Rsa(_) => {
-                let pair = rsa::KeyPair::from_pkcs8(self.key).map_err(crypto_failure)?;
+                let pair = rsa::KeyPair::from_pkcs8(self.secret).map_err(crypto_failure)?;
                 pair.public_key().as_der().map_err(crypto_failure)?
             }
-            TransitKeyFamily::MlKem(ml_kem) => return ml_kem.spki_from_private_key(self.key),
+            TransitKeyFamily::MlKem(ml_kem) => return ml_kem.spki_from_private_key(self.secret),
             TransitKeyFamily::Aead(_) | TransitKeyFamily::XChaCha | TransitKeyFamily::Hmac => {
                 return Err(crypto_failure(()));
             }
@@ -444,7 +444,7 @@ impl<'k> TransitKeyMaterial<'k> {
             TransitKeyFamily::Ed25519 => Some(32),
             TransitKeyFamily::MlDsa(ml_dsa) => Some(ml_dsa.signing.public_key_len()),
         };
-        let der = self.public_der()?;
+        let der = self.public_key_der()?;
         let Some(raw_len) = raw_len else {
             return Ok(Some(pem::encode("PUBLIC KEY", &der).to_string()));
         };
@@ -467,24 +467,25 @@ impl<'k> TransitKeyMaterial<'k> {
             TransitKeyFamily::Ed25519 => {
                 let pair = self.ed25519_key_pair()?;
                 let seed_and_public =
-                    Zeroizing::new([self.key, pair.public_key().as_ref()].concat());
+                    Zeroizing::new([self.secret, pair.public_key().as_ref()].concat());
                 Ok(Zeroizing::new(BASE64_STANDARD.encode(&*seed_and_public)))
             }
             TransitKeyFamily::Ec(curve) => {
-                let pair = EcdsaKeyPair::from_pkcs8(curve.asn1.signing, self.key)
+                let pair = EcdsaKeyPair::from_pkcs8(curve.asn1.signing, self.secret)
                     .map_err(crypto_failure)?;
                 let der: EcPrivateKeyRfc5915Der<'_> =
                     pair.private_key().as_der().map_err(crypto_failure)?;
                 Ok(pem::encode("EC PRIVATE KEY", der.as_ref()))
             }
-            TransitKeyFamily::Rsa(_) => {
-                Ok(pem::encode("RSA PRIVATE KEY", pkcs1_from_pkcs8(self.key)?))
-            }
+            TransitKeyFamily::Rsa(_) => Ok(pem::encode(
+                "RSA PRIVATE KEY",
+                pkcs1_from_pkcs8(self.secret)?,
+            )),
             TransitKeyFamily::Aead(_)
             | TransitKeyFamily::XChaCha
             | TransitKeyFamily::MlDsa(_)
             | TransitKeyFamily::MlKem(_)
-            | TransitKeyFamily::Hmac => Ok(Zeroizing::new(BASE64_STANDARD.encode(self.key))),
+            | TransitKeyFamily::Hmac => Ok(Zeroizing::new(BASE64_STANDARD.encode(self.secret))),
         }
     }
 
@@ -500,7 +501,7 @@ impl<'k> TransitKeyMaterial<'k> {
             }
             TransitKeyFamily::MlDsa(ml_dsa) => {
                 let pair =
-                    PqdsaKeyPair::from_seed(ml_dsa.signing, self.key).map_err(crypto_failure)?;
+                    PqdsaKeyPair::from_seed(ml_dsa.signing, self.secret).map_err(crypto_failure)?;
                 let der = pair.to_pkcs8v1().map_err(crypto_failure)?;
                 Ok(Zeroizing::new(der.as_ref().to_vec()))
             }
@@ -509,7 +510,7 @@ impl<'k> TransitKeyMaterial<'k> {
             | TransitKeyFamily::Ec(_)
             | TransitKeyFamily::Rsa(_)
             | TransitKeyFamily::MlKem(_)
-            | TransitKeyFamily::Hmac => Ok(Zeroizing::new(self.key.to_vec())),
+            | TransitKeyFamily::Hmac => Ok(Zeroizing::new(self.secret.to_vec())),
         }
     }
 
@@ -528,7 +529,7 @@ impl<'k> TransitKeyMaterial<'k> {
             return Ok(None);
         }
 
-        let private_key = agreement::PrivateKey::from_private_key_der(curve.agreement, self.key);
+        let private_key = agreement::PrivateKey::from_private_key_der(curve.agreement, self.secret);
         let private_key = private_key.map_err(crypto_failure)?;
         let peer_public_key = agreement::UnparsedPublicKey::new(curve.agreement, peer_public_key);
         let shared = agreement::agree(&private_key, peer_public_key, (), |shared| {

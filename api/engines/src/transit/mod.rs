@@ -190,7 +190,7 @@ struct TransitBatchResponse<T> {
 /// The successful result for one item.
 trait TransitItemResponse: Serialize + Sized {
     /// Returns the fields that the result of a failed item has in addition to its error.
-    fn on_error() -> Option<Self> {
+    fn fields_on_error() -> Option<Self> {
         None
     }
 }
@@ -247,10 +247,7 @@ impl<I> TransitItems<I> {
     }
 
     /// Like [`TransitItems::process`], for operations in an HSM. Items run one at a time, so that a batch leaves HSM sessions free for other requests.
-    async fn process_sequentially<
-        T: TransitItemResponse,
-        F: Future<Output = Result<T, Failure>>,
-    >(
+    async fn process_in_hsm<T: TransitItemResponse, F: Future<Output = Result<T, Failure>>>(
         self,
         partial_failure_status: Option<u16>,
         operation: impl Fn(I) -> F,
@@ -279,7 +276,9 @@ impl<I> TransitItems<I> {
             let (output, error) = match operation(item) {
                 Ok(output) if !self.is_batch => return Response::from_data(&output),
                 Ok(output) => (Some(output), None),
-                Err(Failure::BadRequest(reason)) if self.is_batch => (T::on_error(), Some(reason)),
+                Err(Failure::BadRequest(reason)) if self.is_batch => {
+                    (T::fields_on_error(), Some(reason))
+                }
                 Err(other) => return Err(other),
             };
             results.push(TransitBatchResult {

@@ -111,7 +111,7 @@ pub(super) struct TransitVersionRecord {
 struct DecodedTransitVersion {
     key: ZeroizingBytes,
     hmac_key: ZeroizingBytes,
-    public: ZeroizingBytes,
+    public_key_der: ZeroizingBytes,
     certificates: Vec<String>,
     parsed_pairs: ParsedEcdsaKeyPairs,
 }
@@ -250,9 +250,9 @@ impl TransitKeyMetadata {
     pub(super) fn parse_versioned<'t>(
         &self,
         text: &'t str,
-        label: &str,
+        value_name: &str,
     ) -> Result<(u32, &'t str), Failure> {
-        let invalid = |reason: &str| Failure::BadRequest(format!("invalid {label}: {reason}"));
+        let invalid = |reason: &str| Failure::BadRequest(format!("invalid {value_name}: {reason}"));
         let rest = encoding::trimmed(text).strip_prefix("vault:v");
         let rest = rest.ok_or_else(|| invalid("no prefix"))?;
         let parts = rest.split_once(':');
@@ -398,7 +398,7 @@ impl LoadedTransitKey {
             let decoded = Arc::new(DecodedTransitVersion {
                 key: decode_base64(stored.key.reveal())?,
                 hmac_key: decode_base64(stored.hmac_key.reveal())?,
-                public: decode_base64(&stored.public)?,
+                public_key_der: decode_base64(&stored.public)?,
                 certificates: stored.certificates,
                 parsed_pairs: ParsedEcdsaKeyPairs::default(),
             });
@@ -434,8 +434,8 @@ impl LoadedTransitKey {
             .ok_or_else(missing_version_error)?;
         Ok(TransitKeyMaterial {
             kind: self.metadata.kind,
-            key: &decoded.key,
-            public_key: &decoded.public,
+            secret: &decoded.key,
+            public_key: &decoded.public_key_der,
             parsed_pairs: Some(&decoded.parsed_pairs),
             context: None,
             derivation: self.metadata.derivation,

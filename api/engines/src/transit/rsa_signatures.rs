@@ -118,20 +118,20 @@ pub(super) fn sign(
         let pair = KeyPair::from_pkcs8(key).map_err(crypto_failure)?;
         let mut signature = vec![0; pair.public_modulus_len()];
         // The FIPS module counts signing as approved only if it also hashes the message.
-        let signed = if fips::ENABLED && !options.prehashed {
+        let result = if fips::ENABLED && !options.prehashed {
             pair.sign(encoding, &SystemRandom::new(), message, &mut signature)
         } else {
             pair.sign_digest(encoding, &hash, &mut signature)
         };
-        signed.map_err(crypto_failure)?;
+        result.map_err(crypto_failure)?;
         return Ok(signature);
     }
 
     // aws-lc-rs does not support this hash or salt length.
     let key = PrivateKey::from_pkcs8_der(key).map_err(crypto_failure)?;
     let sign_unprefixed = || key.sign(Pkcs1v15Sign::new_unprefixed(), hash);
-    let signed = with_hash!(options, sign_with(&key, hash, options), sign_unprefixed());
-    signed.map_err(|_| invalid_input())
+    let result = with_hash!(options, sign_with(&key, hash, options), sign_unprefixed());
+    result.map_err(|_| invalid_input())
 }
 
 fn sign_with<D: Digest + FixedOutputReset + AssociatedOid>(
@@ -166,12 +166,12 @@ pub(super) fn verify(
     let hash: &[u8] = &options.message_digest(message)?;
     let key = PublicKey::from_public_key_der(key).map_err(crypto_failure)?;
     let verify_unprefixed = || key.verify(Pkcs1v15Sign::new_unprefixed(), hash, signature);
-    let verified = with_hash!(
+    let result = with_hash!(
         options,
         verify_with(&key, hash, signature, options),
         verify_unprefixed()
     );
-    Ok(verified.is_ok())
+    Ok(result.is_ok())
 }
 
 /// Verifies in the FIPS module. Returns `None` if the module cannot decide whether the signature is valid.

@@ -83,13 +83,18 @@ impl LoadedTransitKey {
             }))
             .await?
         } else {
-            Box::pin(process_in_slices(items, partial_failure_status, operation)).await
+            Box::pin(process_in_time_slices(
+                items,
+                partial_failure_status,
+                operation,
+            ))
+            .await
         }
     }
 }
 
 /// Processes a batch on the CPU pool a few milliseconds at a time, so that other work runs in between.
-async fn process_in_slices<I: TransitItemSize, T: TransitItemResponse + Send + 'static>(
+async fn process_in_time_slices<I: TransitItemSize, T: TransitItemResponse + Send + 'static>(
     TransitItems { items, is_batch }: TransitItems<I>,
     partial_failure_status: Option<u16>,
     operation: impl Fn(I) -> Result<T, Failure> + Send + 'static,

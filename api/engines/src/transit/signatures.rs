@@ -303,12 +303,12 @@ pub(super) async fn sign(
         loaded_key
             .load_versions(cx, &params.name, vec![version])
             .await?;
-        sign_items(loaded_key, version, items, options).await?
+        sign_in_software(loaded_key, version, items, options).await?
     };
     Ok(warnings.into_iter().fold(response, Response::with_warning))
 }
 
-async fn sign_items(
+async fn sign_in_software(
     loaded_key: LoadedTransitKey,
     version: u32,
     items: TransitItems<TransitSignatureItem>,
@@ -359,7 +359,7 @@ async fn sign_in_hsm(
             publickey: None,
         })
     };
-    items.process_sequentially(None, sign_item).await
+    items.process_in_hsm(None, sign_item).await
 }
 
 /// Formats a signature for a response, as `vault:vN:` followed by base64.
@@ -379,7 +379,7 @@ struct TransitVerifyResponse {
 }
 
 impl TransitItemResponse for TransitVerifyResponse {
-    fn on_error() -> Option<Self> {
+    fn fields_on_error() -> Option<Self> {
         Some(Self { valid: false })
     }
 }

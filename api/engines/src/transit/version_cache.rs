@@ -18,7 +18,7 @@ const MAX_ENTRIES: usize = 256;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct KeyVersionCacheKey {
     /// The memory address of the key's metadata.
-    key_address: usize,
+    metadata_address: usize,
     version_number: u32,
 }
 
@@ -27,9 +27,9 @@ pub(super) struct KeyVersionCache<K, V>(Mutex<KeyVersionCacheEntries<K, V>>);
 
 type KeyVersionCacheEntries<K, V> = BTreeMap<KeyVersionCacheKey, (Arc<K>, Arc<V>)>;
 
-fn cache_key<K>(key: &Arc<K>, version_number: u32) -> KeyVersionCacheKey {
+fn cache_key<K>(metadata: &Arc<K>, version_number: u32) -> KeyVersionCacheKey {
     KeyVersionCacheKey {
-        key_address: Arc::as_ptr(key).addr(),
+        metadata_address: Arc::as_ptr(metadata).addr(),
         version_number,
     }
 }
@@ -43,22 +43,22 @@ impl<K: Send + Sync, V: Send + Sync> KeyVersionCache<K, V> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn get(&self, key: &Arc<K>, version_number: u32) -> Option<Arc<V>> {
+    pub(super) fn get(&self, metadata: &Arc<K>, version_number: u32) -> Option<Arc<V>> {
         let entries = self.lock_entries();
-        let (_, version) = entries.get(&cache_key(key, version_number))?;
+        let (_, version) = entries.get(&cache_key(metadata, version_number))?;
         Some(Arc::clone(version))
     }
 
     /// Caches a version, which must have been read after `metadata`, unless the cache is full.
-    pub(super) fn insert(&'static self, key: &Arc<K>, version_number: u32, version: &Arc<V>) {
-        let entry_key = cache_key(key, version_number);
+    pub(super) fn insert(&'static self, metadata: &Arc<K>, version_number: u32, version: &Arc<V>) {
+        let entry_key = cache_key(metadata, version_number);
         let mut entries = self.lock_entries();
         // Without a runtime, no task could remove the entry.
         if let Ok(runtime) = Handle::try_current()
             && entries.len() < MAX_ENTRIES
             && !entries.contains_key(&entry_key)
         {
-            entries.insert(entry_key, (Arc::clone(key), Arc::clone(version)));
+            entries.insert(entry_key, (Arc::clone(metadata), Arc::clone(version)));
             runtime.spawn(async move {
                 tokio::time::sleep(CACHE_TTL).await;
                 self.lock_entries().remove(&entry_key);
@@ -74,16 +74,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_version_is_found_by_its_very_key_and_not_for_long() {
         static RECENT: KeyVersionCache<&str, u32> = KeyVersionCache::new();
-        let (key, equal) = (Arc::new("key"), Arc::new("key"));
+        let (metadata, equal) = (Arc::new("key"), Arc::new("key"));
         for version_number in (1..).take(MAX_ENTRIES + 1) {
-            RECENT.insert(&key, version_number, &Arc::new(version_number));
+            RECENT.insert(&metadata, version_number, &Arc::new(version_number));
         }
         assert_eq!(RECENT.lock_entries().len(), MAX_ENTRIES);
-        assert_eq!(RECENT.get(&key, 2).as_deref(), Some(&2));
+        assert_eq!(RECENT.get(&metadata, 2).as_deref(), Some(&2));
         assert_eq!(RECENT.get(&equal, 2), None);
         tokio::time::sleep(CACHE_TTL).await;
         // A second time: the tasks set their timers only during the first.
         tokio::time::sleep(2 * CACHE_TTL).await;
-        assert_eq!(Arc::strong_count(&key), 1);
+        assert_eq!(Arc::strong_count(&metadata), 1);
     }
 }

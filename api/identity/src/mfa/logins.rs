@@ -221,8 +221,8 @@ pub async fn store_pending_login(
     now: u64,
 ) -> Result<String, Failure> {
     for folder in store.names::<PendingMfaLogin>("").await? {
-        let bucket = folder.trim_end_matches('/').parse::<u64>();
-        if bucket.is_ok_and(|bucket| bucket < now / PENDING_LOGIN_TTL_SECS) {
+        let expiry_window = folder.trim_end_matches('/').parse::<u64>();
+        if expiry_window.is_ok_and(|expiry_window| expiry_window < now / PENDING_LOGIN_TTL_SECS) {
             for id in store
                 .names::<PendingMfaLogin>(&folder)
                 .await?

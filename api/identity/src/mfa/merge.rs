@@ -17,12 +17,12 @@ pub(crate) async fn merge_secrets(
         let target = secret_record_name(&method_id, target_id);
         for entity in sources {
             let source = secret_record_name(&method_id, &entity.id);
-            let Some(key) = store.get::<MfaSecretRecord>(&source).await? else {
+            let Some(secret) = store.get::<MfaSecretRecord>(&source).await? else {
                 continue;
             };
 
             if force || !store.contains::<MfaSecretRecord>(&target).await? {
-                store.put(&target, &key)?;
+                store.put(&target, &secret)?;
                 store.put(
                     &target,
                     &store

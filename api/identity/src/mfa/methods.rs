@@ -377,7 +377,10 @@ async fn generate_secret(
 }
 
 /// Generates a TOTP secret for the caller's entity.
-pub(crate) async fn generate(cx: Cx<'_>, params: MfaMethodIdRequest) -> Result<Response, Failure> {
+pub(crate) async fn generate_for_caller(
+    cx: Cx<'_>,
+    params: MfaMethodIdRequest,
+) -> Result<Response, Failure> {
     let entity_id = cx.request.caller.map_or("", |caller| caller.entity_id);
     generate_secret(cx, &params.method_id, entity_id).await
 }

@@ -45,7 +45,7 @@ pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
         read  ("mfa/method/totp/{method_id}",    methods::read_method,             "Reads a TOTP MFA method"),
         write ("mfa/method/totp/{method_id}",    methods::update_method,           "Replaces the settings of a TOTP MFA method; omitted fields other than the name are reset to their defaults").unsupported(UNSUPPORTED_TOTP_FIELDS),
         delete("mfa/method/totp/{method_id}",    methods::delete_method,           "Deletes a TOTP MFA method and the secrets of all its entities"),
-        write ("mfa/method/totp/generate",       methods::generate,                "Generates a TOTP secret for the caller's entity, and returns it once"),
+        write ("mfa/method/totp/generate",       methods::generate_for_caller,     "Generates a TOTP secret for the caller's entity, and returns it once"),
         write ("mfa/method/totp/admin-generate", methods::admin_generate,          "Generates a TOTP secret for the given entity, and returns it once"),
         write ("mfa/method/totp/admin-destroy",  methods::admin_destroy,           "Deletes the TOTP secret of an entity"),
         list  ("mfa/login-enforcement",          enforcements::list_enforcements,  "Lists MFA login enforcements"),

@@ -312,8 +312,8 @@ fn pkce_challenge(
 /// Deletes expired codes, up to a thousand from each folder.
 async fn delete_expired_codes(store: &Transaction<'_>, now: u64) -> Result<(), Failure> {
     for folder in store.names::<AuthorizationCodeRecord>("").await? {
-        let bucket = folder.trim_end_matches('/').parse::<u64>();
-        if bucket.is_ok_and(|bucket| bucket < now / CODE_TTL_SECS) {
+        let expiry_window = folder.trim_end_matches('/').parse::<u64>();
+        if expiry_window.is_ok_and(|expiry_window| expiry_window < now / CODE_TTL_SECS) {
             for hash in store
                 .names::<AuthorizationCodeRecord>(&folder)
                 .await?

@@ -82,8 +82,8 @@ impl NamedKey {
         name: &str,
         now_ms: u64,
     ) -> Result<OidcPrivateKey, Failure> {
-        let is_paused = self.signing.is_some() && store.is_import_rehearsal();
-        if now_ms >= self.next_rotation && !is_paused {
+        let is_held_by_import = self.signing.is_some() && store.is_import_rehearsal();
+        if now_ms >= self.next_rotation && !is_held_by_import {
             self.rotate(store, now_ms, self.verification_ttl).await?;
             store.put(name, self)?;
         }

@@ -17,10 +17,13 @@ type SuccessorKeyCell = OnceCell<(OidcPrivateKey, OidcPublicKey)>;
 const RETENTION: Duration = Duration::from_secs(2);
 
 /// Keyed by the ID of the preceding key, which is a random UUID.
-static CELLS: Mutex<BTreeMap<String, Weak<SuccessorKeyCell>>> = Mutex::new(BTreeMap::new());
+static SUCCESSOR_KEYS: Mutex<BTreeMap<String, Weak<SuccessorKeyCell>>> =
+    Mutex::new(BTreeMap::new());
 
 fn cell_for(predecessor_id: &str) -> Arc<SuccessorKeyCell> {
-    let mut cells = CELLS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut cells = SUCCESSOR_KEYS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
     cells.retain(|_, cell| cell.strong_count() > 0);
     let entry = cells.entry(predecessor_id.to_owned()).or_default();
     let cell = entry.upgrade().unwrap_or_default();

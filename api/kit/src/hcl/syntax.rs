@@ -145,7 +145,7 @@ impl<'t> HclParser<'t> {
         };
         self.skip_trivia()?;
         if !self.rest.is_empty() {
-            return Err(self.unexpected());
+            return Err(self.unexpected_input_error());
         }
         Ok(HclDocument {
             entries,
@@ -161,7 +161,7 @@ impl<'t> HclParser<'t> {
         }
     }
 
-    fn unexpected(&self) -> SyntaxError {
+    fn unexpected_input_error(&self) -> SyntaxError {
         match self.peek() {
             Some(_) if self.is_configuration => self.error("unexpected character"),
             Some(character) => self.error(&format!("unexpected {character:?}")),
@@ -302,7 +302,7 @@ impl<'t> HclParser<'t> {
         }
         match self.peek_while(|character| character.is_alphanumeric() || "_-.".contains(character))
         {
-            "" => Err(self.unexpected()),
+            "" => Err(self.unexpected_input_error()),
             name => Ok(self.take_token(name.len()).to_owned()),
         }
     }
@@ -330,7 +330,7 @@ impl<'t> HclParser<'t> {
             "true" => HclValue::Bool(true),
             "false" => HclValue::Bool(false),
             "null" => HclValue::Null,
-            "" => return Err(self.unexpected()),
+            "" => return Err(self.unexpected_input_error()),
             _ => return Err(self.error("a string must be in quotes")),
         };
         self.take_token(word.len());

@@ -35,21 +35,21 @@ pub(super) fn to_openapi_schema(schema: &Value, direction: SchemaDirection) -> V
     }
 
     // Serde fills an omitted field with its type's empty value. The handler then chooses the default.
-    if direction == SchemaDirection::Response || schema.get("default").is_some_and(is_empty) {
+    if direction == SchemaDirection::Response || schema.get("default").is_some_and(is_empty_value) {
         schema.remove("default");
     }
     convert_format(&mut schema, direction);
     schema.into()
 }
 
-fn is_empty(value: &Value) -> bool {
+fn is_empty_value(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(_) => false,
         Value::Number(number) => number.as_u64() == Some(0),
         Value::String(text) => text.is_empty(),
         Value::Array(items) => items.is_empty(),
-        Value::Object(fields) => fields.values().all(is_empty),
+        Value::Object(fields) => fields.values().all(is_empty_value),
     }
 }
 

@@ -68,7 +68,7 @@ impl TemplateFunction {
     }
 
     /// Whether version 0.1.0 rejects a call of this function. `literal` is the first argument, if that is a string literal.
-    pub(super) fn is_extended(self, literal: Option<&str>) -> bool {
+    pub(super) fn is_rejected_at_level_1(self, literal: Option<&str>) -> bool {
         match (self.0, literal) {
             ("printf", Some(format)) => {
                 let format = format.replace("%%", "");
@@ -76,7 +76,7 @@ impl TemplateFunction {
                 verbs.any(|verb| !verb.starts_with(['s', 'v', 'd']))
             }
             ("replace", Some(old)) => old.is_empty(),
-            ("timestamp", Some(layout)) => timestamp::is_extended(layout),
+            ("timestamp", Some(layout)) => timestamp::is_rejected_at_level_1(layout),
             (name, _) => EXTENDED_FUNCTIONS.contains(&name),
         }
     }

@@ -266,7 +266,7 @@ impl<'t> TemplateParser<'t> {
             Some(TemplateOperand::Literal(TemplateValue::Text(text))) => Some(text.as_str()),
             Some(_) | None => None,
         };
-        self.is_extended |= function.is_extended(literal);
+        self.is_extended |= function.is_rejected_at_level_1(literal);
         Ok(Some(TemplateCall {
             function,
             arguments,

@@ -34,7 +34,7 @@ pub(super) fn format(layout: &str, now_ms: u64) -> String {
 }
 
 /// Whether version 0.1.0 rejects `layout`.
-pub(super) fn is_extended(layout: &str) -> bool {
+pub(super) fn is_rejected_at_level_1(layout: &str) -> bool {
     let basic_elements = [
         "2006", "01", "02", "15", "04", "05", "06", "Z07:00", "-0700",
     ];

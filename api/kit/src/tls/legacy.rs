@@ -47,7 +47,7 @@ pub(super) fn direct_issuer_with_algorithms<'t>(
     // `EndEntityCert::try_from` rejects unknown critical extensions.
     let is_legacy =
         is_version_1(&leaf) || (leaf.is_ca() && EndEntityCert::try_from(certificate).is_ok());
-    if !is_legacy || !is_usable(&leaf, usage, now) {
+    if !is_legacy || !is_valid_for_purpose(&leaf, usage, now) {
         return None;
     }
 
@@ -57,7 +57,7 @@ pub(super) fn direct_issuer_with_algorithms<'t>(
         parse(issuer).is_some_and(|issuer| {
             issuer.subject().as_raw() == leaf.issuer().as_raw()
                 && (issuer.is_ca() || is_version_1(&issuer))
-                && is_usable(&issuer, usage, now)
+                && is_valid_for_purpose(&issuer, usage, now)
                 && matches!(issuer.name_constraints(), Ok(None))
                 && issuer
                     .key_usage()
@@ -100,7 +100,9 @@ pub(super) fn version_1_key<'c>(
 }
 
 /// The public key of a certificate that webpki does not parse: version 1, or with an unknown critical extension, as in `tls-alpn-01`. It is used only to verify possession of the private key. Whether the certificate is trusted is decided elsewhere.
-fn raw_key<'c>(certificate: &'c CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'c>> {
+fn key_of_unparsable_certificate<'c>(
+    certificate: &'c CertificateDer<'_>,
+) -> Option<SubjectPublicKeyInfoDer<'c>> {
     let error = EndEntityCert::try_from(certificate).err();
     if matches!(error, Some(webpki::Error::UnsupportedCriticalExtension)) {
         return Some(parse(certificate)?.tbs_certificate.subject_pki.raw.into());
@@ -114,7 +116,7 @@ pub(super) fn verify_tls12_signature(
     signed: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
     let supported = &PROVIDER.signature_verification_algorithms;
-    let Some(key) = raw_key(certificate) else {
+    let Some(key) = key_of_unparsable_certificate(certificate) else {
         return crypto::verify_tls12_signature(message, certificate, signed, supported);
     };
     let mapping = supported
@@ -136,7 +138,7 @@ pub(super) fn verify_tls13_signature(
     signed: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
     let supported = &PROVIDER.signature_verification_algorithms;
-    match raw_key(certificate) {
+    match key_of_unparsable_certificate(certificate) {
         Some(key) => crypto::verify_tls13_signature_with_raw_key(message, &key, signed, supported),
         None => crypto::verify_tls13_signature(message, certificate, signed, supported),
     }
@@ -158,7 +160,11 @@ fn is_valid_at(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
 }
 
 /// Whether `certificate` is valid at `now`, and its extended key usage, if it has one, allows `usage`.
-fn is_usable(certificate: &X509Certificate<'_>, usage: CertificatePurpose, now: UnixTime) -> bool {
+fn is_valid_for_purpose(
+    certificate: &X509Certificate<'_>,
+    usage: CertificatePurpose,
+    now: UnixTime,
+) -> bool {
     let allows_usage = certificate.extended_key_usage().is_ok_and(|extension| {
         extension.is_none_or(|extension| {
             extension.value.any

@@ -88,21 +88,21 @@ impl AppRole {
         cx: Cx<'_>,
         secret_id: &Secret,
     ) -> Result<Option<SecretIdEntry>, Failure> {
-        self.find_secret_id_by_accessor(cx, hmac_uuid(self.key.reveal(), secret_id.reveal())?)
+        self.find_secret_id_by_record_name(cx, hmac_uuid(self.key.reveal(), secret_id.reveal())?)
             .await
     }
 
-    async fn find_secret_id_by_accessor(
+    async fn find_secret_id_by_record_name(
         &self,
         cx: Cx<'_>,
-        accessor: String,
+        record_name: String,
     ) -> Result<Option<SecretIdEntry>, Failure> {
-        let storage_key = self.secret_id_storage_key(&accessor);
+        let storage_key = self.secret_id_storage_key(&record_name);
         let stored = cx.store.get::<SecretIdRecord>(&storage_key).await?;
         let unexpired = stored.filter(|secret_id| secret_id.is_unexpired(cx.request.now_ms));
         Ok(unexpired.map(|secret_id| SecretIdEntry {
             accessor: match secret_id.imported_accessor.as_str() {
-                "" => accessor,
+                "" => record_name,
                 imported => imported.to_owned(),
             },
             storage_key,
@@ -119,11 +119,13 @@ impl AppRole {
             after: format!("{accessor}."),
             limit: Some(1),
         };
-        let next = cx
+        let next_names = cx
             .store
             .names_page::<SecretIdRecord>(&self.folder, &page)
             .await?;
-        let name = next.first().and_then(|row| row.strip_prefix(&page.after));
+        let name = next_names
+            .first()
+            .and_then(|link_name| link_name.strip_prefix(&page.after));
         Ok(name.unwrap_or(accessor).to_owned())
     }
 }
@@ -150,11 +152,15 @@ pub(super) async fn list_accessors(
     }
 
     // An imported secret ID is listed by the accessor in its link entry, not by its record name.
-    let rows = cx.store.names::<SecretIdRecord>(&role.folder).await?;
-    let links = rows.iter().filter_map(|row| row.split_once('.'));
-    let imported: BTreeSet<_> = links.map(|(_, name)| name).collect();
-    let accessors = rows.iter().filter(|row| !imported.contains(row.as_str()));
-    let accessors = accessors.filter_map(|row| row.split('.').next());
+    let entry_names = cx.store.names::<SecretIdRecord>(&role.folder).await?;
+    let links = entry_names
+        .iter()
+        .filter_map(|entry_name| entry_name.split_once('.'));
+    let imported_record_names: BTreeSet<_> = links.map(|(_, name)| name).collect();
+    let accessors = entry_names
+        .iter()
+        .filter(|entry_name| !imported_record_names.contains(entry_name.as_str()));
+    let accessors = accessors.filter_map(|entry_name| entry_name.split('.').next());
     KeyList::or_not_found(page.select_unsorted(accessors.map(str::to_owned).collect()))
 }
 
@@ -205,8 +211,8 @@ pub(super) async fn register_secret_id(
     params: CreateSecretIdRequest,
 ) -> Result<Data<CreateSecretIdResponse>, Failure> {
     let role = require_role(cx, &params.name).await?;
-    let limits = &role.settings;
-    if !limits.bind_secret_id {
+    let role_settings = &role.settings;
+    if !role_settings.bind_secret_id {
         return Err(Failure::bad_request(
             "bind_secret_id is not set on the role",
         ));
@@ -215,11 +221,14 @@ pub(super) async fn register_secret_id(
         return Err(Failure::bad_request("missing secret_id"));
     }
 
-    let num_uses = within_limit(limits.secret_id_num_uses, params.num_uses);
+    let num_uses = within_limit(role_settings.secret_id_num_uses, params.num_uses);
     let num_uses = num_uses.ok_or_else(|| {
         Failure::bad_request("num_uses cannot be higher than the role's secret_id_num_uses")
     })?;
-    let ttl = within_limit(limits.secret_id_ttl.0, params.ttl.map(|Seconds(ttl)| ttl));
+    let ttl = within_limit(
+        role_settings.secret_id_ttl.0,
+        params.ttl.map(|Seconds(ttl)| ttl),
+    );
     let ttl = ttl.ok_or_else(|| {
         Failure::bad_request("ttl cannot be longer than the role's secret_id_ttl")
     })?;
@@ -229,12 +238,12 @@ pub(super) async fn register_secret_id(
         (
             "cidr_list",
             &params.cidr_list,
-            &limits.secret_id_bound_cidrs,
+            &role_settings.secret_id_bound_cidrs,
         ),
         (
             "token_bound_cidrs",
             &params.token_bound_cidrs,
-            &limits.token_bound_cidrs,
+            &role_settings.token_bound_cidrs,
         ),
     ] {
         addresses::check(field, cidrs)?;
@@ -412,7 +421,7 @@ impl SecretIdAccessorRequest {
             return Err(Failure::NotFound);
         }
         let name = role.record_name(cx, &accessor).await?;
-        let entry = role.find_secret_id_by_accessor(cx, name).await?;
+        let entry = role.find_secret_id_by_record_name(cx, name).await?;
         let entry = entry.filter(|entry| entry.accessor == accessor);
         entry.ok_or(Failure::NotFound)
     }

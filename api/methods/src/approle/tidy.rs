@@ -57,7 +57,7 @@ async fn remove_expired_up_to(cx: Cx<'_>, mut commits_left: usize) -> Result<(),
             }
 
             for role_folder in role_folders {
-                for accessors in cx
+                for record_names in cx
                     .store
                     .names::<SecretIdRecord>(&role_folder)
                     .await?
@@ -66,7 +66,7 @@ async fn remove_expired_up_to(cx: Cx<'_>, mut commits_left: usize) -> Result<(),
                     if is_budget_spent() {
                         return Ok(());
                     }
-                    remove_secret_ids(cx, &role_folder, accessors);
+                    remove_secret_ids(cx, &role_folder, record_names);
                     cx.store.commit_now().await?;
                 }
                 if is_budget_spent() {
@@ -94,28 +94,28 @@ async fn remove_expired_batch(cx: Cx<'_>, folder: &str, names: &[String]) -> Res
     match cx.store.commit_now().await {
         // A write conflict: another tidy has removed them, or the next one will.
         Err(Failure::Overtaken) => Ok(()),
-        saved => saved,
+        outcome => outcome,
     }
 }
 
-fn remove_secret_ids(cx: Cx<'_>, role_folder: &str, accessors: &[String]) {
-    for accessor in accessors {
+fn remove_secret_ids(cx: Cx<'_>, role_folder: &str, record_names: &[String]) {
+    for record_name in record_names {
         cx.store
-            .remove::<SecretIdRecord>(&format!("{role_folder}/{accessor}"));
+            .remove::<SecretIdRecord>(&format!("{role_folder}/{record_name}"));
     }
 }
 
 /// Removes the secret IDs of a deleted role. Those beyond [`MAX_REMOVALS_PER_REQUEST`] are left to the next tidy.
 pub(super) async fn remove_role_secret_ids(cx: Cx<'_>, role_folder: &str) -> Result<(), Failure> {
-    let accessors = cx.store.names::<SecretIdRecord>(role_folder).await?;
+    let record_names = cx.store.names::<SecretIdRecord>(role_folder).await?;
     remove_secret_ids(
         cx,
         role_folder,
-        accessors
+        record_names
             .get(..MAX_REMOVALS_PER_REQUEST)
-            .unwrap_or(&accessors),
+            .unwrap_or(&record_names),
     );
-    if accessors.len() > MAX_REMOVALS_PER_REQUEST {
+    if record_names.len() > MAX_REMOVALS_PER_REQUEST {
         schedule_removal(cx, role_folder, cx.request.now_ms);
     }
     Ok(())

@@ -27,9 +27,12 @@ pub async fn import_role(
 ) -> Result<(), Failure> {
     crate::import::normalize_name(&imported.role_id)
         .map_err(|_| Failure::bad_request("invalid role_id"))?;
-    let mut by_name = Map::<String, Value>::clone(fields);
-    by_name.insert("resolve_aws_unique_ids".to_owned(), false.into());
-    let request = crate::import::parse_change::<AwsAuthRole>(name, &RequestFields::from(by_name))?;
+    let mut fields_without_resolution = Map::<String, Value>::clone(fields);
+    fields_without_resolution.insert("resolve_aws_unique_ids".to_owned(), false.into());
+    let request = crate::import::parse_change::<AwsAuthRole>(
+        name,
+        &RequestFields::from(fields_without_resolution),
+    )?;
     let name = request.name.clone();
     Box::pin(write_role(cx, request)).await?;
     let mut role: AwsAuthRole = cx.store.get_or_not_found(&name).await?;
@@ -37,7 +40,7 @@ pub async fn import_role(
     role.resolve_aws_unique_ids = Some(imported.principal_ids.is_some());
     role.bound_iam_principal_id = imported.principal_ids.unwrap_or_default();
     if !role.role_tag.is_empty() {
-        role_tag::import_key(cx, &role, imported.tag_key)?;
+        role_tag::import_tag_key(cx, &role, imported.tag_key)?;
     }
     cx.store.put(&name, &role)
 }

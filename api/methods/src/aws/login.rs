@@ -55,14 +55,14 @@ async fn iam_login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginGrant, F
     let arn = IamArn::parse(&caller_arn)
         .ok_or_else(|| Failure::bad_request("only IAM users and roles can log in"))?;
     // The part after the colon is the session name, which the client chooses.
-    let (unique_id, session) = user_id.split_once(':').unwrap_or((&user_id, ""));
+    let (unique_id, session_name) = user_id.split_once(':').unwrap_or((&user_id, ""));
 
-    let name = if params.role.is_empty() {
+    let role_name = if params.role.is_empty() {
         arn.name
     } else {
         &params.role
     };
-    let role: AwsAuthRole = cloud::require_role(cx, name).await?;
+    let role: AwsAuthRole = cloud::require_role(cx, role_name).await?;
     let mut principal = IamPrincipal {
         id: unique_id.to_owned(),
         canonical: arn.canonical(),
@@ -75,7 +75,7 @@ async fn iam_login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginGrant, F
     if role.needs_full_arn(&principal) {
         principal.full = Some(resolve_full_arn(cx, &arn, unique_id).await?);
     }
-    let mut grant = cloud::authorize_login(cx, name, &role, &principal)?;
+    let mut grant = cloud::authorize_login(cx, role_name, &role, &principal)?;
 
     let mut available_metadata = string_map([
         ("account_id", arn.account),
@@ -89,7 +89,7 @@ async fn iam_login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginGrant, F
         let instance = InstanceRef {
             account_id: arn.account,
             region: &role.inferred_aws_region,
-            id: session,
+            id: session_name,
         };
         ec2::verify_instance(cx, &role, &instance).await?;
         grant.internal.extend(instance.renewal_fields());

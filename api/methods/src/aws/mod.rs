@@ -46,8 +46,10 @@ pub use self::{
     import::{ImportedRole, import_role},
 };
 
-const UNSUPPORTED_CLIENT_FIELDS: &[UnsupportedField] =
-    &[UnsupportedField::ignored("role_arn", cloud::NO_FEDERATION)];
+const UNSUPPORTED_CLIENT_FIELDS: &[UnsupportedField] = &[UnsupportedField::ignored(
+    "role_arn",
+    cloud::NO_FEDERATION_REASON,
+)];
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {

@@ -140,26 +140,26 @@ impl AwsAuthRole {
     /// Rejects settings that logins of the role's type would not enforce.
     fn validate(&self) -> Result<(), Failure> {
         let is_ec2 = self.is_ec2();
-        let infers = self.infers_instance();
+        let infers_instance = self.infers_instance();
 
         // Each requirement is whether the role meets it, and its text for the error message.
-        let iam = (!is_ec2, "auth_type=iam");
-        let ec2 = (is_ec2, "auth_type=ec2");
-        let instance = (
-            is_ec2 || infers,
+        let needs_iam = (!is_ec2, "auth_type=iam");
+        let needs_ec2 = (is_ec2, "auth_type=ec2");
+        let needs_instance = (
+            is_ec2 || infers_instance,
             "auth_type=ec2 or inferred_entity_type=ec2_instance",
         );
         #[rustfmt::skip]
         let bounds = [
-            ("bound_account_id",               &self.bound_account_id,               instance),
-            ("bound_ami_id",                   &self.bound_ami_id,                   instance),
-            ("bound_ec2_instance_id",          &self.bound_ec2_instance_id,          instance),
-            ("bound_iam_instance_profile_arn", &self.bound_iam_instance_profile_arn, instance),
-            ("bound_iam_principal_arn",        &self.bound_iam_principal_arn,        iam),
-            ("bound_iam_role_arn",             &self.bound_iam_role_arn,             instance),
-            ("bound_region",                   &self.bound_region,                   ec2),
-            ("bound_subnet_id",                &self.bound_subnet_id,                instance),
-            ("bound_vpc_id",                   &self.bound_vpc_id,                   instance),
+            ("bound_account_id",               &self.bound_account_id,               needs_instance),
+            ("bound_ami_id",                   &self.bound_ami_id,                   needs_instance),
+            ("bound_ec2_instance_id",          &self.bound_ec2_instance_id,          needs_instance),
+            ("bound_iam_instance_profile_arn", &self.bound_iam_instance_profile_arn, needs_instance),
+            ("bound_iam_principal_arn",        &self.bound_iam_principal_arn,        needs_iam),
+            ("bound_iam_role_arn",             &self.bound_iam_role_arn,             needs_instance),
+            ("bound_region",                   &self.bound_region,                   needs_ec2),
+            ("bound_subnet_id",                &self.bound_subnet_id,                needs_instance),
+            ("bound_vpc_id",                   &self.bound_vpc_id,                   needs_instance),
         ];
         let bounds =
             bounds.map(|(name, values, requirement)| (name, !values.is_empty(), requirement));
@@ -167,10 +167,10 @@ impl AwsAuthRole {
             (
                 "disallow_reauthentication",
                 self.disallow_reauthentication,
-                ec2,
+                needs_ec2,
             ),
-            ("inferred_entity_type", infers, iam),
-            ("role_tag", !self.role_tag.is_empty(), ec2),
+            ("inferred_entity_type", infers_instance, needs_iam),
+            ("role_tag", !self.role_tag.is_empty(), needs_ec2),
         ];
         for (name, is_set, (is_enforced, condition)) in bounds.into_iter().chain(other_settings) {
             require(
@@ -183,7 +183,7 @@ impl AwsAuthRole {
             bounds.iter().any(|(_, is_set, _)| *is_set),
             "the role needs at least one bound parameter",
         )?;
-        if infers {
+        if infers_instance {
             require(
                 self.inferred_entity_type == "ec2_instance",
                 "the only supported inferred_entity_type is ec2_instance",
@@ -244,10 +244,10 @@ impl CloudRole for AwsAuthRole {
                     && (*bound == principal.canonical || Some(bound) == principal.full.as_ref())
             }
         };
-        let is_bound = self.bound_iam_principal_id.contains(&principal.id)
+        let is_allowed = self.bound_iam_principal_id.contains(&principal.id)
             || self.bound_iam_principal_arn.iter().any(is_match);
         require(
-            is_bound,
+            is_allowed,
             &format!(
                 "IAM Principal {:?} does not belong to the role",
                 principal.canonical
@@ -307,9 +307,13 @@ pub(super) async fn write_role(
     let response = role.clear_ignored_settings();
     role.validate()?;
     // Every other setting for instances requires one of these two, so only these need the feature check.
-    let level = cx.store.feature_level();
-    Feature::VaultSettings.require_for("auth_type=ec2", role.is_ec2(), level)?;
-    Feature::VaultSettings.require_for("inferred_entity_type", role.infers_instance(), level)?;
+    let feature_level = cx.store.feature_level();
+    Feature::VaultSettings.require_for("auth_type=ec2", role.is_ec2(), feature_level)?;
+    Feature::VaultSettings.require_for(
+        "inferred_entity_type",
+        role.infers_instance(),
+        feature_level,
+    )?;
 
     let was_resolving = old.as_ref().is_some_and(AwsAuthRole::resolves_unique_ids);
     require(

@@ -156,16 +156,16 @@ fn validate_headers<'a>(
                 .any(|allowed_name| allowed_name.eq_ignore_ascii_case(name))
     });
 
-    let signed = headers
+    let signed_header_names = headers
         .get("authorization")
         .copied()
         .and_then(signed_headers);
-    let signed =
-        signed.ok_or_else(|| Failure::bad_request("missing or malformed Authorization header"))?;
+    let signed_header_names = signed_header_names
+        .ok_or_else(|| Failure::bad_request("missing or malformed Authorization header"))?;
     let is_forwarded =
         |name: &&str| headers.contains_key(*name) || matches!(*name, "host" | "content-length");
     require(
-        signed.iter().all(is_forwarded),
+        signed_header_names.iter().all(is_forwarded),
         "a signed header is missing, or not in allowed_sts_header_values",
     )?;
 
@@ -177,8 +177,8 @@ fn validate_headers<'a>(
     )?;
 
     let server_id = config.iam_server_id_header_value.as_str();
-    let has_signed_server_id =
-        headers.get(SERVER_ID_HEADER) == Some(&server_id) && signed.contains(&SERVER_ID_HEADER);
+    let has_signed_server_id = headers.get(SERVER_ID_HEADER) == Some(&server_id)
+        && signed_header_names.contains(&SERVER_ID_HEADER);
     require(
         server_id.is_empty() || has_signed_server_id,
         "error validating X-Vault-AWS-IAM-Server-ID header: missing, wrong or not signed",

@@ -71,11 +71,15 @@ impl AzureApiClient {
             Some(secret) => AzureCredentials::with_secret(client, secret),
             None => {
                 config
-                    .check_server_credentials(cx)
+                    .check_may_use_server_credentials(cx)
                     .map_err(|failure| Failure::Refused(failure.to_string()))?;
                 // The server's own credentials never go to the mount's `authority_url`; only environment variables may redirect them.
-                let is_default = config.authority_url.is_empty();
-                let authority = if is_default { client.authority } else { "" };
+                let has_default_authority = config.authority_url.is_empty();
+                let authority = if has_default_authority {
+                    client.authority
+                } else {
+                    ""
+                };
                 let defaults = EntraClient {
                     authority,
                     ..client

@@ -104,7 +104,7 @@ impl AzureConfig {
     }
 
     /// Checks that the mount may use the server's own credentials. Its administrator must not be able to obtain the server's secrets or tokens.
-    pub(super) fn check_server_credentials(&self, cx: Cx<'_>) -> Result<(), Failure> {
+    pub(super) fn check_may_use_server_credentials(&self, cx: Cx<'_>) -> Result<(), Failure> {
         require(
             cx.request.mounts.may_use_host(),
             "use_server_credentials is allowed only in the root namespace",
@@ -179,7 +179,7 @@ async fn update_credentials(
     }
     if config.use_server_credentials {
         Feature::VaultSettings.require_for("use_server_credentials", true, feature_level)?;
-        config.check_server_credentials(cx)?;
+        config.check_may_use_server_credentials(cx)?;
     }
 
     let mut secret = config.client_secret.take();
@@ -190,7 +190,7 @@ async fn update_credentials(
         cx.store.remove::<AzureClientSecret>("");
     }
     // Version 0.1.0 accepted and ignored `client_secret`.
-    cloud::drop_below_feature_level_2(cx, "client_secret", &mut secret, response);
+    cloud::drop_unless_vault_settings_feature(cx, "client_secret", &mut secret, response);
     if let Some(secret) = secret {
         if config.client_id.is_empty() {
             response
@@ -232,7 +232,7 @@ pub(super) async fn write_config(
     config
         .root_password_ttl
         .take_if(|ttl| ttl.0 == 0 || *ttl == DEFAULT_ROOT_PASSWORD_TTL);
-    cloud::drop_below_feature_level_2(
+    cloud::drop_unless_vault_settings_feature(
         cx,
         "root_password_ttl",
         &mut config.root_password_ttl,
@@ -241,7 +241,12 @@ pub(super) async fn write_config(
     config
         .max_retries
         .take_if(|retries| *retries == DEFAULT_MAX_RETRIES);
-    cloud::drop_below_feature_level_2(cx, "max_retries", &mut config.max_retries, &mut response);
+    cloud::drop_unless_vault_settings_feature(
+        cx,
+        "max_retries",
+        &mut config.max_retries,
+        &mut response,
+    );
     for (name, delay, default) in [
         (
             "max_retry_delay",
@@ -253,7 +258,7 @@ pub(super) async fn write_config(
         // A value that would be decades in seconds is in nanoseconds: a client has written back what a read returned.
         let in_seconds = |delay: Seconds| Seconds(Seconds(delay.0 / NANOS_PER_SECOND).or(delay.0));
         *delay = delay.map(in_seconds).filter(|delay| *delay != default);
-        cloud::drop_below_feature_level_2(cx, name, delay, &mut response);
+        cloud::drop_unless_vault_settings_feature(cx, name, delay, &mut response);
     }
 
     cx.store.put("", &config)?;

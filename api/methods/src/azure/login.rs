@@ -67,9 +67,9 @@ async fn verify_access_token(
 }
 
 /// Returns `confirmed`, which comes from the access token or from Resource Manager, if the client's `claimed` value equals it ignoring case, or else an empty string.
-fn signed_if_equal<'a>(claimed: &str, signed: &'a str) -> &'a str {
-    if claimed.eq_ignore_ascii_case(signed) {
-        signed
+fn confirmed_if_equal<'a>(claimed: &str, confirmed: &'a str) -> &'a str {
+    if claimed.eq_ignore_ascii_case(confirmed) {
+        confirmed
     } else {
         ""
     }
@@ -83,17 +83,17 @@ pub(super) async fn login(cx: Cx<'_>, request: AzureLoginRequest) -> Result<Resp
     let mut principal = AzurePrincipal::from_claims(&claims);
     require(!principal.id.is_empty(), "the token has no oid claim")?;
 
-    let mut resource = resource_id_claim(&claims);
+    let mut resource_id = resource_id_claim(&claims);
     if role.has_resource_bounds() {
         role.check_identity_bounds(&principal)?;
         match AzureApiClient::resource_manager(cx, &config).await? {
-            Some(service) => {
-                let api = service.api();
-                resource = with_external_timeout(Box::pin(lookup::locate_principal(
+            Some(resource_manager) => {
+                let api = resource_manager.api();
+                resource_id = with_external_timeout(Box::pin(lookup::locate_principal(
                     &api,
                     &role,
                     &request,
-                    resource,
+                    resource_id,
                     &mut principal,
                 )))
                 .await?;
@@ -107,7 +107,7 @@ pub(super) async fn login(cx: Cx<'_>, request: AzureLoginRequest) -> Result<Resp
     let grant = cloud::authorize_login(cx, &request.role, &role, &principal)?;
 
     let scale_set = match principal.scale_set.as_str() {
-        "" => signed_if_equal(&request.vmss_name, principal.scale_set_name()),
+        "" => confirmed_if_equal(&request.vmss_name, principal.scale_set_name()),
         name => name,
     };
     let app_id = match string_claim(&claims, "/appid") {
@@ -119,7 +119,7 @@ pub(super) async fn login(cx: Cx<'_>, request: AzureLoginRequest) -> Result<Resp
         ("resource_group_name", &principal.resource_group),
         (
             "resource_id",
-            signed_if_equal(&request.resource_id, resource),
+            confirmed_if_equal(&request.resource_id, resource_id),
         ),
         ("subscription_id", &principal.subscription),
         ("vm_name", &principal.machine),
@@ -140,7 +140,7 @@ pub(super) async fn login(cx: Cx<'_>, request: AzureLoginRequest) -> Result<Resp
         value.is_empty()
             || metadata
                 .get(name)
-                .is_some_and(|signed| signed.eq_ignore_ascii_case(value))
+                .is_some_and(|confirmed| confirmed.eq_ignore_ascii_case(value))
     };
     let warnings: Vec<_> = claimed
         .into_iter()

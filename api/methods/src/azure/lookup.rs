@@ -251,7 +251,7 @@ async fn find_identity_resource_group<'a>(
             USER_ASSIGNED_IDENTITIES,
         ];
         let url = api.url(&path, &[("api-version", IDENTITY_API_VERSION)])?;
-        if lists_identity(api, url, principal_id).await? {
+        if listing_contains_identity(api, url, principal_id).await? {
             return Ok(group);
         }
     }
@@ -260,7 +260,7 @@ async fn find_identity_resource_group<'a>(
     ))
 }
 
-async fn lists_identity(
+async fn listing_contains_identity(
     api: &CloudJsonApi<'_, AzureApiClient>,
     mut url: Url,
     principal_id: &str,

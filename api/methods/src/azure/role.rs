@@ -192,10 +192,10 @@ impl CloudRole for AzureRole {
         self.check_identity_bounds(principal)?;
         self.check_subscription_and_group(&principal.subscription, &principal.resource_group)?;
         // Some resource providers return display names, such as `West Europe`.
-        let compact = |location: &String| location.replace(' ', "");
-        let locations = Vec::from_iter(self.bound_locations.iter().map(compact));
+        let without_spaces = |location: &String| location.replace(' ', "");
+        let locations = Vec::from_iter(self.bound_locations.iter().map(without_spaces));
         require(
-            satisfies_bound(&locations, &compact(&principal.location)),
+            satisfies_bound(&locations, &without_spaces(&principal.location)),
             "location not authorized",
         )?;
         require(

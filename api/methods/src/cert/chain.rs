@@ -200,7 +200,7 @@ pub(super) fn verify_chain(
         .iter()
         .map(|certificate| CertificateDer::from(certificate.as_slice()))
         .collect();
-    if let Some(chain) = verify_legacy_chain(&leaf_der, &intermediates, trusted, now) {
+    if let Some(chain) = verify_chain_of_v1_or_ca_leaf(&leaf_der, &intermediates, trusted, now) {
         return Some(chain);
     }
 
@@ -236,7 +236,7 @@ pub(super) fn verify_chain(
 }
 
 /// Like [`verify_chain`], for an X.509 version 1 or `CA:TRUE` certificate, which webpki rejects as an end entity.
-fn verify_legacy_chain(
+fn verify_chain_of_v1_or_ca_leaf(
     leaf: &CertificateDer<'_>,
     presented: &[CertificateDer<'_>],
     trusted: &[CertificateDer<'_>],

@@ -105,14 +105,15 @@ fn verify_response(
         return None;
     }
 
-    let mut singles = message::parse_single_responses(&signed.response_data)?.into_iter();
-    let single = singles.find(|single| single.cert_id == cert_id)?;
-    let this_update = single.this_update;
+    let mut single_responses = message::parse_single_responses(&signed.response_data)?.into_iter();
+    let single_response =
+        single_responses.find(|single_response| single_response.cert_id == cert_id)?;
+    let this_update = single_response.this_update;
     // A response without `nextUpdate` is valid for a day.
-    let next_update = single.next_update.unwrap_or(this_update + 86_400);
+    let next_update = single_response.next_update.unwrap_or(this_update + 86_400);
     let is_current = this_update <= now + CLOCK_SKEW_SECONDS
         && now <= next_update.saturating_add(CLOCK_SKEW_SECONDS);
-    is_current.then_some((single.status, this_update))
+    is_current.then_some((single_response.status, this_update))
 }
 
 /// Whether the key of the certificate `signer` has signed `response`.
@@ -267,28 +268,28 @@ pub(super) async fn is_good(
     }
 
     let mut good_count = 0;
-    let mut is_invalid = false;
-    let mut inconclusive = OcspError::UnknownStatus;
+    let mut has_invalid_response = false;
+    let mut inconclusive_error = OcspError::UnknownStatus;
     for url in servers {
         match query_status(url, &cert_id, &issuer, options, now).await {
             Ok(Some(ParsedOcspCertStatus::Revoked)) => return Ok(false),
             Ok(Some(ParsedOcspCertStatus::Good)) if !options.query_all_servers => return Ok(true),
             Ok(Some(ParsedOcspCertStatus::Good)) => good_count += 1,
             Ok(Some(ParsedOcspCertStatus::Unknown)) => {}
-            Ok(None) => is_invalid = true,
+            Ok(None) => has_invalid_response = true,
             Err(error) => {
                 tracing::warn!(%error, "an OCSP server is unavailable");
-                inconclusive = OcspError::Unavailable;
+                inconclusive_error = OcspError::Unavailable;
             }
         }
     }
 
-    if is_invalid {
+    if has_invalid_response {
         Err(OcspError::InvalidResponse)
     } else if good_count == servers.len() || options.fail_open {
         Ok(true)
     } else {
-        Err(inconclusive)
+        Err(inconclusive_error)
     }
 }
 

@@ -176,7 +176,7 @@ impl CertRole {
             .is_some_and(|first| chain::is_ca(first));
         match position {
             Some(_) if is_for_ca => CertRolePrecedence::ListedWithCa,
-            Some(0) => CertRolePrecedence::Pinned,
+            Some(0) => CertRolePrecedence::ListedFirst,
             Some(_) => CertRolePrecedence::ListedAfterOtherClient,
             None => CertRolePrecedence::NotListed,
         }
@@ -236,7 +236,7 @@ impl CertRole {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum CertRolePrecedence {
     /// It is the first certificate of a role for individual clients.
-    Pinned,
+    ListedFirst,
     /// It is listed in a role whose first certificate is a CA.
     ListedWithCa,
     NotListed,

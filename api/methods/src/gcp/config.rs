@@ -19,7 +19,7 @@ pub(super) const UNSUPPORTED_CONFIG_FIELDS: &[UnsupportedField] = &[
         "google_certs_endpoint",
         "it has no effect in Vault either; use custom_endpoint",
     ),
-    UnsupportedField::ignored("service_account_email", cloud::NO_FEDERATION),
+    UnsupportedField::ignored("service_account_email", cloud::NO_FEDERATION_REASON),
 ];
 
 const IAM_METADATA_FIELDS: MetadataFieldSet = MetadataFieldSet {
@@ -158,9 +158,14 @@ impl GcpConfig {
                 .warnings
                 .push(format!("credentials cannot be used for lookups: {error}"));
         }
-        let mut key = Some(GcpCredentialsRecord { json });
-        cloud::drop_below_feature_level_2(cx, "the private key in credentials", &mut key, response);
-        key.map_or(Ok(()), |key| cx.store.put("", &key))
+        let mut record = Some(GcpCredentialsRecord { json });
+        cloud::drop_unless_vault_settings_feature(
+            cx,
+            "the private key in credentials",
+            &mut record,
+            response,
+        );
+        record.map_or(Ok(()), |record| cx.store.put("", &record))
     }
 }
 

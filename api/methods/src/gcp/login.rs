@@ -145,11 +145,11 @@ async fn look_up_workload(
     if !role.needs_instance_lookup() && !role.add_group_aliases {
         return Ok(Vec::new());
     }
-    role.check_token_bounds(workload)?;
+    role.check_bounds_without_lookup(workload)?;
     role.check_feature_level(cx).map_err(Failure::bad_request)?;
     let google = GcpApiClient::load(cx, config).await?;
     if role.needs_instance_lookup() {
-        google.describe_instance(role, workload).await?;
+        google.add_labels_and_group(role, workload).await?;
         role.check_bounds(workload)?;
     }
     if !role.add_group_aliases {
@@ -222,7 +222,7 @@ async fn verify_account_signed(
         ..GcpWorkload::default()
     };
     // Check the role's constraints before querying Google on behalf of an unauthenticated client.
-    role.check_token_bounds(&workload)?;
+    role.check_bounds_without_lookup(&workload)?;
     let keys = fetch_account_keys(config, &workload.email).await?;
     require(
         token.verify(&keys).is_some(),

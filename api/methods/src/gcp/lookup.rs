@@ -87,9 +87,11 @@ impl TokenSource for GcpApiClient<'_> {
 impl<'a> GcpApiClient<'a> {
     pub(super) async fn load(cx: Cx<'_>, config: &'a GcpConfig) -> Result<Self, Failure> {
         let refused = |reason: &str| Err(Failure::Refused(reason.to_owned()));
-        let key = cx.store.get::<GcpCredentialsRecord>("").await?;
-        let credentials = match &key {
-            Some(key) => GoogleCredentials::from_json(key.json.reveal()),
+        let stored_credentials = cx.store.get::<GcpCredentialsRecord>("").await?;
+        let credentials = match &stored_credentials {
+            Some(stored_credentials) => {
+                GoogleCredentials::from_json(stored_credentials.json.reveal())
+            }
             // The operator chose another identity, so do not fall back to the server's.
             None if !config.client_email.is_empty() => {
                 return refused(
@@ -109,7 +111,7 @@ impl<'a> GcpApiClient<'a> {
             config,
             credentials: credentials
                 .map_err(|error| credentials_failure("Google Cloud", &error))?,
-            uses_server_credentials: key.is_none(),
+            uses_server_credentials: stored_credentials.is_none(),
             now: cx.now(),
         })
     }
@@ -117,13 +119,16 @@ impl<'a> GcpApiClient<'a> {
     fn api(
         &self,
         name: &'static str,
-        key: &str,
+        endpoint_name: &str,
         default: &'static str,
     ) -> Result<CloudJsonApi<'_, Self>, Failure> {
-        let base = self.config.endpoint_override(key).unwrap_or(default);
+        let base = self
+            .config
+            .endpoint_override(endpoint_name)
+            .unwrap_or(default);
         if self.uses_server_credentials && !may_receive_server_token(base, DOMAIN) {
             return Err(Failure::Refused(format!(
-                "custom_endpoint {key} is not an HTTPS URL within {DOMAIN}, so the mount needs its \
+                "custom_endpoint {endpoint_name} is not an HTTPS URL within {DOMAIN}, so the mount needs its \
                  own credentials"
             )));
         }
@@ -136,7 +141,7 @@ impl<'a> GcpApiClient<'a> {
     }
 
     /// Adds to `workload` the instance's labels whose keys the role binds, and a bound group that contains the instance.
-    pub(super) async fn describe_instance(
+    pub(super) async fn add_labels_and_group(
         &self,
         role: &GcpRole,
         workload: &mut GcpWorkload,

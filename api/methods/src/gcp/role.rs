@@ -123,7 +123,7 @@ impl GcpRole {
 
     /// Instance lookups need feature level 2: their result is stored with the token, and version 0.1.0 could not read it.
     pub(super) fn check_feature_level(&self, cx: Cx<'_>) -> Result<(), &'static str> {
-        if self.needs_instance_lookup() && !cloud::has_feature_level_2(cx) {
+        if self.needs_instance_lookup() && !cloud::has_vault_settings_feature(cx) {
             return Err(
                 "bound_labels and bound_instance_groups need feature level 2, so until then this \
                  role rejects every login",
@@ -133,7 +133,7 @@ impl GcpRole {
     }
 
     /// Why the role rejects every login, if it does.
-    fn blocking_reason(&self) -> Option<&'static str> {
+    fn reason_to_reject_all_logins(&self) -> Option<&'static str> {
         if self.needs_instance_lookup() && !self.is_gce() {
             Some(
                 "bound_labels and bound_instance_groups apply only to roles of type gce, so this \
@@ -184,7 +184,7 @@ impl GcpRole {
 
         cx.store.put(&name.fold_case(), &self)?;
         let warning = self
-            .blocking_reason()
+            .reason_to_reject_all_logins()
             .or(self.check_feature_level(cx).err());
         Ok(warning
             .into_iter()
@@ -192,8 +192,11 @@ impl GcpRole {
     }
 
     /// Checks the bounds that need only the token and no lookup.
-    pub(super) fn check_token_bounds(&self, workload: &GcpWorkload) -> Result<(), Failure> {
-        if let Some(reason) = self.blocking_reason() {
+    pub(super) fn check_bounds_without_lookup(
+        &self,
+        workload: &GcpWorkload,
+    ) -> Result<(), Failure> {
+        if let Some(reason) = self.reason_to_reject_all_logins() {
             return Err(Failure::bad_request(reason));
         }
         if self.is_gce() {
@@ -235,7 +238,7 @@ impl CloudRole for GcpRole {
     type Client = GcpWorkload;
 
     fn check_bounds(&self, workload: &GcpWorkload) -> Result<(), Failure> {
-        self.check_token_bounds(workload)?;
+        self.check_bounds_without_lookup(workload)?;
         for (key, value) in self.labels() {
             require(
                 workload

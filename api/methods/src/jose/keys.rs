@@ -149,9 +149,9 @@ pub(crate) async fn probe_source(
         REFETCH_CACHE_AGES
     };
 
-    let sets = match source {
+    let jwks_urls = match source {
         JwtKeySource::StaticPem(_) => return None,
-        JwtKeySource::JwksUrls(sets) => sets.clone(),
+        JwtKeySource::JwksUrls(jwks_urls) => jwks_urls.clone(),
         JwtKeySource::OidcDiscovery(url, trust) => {
             DISCOVERY_CACHE.clear_failure(&cache_key(url, trust));
             let provider = match discover_provider(url, trust).await {
@@ -161,7 +161,7 @@ pub(crate) async fn probe_source(
             return probe_jwks(&provider.jwks_uri, trust, ages).await.err();
         }
     };
-    for (url, trust) in sets {
+    for (url, trust) in jwks_urls {
         if let Err(error) = probe_jwks(url, &trust, ages).await {
             return Some(error);
         }
@@ -200,7 +200,7 @@ pub(crate) async fn verify_signature(
             let keys: Vec<_> = keys.iter().filter_map(|pem| parse_pem_key(pem)).collect();
             Ok(token.verify(&keys))
         }
-        JwtKeySource::JwksUrls(sets) => verify_with_jwks(sets, token).await,
+        JwtKeySource::JwksUrls(jwks_urls) => verify_with_jwks(jwks_urls, token).await,
         JwtKeySource::OidcDiscovery(url, trust) => match discover_provider(url, trust).await {
             Ok(provider) => verify_with_jwks(&[(&provider.jwks_uri, trust.clone())], token).await,
             Err(error) => Err(error),
@@ -211,13 +211,13 @@ pub(crate) async fn verify_signature(
 }
 
 async fn verify_with_jwks(
-    sets: &[(&str, ServerTrust)],
+    jwks_urls: &[(&str, ServerTrust)],
     token: &UnverifiedJwt<'_>,
 ) -> Result<Option<Value>, OutboundError> {
     let mut last_error = None;
     // The second pass refetches the key sets, in case the provider has a new key.
     for ages in [DEFAULT_CACHE_AGES, REFETCH_CACHE_AGES] {
-        for (url, trust) in sets {
+        for (url, trust) in jwks_urls {
             match cached_jwks(url, trust, ages).await {
                 Ok(keys) => {
                     if let Some(claims) = token.verify(&keys) {

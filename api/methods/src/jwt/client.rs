@@ -83,11 +83,11 @@ pub(super) async fn post_as_client<T: DeserializeOwned>(
     let mut rejections = Vec::new();
     for method in methods {
         let outcome = post_with_method(config, url, fields, *method).await?;
-        let is_accepted = outcome
+        let is_client_authenticated = outcome
             .as_ref()
             .err()
             .is_none_or(|rejection| GRANT_ERRORS.contains(&rejection.error.as_str()));
-        if is_accepted {
+        if is_client_authenticated {
             AUTH_METHOD_CACHE.insert(&cache_key, &Arc::new(*method));
             return Ok(outcome.map_err(|rejection| log_rejection(&rejection, config, fields)));
         }

@@ -140,12 +140,12 @@ pub(super) async fn auth_url(
     let scopes = scope_parameter(&role);
 
     let max_age = role.max_age.0.to_string();
-    let post_uri = form_post::redirect_uri(cx, &pending_login.redirect_uri);
+    let form_post_redirect_uri = form_post::redirect_uri(cx, &pending_login.redirect_uri);
     let mut query = vec![("client_id", config.oidc_client_id.as_str())];
-    if config.is_implicit() {
+    if config.is_implicit_flow() {
         query.extend([
             ("nonce", nonce.as_str()),
-            ("redirect_uri", &post_uri),
+            ("redirect_uri", &form_post_redirect_uri),
             ("response_mode", "form_post"),
             ("response_type", "id_token"),
         ]);
@@ -261,7 +261,7 @@ pub(super) async fn callback(
     }
 
     // Only the credential of the configured flow is accepted, so a client cannot avoid the code exchange.
-    let is_implicit = config.is_implicit();
+    let is_implicit = config.is_implicit_flow();
     let credential = if is_implicit {
         &response.id_token
     } else {
@@ -424,9 +424,9 @@ fn check_id_token_claims(
     validity::validate_claims(claims, expected, cx.now())?;
 
     let audiences = validity::audiences(claims);
-    let is_bound = |audience: &String| audiences.contains(&audience.as_str());
-    let bound = &role.bound_audiences;
-    if !bound.is_empty() && !bound.iter().any(is_bound) {
+    let is_in_token = |audience: &String| audiences.contains(&audience.as_str());
+    let bound_audiences = &role.bound_audiences;
+    if !bound_audiences.is_empty() && !bound_audiences.iter().any(is_in_token) {
         return Err(
             "invalid audience (aud) claim: audience claim does not match any expected audience"
                 .to_owned(),
@@ -438,7 +438,7 @@ fn check_id_token_claims(
     }
 
     // A token from the browser may have been issued to any of its audiences. One from the token endpoint needs neither `azp` nor `exp`, as in version 0.1.0.
-    if nonce.is_some() && config.is_implicit() {
+    if nonce.is_some() && config.is_implicit_flow() {
         if audiences.len() > 1 && authorized_party.is_none() {
             return Err(
                 "the ID token has several audiences and no authorized party (azp)".to_owned(),
@@ -548,7 +548,7 @@ async fn start_device_flow(
         authorization.verification_uri,
         authorization.verification_url,
     ];
-    let is_complete = verification_uris.first().is_some_and(|uri| !uri.is_empty());
+    let uri_contains_user_code = verification_uris.first().is_some_and(|uri| !uri.is_empty());
     let interval = if authorization.interval == 0 {
         DEFAULT_POLL_INTERVAL_SECONDS
     } else {
@@ -561,7 +561,7 @@ async fn start_device_flow(
             .unwrap_or_default(),
         poll_interval: Some(interval.to_string()),
         state: Some(state_key.encrypt(&pending_login)?),
-        user_code: (!is_complete).then_some(authorization.user_code),
+        user_code: (!uri_contains_user_code).then_some(authorization.user_code),
     }))
 }
 

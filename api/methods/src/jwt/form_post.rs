@@ -72,7 +72,10 @@ pub(super) fn redirect_uri(cx: Cx<'_>, requested: &str) -> String {
 }
 
 /// Handles `POST oidc/callback`: caches the provider's response, and redirects a console login back to the console.
-pub(super) async fn receive(cx: Cx<'_>, params: OidcFormPostRequest) -> Result<Response, Failure> {
+pub(super) async fn receive_posted_response(
+    cx: Cx<'_>,
+    params: OidcFormPostRequest,
+) -> Result<Response, Failure> {
     if !settings::require_config(cx).await?.is_form_post() {
         return Err(Failure::UnsupportedOperation);
     }

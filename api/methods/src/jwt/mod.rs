@@ -57,7 +57,7 @@ pub(crate) fn endpoints(mount_type: &'static str, description: &'static str) -> 
         write ("login",         login::login,                        "Logs in with a signed JWT").unauthenticated(),
         write ("oidc/auth_url", flow::auth_url,                      "Starts an OIDC login and returns the provider's authorization URL").unauthenticated().read_only(),
         read  ("oidc/callback", flow::callback,                      "Completes an OIDC login with the provider's authorization code, or with the response that it posted").unauthenticated().runs_on(Placement::Leader).not_idempotent().unsupported(UNSUPPORTED_CALLBACK_FIELDS).unsupported(UNSUPPORTED_ID_TOKEN_IN_URL),
-        write ("oidc/callback", form_post::receive,                  "Receives the provider's response if `oidc_response_mode` is `form_post`").unauthenticated().runs_on(Placement::Leader).atomic().unsupported(UNSUPPORTED_CALLBACK_FIELDS),
+        write ("oidc/callback", form_post::receive_posted_response,  "Receives the provider's response if `oidc_response_mode` is `form_post`").unauthenticated().runs_on(Placement::Leader).atomic().unsupported(UNSUPPORTED_CALLBACK_FIELDS),
         write ("oidc/poll",     flow::poll,                          "Polls for the completion of an OIDC device login").unauthenticated().runs_on(Placement::Leader).not_idempotent(),
         list  ("role",          list_records::<role::JwtRoleRecord>, "Lists roles"),
         read  ("role/{name}",   role::read_role,                     "Reads a role"),

@@ -174,7 +174,7 @@ impl JwtAuthConfig {
     }
 
     /// Whether logins use the implicit flow.
-    pub(super) fn is_implicit(&self) -> bool {
+    pub(super) fn is_implicit_flow(&self) -> bool {
         self.uses_implicit_flow
     }
 

@@ -10,7 +10,7 @@ const LOGIN_TTL_SECONDS: u64 = 10 * 60;
 /// Holds a marker for each used state until the state expires, in one subfolder per ten minutes.
 const USED_STATE_FOLDER: &str = "used-state";
 /// Maximum number of expired markers that one login removes.
-const MAX_SWEPT_PER_LOGIN: usize = 500;
+const MAX_MARKERS_REMOVED_PER_LOGIN: usize = 500;
 
 /// An OIDC login that has started and is not yet complete.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,7 +168,7 @@ impl PendingOidcLogin {
     /// Marks the login as completed, and removes the markers of expired logins.
     pub(super) async fn mark_used(&self, store: &Transaction<'_>, now: u64) -> Result<(), Failure> {
         store.write(self.used_marker_path(), Some(empty_value()), false);
-        let mut remaining = MAX_SWEPT_PER_LOGIN;
+        let mut remaining = MAX_MARKERS_REMOVED_PER_LOGIN;
         for folder in store.list(USED_STATE_FOLDER).await? {
             let period = folder.trim_end_matches('/').parse::<u64>();
             if period.is_ok_and(|number| (number + 1) * LOGIN_TTL_SECONDS < now) {

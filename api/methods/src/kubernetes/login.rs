@@ -170,10 +170,10 @@ fn claimed_service_account(claims: &Value) -> Option<KubernetesServiceAccount> {
     let legacy_claim =
         |name: &str| as_string(claims.get(["kubernetes.io/serviceaccount/", name].concat()));
     let account = match claims.get("kubernetes.io") {
-        Some(bound_claims) => KubernetesServiceAccount {
-            namespace: as_string(bound_claims.get("namespace"))?,
-            name: as_string(bound_claims.pointer("/serviceaccount/name"))?,
-            uid: as_string(bound_claims.pointer("/serviceaccount/uid"))?,
+        Some(kubernetes_claims) => KubernetesServiceAccount {
+            namespace: as_string(kubernetes_claims.get("namespace"))?,
+            name: as_string(kubernetes_claims.pointer("/serviceaccount/name"))?,
+            uid: as_string(kubernetes_claims.pointer("/serviceaccount/uid"))?,
         },
         None => KubernetesServiceAccount {
             namespace: legacy_claim("namespace")?,

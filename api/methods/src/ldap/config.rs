@@ -193,11 +193,11 @@ impl LdapAuthConfig {
 
     /// Whether users can be found without their password.
     pub(super) fn can_search_users(&self) -> bool {
-        self.discoverdn || self.service_account().is_some()
+        self.discoverdn || self.bind_credentials().is_some()
     }
 
     /// `binddn` and `bindpass`. As in Vault, each is ignored without the other.
-    pub(super) fn service_account(&self) -> Option<(&str, &str)> {
+    pub(super) fn bind_credentials(&self) -> Option<(&str, &str)> {
         if self.binddn.is_empty() {
             return None;
         }

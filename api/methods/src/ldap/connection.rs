@@ -218,9 +218,11 @@ impl LdapConnection {
     /// Fetches the values that Active Directory omitted from `entry`.
     async fn fetch_remaining_ranges(&mut self, entry: &mut LdapEntry) -> Result<()> {
         let malformed = || Error::other("the rest of a ranged attribute cannot be read");
-        let mut missing = entry.resolve_ranges().ok_or_else(malformed)?;
-        while let Some(description) = missing.pop() {
-            let attributes = [description.as_str()];
+        let mut remaining_ranges = entry
+            .strip_ranges_and_list_remaining()
+            .ok_or_else(malformed)?;
+        while let Some(attribute_description) = remaining_ranges.pop() {
+            let attributes = [attribute_description.as_str()];
             let search = LdapSearch::for_entry(&entry.dn, &attributes);
             let mut result = self
                 .send_with_timeout(&LdapRequest::Search(search, None))
@@ -228,9 +230,9 @@ impl LdapConnection {
             check_result_code("a search", result.result_code)?;
             let mut continuation = result.entries.pop().ok_or_else(malformed)?;
             let rest = continuation
-                .resolve_ranges()
-                .filter(|rest| !rest.contains(&description));
-            missing.extend(rest.ok_or_else(malformed)?);
+                .strip_ranges_and_list_remaining()
+                .filter(|rest| !rest.contains(&attribute_description));
+            remaining_ranges.extend(rest.ok_or_else(malformed)?);
             entry.extend(continuation);
         }
         Ok(())

@@ -168,8 +168,8 @@ impl<'a> LdapUserLookup<'a> {
         }
 
         // A filter such as `(sAMAccountName={{.Username}})` needs the name without the domain.
-        let by_account_name = self.config.enable_samaccountname_login;
-        let attribute = if by_account_name {
+        let allows_account_name = self.config.enable_samaccountname_login;
+        let attribute = if allows_account_name {
             SAM_ACCOUNT_NAME
         } else {
             userattr
@@ -182,9 +182,9 @@ impl<'a> LdapUserLookup<'a> {
         };
 
         // The principal name of the bind may belong to another user, so the password must be valid for this entry too.
-        let is_bound = has_value(&entry, USER_PRINCIPAL_NAME, &principal)
+        let is_same_user = has_value(&entry, USER_PRINCIPAL_NAME, &principal)
             || (self.is_account_name(&entry) && self.connection.bind(&entry.dn, password).await?);
-        Ok(is_bound.then_some(entry))
+        Ok(is_same_user.then_some(entry))
     }
 
     /// Whether the username is accepted as the `sAMAccountName` of `user`.
@@ -246,7 +246,7 @@ impl<'a> LdapUserLookup<'a> {
     }
 
     async fn bind_for_searching(&mut self) -> Result<()> {
-        match self.config.service_account() {
+        match self.config.bind_credentials() {
             Some((dn, password)) if !self.connection.bind(dn, password).await? => {
                 Err(Error::other("the directory rejected binddn and bindpass"))
             }

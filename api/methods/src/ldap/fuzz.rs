@@ -63,7 +63,7 @@ fn fuzz_response(input: &[u8]) -> bool {
         return false;
     };
     if let LdapResponse::Entry(mut entry) = response {
-        let _ = entry.resolve_ranges();
+        let _ = entry.strip_ranges_and_list_remaining();
         for value in entry.values("memberof").into_iter().chain([&*entry.dn]) {
             let _ = dn::common_name(value);
         }

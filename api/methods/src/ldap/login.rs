@@ -50,7 +50,10 @@ impl StoredRecord for KnownLdapUser {
 
 pub(super) async fn login(
     cx: Cx<'_>,
-    LdapLoginRequest { name, password }: LdapLoginRequest,
+    LdapLoginRequest {
+        name: folded_name,
+        password,
+    }: LdapLoginRequest,
 ) -> Result<Result<LoginGrant, Failure>, Failure> {
     let password = password.reveal();
     require(!password.is_empty(), "password cannot be of zero length")?;
@@ -59,9 +62,9 @@ pub(super) async fn login(
         return Err(Failure::Denied);
     }
 
-    let typed_name = config.normalized_name(&name);
-    let name = config.legacy_folded_name(&name);
-    require(is_valid_username(&name), INVALID_CREDENTIALS_MESSAGE)?;
+    let search_name = config.normalized_name(&folded_name);
+    let folded_name = config.legacy_folded_name(&folded_name);
+    require(is_valid_username(&folded_name), INVALID_CREDENTIALS_MESSAGE)?;
     // To a directory written in C, a password that begins with NUL may be an empty one.
     require(
         password.len() <= MAX_PASSWORD_BYTES && !password.contains('\0'),
@@ -69,16 +72,17 @@ pub(super) async fn login(
     )?;
 
     // Directories differ in how they lowercase `İ` and a final `Σ`, so those are sent as typed. Version 0.2.0 searched for `name`, so that is the fallback.
-    let mut directory = LdapUserLookup::open(&config, &typed_name)
+    let mut directory = LdapUserLookup::open(&config, &search_name)
         .await
         .map_err(directory_unavailable)?;
     let discovered = directory
-        .discover_user_with_fallback(&name)
+        .discover_user_with_fallback(&folded_name)
         .await
         .map_err(directory_unavailable)?;
-    let canonical_name = discovered
-        .as_ref()
-        .map_or_else(|| name.clone(), |user| directory.canonical_name(user));
+    let canonical_name = discovered.as_ref().map_or_else(
+        || folded_name.clone(),
+        |user| directory.canonical_name(user),
+    );
     require(
         is_valid_username(&canonical_name),
         INVALID_CREDENTIALS_MESSAGE,
@@ -88,7 +92,7 @@ pub(super) async fn login(
         canonical_name.legacy_case()
     } else {
         // A directory can accept `admİn` for `admin`, which must not give a client more guesses.
-        typed_name.fold_case()
+        search_name.fold_case()
     };
     let lockout_guard = lockout::acquire_login_lock(cx, &lockout_name).await;
     let is_known_user = discovered.is_some()
@@ -130,12 +134,13 @@ pub(super) async fn login(
     } else {
         canonical_name
     };
-    let mut grant = build_grant(cx, &config, (&name, &canonical_name), &user, groups).await?;
+    let mut grant =
+        build_grant(cx, &config, (&folded_name, &canonical_name), &user, groups).await?;
     if config.username_as_alias
         && let Some(alias) = &mut grant.alias
     {
         // Only this form of the name matches both an imported alias and one that version 0.2.0 created.
-        alias.name.clone_from(&typed_name);
+        alias.name.clone_from(&search_name);
     }
     // Renewals search for the spelling that found the user.
     let spelling = directory.username().to_owned();
@@ -197,15 +202,15 @@ pub(super) async fn renew(
         .await
         .map_err(directory_unavailable)?;
     let canonical_name = directory.canonical_name(&user);
-    let current = build_grant(cx, &config, (&name, &canonical_name), &user, groups).await?;
+    let current_grant = build_grant(cx, &config, (&name, &canonical_name), &user, groups).await?;
     let is_same = match fingerprint.strip_prefix("policies:") {
-        Some(policies) => are_same_policies(&current.token.policies, policies),
-        None => current.internal.get("standing") == Some(&fingerprint),
+        Some(policies) => are_same_policies(&current_grant.token.policies, policies),
+        None => current_grant.internal.get("standing") == Some(&fingerprint),
     };
-    let is_unchanged = require(is_same, "groups or policies have changed, not renewing");
+    let unchanged_check = require(is_same, "groups or policies have changed, not renewing");
     Ok(TokenRenewalDecision {
-        settings: is_unchanged.map(|()| current.token),
-        group_aliases: Some(current.group_aliases),
+        settings: unchanged_check.map(|()| current_grant.token),
+        group_aliases: Some(current_grant.group_aliases),
     })
 }
 

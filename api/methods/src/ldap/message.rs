@@ -193,7 +193,7 @@ impl LdapEntry {
     }
 
     /// Handles the ranges in which Active Directory returns many values, such as `memberOf;range=0-1499`. Renames them to the attribute's plain name, and returns the attribute descriptions that request the rest. Returns `None` if a range is malformed.
-    pub(super) fn resolve_ranges(&mut self) -> Option<Vec<String>> {
+    pub(super) fn strip_ranges_and_list_remaining(&mut self) -> Option<Vec<String>> {
         let mut remaining = Vec::new();
         for (name, _) in &mut self.attributes {
             let lower = name.to_ascii_lowercase();

@@ -43,7 +43,7 @@ pub(super) async fn use_pending_password(
     cx: Cx<'_>,
     config: &mut LdapAuthConfig,
 ) -> Result<(), Failure> {
-    let Some((dn, current)) = config.service_account() else {
+    let Some((dn, current)) = config.bind_credentials() else {
         return Ok(());
     };
     let Some(PendingBindPassword { password, .. }) = load_pending_password(cx, dn).await? else {
@@ -72,7 +72,7 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
             "there is no password to rotate, because binddn and bindpass are not set",
         )
     };
-    let (dn, current) = config.service_account().ok_or_else(no_bind_credentials)?;
+    let (dn, current) = config.bind_credentials().ok_or_else(no_bind_credentials)?;
     let rotation_failed = |error| Failure::Away(format!("failed to rotate bindpass: {error}"));
     let urls = config.rotation_urls().map_err(Failure::bad_request)?;
     let mut connection = LdapConnection::open_any(urls, &config)

@@ -20,7 +20,7 @@ static HASHING_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| {
 });
 
 /// Limits the number of requests that hold or wait for a hashing permit.
-static QUEUE_SLOTS: Semaphore = Semaphore::const_new(256);
+static QUEUE_PERMITS: Semaphore = Semaphore::const_new(256);
 
 /// The hash that a password is checked against if the user does not exist.
 static DUMMY_HASH: LazyLock<Option<String>> = LazyLock::new(|| hash_password("").ok());
@@ -28,17 +28,19 @@ static DUMMY_HASH: LazyLock<Option<String>> = LazyLock::new(|| hash_password("")
 /// A permit to hash one password. Acquiring it can take a while, so read the user's lockout state only afterwards.
 pub(super) struct PasswordHashPermit {
     _permit: SemaphorePermit<'static>,
-    _queue_slot: SemaphorePermit<'static>,
+    _queue_permit: SemaphorePermit<'static>,
 }
 
 impl PasswordHashPermit {
     pub(super) async fn acquire() -> Result<Self, Failure> {
         let overloaded = Failure::Overloaded("too many concurrent password checks; try again");
-        let queue_slot = QUEUE_SLOTS.try_acquire().map_err(|_| overloaded.clone())?;
+        let queue_permit = QUEUE_PERMITS
+            .try_acquire()
+            .map_err(|_| overloaded.clone())?;
         let permit = HASHING_PERMITS.acquire().await.map_err(|_| overloaded)?;
         Ok(Self {
             _permit: permit,
-            _queue_slot: queue_slot,
+            _queue_permit: queue_permit,
         })
     }
 

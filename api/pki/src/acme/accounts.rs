@@ -7,7 +7,7 @@ use strongroom_kit::{Cx, Failure, Response, random};
 use super::{
     bindings::AcmeEabKey,
     directory::AcmeDirectory,
-    if_feature_level_2,
+    if_vault_settings_enabled,
     jws::{AcmeJwk, AcmeJws},
     problem::{AcmeError, AcmeProblem, AcmeProblemType, AcmeResult},
     records::{AcmeAccountKeyIndex, AcmeAccountRecord},
@@ -87,7 +87,7 @@ async fn find_or_create_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
 
     let contact = payload.contact.unwrap_or_default();
     check_contact(&contact)?;
-    let eab = match &payload.external_account_binding {
+    let eab_key_id = match &payload.external_account_binding {
         Some(binding) => Some(consume_eab_key(cx, directory, binding, &key).await?),
         None if directory.config.eab_policy == "not-required" => None,
         None => {
@@ -95,27 +95,27 @@ async fn find_or_create_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
             return Err(AcmeProblem::new(AcmeProblemType::ExternalAccountRequired, detail).into());
         }
     };
-    let (eab, eab_created_ms) = eab.unzip();
+    let (eab_key_id, eab_created_ms) = eab_key_id.unzip();
 
     let id = random::uuid().map_err(Failure::from)?;
-    let key_path = thumbprint_hex(&key)?;
+    let key_index_name = thumbprint_hex(&key)?;
     let account = AcmeAccountRecord {
         key,
         status: "valid".to_owned(),
         contact,
-        eab,
+        eab: eab_key_id,
         created_ms: cx.request.now_ms,
-        directory: if_feature_level_2(cx, directory.path.clone()),
-        eab_created_ms: if_feature_level_2(cx, eab_created_ms).flatten(),
+        directory: if_vault_settings_enabled(cx, directory.path.clone()),
+        eab_created_ms: if_vault_settings_enabled(cx, eab_created_ms).flatten(),
         revoked_ms: None,
     };
 
     cx.store.put(&id, &account)?;
-    tidy_index::ACCOUNTS.add(cx, &id, account.changed_at_secs());
-    let account_key = AcmeAccountKeyIndex {
+    tidy_index::ACCOUNTS.add(cx, &id, account.revoked_or_created_secs());
+    let key_index = AcmeAccountKeyIndex {
         account: id.clone(),
     };
-    cx.store.put(&key_path, &account_key)?;
+    cx.store.put(&key_index_name, &key_index)?;
     account_response(directory, 201, &id, &account)
 }
 
@@ -140,20 +140,20 @@ async fn consume_eab_key(
     }
 
     // The ID comes from the client. Only the characters of a UUID may reach a storage path.
-    let is_uuid = id
+    let has_uuid_characters = id
         .bytes()
         .all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
         && !id.is_empty();
-    let binding = if is_uuid {
+    let eab_key = if has_uuid_characters {
         cx.store.get::<AcmeEabKey>(&id).await?
     } else {
         None
     };
-    let binding = binding.ok_or_else(|| {
+    let eab_key = eab_key.ok_or_else(|| {
         unauthorized("the external account binding key does not exist or was already used")
     })?;
 
-    let secret = super::jws::decode_base64url(binding.key.reveal())?;
+    let secret = super::jws::decode_base64url(eab_key.key.reveal())?;
     let bound_key: AcmeJwk = serde_json::from_slice(&eab_jws.verify_hmac(&secret)?)
         .map_err(|_| unauthorized("the payload of the external account binding is not a JWK"))?;
     if bound_key.thumbprint()? != key.thumbprint()? {
@@ -161,14 +161,14 @@ async fn consume_eab_key(
             "the external account binding is for a different account key",
         ));
     }
-    if binding.directory.strip_suffix("directory") != Some(directory.path.as_str()) {
+    if eab_key.directory.strip_suffix("directory") != Some(directory.path.as_str()) {
         return Err(unauthorized(
             "the binding was created for a different ACME directory",
         ));
     }
 
     cx.store.remove::<AcmeEabKey>(&id);
-    Ok((id, binding.created_ms))
+    Ok((id, eab_key.created_ms))
 }
 
 /// Handles `acme/account/{kid}`.
@@ -229,8 +229,8 @@ async fn try_change_account_key(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
         |detail: &str| AcmeError::from(AcmeProblem::new(AcmeProblemType::Malformed, detail));
 
     // The payload is a second JWS, signed with the new key.
-    let inner: AcmeJws = request.parse_payload()?;
-    let header = inner.unverified_header()?;
+    let inner_jws: AcmeJws = request.parse_payload()?;
+    let header = inner_jws.unverified_header()?;
     let new_key = header
         .jwk
         .ok_or_else(|| malformed("the inner JWS must contain the new key as 'jwk'"))?;
@@ -239,7 +239,7 @@ async fn try_change_account_key(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
             "the 'url' of the inner JWS does not match the request",
         ));
     }
-    let payload = inner.verify(&header.alg, &new_key)?.unwrap_or_default();
+    let payload = inner_jws.verify(&header.alg, &new_key)?.unwrap_or_default();
     let payload: AcmeKeyChangePayload = serde_json::from_slice(&payload)
         .map_err(|_| malformed("the payload of the inner JWS could not be parsed"))?;
 
@@ -255,10 +255,10 @@ async fn try_change_account_key(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
 
     cx.store
         .remove::<AcmeAccountKeyIndex>(&thumbprint_hex(&account.key)?);
-    let account_key = AcmeAccountKeyIndex {
+    let key_index = AcmeAccountKeyIndex {
         account: id.clone(),
     };
-    cx.store.put(&thumbprint_hex(&new_key)?, &account_key)?;
+    cx.store.put(&thumbprint_hex(&new_key)?, &key_index)?;
     account.key = new_key;
     cx.store.put(&id, &account)?;
     account_response(&request.directory, 200, &id, &account)

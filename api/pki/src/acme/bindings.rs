@@ -49,15 +49,15 @@ pub(crate) async fn create_eab_key(
     let id = random::uuid()?;
     let key = encode_base64url(&*random::bytes(32)?);
     let directory_path = cx.request.path.trim_end_matches("new-eab");
-    let binding = AcmeEabKey {
+    let eab_key = AcmeEabKey {
         key: key.clone().into(),
         directory: [directory_path, "directory"].concat(),
         created_ms: cx.request.now_ms,
     };
-    cx.store.put(&id, &binding)?;
+    cx.store.put(&id, &eab_key)?;
     Ok(Data(AcmeEabKeyResponse {
-        acme_directory: binding.directory,
-        created_on: time::ms_to_rfc3339(binding.created_ms),
+        acme_directory: eab_key.directory,
+        created_on: time::ms_to_rfc3339(eab_key.created_ms),
         id,
         key: key.into(),
         key_type: "hs",
@@ -72,10 +72,10 @@ pub(crate) async fn list_eab_keys(cx: Cx<'_>, (): ()) -> Result<Response, Failur
     }
     let mut key_info = Map::new();
     for id in &keys {
-        if let Some(binding) = cx.store.get::<AcmeEabKey>(id).await? {
+        if let Some(eab_key) = cx.store.get::<AcmeEabKey>(id).await? {
             let entry: Value = json!({
-                "acme_directory": binding.directory,
-                "created_on": time::ms_to_rfc3339(binding.created_ms),
+                "acme_directory": eab_key.directory,
+                "created_on": time::ms_to_rfc3339(eab_key.created_ms),
                 "key_type": "hs",
             });
             key_info.insert(id.clone(), entry);

@@ -48,7 +48,7 @@ pub(crate) async fn respond_to_challenge(cx: Cx<'_>, jws: AcmeJws) -> Result<Res
 }
 
 async fn try_respond_to_challenge(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
-    let (request, account_id, owner) = authenticate_by_account(cx, jws).await?;
+    let (request, account_id, account) = authenticate_by_account(cx, jws).await?;
     let directory = &request.directory;
     let id = id_in_path(cx);
     let challenge_type = cx.request.path.rsplit('/').next().unwrap_or_default();
@@ -64,7 +64,7 @@ async fn try_respond_to_challenge(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     validate_challenges(
         cx,
         directory,
-        &owner,
+        &account,
         &authorization_path,
         &mut authorization,
     )
@@ -263,8 +263,9 @@ fn is_valid_tls_alpn_certificate(der: &[u8], name: &str, hash: &[u8]) -> bool {
     let matches_identifier = names.is_ok_and(|names| {
         let is_host = matches!(names.dns.as_slice(), [item] if item.eq_ignore_ascii_case(name));
         let is_address = matches!(names.ips.as_slice(), [item] if item.to_string() == name);
-        let others = names.emails.len() + names.uris.len() + names.other_names.len();
-        others == 0 && ((is_host && names.ips.is_empty()) || (is_address && names.dns.is_empty()))
+        let other_san_count = names.emails.len() + names.uris.len() + names.other_names.len();
+        other_san_count == 0
+            && ((is_host && names.ips.is_empty()) || (is_address && names.dns.is_empty()))
     });
     let expected_value = yasna::construct_der(|der| der.write_bytes(hash));
     let expected_oid = to_oid(ACME_IDENTIFIER);

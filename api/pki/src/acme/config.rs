@@ -98,7 +98,7 @@ pub(crate) async fn update_config(
         ensure_nonce_key(cx).await?;
     }
 
-    LocalNetworkPolicy::restrict_if_new(cx).await?;
+    LocalNetworkPolicy::restrict_if_unconfigured(cx).await?;
     cx.store.put("", &config)?;
     let response = config.to_response()?;
     Ok(if is_max_ttl_zero {

@@ -18,7 +18,7 @@ pub(super) fn split_request_path(cx: Cx<'_>) -> (&str, &str) {
 }
 
 /// Splits a path of the form `{prefix}{name}/{rest}` into `name` and `rest`. Any other path is returned unchanged, with `None`.
-fn take_named_segment<'p>(path: &'p str, prefix: &str) -> (Option<String>, &'p str) {
+fn split_named_segment<'p>(path: &'p str, prefix: &str) -> (Option<String>, &'p str) {
     let parts = path
         .strip_prefix(prefix)
         .and_then(|rest| rest.split_once('/'));
@@ -53,8 +53,8 @@ impl AcmeDirectory {
         }
 
         let (prefix, _) = split_request_path(cx);
-        let (issuer, rest) = take_named_segment(prefix, "issuer/");
-        let (role, _) = take_named_segment(rest, "roles/");
+        let (issuer, rest) = split_named_segment(prefix, "issuer/");
+        let (role, _) = split_named_segment(rest, "roles/");
         let directory = Self {
             base_url: format!("{}/{prefix}acme/", cluster.path.trim_end_matches('/')),
             path: format!("{prefix}acme/"),

@@ -59,7 +59,7 @@ pub async fn acme_settings(cx: Cx<'_>, config_fields: &RequestFields) -> Result<
     challenge_client::check_ip_ranges(&config.challenge_excluded_ip_ranges)?;
     challenge_client::check_ip_ranges(&config.challenge_permitted_ip_ranges)?;
     ensure_nonce_key(cx).await?;
-    LocalNetworkPolicy::restrict_if_new(cx).await?;
+    LocalNetworkPolicy::restrict_if_unconfigured(cx).await?;
     cx.store.put("", &config)
 }
 
@@ -67,7 +67,7 @@ pub async fn acme_settings(cx: Cx<'_>, config_fields: &RequestFields) -> Result<
 pub fn acme_account(cx: Cx<'_>, id: &str, imported: AcmeAccount) -> Result<(), Failure> {
     let unsupported = || Failure::bad_request("the account's key is not a supported JWK");
     let key: AcmeJwk = serde_json::from_slice(&imported.key).map_err(|_| unsupported())?;
-    let key_path = thumbprint_hex(&key).map_err(|_| unsupported())?;
+    let key_index_name = thumbprint_hex(&key).map_err(|_| unsupported())?;
     let (eab, eab_created_ms) = imported.binding.unzip();
     let account = AcmeAccountRecord {
         key,
@@ -81,12 +81,13 @@ pub fn acme_account(cx: Cx<'_>, id: &str, imported: AcmeAccount) -> Result<(), F
     };
 
     cx.store.put(id, &account)?;
-    tidy_index::ACCOUNTS.add(cx, id, account.changed_at_secs());
+    tidy_index::ACCOUNTS.add(cx, id, account.revoked_or_created_secs());
     if let Some(not_after) = imported.last_expiry {
         tidy_index::set_last_expiry(cx, id, not_after)?;
     }
     let account = id.to_owned();
-    cx.store.put(&key_path, &AcmeAccountKeyIndex { account })
+    cx.store
+        .put(&key_index_name, &AcmeAccountKeyIndex { account })
 }
 
 /// Records that `account_id` owns a DER-encoded certificate, and so may revoke it. Returns the certificate's expiry, in seconds since the Unix epoch.
@@ -99,7 +100,7 @@ pub fn acme_certificate(cx: Cx<'_>, account_id: &str, der: &[u8]) -> Result<i64,
             account: account_id,
         },
     )?;
-    tidy_index::OWNERS.add(cx, &serial, not_after);
+    tidy_index::CERTIFICATE_OWNERS.add(cx, &serial, not_after);
     Ok(not_after)
 }
 
@@ -111,10 +112,10 @@ pub fn acme_binding(
     directory: &str,
     created_ms: u64,
 ) -> Result<(), Failure> {
-    let binding = AcmeEabKey {
+    let eab_key = AcmeEabKey {
         key: encode_base64url(key).into(),
         directory: [directory, "directory"].concat(),
         created_ms,
     };
-    cx.store.put(id, &binding)
+    cx.store.put(id, &eab_key)
 }

@@ -46,7 +46,7 @@ mod tidy_index;
 use strongroom_kit::{Cx, Endpoint, Feature, Placement, delete, list, list_records, read, write};
 
 use self::{records::AcmeAccountRecord, settings::AcmeConfig};
-pub(crate) use self::{request::remove_expired_nonces, tidy::AcmeTidyRun};
+pub(crate) use self::{request::remove_expired_nonces, tidy::AcmeTidyRound};
 
 /// The endpoints of the directory at `$prefix`. Only those of the default directory are documented, because the others are identical.
 macro_rules! directory {
@@ -176,6 +176,6 @@ fn now_secs(cx: Cx<'_>) -> i64 {
 }
 
 /// `value`, if the cluster's feature level includes [`Feature::VaultSettings`]. Below that level, accounts and orders are stored without the fields that it adds.
-fn if_feature_level_2<T>(cx: Cx<'_>, value: T) -> Option<T> {
+fn if_vault_settings_enabled<T>(cx: Cx<'_>, value: T) -> Option<T> {
     (cx.store.feature_level() >= Feature::VaultSettings.level()).then_some(value)
 }

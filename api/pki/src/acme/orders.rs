@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 use super::{
     challenges,
     directory::{AcmeDirectory, id_in_path},
-    if_feature_level_2,
+    if_vault_settings_enabled,
     jws::{AcmeJws, decode_base64url},
     now_secs,
     problem::{AcmeError, AcmeProblem, AcmeProblemType, AcmeResult},
@@ -309,11 +309,11 @@ pub(crate) async fn read_order(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Fai
 }
 
 async fn try_read_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
-    let (request, account_id, owner) = authenticate_by_account(cx, jws).await?;
+    let (request, account_id, account) = authenticate_by_account(cx, jws).await?;
     let (id, order) = load_order_in_path(cx, &account_id).await?;
     let directory = &request.directory;
     let is_processing =
-        challenges::validate_order(cx, directory, (&account_id, &owner), &order).await?;
+        challenges::validate_order(cx, directory, (&account_id, &account), &order).await?;
     let response = order_response(cx, directory, 200, (&account_id, &id), &order).await?;
     Ok(challenges::with_retry_after(response, is_processing))
 }
@@ -344,7 +344,7 @@ struct AcmeAuthorizationPayload {
 }
 
 async fn try_update_authorization(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
-    let (request, account_id, owner) = authenticate_by_account(cx, jws).await?;
+    let (request, account_id, account) = authenticate_by_account(cx, jws).await?;
     let id = id_in_path(cx);
     let (authorization_path, mut authorization) = load_authorization(cx, &account_id, id).await?;
     let payload: AcmeAuthorizationPayload = request.parse_payload()?;
@@ -357,7 +357,7 @@ async fn try_update_authorization(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     challenges::validate_challenges(
         cx,
         directory,
-        &owner,
+        &account,
         &authorization_path,
         &mut authorization,
     )
@@ -441,7 +441,7 @@ async fn try_finalize_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     // A role's `not_after` overrides its TTLs, so the ACME `max_ttl` is applied again.
     let max_not_after = now_secs(cx).saturating_add_unsigned(directory.config.max_ttl.0);
     template.not_after = template.not_after.min(max_not_after);
-    order.not_after = if_feature_level_2(cx, template.not_after);
+    order.not_after = if_vault_settings_enabled(cx, template.not_after);
     let not_after = template.not_after;
 
     let draft = CertificateDraft {
@@ -475,36 +475,39 @@ impl AcmeOrder {
             ));
         }
 
-        let typed = |kind: &str, value: String| (kind.to_owned(), value);
+        let to_identifier = |kind: &str, value: String| (kind.to_owned(), value);
         let common_name =
             x509::first_attribute(csr.subject(), asn1::COMMON_NAME).filter(|name| !name.is_empty());
         let common_name = common_name.map(|name| match name.parse::<std::net::IpAddr>() {
-            Ok(ip) => typed("ip", ip.to_string()),
-            Err(_) => typed("dns", name.to_ascii_lowercase()),
+            Ok(ip) => to_identifier("ip", ip.to_string()),
+            Err(_) => to_identifier("dns", name.to_ascii_lowercase()),
         });
         let dns = names
             .dns
             .iter()
-            .map(|name| typed("dns", name.to_ascii_lowercase()));
-        let ips = names.ips.iter().map(|ip| typed("ip", ip.to_string()));
-        let mut requested: Vec<_> = dns.chain(ips).chain(common_name).collect();
+            .map(|name| to_identifier("dns", name.to_ascii_lowercase()));
+        let ips = names
+            .ips
+            .iter()
+            .map(|ip| to_identifier("ip", ip.to_string()));
+        let mut csr_identifiers: Vec<_> = dns.chain(ips).chain(common_name).collect();
 
-        let mut ordered: Vec<_> = self
+        let mut order_identifiers: Vec<_> = self
             .identifiers
             .iter()
             .map(
                 |identifier| match identifier.value.parse::<std::net::IpAddr>() {
-                    Ok(ip) => typed(&identifier.kind, ip.to_string()),
-                    Err(_) => typed(&identifier.kind, identifier.value.clone()),
+                    Ok(ip) => to_identifier(&identifier.kind, ip.to_string()),
+                    Err(_) => to_identifier(&identifier.kind, identifier.value.clone()),
                 },
             )
             .collect();
 
-        for names in [&mut requested, &mut ordered] {
+        for names in [&mut csr_identifiers, &mut order_identifiers] {
             names.sort_unstable();
             names.dedup();
         }
-        if requested == ordered {
+        if csr_identifiers == order_identifiers {
             return Ok(());
         }
         Err(Failure::bad_request(

@@ -36,7 +36,7 @@ pub(super) struct AcmeAccountRecord {
 
 impl AcmeAccountRecord {
     /// When the account was revoked, or else created, in seconds since the Unix epoch.
-    pub(super) fn changed_at_secs(&self) -> i64 {
+    pub(super) fn revoked_or_created_secs(&self) -> i64 {
         crate::time::ms_to_secs(self.revoked_ms.unwrap_or(self.created_ms))
     }
 

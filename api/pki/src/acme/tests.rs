@@ -295,7 +295,7 @@ impl<'t> Setup<'t> {
                 max_removals: 2,
                 max_backfill: 1,
             };
-            let mut tidied = super::AcmeTidyRun::default();
+            let mut tidied = super::AcmeTidyRound::default();
             while !tidied.run(cx, cutoff, limits).await? {}
             Ok((tidied.removed_orders, tidied.removed_accounts))
         });

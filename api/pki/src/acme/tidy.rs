@@ -13,7 +13,7 @@ use super::{
         account_item_path, stored_certificate_expiry,
     },
     request::thumbprint_hex,
-    tidy_index::{self, ACCOUNTS, ISSUED_ORDERS, OPEN_ORDERS, OWNERS},
+    tidy_index::{self, ACCOUNTS, CERTIFICATE_OWNERS, ISSUED_ORDERS, OPEN_ORDERS},
 };
 use crate::{
     tidy_bounds::{TidyCutoffs, TidyLimits, is_cancelled},
@@ -25,21 +25,21 @@ const BATCH_SIZE: usize = 200;
 
 /// One [round](crate::tidy) of ACME tidy, and the counts of what it has removed.
 #[derive(Default)]
-pub(crate) struct AcmeTidyRun {
+pub(crate) struct AcmeTidyRound {
     pub(crate) removed_orders: u64,
     pub(crate) removed_accounts: u64,
     /// The stored operation that this round continues in the background, if any. Each step commits only if that has not been cancelled or replaced.
-    pub(crate) pending: Option<TidyCutoffs>,
+    pub(crate) background_operation: Option<TidyCutoffs>,
 }
 
 #[derive(Clone, Copy)]
 enum AcmeTidyRecordType {
     Order,
-    Owner,
+    CertificateOwner,
     Account,
 }
 
-impl AcmeTidyRun {
+impl AcmeTidyRound {
     /// Removes what has been unused since before `cutoff`, in seconds since the Unix epoch. Returns whether nothing is left to remove.
     pub(crate) async fn run(
         &mut self,
@@ -58,24 +58,28 @@ impl AcmeTidyRun {
             return Ok(false);
         }
 
-        let mut visited = 0;
+        let mut visited_count = 0;
         for (index, due_before, record_type) in [
             (OPEN_ORDERS, now_secs(cx), AcmeTidyRecordType::Order),
             (ISSUED_ORDERS, cutoff, AcmeTidyRecordType::Order),
-            (OWNERS, cutoff, AcmeTidyRecordType::Owner),
+            (
+                CERTIFICATE_OWNERS,
+                cutoff,
+                AcmeTidyRecordType::CertificateOwner,
+            ),
             (ACCOUNTS, cutoff, AcmeTidyRecordType::Account),
         ] {
-            let mut due = index.entries_before(due_before);
+            let mut due_entries = index.entries_before(due_before);
             let mut batch_len = 0;
-            while let Some((name, due_at)) = due.next(cx).await? {
-                if visited >= limits.max_removals
-                    || (batch_len == 0 && is_cancelled(cx, self.pending).await?)
+            while let Some((name, due_at)) = due_entries.next(cx).await? {
+                if visited_count >= limits.max_removals
+                    || (batch_len == 0 && is_cancelled(cx, self.background_operation).await?)
                 {
                     cx.store.commit_now().await?;
                     return Ok(false);
                 }
 
-                visited += 1;
+                visited_count += 1;
                 index.remove(cx, &name, due_at);
                 batch_len += 1;
                 match record_type {
@@ -83,7 +87,9 @@ impl AcmeTidyRun {
                         batch_len += self.tidy_order(cx, &name, cutoff).await?
                     }
                     // The record need not be read: the entry is due because the certificate has expired or is no longer stored.
-                    AcmeTidyRecordType::Owner => cx.store.remove::<AcmeCertificateOwner>(&name),
+                    AcmeTidyRecordType::CertificateOwner => {
+                        cx.store.remove::<AcmeCertificateOwner>(&name)
+                    }
                     AcmeTidyRecordType::Account => {
                         batch_len += self.tidy_account(cx, &name, cutoff).await?
                     }
@@ -120,12 +126,14 @@ impl AcmeTidyRun {
             return Ok(0);
         };
         let last_expiry = tidy_index::last_expiry(cx, id).await?;
-        let unused_since = account.changed_at_secs().max(last_expiry.unwrap_or(0));
+        let unused_since = account
+            .revoked_or_created_secs()
+            .max(last_expiry.unwrap_or(0));
         if unused_since >= cutoff {
             ACCOUNTS.add(cx, id, unused_since);
         } else if !tidy_index::has_orders(cx, id).await? {
             remove_account(cx, id, &account);
-            tidy_index::remove_account_records(cx, id);
+            tidy_index::remove_account_summaries(cx, id);
             self.removed_accounts += 1;
         }
         Ok(4)
@@ -133,27 +141,27 @@ impl AcmeTidyRun {
 }
 
 fn remove_account(cx: Cx<'_>, id: &str, account: &AcmeAccountRecord) {
-    if let Ok(key_path) = thumbprint_hex(&account.key) {
-        cx.store.remove::<AcmeAccountKeyIndex>(&key_path);
+    if let Ok(key_index_name) = thumbprint_hex(&account.key) {
+        cx.store.remove::<AcmeAccountKeyIndex>(&key_index_name);
     }
     cx.store.remove::<AcmeAccountRecord>(id);
 }
 
 /// Tidies at feature level 1, which has no index. Removes up to `max_removals` orders and as many accounts, each in a command of its own. Returns the counts of removed orders and accounts.
 async fn tidy_by_scan(cx: Cx<'_>, cutoff: i64, max_removals: u64) -> Result<(u64, u64), Failure> {
-    let mut orders = 0;
-    let mut accounts = 0;
+    let mut removed_orders = 0;
+    let mut removed_accounts = 0;
     // The accounts that still own certificates. Loaded when first needed.
-    let mut holders = None;
+    let mut certificate_owners = None;
     for id in cx.store.names::<AcmeAccountRecord>("").await? {
         let mut has_orders = false;
         for order_id in cx.store.names::<AcmeOrder>(&id).await? {
-            if orders < max_removals
+            if removed_orders < max_removals
                 && remove_order_if_expired(cx, &id, &order_id, cutoff)
                     .await?
                     .is_some()
             {
-                orders += 1;
+                removed_orders += 1;
             } else {
                 has_orders = true;
             }
@@ -162,24 +170,26 @@ async fn tidy_by_scan(cx: Cx<'_>, cutoff: i64, max_removals: u64) -> Result<(u64
         }
 
         if !has_orders
-            && accounts < max_removals
-            && load_account_if_stale(cx, &id, cutoff).await?.is_some()
+            && removed_accounts < max_removals
+            && load_account_if_older_than(cx, &id, cutoff).await?.is_some()
         {
-            if holders.is_none() {
-                holders = Some(accounts_with_certificates(cx, cutoff).await?);
+            if certificate_owners.is_none() {
+                certificate_owners = Some(accounts_with_certificates(cx, cutoff).await?);
             }
-            let is_holder = holders
+            let owns_certificate = certificate_owners
                 .as_ref()
                 .is_some_and(|account_ids| account_ids.contains(&id));
             // Read again, so that the removal is conditional on it.
-            if !is_holder && let Some(account) = load_account_if_stale(cx, &id, cutoff).await? {
+            if !owns_certificate
+                && let Some(account) = load_account_if_older_than(cx, &id, cutoff).await?
+            {
                 remove_account(cx, &id, &account);
-                accounts += 1;
+                removed_accounts += 1;
             }
         }
         cx.store.commit_now().await?;
     }
-    Ok((orders, accounts))
+    Ok((removed_orders, removed_accounts))
 }
 
 /// Removes an expired order, unless its certificate expires after `cutoff`. Returns the removed order.
@@ -212,30 +222,30 @@ async fn remove_order_if_expired(
 }
 
 /// The account, if it was neither created nor revoked since `cutoff`.
-async fn load_account_if_stale(
+async fn load_account_if_older_than(
     cx: Cx<'_>,
     id: &str,
     cutoff: i64,
 ) -> Result<Option<AcmeAccountRecord>, Failure> {
     let account = cx.store.get::<AcmeAccountRecord>(id).await?;
-    Ok(account.filter(|account| account.changed_at_secs() < cutoff))
+    Ok(account.filter(|account| account.revoked_or_created_secs() < cutoff))
 }
 
 /// The accounts with a certificate that expires after `cutoff`. It also removes the owner records that it finds to be obsolete. Orders cannot be used for this, because version 0.1.0 removed them after a day.
 async fn accounts_with_certificates(cx: Cx<'_>, cutoff: i64) -> Result<BTreeSet<String>, Failure> {
-    let mut holders = BTreeSet::new();
+    let mut account_ids = BTreeSet::new();
     for serial in cx.store.names::<AcmeCertificateOwner>("").await? {
         if let Some(owner) = cx.store.get::<AcmeCertificateOwner>(&serial).await?
-            && !holders.contains(&owner.account)
+            && !account_ids.contains(&owner.account)
         {
             match stored_certificate_expiry(cx, &serial).await? {
                 Some(expiry) if expiry >= cutoff => {
-                    holders.insert(owner.account);
+                    account_ids.insert(owner.account);
                 }
                 Some(_) | None => cx.store.remove::<AcmeCertificateOwner>(&serial),
             }
         }
         cx.store.commit_now().await?;
     }
-    Ok(holders)
+    Ok(account_ids)
 }

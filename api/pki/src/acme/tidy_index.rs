@@ -21,7 +21,7 @@ pub(super) const OPEN_ORDERS: TimeIndex = TimeIndex("acme-orders");
 /// Orders, by the expiry of their certificate.
 pub(super) const ISSUED_ORDERS: TimeIndex = TimeIndex("acme-issued");
 /// The [`AcmeCertificateOwner`] records that are imported or from before feature level 2, by the expiry of their certificate. They may have no order.
-pub(super) const OWNERS: TimeIndex = TimeIndex("acme-owners");
+pub(super) const CERTIFICATE_OWNERS: TimeIndex = TimeIndex("acme-owners");
 /// Accounts, by a time from which they may have been unused.
 pub(super) const ACCOUNTS: TimeIndex = TimeIndex("acme-accounts");
 
@@ -47,7 +47,7 @@ impl StoredRecord for AcmeLastExpiry {
 }
 
 /// The name of an order in an index: `ACCOUNT,ORDER`.
-fn entry_name(account_id: &str, id: &str) -> String {
+fn order_entry_name(account_id: &str, id: &str) -> String {
     [account_id, ",", id].concat()
 }
 
@@ -61,7 +61,7 @@ pub(super) fn add_order(
     if !time_index::is_enabled(cx) {
         return Ok(());
     }
-    OPEN_ORDERS.add(cx, &entry_name(account_id, id), order.expires);
+    OPEN_ORDERS.add(cx, &order_entry_name(account_id, id), order.expires);
     cx.store
         .put(account_id, &AcmeRecentOrder { id: id.to_owned() })
 }
@@ -74,7 +74,7 @@ pub(super) fn mark_issued(
     order: &AcmeOrder,
     not_after: i64,
 ) {
-    let name = entry_name(account_id, id);
+    let name = order_entry_name(account_id, id);
     OPEN_ORDERS.remove(cx, &name, order.expires);
     ISSUED_ORDERS.add(cx, &name, not_after);
 }
@@ -88,7 +88,7 @@ pub(super) async fn reindex_order(cx: Cx<'_>, account_id: &str, id: &str) -> Res
     else {
         return Ok(());
     };
-    let name = entry_name(account_id, id);
+    let name = order_entry_name(account_id, id);
     match order.certificate_expiry(cx).await? {
         Some(not_after) if order.expires < now_secs(cx) => ISSUED_ORDERS.add(cx, &name, not_after),
         Some(_) | None => OPEN_ORDERS.add(cx, &name, order.expires),
@@ -131,7 +131,7 @@ pub(super) fn set_last_expiry(cx: Cx<'_>, account_id: &str, not_after: i64) -> R
 }
 
 /// Removes the account's [`AcmeRecentOrder`] and [`AcmeLastExpiry`].
-pub(super) fn remove_account_records(cx: Cx<'_>, account_id: &str) {
+pub(super) fn remove_account_summaries(cx: Cx<'_>, account_id: &str) {
     cx.store.remove::<AcmeRecentOrder>(account_id);
     cx.store.remove::<AcmeLastExpiry>(account_id);
 }
@@ -140,7 +140,7 @@ pub(super) fn remove_account_records(cx: Cx<'_>, account_id: &str) {
 pub(super) fn skip_backfill(cx: Cx<'_>) -> Result<(), Failure> {
     if time_index::is_enabled(cx) {
         TimeIndexBackfill::mark_complete(cx, ACCOUNTS.0)?;
-        TimeIndexBackfill::mark_complete(cx, OWNERS.0)?;
+        TimeIndexBackfill::mark_complete(cx, CERTIFICATE_OWNERS.0)?;
     }
     Ok(())
 }
@@ -159,7 +159,7 @@ async fn backfill_accounts(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
     for account_id in cx.store.names::<AcmeAccountRecord>("").await? {
         if account_id.as_str() > backfill.last_indexed_name() {
             if let Some(stored) = cx.store.get::<AcmeAccountRecord>(&account_id).await? {
-                ACCOUNTS.add(cx, &account_id, stored.changed_at_secs());
+                ACCOUNTS.add(cx, &account_id, stored.revoked_or_created_secs());
             }
             if !backfill.advance(cx, &account_id).await? {
                 return Ok(false);
@@ -185,7 +185,8 @@ async fn backfill_accounts(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
 
 /// Indexes the owner records of certificates, and computes each account's [`AcmeLastExpiry`] from them.
 async fn backfill_owners(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
-    let Some(mut backfill) = TimeIndexBackfill::resume(cx, OWNERS.0, limit).await? else {
+    let Some(mut backfill) = TimeIndexBackfill::resume(cx, CERTIFICATE_OWNERS.0, limit).await?
+    else {
         return Ok(true);
     };
 
@@ -197,7 +198,7 @@ async fn backfill_owners(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
         }) = cx.store.get::<AcmeCertificateOwner>(&serial).await?
         {
             let expiry = stored_certificate_expiry(cx, &serial).await?;
-            OWNERS.add(cx, &serial, expiry.unwrap_or(0));
+            CERTIFICATE_OWNERS.add(cx, &serial, expiry.unwrap_or(0));
             if let Some(not_after) = expiry
                 && expiry > last_expiry(cx, &account_id).await?
                 && cx.store.contains::<AcmeAccountRecord>(&account_id).await?

@@ -149,7 +149,8 @@ impl RunCommand for DiagnoseCommand {
 
 impl DiagnoseCommand {
     async fn run_checks(&self, config: &ServerConfig, report: &mut DiagnoseReport) {
-        let server = listeners::find_server(config, storage::is_locked(config)).await;
+        let server =
+            listeners::find_server(config, storage::is_data_directory_locked(config)).await;
         for (group, name) in [
             (CheckGroup::Storage, "Storage"),
             (CheckGroup::Listener, "Listeners"),

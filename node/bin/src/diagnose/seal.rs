@@ -43,7 +43,7 @@ pub(super) async fn check(
             "not checked: break_glass is set, so the node will wait for break-glass shares"
                 .to_owned(),
         ),
-        LocalServerState::Stopped => return check_stopped(config, report).await,
+        LocalServerState::Stopped => return check_stopped_node(config, report).await,
     };
     report.add(CHECK_NAME, status, message);
 }
@@ -61,7 +61,7 @@ async fn check_running_server(url: &str) -> SealCheckOutcome {
     let has_flag = |response: &Value, field: &str, value: bool| {
         response.get(field) == Some(&Value::Bool(value))
     };
-    let (result, description, source) = if has_flag(&status, "initialized", false) {
+    let (result, description, warnings_source) = if has_flag(&status, "initialized", false) {
         (CheckStatus::Warn, "is not initialized", &status)
     } else if has_flag(&status, "sealed", true) {
         let is_manual_unseal = has_flag(&status, "recovery_seal", false);
@@ -94,17 +94,17 @@ async fn check_running_server(url: &str) -> SealCheckOutcome {
         )
     };
 
-    let warnings = source.get("warnings").and_then(Value::as_array);
+    let warnings = warnings_source.get("warnings").and_then(Value::as_array);
     let mut parts = vec![format!("the running server {description}")];
     parts.extend(warnings.into_iter().flatten().map(display_value));
     (result, parts.join(": "))
 }
 
-async fn check_stopped(config: &ServerConfig, report: &mut DiagnoseReport) {
+async fn check_stopped_node(config: &ServerConfig, report: &mut DiagnoseReport) {
     let stored = if config.storage.is_temporary {
         Ok(None)
     } else {
-        SealBundle::load(&config.storage.path)
+        SealBundle::load_file(&config.storage.path)
     };
     let bundle = match stored {
         Ok(bundle) => bundle,
@@ -122,7 +122,7 @@ async fn check_stopped(config: &ServerConfig, report: &mut DiagnoseReport) {
         .iter_named()
         .zip(build_seals(&configured, config))
     {
-        let outcome = match skip_reason(config, seal_config, bundle.is_some()) {
+        let outcome = match outcome_if_skipped(config, seal_config, bundle.is_some()) {
             Some(outcome) => outcome,
             None => check_seal(seal_config, seal, bundle.as_ref()).await,
         };
@@ -149,7 +149,7 @@ async fn check_stopped(config: &ServerConfig, report: &mut DiagnoseReport) {
 }
 
 /// If the seal must not be tried, returns the outcome to report in place of a test.
-fn skip_reason(
+fn outcome_if_skipped(
     config: &ServerConfig,
     seal_config: &NamedSealSettings,
     is_initialized: bool,
@@ -191,7 +191,7 @@ async fn check_seal(
         Ok(hsm) => hsm,
         Err(error) => return (CheckStatus::Fail, format_chain(&error)),
     };
-    let check = Box::pin(exercise_seal(&hsm, &seal_config.seal, bundle));
+    let check = Box::pin(test_seal(&hsm, &seal_config.seal, bundle));
     let result = tokio::time::timeout(TIMEOUT, check).await;
     // Shut down immediately, or the HSM would be reconnected as in a server.
     hsm.shutdown().await;
@@ -204,7 +204,7 @@ async fn check_seal(
 }
 
 /// Waits for the seal to connect, and has it decrypt the keys in `bundle`. Without a bundle, tests the seal without creating a key.
-async fn exercise_seal(
+async fn test_seal(
     hsm: &Hsm,
     seal: &SealSettings,
     bundle: Option<&SealBundle>,

@@ -27,7 +27,7 @@ pub(super) fn check(config: &ServerConfig, report: &mut DiagnoseReport) {
     }
 
     let dir = &config.storage.path;
-    let nearest = nearest_existing(dir);
+    let nearest = nearest_existing_ancestor(dir);
     let (status, message) = check_directory(dir, &nearest);
     report.add(CHECK_NAME, status, message);
     if status == CheckStatus::Fail {
@@ -81,7 +81,7 @@ pub(super) fn check(config: &ServerConfig, report: &mut DiagnoseReport) {
 }
 
 /// Whether a process has locked the data directory. This reads the kernel's list of locks, because trying the lock could make a starting server fail.
-pub(super) fn is_locked(config: &ServerConfig) -> bool {
+pub(super) fn is_data_directory_locked(config: &ServerConfig) -> bool {
     let Ok(lock) = fs::metadata(config.storage.path.join("raft.lock")) else {
         return false;
     };
@@ -94,7 +94,7 @@ pub(super) fn is_locked(config: &ServerConfig) -> bool {
 }
 
 /// Returns `dir` or, if that does not exist, its closest ancestor that does.
-fn nearest_existing(dir: &Path) -> PathBuf {
+fn nearest_existing_ancestor(dir: &Path) -> PathBuf {
     let is_missing = |path: &Path| {
         fs::metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     };
@@ -104,7 +104,8 @@ fn nearest_existing(dir: &Path) -> PathBuf {
 
 fn check_directory(dir: &Path, nearest: &Path) -> (CheckStatus, String) {
     let display_path = nearest.display();
-    let usable = access(nearest, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from);
+    let access_result =
+        access(nearest, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from);
     let metadata = match fs::metadata(nearest) {
         Ok(metadata) if !metadata.is_dir() => {
             return (
@@ -112,7 +113,7 @@ fn check_directory(dir: &Path, nearest: &Path) -> (CheckStatus, String) {
                 format!("{display_path} is not a directory"),
             );
         }
-        result => usable.and(result),
+        result => access_result.and(result),
     };
 
     match metadata {

@@ -34,7 +34,7 @@ pub(crate) enum ConvertError {
     #[error("`{0}` does not match the checksums that the HSM sealed")]
     ChecksumMismatch(PathBuf),
     #[error("`{path}` holds no {name}: it was never initialized, or is damaged")]
-    MissingRow { path: PathBuf, name: &'static str },
+    MissingCoreParameter { path: PathBuf, name: &'static str },
     #[error("decrypting the keyring failed")]
     Keyring(#[source] OpenKeyringError),
     #[error("decrypting the recovery key failed")]
@@ -43,12 +43,12 @@ pub(crate) enum ConvertError {
     File { path: PathBuf, source: io::Error },
     /// An error of another component, whose own message is enough for the operator.
     #[error(transparent)]
-    Step(Box<dyn std::error::Error + Send + Sync>),
+    Other(Box<dyn std::error::Error + Send + Sync>),
 }
 
 impl ConvertError {
-    pub(super) fn step(error: impl std::error::Error + Send + Sync + 'static) -> Self {
-        Self::Step(Box::new(error))
+    pub(super) fn other(error: impl std::error::Error + Send + Sync + 'static) -> Self {
+        Self::Other(Box::new(error))
     }
 
     /// Returns a function for `map_err` that adds `path` to an I/O error.

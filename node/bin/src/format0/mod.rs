@@ -61,11 +61,11 @@ pub(crate) fn convert(
     let workspace = ConvertWorkspace::create(options.to, options.from)?;
     seal.pin_guard_path = workspace.prepare_pin_guard(&seal.pin_guard_path, options.from)?;
 
-    harden(MemoryLocking::configured(&config)).map_err(ConvertError::step)?;
-    let runtime = Runtime::new().map_err(ConvertError::step)?;
+    harden(MemoryLocking::configured(&config)).map_err(ConvertError::other)?;
+    let runtime = Runtime::new().map_err(ConvertError::other)?;
     let hsm =
         runtime.block_on(async { Hsm::with_seals(build_seals(&config.seals(), &config), false) });
-    let hsm = hsm.map_err(ConvertError::step)?;
+    let hsm = hsm.map_err(ConvertError::other)?;
 
     let written = write_converted(config, &source, &workspace, &hsm, &runtime);
     runtime.block_on(hsm.shutdown());
@@ -90,7 +90,7 @@ fn write_converted(
     let snapshot = records
         .write_snapshot(&result_path, hsm, runtime)
         .map_err(ConvertError::with_path(&result_path))?;
-    let candidate = RestoreCandidate::verify(snapshot).map_err(ConvertError::step)?;
+    let candidate = RestoreCandidate::verify(snapshot).map_err(ConvertError::other)?;
 
     let mut members = None;
     if let ConvertSource::Directories(cluster) = source {
@@ -108,8 +108,8 @@ fn write_converted(
 
     let report = ConvertReport {
         source: source.path().to_owned(),
-        mounts: records.converted.mounts,
-        secrets: records.converted.secrets,
+        mounts: records.conversion.mounts,
+        secrets: records.conversion.secrets,
         members,
     };
     Ok((result_path, report))
@@ -138,19 +138,19 @@ async fn restore_as_single_node(
         name: storage.node_id.clone(),
     };
     let dir = &config.storage.path;
-    identity.save(dir).map_err(ConvertError::step)?;
+    identity.save(dir).map_err(ConvertError::other)?;
 
-    let node = bootstrap(&config, dir).await.map_err(ConvertError::step)?;
+    let node = bootstrap(&config, dir).await.map_err(ConvertError::other)?;
     let restore_id = uuid::Uuid::new_v4().into_bytes();
     let restored = async {
-        candidate.check_format(hsm).await?;
-        candidate.check_seal(hsm).await?;
+        candidate.reject_if_format0(hsm).await?;
+        candidate.check_sealed_checksums(hsm).await?;
         node.restore(hsm, candidate, restore_id).await
     };
     let restored = restored.await;
     node.close().await;
     restored
-        .map_err(ConvertError::step)?
+        .map_err(ConvertError::other)?
         .save(dir)
-        .map_err(ConvertError::step)
+        .map_err(ConvertError::other)
 }

@@ -32,12 +32,12 @@ use tokio::runtime::Runtime;
 use super::{error::ConvertError, source::ConvertSource};
 
 /// The core parameters: the seal configuration and the wrapped keys. Their names are not encrypted, and their bytes are the same in both formats.
-const CORE_ROW_NAMES: [&str; 4] = [SEAL_CONFIG, ROOT_KEY, RECOVERY_KEY, KEYRING];
+const CORE_PARAMETER_NAMES: [&str; 4] = [SEAL_CONFIG, ROOT_KEY, RECOVERY_KEY, KEYRING];
 
 /// A verified source, and the changes that convert it.
 pub(super) struct ConvertedRecords<'a> {
     source: &'a ConvertSource,
-    pub(super) converted: Format0Conversion,
+    pub(super) conversion: Format0Conversion,
 }
 
 impl<'a> ConvertedRecords<'a> {
@@ -56,7 +56,7 @@ impl<'a> ConvertedRecords<'a> {
             verified: verified_archive,
         } = source
         {
-            if !is_format0(file, &verified_archive.meta, &barrier).map_err(ConvertError::step)? {
+            if !is_format0(file, &verified_archive.meta, &barrier).map_err(ConvertError::other)? {
                 return Err(ConvertError::NotFormat0(path.clone()));
             }
 
@@ -66,15 +66,15 @@ impl<'a> ConvertedRecords<'a> {
                 Ok(_) | Err(HsmError::Rejected) => {
                     return Err(ConvertError::ChecksumMismatch(path.clone()));
                 }
-                Err(error) => return Err(ConvertError::step(error)),
+                Err(error) => return Err(ConvertError::other(error)),
             }
         }
 
         let wrap = SealWrapPort::new(Arc::new(SealWrapper::new(hsm.clone())));
         let mut converter = Format0Converter::new(&barrier, &wrap);
-        let core_keys = CORE_ROW_NAMES.map(core_key);
-        let verified = source.for_each_row(&mut |key, _, value| {
-            if core_keys.iter().any(|core| core == key) {
+        let core_keys = CORE_PARAMETER_NAMES.map(core_key);
+        let verified = source.for_each_pair(&mut |key, _, value| {
+            if core_keys.iter().any(|parameter_key| parameter_key == key) {
                 return Ok(());
             }
             let added = runtime.block_on(converter.add(key, value));
@@ -84,8 +84,11 @@ impl<'a> ConvertedRecords<'a> {
 
         let converted = runtime
             .block_on(converter.finish())
-            .map_err(ConvertError::step)?;
-        Ok(Self { source, converted })
+            .map_err(ConvertError::other)?;
+        Ok(Self {
+            source,
+            conversion: converted,
+        })
     }
 
     /// Creates the snapshot file `path`, durably. Blocks.
@@ -97,18 +100,18 @@ impl<'a> ConvertedRecords<'a> {
     ) -> io::Result<File> {
         // The metadata needs the size and number of the key-value pairs, so a first pass counts them.
         let mut length = Length::empty();
-        let mut rows = 0;
-        self.for_each_row(&mut |key, _, value| {
+        let mut pair_count = 0;
+        self.for_each_pair(&mut |key, _, value| {
             length.add(key, value);
-            rows += 1;
+            pair_count += 1;
             Ok(())
         })?;
 
         let mut meta = self.source.meta().stamp();
         meta.size = length.0;
         let details = &mut meta.strongroom;
-        details.rows = rows;
-        let new_puts = self.converted.changes.puts.len();
+        details.rows = pair_count;
+        let new_puts = self.conversion.changes.puts.len();
         details.puts = details.puts.saturating_add(new_puts as u64);
         VERSION.clone_into(&mut details.software);
 
@@ -118,20 +121,20 @@ impl<'a> ConvertedRecords<'a> {
         };
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(true).mode(0o600);
-        let write_rows = |put: &mut PutRow<'_>| self.for_each_row(put);
-        let file = archive::write(options.open(path)?, &meta, write_rows, seal_checksums)?;
+        let write_pairs = |put: &mut PutRow<'_>| self.for_each_pair(put);
+        let file = archive::write(options.open(path)?, &meta, write_pairs, seal_checksums)?;
         file.sync_all()?;
         Ok(file)
     }
 
     /// Visits the key-value pairs of the source with the changes merged in, in key order. New values get the log index 0, because a restore assigns new indexes.
-    fn for_each_row(&self, visit: &mut PutRow<'_>) -> io::Result<()> {
-        let changes = &self.converted.changes;
+    fn for_each_pair(&self, visit: &mut PutRow<'_>) -> io::Result<()> {
+        let changes = &self.conversion.changes;
         let puts = changes.puts.iter().map(|(key, value)| (&key[..], value));
         let puts: BTreeMap<&[u8], _> = puts.collect();
         let deletes: BTreeSet<&[u8]> = changes.deletes.iter().map(Vec::as_slice).collect();
         let mut pending = puts.iter().peekable();
-        self.source.for_each_row(&mut |key, index, value| {
+        self.source.for_each_pair(&mut |key, index, value| {
             while let Some((new_key, value)) = pending.next_if(|(new_key, _)| **new_key < key) {
                 visit(new_key, 0, value)?;
             }
@@ -150,37 +153,39 @@ fn decrypt_keyring(
     hsm: &Hsm,
     runtime: &Runtime,
 ) -> Result<Keyring, ConvertError> {
-    let keys = CORE_ROW_NAMES.map(core_key);
-    let mut rows = BTreeMap::new();
-    let read = source.for_each_row(&mut |key, _, value| {
-        if let Some((name, _)) = CORE_ROW_NAMES
+    let keys = CORE_PARAMETER_NAMES.map(core_key);
+    let mut parameters = BTreeMap::new();
+    let read = source.for_each_pair(&mut |key, _, value| {
+        if let Some((name, _)) = CORE_PARAMETER_NAMES
             .iter()
             .zip(&keys)
-            .find(|(_, core)| *core == key)
+            .find(|(_, parameter_key)| *parameter_key == key)
         {
-            rows.insert(*name, value.to_vec());
+            parameters.insert(*name, value.to_vec());
         }
         Ok(())
     });
     read.map_err(ConvertError::with_path(source.path()))?;
 
-    let row = |name: &'static str| {
-        rows.get(name).ok_or_else(|| ConvertError::MissingRow {
-            path: source.path().to_owned(),
-            name,
-        })
+    let parameter = |name: &'static str| {
+        parameters
+            .get(name)
+            .ok_or_else(|| ConvertError::MissingCoreParameter {
+                path: source.path().to_owned(),
+                name,
+            })
     };
-    let config = SealConfig::from_json(row(SEAL_CONFIG)?).map_err(ConvertError::step)?;
+    let config = SealConfig::from_json(parameter(SEAL_CONFIG)?).map_err(ConvertError::other)?;
     let bundle = SealBundle::new(
         BundlePosition::default(),
         config,
-        row(ROOT_KEY)?,
-        row(KEYRING)?,
+        parameter(ROOT_KEY)?,
+        parameter(KEYRING)?,
     );
 
     let keyring = runtime.block_on(bundle.open(hsm));
     let keyring = keyring.map_err(ConvertError::Keyring)?;
-    let recovery_key = runtime.block_on(hsm.unwrap_core(RECOVERY_KEY, row(RECOVERY_KEY)?));
+    let recovery_key = runtime.block_on(hsm.unwrap_core(RECOVERY_KEY, parameter(RECOVERY_KEY)?));
     recovery_key.map_err(ConvertError::RecoveryKey)?;
     Ok(keyring)
 }

@@ -28,14 +28,14 @@ impl ConvertSource {
             && path.is_file()
         {
             let file = File::open(path).map_err(ConvertError::with_path(path))?;
-            let verified = archive::read(&file, |_, _| Ok(())).map_err(ConvertError::step)?;
+            let verified = archive::read(&file, |_, _| Ok(())).map_err(ConvertError::other)?;
             return Ok(Self::Snapshot {
                 path: path.clone(),
                 file,
                 verified: Box::new(verified),
             });
         }
-        let cluster = Format0Cluster::open(paths).map_err(ConvertError::step)?;
+        let cluster = Format0Cluster::open(paths).map_err(ConvertError::other)?;
         match cluster.missing_voters() {
             Some(missing_voters) if !allow_data_loss => {
                 Err(ConvertError::NoQuorum { missing_voters })
@@ -67,13 +67,15 @@ impl ConvertSource {
     }
 
     /// Visits every key-value pair in key order. Blocks.
-    pub(super) fn for_each_row(&self, visit: &mut PutRow<'_>) -> io::Result<()> {
+    pub(super) fn for_each_pair(&self, visit: &mut PutRow<'_>) -> io::Result<()> {
         let (mut file, first_read) = match self {
             Self::Directories(cluster) => return cluster.for_each_row(visit),
             Self::Snapshot { file, verified, .. } => (file, verified),
         };
         file.rewind()?;
-        match archive::read(file, |_, row| visit(&row.key, row.mod_index, &row.value)) {
+        match archive::read(file, |_, pair| {
+            visit(&pair.key, pair.mod_index, &pair.value)
+        }) {
             Ok(verified) if verified.sums == first_read.sums => Ok(()),
             Ok(_) => Err(io::Error::other("the file changed while it was read")),
             Err(ArchiveError::Caller(error)) => Err(error),

@@ -152,7 +152,7 @@ impl ImportClient {
         let body = json!({ "version": VERSION, "product": product, "product_version": version });
         let action = format!("begin/{sha256}");
         Ok(self
-            .call_until_discarded(&action, &body, "Error starting the import")?
+            .call_while_discarding(&action, &body, "Error starting the import")?
             .id)
     }
 
@@ -197,11 +197,11 @@ impl ImportClient {
     pub(super) fn discard(&mut self) -> Result<ClusterImportStatus, CliError> {
         // Fail without retries if the server is unreachable.
         self.status()?;
-        self.call_until_discarded("discard", &json!({}), "Error discarding the import")
+        self.call_while_discarding("discard", &json!({}), "Error discarding the import")
     }
 
     /// Repeats a request for as long as the server reports that it is still deleting an earlier import.
-    fn call_until_discarded(
+    fn call_while_discarding(
         &mut self,
         action: &str,
         body: &Value,

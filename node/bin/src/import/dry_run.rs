@@ -12,7 +12,7 @@ use strongroom_import::{
 use super::conversion_error;
 
 /// The largest path and value that can be imported: the size of the largest possible Raft entry, minus the maximum overhead of encryption and the rest of a command.
-const MAX_ROW_BYTES: usize = (4 << 20) - (4 << 10);
+const MAX_RECORD_BYTES: usize = (4 << 20) - (4 << 10);
 const TOO_LARGE_REASON: &str = "the record may exceed 4 MiB with encryption, which stops an \
     import; delete or split it on the source";
 
@@ -27,7 +27,7 @@ struct DryRunSink<'a, 'p> {
 
 impl DryRunSink<'_, '_> {
     fn check_size(&mut self, uuid: &str, path: &str, len: usize) {
-        if path.len() + len > MAX_ROW_BYTES {
+        if path.len() + len > MAX_RECORD_BYTES {
             self.findings.push(ImportFinding {
                 effect: FindingEffect::NotImported,
                 mount: self.mount_paths.get(uuid).cloned().unwrap_or_default(),

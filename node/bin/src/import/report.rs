@@ -59,7 +59,7 @@ pub(super) fn print(cx: &mut CommandContext<'_>, outcome: &ImportOutcome) -> Res
     let source = format!("{} {}", outcome.product, outcome.product_version);
     let mut text = format!(
         "Snapshot of {}, SHA-256 {}\n\n{}",
-        printable(source.trim_end()),
+        replace_control_characters(source.trim_end()),
         outcome.sha256,
         format_counts(&outcome.report)
     );
@@ -81,7 +81,7 @@ pub(super) fn print_status(
     let rows = [
         ("State", status.state.clone()),
         ("ID", status.id.clone()),
-        ("Source", printable(source.trim())),
+        ("Source", replace_control_characters(source.trim())),
         ("Snapshot SHA-256", status.sha256.clone()),
         ("Started", time(&status.begin_time)),
         ("Loaded", time(&status.finish_time)),
@@ -100,7 +100,7 @@ pub(super) fn print_status(
 
 fn format_counts(report: &ConversionReport) -> String {
     let row = |name: &str, counts: &ImportRecordCounts| {
-        let mut row = vec![printable(name)];
+        let mut row = vec![replace_control_characters(name)];
         row.extend(
             [counts.converted, counts.unneeded, counts.reported].map(|count| count.to_string()),
         );
@@ -128,12 +128,15 @@ fn format_findings(findings: &[ImportFinding]) -> String {
             lines.extend(group.first().map(|finding| {
                 format!(
                     "  {}: {}",
-                    printable(&finding.mount),
-                    printable(&finding.reason)
+                    replace_control_characters(&finding.mount),
+                    replace_control_characters(&finding.reason)
                 )
             }));
             let listed = group.iter().take(MAX_LISTED_SUBJECTS);
-            lines.extend(listed.map(|finding| format!("    {}", printable(&finding.subject))));
+            lines
+                .extend(listed.map(|finding| {
+                    format!("    {}", replace_control_characters(&finding.subject))
+                }));
             if group.len() > MAX_LISTED_SUBJECTS {
                 let omitted = group.len() - MAX_LISTED_SUBJECTS;
                 lines.push(format!("    and {omitted} more; -format=json lists all"));
@@ -173,14 +176,14 @@ fn format_footer(state: &str, warnings: &[String]) -> String {
     };
     let mut lines: Vec<_> = warnings
         .iter()
-        .map(|warning| format!("\nWarning: {}\n", printable(warning)))
+        .map(|warning| format!("\nWarning: {}\n", replace_control_characters(warning)))
         .collect();
     lines.push(format!("\n{next_step}\n"));
     lines.concat()
 }
 
 /// Replaces control characters: names come from the source's users, and must not control the terminal.
-fn printable(text: &str) -> String {
+fn replace_control_characters(text: &str) -> String {
     text.replace(char::is_control, "\u{fffd}")
 }
 

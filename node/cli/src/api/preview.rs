@@ -122,10 +122,10 @@ impl CliClient {
         &self,
         method: &Method,
         target: &str,
-        data: Option<PreviewBody<'_>>,
+        body: Option<PreviewBody<'_>>,
     ) -> CliRequestError {
         CliRequestError::Preview(match &self.preview {
-            RequestPreview::Curl(options) => self.curl_command(options, method, target, data),
+            RequestPreview::Curl(options) => self.curl_command(options, method, target, body),
             RequestPreview::Policy => required_policy(method, target),
         })
     }
@@ -136,7 +136,7 @@ impl CliClient {
         options: &[String],
         method: &Method,
         target: &str,
-        data: Option<PreviewBody<'_>>,
+        request_body: Option<PreviewBody<'_>>,
     ) -> String {
         let mut words = vec!["curl".to_owned()];
         words.extend_from_slice(options);
@@ -156,11 +156,11 @@ impl CliClient {
             words.push(format!("-H {}", shell_quote(&format!("{name}: {value}"))));
         }
 
-        if let Some(PreviewBody::Json(body)) = data {
+        if let Some(PreviewBody::Json(body)) = request_body {
             words.push(format!("-d {}", shell_quote(body)));
         }
         words.push(shell_quote(&self.url(target)));
-        if let Some(PreviewBody::File(file)) = data {
+        if let Some(PreviewBody::File(file)) = request_body {
             let file = shell_quote(&format!("@{}", file.display()));
             words.push(format!("--data-binary {file}"));
         }

@@ -40,7 +40,7 @@ impl CliClientSettings {
         let socket = address.strip_prefix("unix://").map(PathBuf::from);
         let address = socket.as_ref().map_or(address, |_| UNIX_SOCKET_URL);
 
-        let tls = tls_parameters(options, environment)?;
+        let tls = tls_settings(options, environment)?;
         let preview = if options.output_policy {
             RequestPreview::Policy
         } else {
@@ -116,7 +116,7 @@ fn parse_rate_limit(text: &str) -> Option<Duration> {
     Duration::try_from_secs_f64(rate.parse::<f64>().ok()?.recip()).ok()
 }
 
-fn tls_parameters(
+fn tls_settings(
     options: &ServerOptions,
     environment: &Environment,
 ) -> Result<ClientTlsSettings, CliError> {

@@ -60,7 +60,7 @@ enum DebugTarget {
 }
 
 /// A target that is polled: everything but the log. Each poll appends one sample, a JSON object, to its file.
-struct DebugProbe {
+struct PolledTarget {
     target: DebugTarget,
     file: &'static str,
     /// Pairs of a sample's field and the API path that fills it. With an empty field name, the response's fields are merged into the sample.
@@ -68,28 +68,28 @@ struct DebugProbe {
 }
 
 /// File and field names are those of Vault's bundles.
-const PROBES: &[DebugProbe] = &[
-    DebugProbe {
+const POLLED_TARGETS: &[PolledTarget] = &[
+    PolledTarget {
         target: DebugTarget::Config,
         file: "config.json",
         endpoints: &[("config", "sys/config/state/sanitized")],
     },
-    DebugProbe {
+    PolledTarget {
         target: DebugTarget::Host,
         file: "host_info.json",
         endpoints: &[("", "sys/host-info")],
     },
-    DebugProbe {
+    PolledTarget {
         target: DebugTarget::Requests,
         file: "requests.json",
         endpoints: &[(redact::REQUESTS_FIELD, "sys/in-flight-req")],
     },
-    DebugProbe {
+    PolledTarget {
         target: DebugTarget::Metrics,
         file: "metrics.json",
         endpoints: &[("", "sys/metrics")],
     },
-    DebugProbe {
+    PolledTarget {
         target: DebugTarget::Raft,
         file: "raft.json",
         endpoints: &[
@@ -98,12 +98,12 @@ const PROBES: &[DebugProbe] = &[
             ("nodes", "sys/nodes"),
         ],
     },
-    DebugProbe {
+    PolledTarget {
         target: DebugTarget::ReplicationStatus,
         file: "replication_status.json",
         endpoints: &[("", "sys/replication/status")],
     },
-    DebugProbe {
+    PolledTarget {
         target: DebugTarget::ServerStatus,
         file: "server_status.json",
         endpoints: &[
@@ -191,7 +191,7 @@ impl RunCommand for DebugCommand {
         let files = capture.files.into_iter().map(|(name, content)| {
             (
                 name,
-                redact::text(&String::from_utf8_lossy(&content), api.token()),
+                redact::redact_text(&String::from_utf8_lossy(&content), api.token()),
             )
         });
         let path = output.write(files)?;
@@ -274,20 +274,21 @@ impl DebugCommand {
         interrupted: &AtomicBool,
     ) -> DebugCapture {
         let mut capture = DebugCapture::default();
-        let probes = PROBES
+        let selected = POLLED_TARGETS
             .iter()
-            .filter(|probe| targets.contains(&probe.target));
-        let mut schedule: Vec<_> = probes.map(|probe| (probe, Duration::ZERO)).collect();
+            .filter(|polled| targets.contains(&polled.target));
+        let mut schedule: Vec<_> = selected.map(|polled| (polled, Duration::ZERO)).collect();
 
         let started_at = Instant::now();
         loop {
             let elapsed = started_at.elapsed().min(self.duration);
-            for (probe, due) in schedule.iter_mut().filter(|(_, due)| *due <= elapsed) {
-                let file_state = capture.append_sample(api, probe);
-                *due = if file_state == SampleFileState::Full || probe.target == DebugTarget::Config
+            for (polled, due) in schedule.iter_mut().filter(|(_, due)| *due <= elapsed) {
+                let file_state = capture.append_sample(api, polled);
+                *due = if file_state == SampleFileState::Full
+                    || polled.target == DebugTarget::Config
                 {
                     Duration::MAX
-                } else if probe.target == DebugTarget::Metrics {
+                } else if polled.target == DebugTarget::Metrics {
                     elapsed.max(*due + self.metrics_interval)
                 } else {
                     elapsed.max(*due + self.interval)
@@ -316,9 +317,9 @@ enum SampleFileState {
 
 impl DebugCapture {
     /// Appends a sample to the JSON array of a polled target, which is left open.
-    fn append_sample(&mut self, api: &mut CliClient, probe: &DebugProbe) -> SampleFileState {
+    fn append_sample(&mut self, api: &mut CliClient, polled: &PolledTarget) -> SampleFileState {
         let mut sample = Map::new();
-        for (field, path) in probe.endpoints {
+        for (field, path) in polled.endpoints {
             match read_endpoint(api, path) {
                 Ok(Value::Object(fields)) if field.is_empty() => sample.extend(fields),
                 Ok(value) => drop(sample.insert((*field).to_owned(), value)),
@@ -329,18 +330,18 @@ impl DebugCapture {
             return SampleFileState::HasRoom;
         }
 
-        redact::request_paths(&mut sample);
+        redact::redact_request_paths(&mut sample);
         sample.insert(
             "timestamp".to_owned(),
             clock::rfc3339(clock::now_ms()).into(),
         );
 
-        let file = self.files.entry(probe.file).or_default();
+        let file = self.files.entry(polled.file).or_default();
         file.extend_from_slice(if file.is_empty() { b"[\n" } else { b",\n" });
         file.extend_from_slice(format!("{:#}", Value::Object(sample)).as_bytes());
         if file.len() >= MAX_FILE_BYTES {
             self.errors
-                .insert(probe.file, size_limit_error().to_string());
+                .insert(polled.file, size_limit_error().to_string());
             return SampleFileState::Full;
         }
         SampleFileState::HasRoom

@@ -13,7 +13,7 @@ const MIN_TOKEN_RANDOM_CHARS: usize = 24;
 const MIN_CUSTOM_TOKEN_LEN: usize = 8;
 
 /// Redacts `own_token`, anything in the form of a token, and credentials in URLs.
-pub(super) fn text(text: &str, own_token: Option<&str>) -> String {
+pub(super) fn redact_text(text: &str, own_token: Option<&str>) -> String {
     let text = match own_token.filter(|token| token.len() >= MIN_CUSTOM_TOKEN_LEN) {
         Some(token) => redact_url_credentials(&text.replace(token, REDACTED)),
         None => redact_url_credentials(text),
@@ -28,7 +28,7 @@ pub(super) fn text(text: &str, own_token: Option<&str>) -> String {
 }
 
 /// Redacts the path of each request in flight, except for its first segment after `/v1/`, or the first two under `sys/` and `auth/`. The rest may name a secret, a user or a token.
-pub(super) fn request_paths(sample: &mut Map<String, Value>) {
+pub(super) fn redact_request_paths(sample: &mut Map<String, Value>) {
     let requests = sample
         .get_mut(REQUESTS_FIELD)
         .and_then(Value::as_object_mut);
@@ -93,10 +93,10 @@ mod tests {
                 "postgres://[redacted]@db:5432/x a@b",
             ),
         ] {
-            assert_eq!(text(input, Some("my-custom-token")), want);
+            assert_eq!(redact_text(input, Some("my-custom-token")), want);
         }
         let harmless =
             "root at https://b.example.com/a@b: vault.leases.expired_by_the_background_sweep";
-        assert_eq!(text(harmless, Some("root")), harmless);
+        assert_eq!(redact_text(harmless, Some("root")), harmless);
     }
 }

@@ -212,7 +212,7 @@ impl RunCommand for KvGetCommand {
         let response =
             read_secret(&mut api, &path, version)?.ok_or_else(|| not_found_error(&path))?;
 
-        if is_wrapped(&response) {
+        if is_response_wrapped(&response) {
             return response::print(cx, &response);
         }
         if location.is_versioned {
@@ -229,7 +229,7 @@ impl RunCommand for KvGetCommand {
     }
 }
 
-fn is_wrapped(response: &Value) -> bool {
+fn is_response_wrapped(response: &Value) -> bool {
     response.get("wrap_info").is_some_and(Value::is_object)
 }
 
@@ -296,7 +296,7 @@ fn print_written_version(
     path: &str,
     response: &Value,
 ) -> Result<(), CliError> {
-    if cx.field.is_some() || cx.format != OutputFormat::Table || is_wrapped(response) {
+    if cx.field.is_some() || cx.format != OutputFormat::Table || is_response_wrapped(response) {
         return response::print(cx, response);
     }
     response::print_warnings(cx, response);

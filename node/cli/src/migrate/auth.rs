@@ -60,7 +60,7 @@ const AUTH_METHOD_LAYOUTS: [AuthMethodLayout; 12] = [
 ];
 
 /// Fields that are not copied because they are read-only or describe the server itself.
-const DERIVED_FIELDS: [&str; 6] = [
+const READ_ONLY_FIELDS: [&str; 6] = [
     "local_secret_ids",
     "name",
     "ocsp_cache_size",
@@ -156,7 +156,7 @@ impl ServerMigration {
         }
 
         if kind == "aws" {
-            self.report_aws(mount_path)?;
+            self.finish_aws_method(mount_path)?;
         }
         self.read_role_ids(mount)
     }
@@ -208,7 +208,8 @@ impl ServerMigration {
         // A read returns some settings under two names, such as `policies` and `token_policies`. Only the `token_` one is written.
         let is_legacy_alias =
             |name: &str| name != "type" && source_fields.contains_key(&format!("token_{name}"));
-        fields.retain(|name, _| !DERIVED_FIELDS.contains(&name.as_str()) && !is_legacy_alias(name));
+        fields
+            .retain(|name, _| !READ_ONLY_FIELDS.contains(&name.as_str()) && !is_legacy_alias(name));
         for name in DROPPED_SETTINGS {
             if fields.remove(name).is_some_and(|value| !is_unset(&value)) {
                 self.report_not_migrated(
@@ -370,7 +371,7 @@ impl ServerMigration {
     }
 
     /// Reports the certificates that an `aws` method has registered, which are not copied, and copies its tidy settings.
-    fn report_aws(&mut self, mount_path: &str) -> Result<(), MigrateError> {
+    fn finish_aws_method(&mut self, mount_path: &str) -> Result<(), MigrateError> {
         let certificates = self.list_source(&format!("{mount_path}config/certificates"))?;
         for name in certificates.unwrap_or_default() {
             let path = format!("{mount_path}config/certificate/{name}");

@@ -27,7 +27,7 @@ pub(super) struct MigratedAlias {
 /// An entity or a group.
 pub(super) struct MigratedIdentity {
     /// [`ENTITY_PATH`] or [`GROUP_PATH`].
-    pub(super) kind: &'static str,
+    pub(super) base_path: &'static str,
     pub(super) id: String,
     pub(super) name: String,
     /// The fields that are copied unchanged.
@@ -43,7 +43,10 @@ pub(super) struct MigratedIdentity {
 }
 
 impl MigratedIdentity {
-    fn from_response(kind: &'static str, fields: &MigratedFields) -> Result<Self, MigrateError> {
+    fn from_response(
+        base_path: &'static str,
+        fields: &MigratedFields,
+    ) -> Result<Self, MigrateError> {
         let mut alias_objects: Vec<MigratedFields> = parse_field(fields, "aliases")?;
         alias_objects.push(parse_field(fields, "alias")?);
         let mut aliases = Vec::new();
@@ -57,13 +60,13 @@ impl MigratedIdentity {
             });
         }
 
-        let parents_field = if kind == ENTITY_PATH {
+        let parents_field = if base_path == ENTITY_PATH {
             "group_ids"
         } else {
             "parent_group_ids"
         };
         Ok(Self {
-            kind,
+            base_path,
             id: parse_field(fields, "id")?,
             name: parse_field(fields, "name")?,
             settings: pick_fields(fields, &["metadata", "name", "policies", "type"]),
@@ -77,26 +80,26 @@ impl MigratedIdentity {
     }
 
     /// Its name in the migration report.
-    pub(super) fn report_label(&self) -> String {
-        format!("{}/name/{}", self.kind, self.name)
+    pub(super) fn report_name(&self) -> String {
+        format!("{}/name/{}", self.base_path, self.name)
     }
 
     /// The key that identifies it on both servers: its kind and case-folded name.
     fn match_key(&self) -> String {
-        self.report_label().fold_case()
+        self.report_name().fold_case()
     }
 
     /// Whether it is an entity that a login has created automatically and nobody has changed, so that it grants nothing.
     fn is_implicit_entity(&self) -> bool {
         let mut settings = self.settings.iter();
-        self.kind == ENTITY_PATH
+        self.base_path == ENTITY_PATH
             && self.name.starts_with("entity_")
             && settings.all(|(name, value)| name == "name" || is_unset(value))
             && matches!(self.aliases.as_slice(), [alias] if alias.custom_metadata.is_empty())
     }
 
     fn path_by_id(&self, id: &str) -> String {
-        format!("{}/id/{id}", self.kind)
+        format!("{}/id/{id}", self.base_path)
     }
 }
 
@@ -137,18 +140,21 @@ impl ServerMigration {
         }
 
         let mut failed = BTreeSet::new();
-        let mut keys = BTreeSet::new();
+        let mut seen_keys = BTreeSet::new();
         for record in stores.source.values() {
             // Older versions of Vault could store duplicates, which the target would merge.
-            let mut is_unique = keys.insert(record.match_key());
+            let mut is_unique = seen_keys.insert(record.match_key());
             for alias in &record.aliases {
                 let MigratedAlias { accessor, name, .. } = alias;
-                is_unique &= keys.insert(format!("{accessor} of {}", record.id));
-                is_unique &=
-                    keys.insert(format!("{accessor} {} {}", record.kind, name.fold_case()));
+                is_unique &= seen_keys.insert(format!("{accessor} of {}", record.id));
+                is_unique &= seen_keys.insert(format!(
+                    "{accessor} {} {}",
+                    record.base_path,
+                    name.fold_case()
+                ));
             }
 
-            let is_copied = self.migrate_item(&record.report_label(), |this| {
+            let is_copied = self.migrate_item(&record.report_name(), |this| {
                 if !is_unique {
                     return Err(MigrateError::ItemFailed(
                         "its name or one of its aliases is a duplicate".to_owned(),
@@ -165,10 +171,10 @@ impl ServerMigration {
         let migrated: BTreeSet<String> = self.target_ids.values().cloned().collect();
         for group in stores.source.values() {
             // The members of an external group are set at login.
-            if group.kind == GROUP_PATH
+            if group.base_path == GROUP_PATH
                 && !group.is_external
                 && self
-                    .try_or_report(&group.report_label(), |this| {
+                    .try_or_report(&group.report_name(), |this| {
                         this.copy_group_members(group, &stores, &migrated)
                     })?
                     .is_none()
@@ -178,14 +184,14 @@ impl ServerMigration {
         }
 
         for record in failed.iter().filter_map(|id| stores.source.get(id)) {
-            let reason = format!("{} was not fully migrated", record.report_label());
+            let reason = format!("{} was not fully migrated", record.report_name());
             // A login without its alias gets a new entity, and joins no group.
             for alias in &record.aliases {
                 self.keep_logins_blocked_by_accessor(&alias.accessor, &reason);
             }
             // Its former members and policies could grant what the source has revoked.
             if let Some(existing) = stores.target.get(&record.match_key())
-                && record.kind == GROUP_PATH
+                && record.base_path == GROUP_PATH
             {
                 stores.outdated_groups.insert(existing.id.clone());
             }
@@ -202,14 +208,14 @@ impl ServerMigration {
         stores: &mut MigratedIdentityStores,
     ) -> Result<bool, MigrateError> {
         let mut is_complete = true;
-        for kind in [ENTITY_PATH, GROUP_PATH] {
-            let folder = format!("{kind}/id/");
+        for base_path in [ENTITY_PATH, GROUP_PATH] {
+            let folder = format!("{base_path}/id/");
             let ids = self.list_source(&folder)?;
             is_complete &= ids.is_some();
             for id in ids.unwrap_or_default() {
                 let path = format!("{folder}{id}");
                 match self.try_or_report(&path, |this| {
-                    MigratedIdentity::from_response(kind, &this.source.read_required(&path)?)
+                    MigratedIdentity::from_response(base_path, &this.source.read_required(&path)?)
                 })? {
                     Some(record) => {
                         stores.source.insert(id, record);
@@ -227,11 +233,11 @@ impl ServerMigration {
 
     fn read_target_identities(&mut self) -> Result<Vec<MigratedIdentity>, MigrateError> {
         let mut records = Vec::new();
-        for kind in [ENTITY_PATH, GROUP_PATH] {
-            let folder = format!("{kind}/id/");
+        for base_path in [ENTITY_PATH, GROUP_PATH] {
+            let folder = format!("{base_path}/id/");
             for id in self.target.list(&folder)? {
                 let fields = self.target.read_required(&format!("{folder}{id}"))?;
-                records.push(MigratedIdentity::from_response(kind, &fields)?);
+                records.push(MigratedIdentity::from_response(base_path, &fields)?);
             }
         }
         Ok(records)
@@ -251,7 +257,7 @@ impl ServerMigration {
             records.iter().map(|record| (&record.id, record)).collect();
         let migrated: BTreeSet<String> = self.target_ids.values().cloned().collect();
         // The mount paths of migrated auth methods, by the target's accessor.
-        let paths: BTreeMap<String, String> = self
+        let mount_paths: BTreeMap<String, String> = self
             .auth_mounts
             .iter()
             .filter_map(|(source_accessor, mount)| {
@@ -269,23 +275,23 @@ impl ServerMigration {
         // Records whose logins, and whose members' logins, must stay blocked, with the reason.
         let mut pending: Vec<(&MigratedIdentity, String)> = Vec::new();
         for record in &records {
-            let label = record.report_label();
+            let report_name = record.report_name();
             if stores.outdated_groups.contains(&record.id) {
-                let reason = format!("the target has {label}, which was not fully migrated");
+                let reason = format!("the target has {report_name}, which was not fully migrated");
                 pending.push((record, reason));
             } else if !migrated.contains(&record.id) {
                 if !record.is_implicit_entity() || group_members.contains(&record.id) {
-                    pending.push((record, format!("only the target has {label}")));
+                    pending.push((record, format!("only the target has {report_name}")));
                 }
-                self.report.kept.insert(label);
+                self.report.kept.insert(report_name);
             } else {
                 let aliases = record.aliases.iter();
                 for alias in aliases.filter(|alias| !migrated.contains(&alias.id)) {
                     // Its name is not reported: for AppRole, it is the role ID.
-                    let item = format!("{}-alias/id/{}", record.kind, alias.id);
-                    let reason = format!("only the target has {item}, an alias of {label}");
-                    match paths.get(&alias.accessor) {
-                        Some(_) if record.kind == GROUP_PATH => pending.push((record, reason)),
+                    let item = format!("{}-alias/id/{}", record.base_path, alias.id);
+                    let reason = format!("only the target has {item}, an alias of {report_name}");
+                    match mount_paths.get(&alias.accessor) {
+                        Some(_) if record.base_path == GROUP_PATH => pending.push((record, reason)),
                         Some(path) => self.keep_logins_blocked(path, &reason),
                         None => {}
                     }
@@ -301,7 +307,7 @@ impl ServerMigration {
                 continue;
             }
             let aliases = record.aliases.iter();
-            for path in aliases.filter_map(|alias| paths.get(&alias.accessor)) {
+            for path in aliases.filter_map(|alias| mount_paths.get(&alias.accessor)) {
                 self.keep_logins_blocked(path, &reason);
             }
             for id in record.member_entities.iter().chain(&record.member_groups) {
@@ -317,7 +323,7 @@ impl ServerMigration {
         existing: Option<&MigratedIdentity>,
     ) -> Result<(), MigrateError> {
         let mut desired = record.settings.clone();
-        self.detach_target_only_policies(&record.report_label(), &mut desired);
+        self.detach_target_only_policies(&record.report_name(), &mut desired);
         let id: String = match existing {
             Some(existing) => existing.id.clone(),
             None => {
@@ -325,7 +331,7 @@ impl ServerMigration {
                 if record.is_disabled {
                     request_body.insert("disabled".to_owned(), true.into());
                 }
-                parse_field(&self.write_gated(record.kind, request_body)?, "id")?
+                parse_field(&self.write_gated(record.base_path, request_body)?, "id")?
             }
         };
         if id.is_empty() {
@@ -342,10 +348,15 @@ impl ServerMigration {
         let target_aliases = existing.map(|existing| existing.aliases.as_slice());
         for alias in &record.aliases {
             if self.auth_mounts.contains_key(&alias.accessor) {
-                self.copy_alias(record.kind, alias, &id, target_aliases.unwrap_or_default())?;
+                self.copy_alias(
+                    record.base_path,
+                    alias,
+                    &id,
+                    target_aliases.unwrap_or_default(),
+                )?;
             } else {
                 self.report_not_migrated(
-                    &record.report_label(),
+                    &record.report_name(),
                     "an alias belongs to an auth method that was not migrated",
                 );
             }
@@ -367,7 +378,7 @@ impl ServerMigration {
     /// Creates or updates the alias on the target's record `canonical_id`, whose existing aliases are `target_aliases`.
     fn copy_alias(
         &mut self,
-        kind: &str,
+        base_path: &str,
         alias: &MigratedAlias,
         canonical_id: &str,
         target_aliases: &[MigratedAlias],
@@ -380,36 +391,40 @@ impl ServerMigration {
             .unwrap_or_default();
 
         // A group has one alias, and an entity has one for each auth method.
-        let copy = target_aliases
+        let target_alias = target_aliases
             .iter()
-            .find(|other| kind == GROUP_PATH || other.accessor == accessor);
-        if let Some(other) = copy.filter(|other| !self.is_alias_copy(alias, other)) {
+            .find(|other| base_path == GROUP_PATH || other.accessor == accessor);
+        if let Some(other) = target_alias.filter(|other| !self.is_alias_copy(alias, other)) {
             return Err(MigrateError::ItemFailed(format!(
-                "{kind}-alias/id/{} on the target is in the place of its alias",
+                "{base_path}-alias/id/{} on the target is in the place of its alias",
                 other.id
             )));
         }
 
-        let is_current = copy
-            .is_some_and(|copy| copy.name == name && copy.custom_metadata == alias.custom_metadata);
+        let is_current = target_alias.is_some_and(|target_alias| {
+            target_alias.name == name && target_alias.custom_metadata == alias.custom_metadata
+        });
         let mut request_body = MigratedFields::new();
         request_body.insert("name".to_owned(), name.into());
         request_body.insert("mount_accessor".to_owned(), accessor.into());
         request_body.insert("canonical_id".to_owned(), canonical_id.into());
-        if kind == ENTITY_PATH {
+        if base_path == ENTITY_PATH {
             let metadata = alias.custom_metadata.clone();
             request_body.insert("custom_metadata".to_owned(), metadata.into());
         }
 
-        let id: String = match copy {
-            Some(copy) => {
+        let id: String = match target_alias {
+            Some(target_alias) => {
                 if !is_current {
-                    self.write_gated(&format!("{kind}-alias/id/{}", copy.id), request_body)?;
+                    self.write_gated(
+                        &format!("{base_path}-alias/id/{}", target_alias.id),
+                        request_body,
+                    )?;
                 }
-                copy.id.clone()
+                target_alias.id.clone()
             }
             None => parse_field(
-                &self.write_gated(&format!("{kind}-alias"), request_body)?,
+                &self.write_gated(&format!("{base_path}-alias"), request_body)?,
                 "id",
             )?,
         };
@@ -439,17 +454,22 @@ impl ServerMigration {
                     continue;
                 };
 
-                let renamed = self.try_or_report(&record.report_label(), |this| {
+                let renamed = self.try_or_report(&record.report_name(), |this| {
                     let target_record = MigratedIdentity::from_response(
-                        record.kind,
+                        record.base_path,
                         &this
                             .target
                             .read_required(&record.path_by_id(&canonical_id))?,
                     )?;
-                    this.copy_alias(record.kind, alias, &canonical_id, &target_record.aliases)
+                    this.copy_alias(
+                        record.base_path,
+                        alias,
+                        &canonical_id,
+                        &target_record.aliases,
+                    )
                 })?;
                 if renamed.is_none() {
-                    let reason = format!("{} was not fully migrated", record.report_label());
+                    let reason = format!("{} was not fully migrated", record.report_name());
                     self.keep_logins_blocked_by_accessor(&alias.accessor, &reason);
                 }
             }
@@ -480,7 +500,7 @@ impl ServerMigration {
                 |id: &String| stores.source.contains_key(id) && !self.target_ids.contains_key(id);
             if source_members.iter().any(is_unmigrated) {
                 self.report_not_migrated(
-                    &group.report_label(),
+                    &group.report_name(),
                     "some of its members were not migrated",
                 );
             }

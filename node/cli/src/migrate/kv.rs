@@ -139,9 +139,9 @@ impl ServerMigration {
         let settings = pick_fields(&metadata, &METADATA_SETTINGS);
         if target.current < source.current {
             // The source can have more versions than its `max_versions`, if that was lowered after the last write.
-            let mut raised_limit = settings.clone();
-            raised_limit.insert("max_versions".to_owned(), source.versions.len().into());
-            self.write_secret_metadata(&path, &raised_limit)?;
+            let mut with_raised_limit = settings.clone();
+            with_raised_limit.insert("max_versions".to_owned(), source.versions.len().into());
+            self.write_secret_metadata(&path, &with_raised_limit)?;
         }
 
         for previous in target.current..source.current {

@@ -82,7 +82,7 @@ impl RunCommand for MigrateCommand {
         };
         let mut source = CliClient::new(&options, &Environment::empty())?;
         let proxies = OutboundProxies::from_variables(|name| cx.environment.get(name));
-        source.set_proxies(proxies.standard_only());
+        source.set_proxies(proxies.without_vault_proxy());
 
         let token = cx.environment.get("STRONGROOM_FROM_TOKEN");
         let token = cx
@@ -202,11 +202,11 @@ impl ServerMigration {
 
     fn run(&mut self, cx: &mut CommandContext<'_>) -> Result<(), MigrateError> {
         cx.print_stderr("Copying mounts, policies and identity");
-        let (methods, engines): (Vec<MigratedMount>, Vec<MigratedMount>) = self
+        let (auth_methods, engines): (Vec<MigratedMount>, Vec<MigratedMount>) = self
             .copy_mounts()?
             .into_iter()
             .partition(MigratedMount::is_auth);
-        for mount in &methods {
+        for mount in &auth_methods {
             self.read_role_ids(mount)?;
         }
 
@@ -219,7 +219,7 @@ impl ServerMigration {
         self.check_sentinel()?;
         self.disable_underrestricted_entities(&identity_stores)?;
 
-        for mount in &methods {
+        for mount in &auth_methods {
             cx.print_stderr(&format!("Copying {}", mount.path));
             self.copy_auth_method(mount)?;
         }

@@ -147,7 +147,7 @@ impl ServerMigration {
         }
 
         // Read the target's mounts again, for the accessors of the new auth methods.
-        let mut untuned = Vec::new();
+        let mut failed_tuning = Vec::new();
         for target_auth in read_mounts(|path| self.target.read_required(path))? {
             let Some(source_auth) = source
                 .iter()
@@ -162,12 +162,12 @@ impl ServerMigration {
             self.auth_mounts
                 .insert(source_auth.accessor.clone(), source_auth.clone());
             if !migrated.iter().any(|mount| mount.path == source_auth.path) {
-                untuned.push(&source_auth.path);
+                failed_tuning.push(&source_auth.path);
             }
         }
 
         // This follows the loop: a failure of the token store blocks all auth methods, which must be registered with the gate first.
-        for path in untuned {
+        for path in failed_tuning {
             let reason = format!("the tuning of {path} was not fully migrated");
             self.keep_logins_blocked(path, &reason);
         }
@@ -180,15 +180,15 @@ impl ServerMigration {
         let config = format!("{mount_path}config/keys");
         if !is_new {
             let target_keys = self.target.list(&keys)?;
-            let has_all = self
+            let has_all_keys = self
                 .list_source(&keys)?
                 .is_some_and(|keys| keys.is_subset(&target_keys));
             let source_config =
                 self.try_or_report(&config, |this| this.source.read_required(&config))?;
-            let is_disabled = source_config.map_or(Ok(true), |source_config| {
+            let is_disabled_on_source = source_config.map_or(Ok(true), |source_config| {
                 parse_field(&source_config, "disable_upsert")
             })?;
-            if has_all && !is_disabled {
+            if has_all_keys && !is_disabled_on_source {
                 return Ok(());
             }
         }

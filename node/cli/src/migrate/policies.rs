@@ -71,7 +71,7 @@ fn policy_names_in(item: &MigratedFields, key: &str) -> Vec<String> {
 }
 
 /// Whether it is Vault 2.0's `default-ceiling`, which serves its agent registry. One that an operator has extended is copied.
-fn is_builtin_ceiling(name: &str, rules: &[MigratedPolicyRule]) -> bool {
+fn is_builtin_default_ceiling(name: &str, rules: &[MigratedPolicyRule]) -> bool {
     let is_builtin = |rule: &MigratedPolicyRule| {
         rule.path.starts_with("agent-registry/")
             || matches!(
@@ -138,7 +138,7 @@ impl ServerMigration {
         let text: String = parse_field(&policy, "policy")?;
         let parse_error = || MigrateError::ItemFailed("its text could not be parsed".to_owned());
         let original = rules::parse(&text).ok_or_else(parse_error)?;
-        if is_builtin_ceiling(name, &original) {
+        if is_builtin_default_ceiling(name, &original) {
             return Ok(());
         }
 
@@ -182,8 +182,8 @@ mod tests {
         let extended = format!("{own}\npath \"kv/*\" {{ capabilities = [\"deny\"] }}");
         let own = rules::parse(own).unwrap();
         let extended = rules::parse(&extended).unwrap();
-        assert!(is_builtin_ceiling("default-ceiling", &own));
-        assert!(!is_builtin_ceiling("default-ceiling", &extended));
-        assert!(!is_builtin_ceiling("other", &own));
+        assert!(is_builtin_default_ceiling("default-ceiling", &own));
+        assert!(!is_builtin_default_ceiling("default-ceiling", &extended));
+        assert!(!is_builtin_default_ceiling("other", &own));
     }
 }

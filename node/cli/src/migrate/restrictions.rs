@@ -55,12 +55,12 @@ impl ServerMigration {
     ) -> Result<(), MigrateError> {
         let mut disabled = EntitiesToDisable::new();
         self.find_missing_restrictions(stores, &mut disabled);
-        self.find_pending_members(stores, &mut disabled)?;
+        self.find_unjoined_external_members(stores, &mut disabled)?;
         self.find_incomplete_aliases(stores, &mut disabled);
         self.find_locked_users(stores, &mut disabled)?;
 
         for entity in stores.source.values() {
-            if entity.kind != ENTITY_PATH {
+            if entity.base_path != ENTITY_PATH {
                 continue;
             }
             let Some(id) = self.target_ids.get(&entity.id) else {
@@ -73,7 +73,7 @@ impl ServerMigration {
                 && let Some(reason) = reason
             {
                 self.report_not_migrated(
-                    &entity.report_label(),
+                    &entity.report_name(),
                     &format!("disabled on the target: {reason}"),
                 );
             }
@@ -101,10 +101,10 @@ impl ServerMigration {
                 self.policies.check_references(&record.settings),
             ) {
                 (Some(reason), _) => reason.clone(),
-                (None, Err(reason)) => format!("{}: {reason}", record.report_label()),
+                (None, Err(reason)) => format!("{}: {reason}", record.report_name()),
                 (None, Ok(())) => continue,
             };
-            if record.kind == ENTITY_PATH {
+            if record.base_path == ENTITY_PATH {
                 disabled.insert(record.id.clone(), reason);
                 continue;
             }
@@ -122,14 +122,14 @@ impl ServerMigration {
     }
 
     /// Finds the members of external groups that have not joined them on the target yet. An external group restricts its members at every auth method, but on the target they join it only by logging in at the group's auth method.
-    fn find_pending_members(
+    fn find_unjoined_external_members(
         &mut self,
         stores: &MigratedIdentityStores,
         disabled: &mut EntitiesToDisable,
     ) -> Result<(), MigrateError> {
         let mut role_policies = BTreeMap::<String, BTreeSet<String>>::new();
         for group in stores.source.values().filter(|group| group.is_external) {
-            let lineage = reachable_records(stores, group, |group| &group.parents);
+            let group_and_ancestors = reachable_records(stores, group, |group| &group.parents);
             let target_members = stores
                 .existing_on_target(group)
                 .map(|existing| &existing.member_entities);
@@ -179,7 +179,7 @@ impl ServerMigration {
                             .chain(own)
                             .any(|rule| rule.restricts(rules.iter().copied()))
                 };
-                if lineage.iter().any(restricts) {
+                if group_and_ancestors.iter().any(restricts) {
                     let reason = format!(
                         "it is not yet a member of the external group {:?}, \
                          which restricts its other logins",
@@ -255,7 +255,7 @@ impl ServerMigration {
         for mount in namespaces.flat_map(|locked| locked.mount_accessors.unwrap_or_default()) {
             for name in mount.alias_identifiers.unwrap_or_default() {
                 let owner = stores.source.values().find(|record| {
-                    record.kind == ENTITY_PATH
+                    record.base_path == ENTITY_PATH
                         && record.aliases.iter().any(|alias| {
                             alias.accessor == mount.mount_accessor
                                 && alias.name.eq_ignore_ascii_case(&name)

@@ -92,10 +92,10 @@ impl MigratedPolicyRule {
 
     /// Whether this rule can cover endpoints that take IDs. Elsewhere an ID is part of a name, such as a secret's, and names do not change.
     fn covers_id_endpoints(&self) -> bool {
-        let stem = self.literal_prefix();
+        let literal_prefix = self.literal_prefix();
         ["identity/", "sys/locked-users/"]
             .iter()
-            .any(|prefix| stem.starts_with(*prefix) || prefix.starts_with(stem))
+            .any(|prefix| literal_prefix.starts_with(*prefix) || prefix.starts_with(literal_prefix))
     }
 
     /// Whether a template puts an ID into a name. The items of that name keep the source's ID, so the rule misses them on the target.

@@ -38,8 +38,8 @@ impl ServerMigration {
             let list = existing.get(name).and_then(Value::as_array);
             list.is_some_and(|list| !list.is_empty())
         };
-        let mut emptied = desired.iter().filter(|(_, value)| is_unset(value));
-        match emptied.find(|(name, _)| is_uncleared(name)) {
+        let mut unset_fields = desired.iter().filter(|(_, value)| is_unset(value));
+        match unset_fields.find(|(name, _)| is_uncleared(name)) {
             Some((name, _)) => Err(MigrateError::ItemFailed(format!(
                 "the target did not clear {name}"
             ))),

@@ -22,7 +22,11 @@ struct UnmigratedList {
     advice: &'static str,
 }
 
-const fn list(folder: &'static str, builtin: &'static str, advice: &'static str) -> UnmigratedList {
+const fn unmigrated(
+    folder: &'static str,
+    builtin: &'static str,
+    advice: &'static str,
+) -> UnmigratedList {
     UnmigratedList {
         folder,
         builtin,
@@ -32,16 +36,16 @@ const fn list(folder: &'static str, builtin: &'static str, advice: &'static str)
 
 #[rustfmt::skip]
 const UNMIGRATED_LISTS: [UnmigratedList; 10] = [
-    list("identity/oidc/assignment/",              "allow_all", "create the assignment again"),
-    list("identity/oidc/client/",                  "",          "register the client again"),
-    list("identity/oidc/key/",                     "default",   "create the key again"),
-    list("identity/oidc/provider/",                "default",   "create the provider again"),
-    list("identity/oidc/role/",                    "",          "create the role and its key again"),
-    list("identity/oidc/scope/",                   "",          "create the scope again"),
-    list("sys/config/ui/headers/",                 "",          "set the header again"),
-    list("sys/managed-keys/pkcs11/",               "",          "configure the managed key again"),
-    list("sys/namespaces/",                        "",          "migrate it separately, with -from-namespace"),
-    list("sys/storage/raft/snapshot-auto/config/", "",          "configure automatic snapshots again"),
+    unmigrated("identity/oidc/assignment/",              "allow_all", "create the assignment again"),
+    unmigrated("identity/oidc/client/",                  "",          "register the client again"),
+    unmigrated("identity/oidc/key/",                     "default",   "create the key again"),
+    unmigrated("identity/oidc/provider/",                "default",   "create the provider again"),
+    unmigrated("identity/oidc/role/",                    "",          "create the role and its key again"),
+    unmigrated("identity/oidc/scope/",                   "",          "create the scope again"),
+    unmigrated("sys/config/ui/headers/",                 "",          "set the header again"),
+    unmigrated("sys/managed-keys/pkcs11/",               "",          "configure the managed key again"),
+    unmigrated("sys/namespaces/",                        "",          "migrate it separately, with -from-namespace"),
+    unmigrated("sys/storage/raft/snapshot-auto/config/", "",          "configure automatic snapshots again"),
 ];
 
 /// Request headers that Vault audits without being configured to.
@@ -173,12 +177,12 @@ impl ServerMigration {
         }
 
         let namespaces = self.list_source("sys/namespaces/")?.unwrap_or_default();
-        let is_elsewhere = unmigrated_mounts
+        let covers_nothing_migrated = unmigrated_mounts
             .iter()
             .map(|mount| &mount.path)
             .chain(&namespaces)
             .any(|prefix| scope.starts_with(prefix.as_str()));
-        if !is_elsewhere {
+        if !covers_nothing_migrated {
             self.keep_all_logins_blocked(&reason);
         }
         Ok(())

@@ -27,7 +27,7 @@ pub struct ListenerConfig {
     /// `disable_replication_status_endpoints`.
     pub hides_replication_status: bool,
     /// The operations for which this listener accepts recovery shares without a token.
-    pub unauthenticated_recovery: UnauthenticatedShareAccess,
+    pub unauthenticated_share_access: UnauthenticatedShareAccess,
     /// Which load balancers are trusted to set `X-Forwarded-For`.
     pub forwarded_for: ForwardedFor,
     /// Which sources are trusted to send a PROXY header. `None` disables the protocol.

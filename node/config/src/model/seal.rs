@@ -66,7 +66,7 @@ impl SealSettings {
 #[derive(Clone, PartialEq)]
 pub struct HsmSeal {
     /// Path of the PKCS#11 module. Contains a `/`.
-    pub lib: PathBuf,
+    pub module_path: PathBuf,
     /// A string to pass to `C_Initialize`.
     pub module_parameters: Option<String>,
     /// PKCS#11 slot number. At least one of slot, token label and serial is set.
@@ -111,7 +111,7 @@ pub struct HsmSeal {
 impl std::fmt::Debug for HsmSeal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("HsmSeal")
-            .field("lib", &self.lib)
+            .field("lib", &self.module_path)
             .field("slot", &self.slot)
             .field("token_label", &self.token_label)
             .field("key_label", &self.key_label)

@@ -268,13 +268,15 @@ fn sorted(mut list: Vec<InterfaceAddress>, order: &str) -> Result<Vec<InterfaceA
 
 /// The `math` function. `address` adds `operand` to the address. `network` counts from the network's first address, or back from its end if `operand` is negative.
 fn math(net: IpNet, operation: &str, operand: i128) -> Result<IpNet, String> {
-    let bits = |ip: IpAddr| match ip {
+    let to_integer = |ip: IpAddr| match ip {
         IpAddr::V4(ip) => u128::from(ip.to_bits()),
         IpAddr::V6(ip) => ip.to_bits(),
     };
     let result = match operation.to_ascii_lowercase().as_str() {
-        "address" => bits(net.addr()).wrapping_add_signed(operand),
-        "network" => bits(net.network()) | (operand.cast_unsigned() & bits(net.hostmask())),
+        "address" => to_integer(net.addr()).wrapping_add_signed(operand),
+        "network" => {
+            to_integer(net.network()) | (operand.cast_unsigned() & to_integer(net.hostmask()))
+        }
         _ => return Err(format!("math {operation:?} is not supported")),
     };
     let ip = match net {

@@ -18,12 +18,12 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         job.write_endpoint("config/connection", &config.finish()?)
     })?;
 
-    let lease = job.convert_record("config/lease", |json| {
+    let imported_lease_config = job.convert_record("config/lease", |json| {
         let mut config = JsonRecord::parse(json)?;
         config.copy_durations(&["max_ttl", "ttl"])?;
         job.write_endpoint("config/lease", &config.finish()?)
     })?;
-    if lease.is_none() && job.source.contains("config/lease") {
+    if imported_lease_config.is_none() && job.source.contains("config/lease") {
         let reason =
             "config/lease, which limits its credentials, is not imported; write both again";
         job.report_remaining("role/", FindingEffect::Disabled, reason);

@@ -176,8 +176,8 @@ fn take_versions(
         versions.entry(1).or_insert(version);
     }
 
-    let start: u32 = policy.take("archive_min_version")?;
-    let last: u32 = policy.take("archive_version")?;
+    let first_archived: u32 = policy.take("archive_min_version")?;
+    let last_archived: u32 = policy.take("archive_version")?;
     policy.ignore(&["latest_version"]);
     let Some(archive) = archive else {
         return Ok(versions);
@@ -186,8 +186,8 @@ fn take_versions(
 
     // The archive is written before the key. After an interrupted trim it starts at a later version than the key says, and after an interrupted rotation it has a version that was never used.
     let count = u32::try_from(archived.len()).unwrap_or(u32::MAX);
-    let start = start.max(last.saturating_add(1).saturating_sub(count));
-    for (number, version) in (start..=last).zip(archived) {
+    let first_archived = first_archived.max(last_archived.saturating_add(1).saturating_sub(count));
+    for (number, version) in (first_archived..=last_archived).zip(archived) {
         if number > 0 && !version.values().all(is_zero) {
             versions.entry(number).or_insert(version);
         }
@@ -206,7 +206,7 @@ fn upgrade_convergence(
     }
 
     let uses_hkdf = policy.peek("kdf").and_then(Value::as_u64) == Some(1);
-    let mut has_changed = false;
+    let mut uses_version_2 = false;
     for version in versions.values() {
         let convergent_version = version.get("convergent_version").and_then(Value::as_i64);
         match convergent_version
@@ -214,7 +214,7 @@ fn upgrade_convergence(
             .unwrap_or(key_convergent_version)
         {
             3 => {}
-            2 if uses_hkdf => has_changed = true,
+            2 if uses_hkdf => uses_version_2 = true,
             _ => {
                 return Err(ConversionError::skipped(
                     "its version of convergent encryption is not supported; decrypt its data on \
@@ -224,7 +224,7 @@ fn upgrade_convergence(
         }
     }
     policy.set("convergent_version", 3);
-    Ok(has_changed)
+    Ok(uses_version_2)
 }
 
 #[cfg(test)]

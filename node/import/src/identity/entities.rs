@@ -55,7 +55,7 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
             Ok(())
         })?;
 
-        let mut owners = HashMap::new();
+        let mut entity_index_by_alias = HashMap::new();
         buckets::for_each_item(job, &buckets::ENTITIES, |_, message| {
             let entity = converter.decode_entity(&message)?;
             if !buckets::belongs_to_namespace(job, namespaces, &entity.namespace_id)? {
@@ -69,7 +69,11 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
 
             let entity_index = converter.index_by_id.len();
             for alias in &entity.aliases {
-                if *owners.entry(alias_key(alias)).or_insert(entity_index) != entity_index {
+                if *entity_index_by_alias
+                    .entry(alias_key(alias))
+                    .or_insert(entity_index)
+                    != entity_index
+                {
                     converter.duplicate_alias_keys.insert(alias_key(alias));
                 }
             }
@@ -118,8 +122,8 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
                 return Ok(());
             };
             let subject = report_subject(&entity);
-            self.resolve_names(&mut entity, &mut used, restrictive_policies);
-            self.resolve_aliases(&mut entity, &mut used);
+            self.deduplicate_name_and_external_id(&mut entity, &mut used, restrictive_policies);
+            self.deduplicate_aliases(&mut entity, &mut used);
             mfa.convert_secrets(&entity)?;
 
             let entity = import::ImportedEntity {
@@ -135,12 +139,12 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
                 created: unix_ms_or_zero(entity.created),
                 updated: unix_ms_or_zero(entity.updated),
             };
-            run_in_transaction(job, |rows| import::entity(rows, entity))
+            run_in_transaction(job, |store| import::entity(store, entity))
         })
     }
 
     /// Makes the entity's name and external ID unique.
-    fn resolve_names(
+    fn deduplicate_name_and_external_id(
         &self,
         entity: &mut EntityProto,
         used: &mut UsedEntityIdentifiers,
@@ -176,7 +180,7 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
     }
 
     /// Removes duplicate aliases, so that each alias is on one entity, once. Disables the entity if it shares an alias of an imported mount.
-    fn resolve_aliases(&self, entity: &mut EntityProto, used: &mut UsedEntityIdentifiers) {
+    fn deduplicate_aliases(&self, entity: &mut EntityProto, used: &mut UsedEntityIdentifiers) {
         let job = self.job;
         let subject = report_subject(entity);
         let mut seen_keys = HashSet::new();

@@ -95,8 +95,8 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
             }
 
             let subject = report_subject(&group);
-            self.check_namespaces(&group, entities, restrictive_policies, mfa)?;
-            self.resolve_alias(&mut group, &mut aliases)?;
+            self.check_cross_namespace_memberships(&group, entities, restrictive_policies, mfa)?;
+            self.deduplicate_alias(&mut group, &mut aliases)?;
             if make_unique(&mut names, &mut group.name, &group.id) {
                 let cause = "another group has the same name apart from case";
                 if restrictive_policies.use_group_names {
@@ -125,12 +125,12 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
                 updated: unix_ms_or_zero(group.updated),
                 modify_index: group.modify_index,
             };
-            run_in_transaction(job, |rows| import::group(rows, group))
+            run_in_transaction(job, |store| import::group(store, group))
         })
     }
 
     /// Ensures that each alias is on one group. `owners` maps each alias seen so far to its group's ID.
-    fn resolve_alias(
+    fn deduplicate_alias(
         &self,
         group: &mut GroupProto,
         owners: &mut HashMap<String, String>,
@@ -165,7 +165,7 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
     }
 
     /// Checks for memberships across namespaces, which Strongroom does not support. Dropping one is safe only if it does nothing but grant capabilities; any other is an error.
-    fn check_namespaces(
+    fn check_cross_namespace_memberships(
         &self,
         group: &GroupProto,
         entities: &EntityConverter<'_, '_>,

@@ -23,8 +23,8 @@ use crate::{
 const METHODS_PREFIX: &str = "sys/login-mfa/method/";
 const ENFORCEMENTS_PREFIX: &str = "sys/login-mfa/enforcement/";
 const TOTP_SECRETS_PREFIX: &str = "sys/mfa/totpkeys/";
-const MAX_KEY_SIZE: u32 = 1024;
-const MAX_QR_SIZE: i32 = 2048;
+const MAX_KEY_BYTES: u32 = 1024;
+const MAX_QR_SIZE_PIXELS: i32 = 2048;
 /// The source's value for a method that predates `max_validation_attempts`.
 const DEFAULT_MAX_VALIDATION_ATTEMPTS: u32 = 5;
 
@@ -110,11 +110,11 @@ impl MfaConverter<'_, '_> {
         folder.prefix().starts_with(&self.job.namespace.folder)
     }
 
-    fn belongs_to_namespace(&self, folder: &SourceFolder<'_>, stored_id: &str) -> bool {
+    fn belongs_to_namespace(&self, folder: &SourceFolder<'_>, stored_namespace_id: &str) -> bool {
         let current_namespace = self.job.namespace;
         // Every record in the folder of a namespace other than the root belongs to that namespace.
         (!current_namespace.folder.is_empty() && self.is_in_namespace_folder(folder))
-            || namespace_id_or_root(stored_id) == current_namespace.id
+            || namespace_id_or_root(stored_namespace_id) == current_namespace.id
     }
 
     fn convert_methods(&mut self, folder: &SourceFolder<'_>) -> Result<(), ImportError> {
@@ -221,7 +221,7 @@ impl MfaConverter<'_, '_> {
             group_ids: enforcement.group_ids,
             entity_ids: enforcement.entity_ids,
         };
-        run_in_transaction(job, |rows| import::login_enforcement(rows, enforcement))
+        run_in_transaction(job, |store| import::login_enforcement(store, enforcement))
     }
 
     /// Whether an enforcement selects this group.
@@ -267,13 +267,13 @@ impl MfaConverter<'_, '_> {
     ) -> Result<(), ConversionError> {
         let key: Secret = JsonRecord::parse(stored)?.take("key")?;
         let settings = totp_settings(totp.algorithm, totp.digits, totp.period, totp.skew)?;
-        run_in_transaction(self.job, |rows| {
-            import::totp_secret(rows, method_id, entity_id, key, settings)
+        run_in_transaction(self.job, |store| {
+            import::totp_secret(store, method_id, entity_id, key, settings)
         })
     }
 
     /// Marks the remaining TOTP secrets as unneeded: they belong to deleted entities, methods or enrollments.
-    pub(super) fn finish(&self) {
+    pub(super) fn mark_remaining_secrets_unneeded(&self) {
         if let Some(folder) = self.folders.first() {
             folder.mark_unneeded(&[TOTP_SECRETS_PREFIX]);
         }
@@ -316,8 +316,9 @@ fn store_method(job: &MountJob<'_, '_>, method: &MfaMethodProto) -> Result<(), C
             method.kind
         )));
     };
-    if totp.key_size > MAX_KEY_SIZE || totp.qr_size > MAX_QR_SIZE {
-        let reason = format!("key_size is limited to {MAX_KEY_SIZE}, and qr_size to {MAX_QR_SIZE}");
+    if totp.key_size > MAX_KEY_BYTES || totp.qr_size > MAX_QR_SIZE_PIXELS {
+        let reason =
+            format!("key_size is limited to {MAX_KEY_BYTES}, and qr_size to {MAX_QR_SIZE_PIXELS}");
         job.report_change(&format!("mfa/method/{}", method.id), reason);
     }
     let method = import::TotpMethod {
@@ -325,12 +326,12 @@ fn store_method(job: &MountJob<'_, '_>, method: &MfaMethodProto) -> Result<(), C
         name: method.name.clone(),
         issuer: totp.issuer.clone(),
         settings: totp_settings(totp.algorithm, totp.digits, totp.period, totp.skew)?,
-        key_size: totp.key_size.clamp(1, MAX_KEY_SIZE).into(),
-        qr_size: totp.qr_size.clamp(0, MAX_QR_SIZE).into(),
+        key_size: totp.key_size.clamp(1, MAX_KEY_BYTES).into(),
+        qr_size: totp.qr_size.clamp(0, MAX_QR_SIZE_PIXELS).into(),
         max_validation_attempts: match totp.max_validation_attempts {
             0 => DEFAULT_MAX_VALIDATION_ATTEMPTS,
             attempts => attempts,
         },
     };
-    run_in_transaction(job, |rows| import::totp_method(rows, method))
+    run_in_transaction(job, |store| import::totp_method(store, method))
 }

@@ -40,7 +40,7 @@ pub(crate) fn convert(
         &restrictive_policies,
         &mfa,
     )?;
-    mfa.finish();
+    mfa.mark_remaining_secrets_unneeded();
     oidc::convert(job)
 }
 

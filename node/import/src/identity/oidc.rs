@@ -67,7 +67,7 @@ fn replace_failed_defaults(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             ..import::OidcKey::default()
         };
         super::attempt_or_abort(job, "oidc/key/default", || {
-            run_in_transaction(job, |rows| import::oidc_key(rows, "default", key))
+            run_in_transaction(job, |store| import::oidc_key(store, "default", key))
         })?;
         job.add_finding(FindingEffect::Disabled, "oidc/key/default", reason);
     }
@@ -136,7 +136,7 @@ fn convert_key(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<(), 
 
     record.ignore(&["name"]);
     record.finish()?;
-    run_in_transaction(job, |rows| import::oidc_key(rows, name, key))
+    run_in_transaction(job, |store| import::oidc_key(store, name, key))
 }
 
 /// Reports a template that Strongroom does not accept. It is stored anyway, for the operator to correct.
@@ -159,7 +159,7 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<(),
     };
     record.finish()?;
     check_template(job, &format!("oidc/role/{name}"), &role.template);
-    run_in_transaction(job, |rows| import::oidc_role(rows, name, role))
+    run_in_transaction(job, |store| import::oidc_role(store, name, role))
 }
 
 fn convert_scope(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<(), ConversionError> {
@@ -229,26 +229,26 @@ fn convert_client(
     };
 
     // Only OpenBao has these two fields.
-    let uses_code = record
+    let uses_authorization_code_flow = record
         .take_optional::<bool>("authorization_code")?
         .unwrap_or(true);
-    let uses_credentials: bool = record.take("client_credentials")?;
+    let uses_client_credentials_flow: bool = record.take("client_credentials")?;
     record.ignore(&["name", "namespace_id"]);
     record.finish()?;
 
     let subject = format!("oidc/client/{name}");
-    if uses_credentials {
+    if uses_client_credentials_flow {
         let reason = "the client credentials flow is not supported; let the client log in and use \
                       an identity token role";
         job.add_finding(FindingEffect::NotImported, &subject, reason);
     }
-    if !uses_code {
+    if !uses_authorization_code_flow {
         client.assignments.clear();
         let reason = "the authorization code flow cannot be turned off, so its assignments were \
                       removed instead";
         job.add_finding(FindingEffect::Disabled, &subject, reason);
     }
-    run_in_transaction(job, |rows| import::oidc_client(rows, name, client))
+    run_in_transaction(job, |store| import::oidc_client(store, name, client))
 }
 
 fn convert_provider(

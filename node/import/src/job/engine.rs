@@ -9,7 +9,7 @@ use strongroom_kit::{
     Transaction, managed::NoManagedKeys,
 };
 
-use super::{MountJob, rows::WriteMode};
+use super::{MountJob, storage::WriteMode};
 use crate::error::ConversionError;
 
 /// Stands in for the source's server-wide `max_lease_ttl`, which is in its configuration file and not in the snapshot.
@@ -105,12 +105,12 @@ impl MountJob<'_, '_> {
             renewal: RenewalParams::default(),
             mount,
             mounts: self.namespace,
-            identities: &self.rows,
+            identities: &self.storage,
             managed_keys: &NoManagedKeys,
         };
 
-        self.rows.set_write_mode(write_mode);
-        let store = Transaction::new(&self.rows);
+        self.storage.set_write_mode(write_mode);
+        let store = Transaction::new(&self.storage);
         let cx = Cx {
             engine: &(),
             store: &store,
@@ -119,9 +119,9 @@ impl MountJob<'_, '_> {
         let outcome = self.context.runtime.block_on(work(cx));
 
         if outcome.is_ok() {
-            self.rows.apply(store.finish());
+            self.storage.apply(store.finish());
         }
-        for write in self.rows.take_unsent() {
+        for write in self.storage.take_unsent_writes() {
             self.put(write);
         }
         Ok(outcome?)
@@ -131,8 +131,8 @@ impl MountJob<'_, '_> {
 /// Fails for a field that the endpoint would silently ignore.
 fn check_field_names(row: &'static Row, fields: &RequestFields) -> Result<(), ConversionError> {
     FIELD_NAME_CACHE.with_borrow_mut(|cache| {
-        let key = std::ptr::from_ref(row).addr();
-        let supported_names = cache.entry(key).or_insert_with(|| field_names(row));
+        let row_address = std::ptr::from_ref(row).addr();
+        let supported_names = cache.entry(row_address).or_insert_with(|| field_names(row));
         match fields.keys().find(|name| !supported_names.contains(name)) {
             Some(name) if !supported_names.is_empty() => {
                 Err(ConversionError::Skipped(format!("{name} is not supported")))

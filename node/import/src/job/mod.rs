@@ -6,7 +6,7 @@
 
 mod engine;
 mod layout;
-mod rows;
+mod storage;
 
 use std::cell::RefCell;
 
@@ -15,7 +15,7 @@ use strongroom_kit::{StorageWrite, ZeroizingVec};
 use tokio::runtime::{Builder, Runtime};
 
 pub(crate) use self::layout::{SourceMount, SourceNamespace};
-use self::rows::ConversionRows;
+use self::storage::ConversionStorage;
 use crate::{
     FindingEffect, ImportError, ImportFinding,
     error::ConversionError,
@@ -108,8 +108,8 @@ pub(crate) struct MountJob<'j, 'a> {
     pub(crate) mount: &'j SourceMount,
     /// The mount's records.
     pub(crate) source: SourceFolder<'a>,
-    rows: ConversionRows,
-    pending: RefCell<AttemptBuffer>,
+    storage: ConversionStorage,
+    attempt_buffer: RefCell<AttemptBuffer>,
 }
 
 impl<'j, 'a> MountJob<'j, 'a> {
@@ -123,8 +123,8 @@ impl<'j, 'a> MountJob<'j, 'a> {
             namespace,
             mount,
             source: context.source.folder(&mount.folder),
-            rows: ConversionRows::default(),
-            pending: RefCell::default(),
+            storage: ConversionStorage::default(),
+            attempt_buffer: RefCell::default(),
         }
     }
 
@@ -141,8 +141,8 @@ impl<'j, 'a> MountJob<'j, 'a> {
             items,
             consumed_paths,
             changes,
-        } = self.pending.take();
-        self.rows.end_attempt(outcome.is_ok());
+        } = self.attempt_buffer.take();
+        self.storage.end_attempt(outcome.is_ok());
 
         let status = if outcome.is_ok() {
             ConversionStatus::Converted
@@ -200,7 +200,7 @@ impl<'j, 'a> MountJob<'j, 'a> {
 
     /// In an attempt: makes the record at `path` count as converted if the attempt succeeds, and as reported if it fails.
     pub(crate) fn mark_consumed(&self, path: &str) {
-        self.pending
+        self.attempt_buffer
             .borrow_mut()
             .consumed_paths
             .push(path.to_owned());
@@ -217,7 +217,7 @@ impl<'j, 'a> MountJob<'j, 'a> {
 
     /// In an attempt: queues `item`, which is sent if the attempt succeeds.
     pub(crate) fn send(&self, item: ImportItem) {
-        self.pending.borrow_mut().items.push(item);
+        self.attempt_buffer.borrow_mut().items.push(item);
     }
 
     /// In an attempt: queues a write to the mount's storage, as an [`ImportItem::Row`], which is one stored key-value pair. The job's engine cannot read it.
@@ -236,7 +236,7 @@ impl<'j, 'a> MountJob<'j, 'a> {
             subject: subject.to_owned(),
             reason: reason.into(),
         };
-        self.pending.borrow_mut().changes.push(change);
+        self.attempt_buffer.borrow_mut().changes.push(change);
     }
 
     /// Adds a finding about this mount, whatever the outcome of the current attempt.

@@ -26,7 +26,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let original_names = read_original_role_names(job)?;
     let salt = job.source.get("salt")?;
     let mut role_ids = HashSet::new();
-    let mut has_all_roles = true;
+    let mut all_roles_imported = true;
     for name in job.source.names("role/") {
         let original_name = original_names.get(name).map_or(name, String::as_str);
         let imported = job.convert_record(&format!("role/{name}"), |json| {
@@ -34,11 +34,11 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         })?;
         match imported {
             Some(imported) => convert_secret_ids(job, &imported, salt.as_ref())?,
-            None => has_all_roles = false,
+            None => all_roles_imported = false,
         }
     }
 
-    if !has_all_roles {
+    if !all_roles_imported {
         for prefix in [SECRET_ID_PREFIX, LOCAL_SECRET_ID_PREFIX] {
             job.report_remaining(
                 prefix,
@@ -130,10 +130,10 @@ fn convert_role(
     let is_lower_case: bool = role.take("lower_case_role_name")?;
     let hashed_name = if is_lower_case { name } else { original_name };
     let key: Secret = role.take("hmac_key")?;
-    let signer = hmac::Key::new(hmac::HMAC_SHA256, key.reveal().as_bytes());
+    let role_hmac_key = hmac::Key::new(hmac::HMAC_SHA256, key.reveal().as_bytes());
     let secret_id_prefix = format!(
         "{prefix}{}/",
-        hex::encode(hmac::sign(&signer, hashed_name.as_bytes()))
+        hex::encode(hmac::sign(&role_hmac_key, hashed_name.as_bytes()))
     );
     let has_secret_ids = job.source.names(&secret_id_prefix).next().is_some();
 

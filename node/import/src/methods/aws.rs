@@ -5,7 +5,7 @@ use strongroom_methods::import::{self, AwsRole, ImportedInstance};
 
 use super::{
     convert_each_lowercase_name, convert_if_present, report_as_disabled,
-    settings::{copy_metadata_choice, drop_rotation_settings, parse_with_token_settings},
+    settings::{copy_alias_metadata_selection, drop_rotation_settings, parse_with_token_settings},
 };
 use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
 
@@ -98,8 +98,8 @@ fn convert_client_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), Conv
 fn convert_identity_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
     let mut identity = JsonRecord::parse(json)?;
     identity.copy_nonzero(&["ec2_alias", "iam_alias"]);
-    copy_metadata_choice(&mut identity, "ec2")?;
-    copy_metadata_choice(&mut identity, "iam")?;
+    copy_alias_metadata_selection(&mut identity, "ec2")?;
+    copy_alias_metadata_selection(&mut identity, "iam")?;
     job.write_endpoint("config/identity", &identity.finish()?)
         .map(drop)
 }

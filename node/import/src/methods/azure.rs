@@ -1,7 +1,7 @@
 //! Converts the Azure auth method: `config` and `role/<name>`. Without `config`, every login fails.
 
 use super::{
-    convert_each_lowercase_name, report_warnings,
+    convert_each_lowercase_name, report_login_warnings,
     settings::{drop_rotation_settings, parse_with_token_settings},
 };
 use crate::{
@@ -27,7 +27,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             "bound_subscription_ids",
         ]);
         let response = job.write_endpoint_uncached(&path, &role.finish()?)?;
-        report_warnings(job, &path, &response);
+        report_login_warnings(job, &path, &response);
         Ok(())
     })?;
     Ok(())

@@ -7,7 +7,7 @@ use strongroom_kit::Cx;
 use strongroom_methods::import;
 
 use super::{
-    convert_each_lowercase_name, convert_if_present, report_as_disabled, report_warnings,
+    convert_each_lowercase_name, convert_if_present, report_as_disabled, report_login_warnings,
     settings::parse_with_token_settings,
 };
 use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
@@ -21,10 +21,10 @@ const DEPRECATED_TOKEN_FIELDS: &[&str] = &[
 ];
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
-    let has_config = convert_if_present(job, "config", |json| convert_config(job, json))?;
-    let has_crls =
+    let is_config_imported = convert_if_present(job, "config", |json| convert_config(job, json))?;
+    let all_crls_imported =
         convert_each_lowercase_name(job, "crls/", |name, json| convert_crl(job, name, json))?;
-    if has_config && has_crls {
+    if is_config_imported && all_crls_imported {
         convert_each_lowercase_name(job, "cert/", |name, json| convert_role(job, name, json))?;
     } else {
         report_as_disabled(job, "cert/");
@@ -83,6 +83,6 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
     role.copy_durations(&["OcspThisUpdateMaxAge=ocsp_this_update_max_age"])?;
 
     let response = job.write_endpoint_uncached(&format!("certs/{name}"), &role.finish()?)?;
-    report_warnings(job, &subject, &response);
+    report_login_warnings(job, &subject, &response);
     Ok(())
 }

@@ -7,9 +7,9 @@ use strongroom_kit::{Cx, RequestFields};
 use strongroom_methods::import;
 
 use super::{
-    convert_each_lowercase_name, convert_if_present, report_as_disabled, report_warnings,
+    convert_each_lowercase_name, convert_if_present, report_as_disabled, report_login_warnings,
     settings::{
-        copy_flag, copy_metadata_choice, drop_rotation_settings, parse_with_token_settings,
+        copy_alias_metadata_selection, copy_flag, drop_rotation_settings, parse_with_token_settings,
     },
 };
 use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
@@ -29,8 +29,8 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
     // This field has no effect in the source either.
     config.ignore(&["google_certs_endpoint"]);
     config.copy_nonzero(&["gce_alias", "iam_alias"]);
-    copy_metadata_choice(&mut config, "gce")?;
-    copy_metadata_choice(&mut config, "iam")?;
+    copy_alias_metadata_selection(&mut config, "gce")?;
+    copy_alias_metadata_selection(&mut config, "iam")?;
 
     if let Some(mut key) = config.take_optional::<Map<String, Value>>("credentials")? {
         // The source stores only some fields of the key file.
@@ -96,6 +96,6 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
     let response = job.run_in_engine_uncached(async |cx: Cx<'_>| {
         import::gcp_role(cx, name, &fields, role_id).await
     })?;
-    report_warnings(job, &subject, &response);
+    report_login_warnings(job, &subject, &response);
     Ok(())
 }

@@ -7,9 +7,9 @@ use super::{convert_each_lowercase_name, report_as_disabled, settings::parse_wit
 use crate::{ImportError, job::MountJob, source::json_record::JsonRecord};
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
-    let mut has_mappings = true;
+    let mut all_mappings_imported = true;
     for kind in ["teams", "users"] {
-        has_mappings &=
+        all_mappings_imported &=
             convert_each_lowercase_name(job, &format!("struct/map/{kind}/"), |name, json| {
                 let mut mapping = JsonRecord::parse(json)?;
                 let key: String = mapping.take("key")?;
@@ -27,7 +27,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     }
 
     // A mapping that was not imported may have had a policy that denies access.
-    if !has_mappings {
+    if !all_mappings_imported {
         report_as_disabled(job, "config");
         return Ok(());
     }

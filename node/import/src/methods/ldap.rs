@@ -17,13 +17,13 @@ use crate::{
 const UNRESOLVABLE_URL: &str = "ldaps://not-imported.invalid";
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
-    let has_groups = job.convert_each("group/", |name, json| {
+    let all_groups_imported = job.convert_each("group/", |name, json| {
         let mut group = JsonRecord::parse(json)?;
         let policies: Vec<String> = group.take("Policies")?;
         group.finish()?;
         job.run_in_engine_uncached(async |cx: Cx<'_>| import::ldap_group(cx, name, policies))
     })?;
-    let has_users = job.convert_each("user/", |name, json| {
+    let all_users_imported = job.convert_each("user/", |name, json| {
         let mut user = JsonRecord::parse(json)?;
         let groups: Vec<String> = user.take("Groups")?;
         let policies: Vec<String> = user.take("Policies")?;
@@ -32,7 +32,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     })?;
 
     // A mapping that was not imported may have had a policy that denies access.
-    if !(has_groups && has_users) {
+    if !(all_groups_imported && all_users_imported) {
         report_as_disabled(job, "config");
     } else if convert_if_present(job, "config", |json| convert_config(job, json))? {
         return Ok(());

@@ -82,7 +82,7 @@ fn report_as_disabled(job: &MountJob<'_, '_>, prefix: &str) {
 }
 
 /// Reports those of the endpoint's warnings about a role that say that logins fail.
-fn report_warnings(job: &MountJob<'_, '_>, subject: &str, response: &Response) {
+fn report_login_warnings(job: &MountJob<'_, '_>, subject: &str, response: &Response) {
     for warning in &response.warnings {
         if warning.contains("rejects every login") {
             job.add_finding(FindingEffect::Disabled, subject, warning.as_str());

@@ -62,11 +62,11 @@ pub(super) fn parse_with_token_settings(
 
     let mut object = JsonRecord::from(stored);
     for field in used_deprecated_fields {
-        let entry = format!("token_{field}={field}");
+        let mapping = format!("token_{field}={field}");
         if matches!(field, "max_ttl" | "period" | "ttl") {
-            object.copy_durations(&[entry.as_str()])?;
+            object.copy_durations(&[mapping.as_str()])?;
         } else {
-            object.copy(&[entry.as_str()]);
+            object.copy(&[mapping.as_str()]);
         }
     }
     object.copy_token_settings()?;
@@ -98,7 +98,7 @@ pub(super) fn drop_rotation_settings(
 }
 
 /// Moves the selection of alias metadata fields of `aws` and `gcp` to the request. `null` selects the default fields, and an empty list selects none.
-pub(super) fn copy_metadata_choice(
+pub(super) fn copy_alias_metadata_selection(
     config: &mut JsonRecord,
     kind: &str,
 ) -> Result<(), ConversionError> {
@@ -112,10 +112,10 @@ pub(super) fn copy_metadata_choice(
 /// Moves a flag to the request. `mapping` is `"field"` or `"Stored=field"`. `default` is its value in the records of old versions, which did not store it.
 pub(super) fn copy_flag(
     object: &mut JsonRecord,
-    entry: &str,
+    mapping: &str,
     default: bool,
 ) -> Result<(), ConversionError> {
-    let (name, field) = entry.split_once('=').unwrap_or((entry, entry));
+    let (name, field) = mapping.split_once('=').unwrap_or((mapping, mapping));
     let flag = object.take_optional::<bool>(name)?.unwrap_or(default);
     object.set(field, flag);
     Ok(())

@@ -56,7 +56,7 @@ impl EncryptedSourceSnapshot {
     /// Reads `file` to its end. `progress` gets the number of bytes read so far.
     pub fn read(file: &mut dyn Read, progress: &mut dyn FnMut(u64)) -> Result<Self, ImportError> {
         let archive = archive::read(file, progress)?;
-        archive.state.require_supported()?;
+        archive.state.require_no_seal_wrap()?;
         let config = archive.state.get(SEAL_CONFIG_PATH)?;
         let seal = SourceSeal::parse(&config.ok_or_else(|| missing_record(SEAL_CONFIG_PATH))?)?;
         let stored_keys = archive.state.get(STORED_KEYS_PATH)?;
@@ -98,7 +98,7 @@ impl EncryptedSourceSnapshot {
 
         let mut entries = state.entries;
         let total_entries = entries.len();
-        let mut findings = namespaces::remove_sealed(&mut entries, &barrier)?;
+        let mut findings = namespaces::remove_own_seal_namespaces(&mut entries, &barrier)?;
         // Identify the version first, because an unsupported one is the likely cause of records that do not decrypt.
         let version = version::identify(&entries, &barrier)?;
         require_readable(&entries, &barrier)?;

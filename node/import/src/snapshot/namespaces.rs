@@ -31,16 +31,17 @@ fn declared_namespace_uuid(path: &str) -> Option<&str> {
 }
 
 /// Removes the namespaces that have their own seal, and their descendants, from `entries`. Returns a finding for each outermost one.
-pub(super) fn remove_sealed(
+pub(super) fn remove_own_seal_namespaces(
     entries: &mut Vec<SpoolIndexEntry>,
     barrier: &SourceBarrier,
 ) -> Result<Vec<ImportFinding>, ImportError> {
-    let sealed_uuids = sealed_namespace_uuids(entries);
+    let own_seal_uuids = own_seal_namespace_uuids(entries);
     let is_inside = |path: &str| {
-        split_namespace_uuid(path).is_some_and(|(uuid, _)| sealed_uuids.contains(uuid))
+        split_namespace_uuid(path).is_some_and(|(uuid, _)| own_seal_uuids.contains(uuid))
     };
-    let is_declaration =
-        |path: &str| declared_namespace_uuid(path).is_some_and(|uuid| sealed_uuids.contains(uuid));
+    let is_declaration = |path: &str| {
+        declared_namespace_uuid(path).is_some_and(|uuid| own_seal_uuids.contains(uuid))
+    };
 
     let mut findings = Vec::new();
     for SpoolIndexEntry { path, location, .. } in entries.iter() {
@@ -63,23 +64,23 @@ pub(super) fn remove_sealed(
 }
 
 /// The UUIDs of the namespaces with a keyring, and of their descendants.
-fn sealed_namespace_uuids(entries: &[SpoolIndexEntry]) -> HashSet<String> {
-    let mut pending = Vec::new();
+fn own_seal_namespace_uuids(entries: &[SpoolIndexEntry]) -> HashSet<String> {
+    let mut unvisited = Vec::new();
     let mut children: HashMap<&str, Vec<&str>> = HashMap::new();
     for entry in entries {
         match (
             split_namespace_uuid(&entry.path),
             declared_namespace_uuid(&entry.path),
         ) {
-            (Some((uuid, KEYRING_PATH)), _) => pending.push(uuid),
+            (Some((uuid, KEYRING_PATH)), _) => unvisited.push(uuid),
             (Some((uuid, _)), Some(child)) => children.entry(uuid).or_default().push(child),
             _ => {}
         }
     }
-    let mut sealed = HashSet::new();
-    while let Some(uuid) = pending.pop() {
-        sealed.insert(uuid.to_owned());
-        pending.extend(children.remove(uuid).unwrap_or_default());
+    let mut own_seal_uuids = HashSet::new();
+    while let Some(uuid) = unvisited.pop() {
+        own_seal_uuids.insert(uuid.to_owned());
+        unvisited.extend(children.remove(uuid).unwrap_or_default());
     }
-    sealed
+    own_seal_uuids
 }

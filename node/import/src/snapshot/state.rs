@@ -54,7 +54,7 @@ impl SpooledState {
     }
 
     /// Fails if there are seal-wrapped records, which the import cannot decrypt.
-    pub(super) fn require_supported(&self) -> Result<(), ImportError> {
+    pub(super) fn require_no_seal_wrap(&self) -> Result<(), ImportError> {
         let entries = self.entries.iter();
         if let Some(wrapped) = summarize_paths(entries.filter(|entry| entry.is_seal_wrapped)) {
             return Err(ImportError::Unsupported(format!(

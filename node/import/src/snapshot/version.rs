@@ -45,12 +45,13 @@ pub(super) fn identify(
         )));
     };
 
-    let installed = barrier.read(&entry.path, entry.location)?;
-    let installed: SourceVersionRecord = serde_json::from_slice(&installed).unwrap_or_default();
+    let version_record = barrier.read(&entry.path, entry.location)?;
+    let version_record: SourceVersionRecord =
+        serde_json::from_slice(&version_record).unwrap_or_default();
     let mut paths = entries.iter().map(|entry| &*entry.path);
     // OpenBao 2.0 has Vault's layout. It was built in 2024, before any Vault 2.
     let is_openbao = paths.any(|path| path == "core/root-key" || path.starts_with("core/mounts/"))
-        || (major == 2 && installed.build_date.starts_with("2024-"));
+        || (major == 2 && version_record.build_date.starts_with("2024-"));
     let (product, name, oldest, newest) = if is_openbao {
         (SourceProduct::OpenBao, "OpenBao", (2, 0), (2, 7))
     } else {

@@ -82,7 +82,7 @@ pub struct SourceSnapshot {
     pub(crate) unreadable_count: u64,
     /// Sorted by path.
     records: Vec<SourceRecord>,
-    values: Box<dyn SourceValueReader>,
+    value_reader: Box<dyn SourceValueReader>,
     /// The number of records that are no longer [`ConversionStatus::Pending`].
     processed_count: Cell<usize>,
 }
@@ -102,7 +102,7 @@ impl SourceSnapshot {
             findings: Vec::new(),
             unreadable_count: 0,
             records,
-            values,
+            value_reader: values,
             processed_count: Cell::new(0),
         }
     }
@@ -141,7 +141,7 @@ impl SourceSnapshot {
     }
 
     fn read(&self, record: &SourceRecord) -> Result<ZeroizingVec, ImportError> {
-        self.values.read(&record.path, record.location)
+        self.value_reader.read(&record.path, record.location)
     }
 
     /// Advances `record` to `status`, unless it already has a later status.

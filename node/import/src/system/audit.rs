@@ -6,7 +6,7 @@ use serde::Deserialize;
 use strongroom_api::import::settings::{MAX_AUDIT_DEVICES, MAX_AUDITED_HEADERS, audit_device};
 use strongroom_kit::{Failure, Secret, random};
 
-use super::{into_fatal_error, mark_orphans, mount_tables};
+use super::{into_fatal_error, mark_unknown_folders, mount_tables};
 use crate::{
     FindingEffect, ImportError, ImportItem, SourceProduct,
     error::ConversionError,
@@ -99,7 +99,7 @@ fn convert_devices(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     }
 
     // The salts of disabled devices.
-    mark_orphans(
+    mark_unknown_folders(
         job.context,
         "audit/",
         |folder_name| uuids.contains(folder_name),

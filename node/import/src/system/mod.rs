@@ -88,7 +88,7 @@ fn into_fatal_error(path: &str, cause: ConversionError) -> ImportError {
 }
 
 /// Marks the records in each folder directly below `prefix` for whose name `is_known` is false.
-fn mark_orphans(
+fn mark_unknown_folders(
     context: &ConversionContext<'_>,
     prefix: &str,
     is_known: impl Fn(&str) -> bool,

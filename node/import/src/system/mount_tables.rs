@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use serde_json::{Map, Value};
 use strongroom_api::{import::layout, mounts::Mount};
 
-use super::{into_fatal_error, mark_orphans, mount_entry::SourceMountEntry};
+use super::{into_fatal_error, mark_unknown_folders, mount_entry::SourceMountEntry};
 use crate::{
     FindingEffect, ImportError, SourceProduct,
     error::ConversionError,
@@ -94,7 +94,7 @@ pub(super) fn read(
         // Folders without a mount hold records that a mount wrote while it was being removed.
         for table in ["logical/", "auth/"] {
             let prefix = [namespace.folder.as_str(), table].concat();
-            mark_orphans(
+            mark_unknown_folders(
                 context,
                 &prefix,
                 |uuid| uuids.contains(uuid),

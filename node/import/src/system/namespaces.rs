@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 use strongroom_api::{import::layout, namespaces::Namespace};
 use strongroom_kit::{Secret, fields::StringMap};
 
-use super::{into_fatal_error, mark_orphans};
+use super::{into_fatal_error, mark_unknown_folders};
 use crate::{
     FindingEffect, ImportError, SourceProduct,
     error::ConversionError,
@@ -39,7 +39,7 @@ pub(super) fn read(context: &ConversionContext<'_>) -> Result<Vec<SourceNamespac
     let mut used_ids = HashSet::new();
     let mut namespaces = vec![root];
     // Folders without an imported namespace are left over from deleted namespaces, unless a namespace was left out.
-    let mut orphan_status = ConversionStatus::Unneeded;
+    let mut unknown_folder_status = ConversionStatus::Unneeded;
 
     // A breadth-first traversal, with `namespaces` as the queue.
     let mut next_index = 0;
@@ -68,7 +68,7 @@ pub(super) fn read(context: &ConversionContext<'_>) -> Result<Vec<SourceNamespac
                          {reason}"
                     );
                     context.add_finding(FindingEffect::NotImported, "sys/", &entry.path, reason);
-                    orphan_status = ConversionStatus::Reported;
+                    unknown_folder_status = ConversionStatus::Reported;
                     ConversionStatus::Reported
                 }
                 Err(ConversionError::Fatal(error)) => return Err(error),
@@ -83,11 +83,11 @@ pub(super) fn read(context: &ConversionContext<'_>) -> Result<Vec<SourceNamespac
     let uuids: HashSet<_> = folders
         .filter_map(|candidate| candidate.strip_prefix(NAMESPACE_DATA_PREFIX))
         .collect();
-    mark_orphans(
+    mark_unknown_folders(
         context,
         NAMESPACE_DATA_PREFIX,
         |uuid| uuids.contains(uuid),
-        orphan_status,
+        unknown_folder_status,
     );
     Ok(namespaces)
 }

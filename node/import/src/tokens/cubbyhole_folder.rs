@@ -25,7 +25,7 @@ pub(super) fn hashed_folder(mount: &SourceMount, salted_id: &str) -> String {
 pub(super) fn apply_wrap_info(
     converter: &TokenConverter<'_, '_>,
     namespace: &SourceNamespace,
-    name: &str,
+    salted_id: &str,
     cubbyhole_id: &str,
     entry: &mut TokenEntry,
 ) -> Result<(), ConversionError> {
@@ -33,7 +33,7 @@ pub(super) fn apply_wrap_info(
         return Ok(());
     };
     let folder = match cubbyhole_id {
-        "" => hashed_folder(mount, name),
+        "" => hashed_folder(mount, salted_id),
         id => id.to_owned(),
     };
     let records = converter.context.source.folder(&mount.folder);

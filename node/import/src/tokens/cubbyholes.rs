@@ -26,7 +26,8 @@ pub(super) fn convert(
         .tokens
         .iter()
         .map(|token| token.links.cubbyhole_id.as_str());
-    let by_id: HashMap<&str, usize> = ids.zip(0..).filter(|(id, _)| !id.is_empty()).collect();
+    let token_index_by_cubbyhole_id: HashMap<&str, usize> =
+        ids.zip(0..).filter(|(id, _)| !id.is_empty()).collect();
 
     for namespace in converter.namespaces {
         let Some(mount) = namespace.built_in_mount("cubbyhole") else {
@@ -34,17 +35,18 @@ pub(super) fn convert(
         };
         let records = converter.context.source.folder(&mount.folder);
         // Computed only if a folder is not a `cubbyhole_id`.
-        let mut by_hash = None;
+        let mut token_index_by_hashed_folder = None;
         for name in records.names("") {
             let Some((folder, path)) = name.split_once('/') else {
                 continue;
             };
-            let mut owner = by_id.get(folder).copied();
+            let mut owner = token_index_by_cubbyhole_id.get(folder).copied();
             if owner.is_none() {
-                if by_hash.is_none() {
-                    by_hash = Some(hashed_folders(converter, tree, namespace, mount)?);
+                if token_index_by_hashed_folder.is_none() {
+                    token_index_by_hashed_folder =
+                        Some(hashed_folders(converter, tree, namespace, mount)?);
                 }
-                owner = by_hash
+                owner = token_index_by_hashed_folder
                     .as_ref()
                     .and_then(|folders| folders.get(folder).copied());
             }
@@ -86,7 +88,7 @@ fn hashed_folders(
         if !token.links.cubbyhole_id.is_empty() {
             continue;
         }
-        folders.insert(hashed_folder(mount, token.name), index);
+        folders.insert(hashed_folder(mount, token.salted_id), index);
         // In a namespace other than its own, a token's ID is salted with that namespace's salt.
         if let Some(key) = &key
             && token.namespace.id != namespace.id

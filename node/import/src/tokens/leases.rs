@@ -46,7 +46,7 @@ enum TokenBinding {
 struct LeaseConverter<'l, 'j, 'a> {
     token_converter: &'l TokenConverter<'j, 'a>,
     tree: &'l SourceTokenTree<'l>,
-    changes: &'l mut AggregatedFindings,
+    findings: &'l mut AggregatedFindings,
     /// Read on first use.
     owner_index: Option<LeaseOwnerIndex>,
 }
@@ -55,12 +55,12 @@ struct LeaseConverter<'l, 'j, 'a> {
 pub(super) fn convert(
     token_converter: &TokenConverter<'_, '_>,
     tree: &SourceTokenTree<'_>,
-    changes: &mut AggregatedFindings,
+    findings: &mut AggregatedFindings,
 ) -> Result<(), ImportError> {
     let mut leases = LeaseConverter {
         token_converter,
         tree,
-        changes,
+        findings,
         owner_index: None,
     };
 
@@ -114,12 +114,12 @@ impl LeaseConverter<'_, '_, '_> {
         }
 
         let mut secret = stored.take_object("secret")?;
-        let (system, internal) =
+        let (external_system, internal) =
             self.convert_internal_data(mount, secret.take_object("internal_data")?)?;
         let mut lease = ImportedLease {
             id,
             mount: mount.target.uuid.clone(),
-            system,
+            system: external_system,
             token: None,
             issued_ms: stored.take_unix_ms("issue_time")?,
             expires_ms: stored.take_unix_ms("expire_time")?,
@@ -146,7 +146,7 @@ impl LeaseConverter<'_, '_, '_> {
             lease.ended_ms = Some(now_ms);
             let reason = "they have expired or lost their token; their credentials are revoked \
                           when the import is activated";
-            self.changes.add(&mount.target.path, "leases", reason);
+            self.findings.add(&mount.target.path, "leases", reason);
         }
 
         self.token_converter
@@ -177,7 +177,7 @@ impl LeaseConverter<'_, '_, '_> {
             },
         };
 
-        let (owner, is_token_skipped) = match owner.map(|token_index| self.tree.status(token_index))
+        let (owner, lacks_own_token) = match owner.map(|token_index| self.tree.status(token_index))
         {
             None | Some(TokenImportStatus::Imported { .. }) => (owner, is_batch),
             Some(TokenImportStatus::Skipped {
@@ -190,11 +190,11 @@ impl LeaseConverter<'_, '_, '_> {
         let owner = owner.and_then(|token_index| self.tree.tokens.get(token_index));
         lease.token = owner.map(|token| token.links.id.clone());
         // A renewal could extend the lease beyond the lifetime of its token.
-        if is_token_skipped && lease.renewable {
+        if lacks_own_token && lease.renewable {
             lease.renewable = false;
             let reason = "their token is a batch token or is not imported; they stay valid until \
                           they expire, but cannot be renewed";
-            self.changes.add(&mount.target.path, "leases", reason);
+            self.findings.add(&mount.target.path, "leases", reason);
         }
         Ok(TokenBinding::Valid)
     }
@@ -209,7 +209,7 @@ impl LeaseConverter<'_, '_, '_> {
     }
 
     fn read_owner_index(&self) -> Result<LeaseOwnerIndex, ImportError> {
-        let names = self.tree.tokens.iter().map(|token| token.name);
+        let names = self.tree.tokens.iter().map(|token| token.salted_id);
         let by_name: HashMap<&str, usize> = names.zip(0..).collect();
         let mut index = LeaseOwnerIndex::new();
         for namespace in self.token_converter.namespaces {
@@ -236,25 +236,25 @@ impl LeaseConverter<'_, '_, '_> {
         mut data: JsonRecord,
     ) -> Result<(String, Map<String, Value>), ConversionError> {
         let mut internal = Map::new();
-        let mut system = SINGLE_SYSTEM_NAME.to_owned();
+        let mut external_system = SINGLE_SYSTEM_NAME.to_owned();
         match mount.target.kind.as_str() {
             "database" => {
                 let role = take_required(&mut data, "role")?;
-                system = data.take("db_name")?;
-                if system.is_empty() {
+                external_system = data.take("db_name")?;
+                if external_system.is_empty() {
                     // Early versions stored `db_name` only in the role.
                     let records = self.token_converter.context.source.folder(&mount.folder);
                     let stored = records.get(&format!("role/{role}"))?;
                     let stored =
                         stored.ok_or_else(|| ConversionError::skipped("its role is gone"))?;
-                    system = take_required(&mut JsonRecord::parse(&stored)?, "db_name")?;
+                    external_system = take_required(&mut JsonRecord::parse(&stored)?, "db_name")?;
                 }
 
                 let statements: Vec<String> = data.take("revocation_statements")?;
                 let username = take_required(&mut data, "username")?;
                 internal.insert("username".to_owned(), username.into());
                 internal.insert("role".to_owned(), role.into());
-                internal.insert("db_name".to_owned(), system.as_str().into());
+                internal.insert("db_name".to_owned(), external_system.as_str().into());
                 internal.insert("revocation_statements".to_owned(), statements.into());
             }
             "rabbitmq" => {
@@ -272,7 +272,7 @@ impl LeaseConverter<'_, '_, '_> {
                 ));
             }
         }
-        Ok((system, internal))
+        Ok((external_system, internal))
     }
 }
 

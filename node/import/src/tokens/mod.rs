@@ -47,7 +47,7 @@ struct TokenConverter<'j, 'a> {
 struct SourceToken<'j> {
     namespace: &'j SourceNamespace,
     /// The name of its record: a salted hash of its ID.
-    name: &'j str,
+    salted_id: &'j str,
     links: SourceTokenLinks,
     /// The token's entry is dropped here, and read again when the token is sent.
     validity: SourceTokenValidity<()>,
@@ -115,14 +115,14 @@ pub(crate) fn convert(
 
     let tokens = converter.read_tokens()?;
     let tree = SourceTokenTree::new(&tokens);
-    let mut changes = AggregatedFindings::default();
+    let mut findings = AggregatedFindings::default();
     for (index, token) in tokens.iter().enumerate() {
-        converter.send_token(&tree, index, token, &mut changes)?;
+        converter.send_token(&tree, index, token, &mut findings)?;
     }
     cubbyholes::convert(&converter, &tree)?;
-    leases::convert(&converter, &tree, &mut changes)?;
+    leases::convert(&converter, &tree, &mut findings)?;
 
-    changes.report(context);
+    findings.report(context);
     context.add_finding(
         FindingEffect::Changed,
         "auth/token/",
@@ -170,7 +170,7 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
                 match entry::read(self, namespace, name) {
                     Ok((links, validity)) => tokens.push(SourceToken {
                         namespace,
-                        name,
+                        salted_id: name,
                         links,
                         validity: validity.without_entry(),
                     }),
@@ -249,7 +249,7 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
         tree: &SourceTokenTree<'_>,
         index: usize,
         token: &SourceToken<'_>,
-        changes: &mut AggregatedFindings,
+        findings: &mut AggregatedFindings,
     ) -> Result<(), ImportError> {
         let namespace = token.namespace;
         let links = &token.links;
@@ -266,8 +266,8 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
                 ConversionStatus::Reported
             }
             TokenImportStatus::Imported { .. } => {
-                let valid = match entry::read(self, namespace, token.name) {
-                    Ok((_, SourceTokenValidity::Valid(valid))) => valid,
+                let valid_token = match entry::read(self, namespace, token.salted_id) {
+                    Ok((_, SourceTokenValidity::Valid(valid_token))) => valid_token,
                     Err(ConversionError::Fatal(error)) => return Err(error),
                     Ok(_) | Err(ConversionError::Skipped(_)) => {
                         let reason = "a token has changed while the snapshot was read";
@@ -275,30 +275,30 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
                     }
                 };
 
-                if let Some(reason) = valid.renewal_difference {
-                    let mount = self.mount_containing(&valid.entry.path);
+                if let Some(reason) = valid_token.renewal_difference {
+                    let mount = self.mount_containing(&valid_token.entry.path);
                     let mount = mount.map_or("auth/token/", |owner| owner.target.path.as_str());
-                    changes.add(mount, "tokens", reason);
+                    findings.add(mount, "tokens", reason);
                 }
                 let parent = tree.parent(index).map(|owner| owner.links.id.clone());
                 if parent.is_none() && !links.parent.reveal().is_empty() {
                     let reason = "their parent is gone and the source still accepts them, so they \
                                   are imported as orphans";
-                    changes.add(&token_mount_path(namespace), "tokens", reason);
+                    findings.add(&token_mount_path(namespace), "tokens", reason);
                 }
 
                 self.send(ImportedCredential::Token(Box::new(ImportedToken {
                     token: links.id.clone(),
                     parent,
                     has_children: tree.has_children(index),
-                    entry: valid.entry,
+                    entry: valid_token.entry,
                 })))?;
                 ConversionStatus::Converted
             }
         };
 
         self.folder(namespace, TOKENS_PREFIX)
-            .mark(token.name, status);
+            .mark(token.salted_id, status);
         self.folder(namespace, LEASES_PREFIX)
             .mark(&links.lease_id, status);
         Ok(())

@@ -136,7 +136,7 @@ impl Chain {
         let mut reader = open_upload(upload)?;
         let size = upload.metadata().map_err(spool_error)?.len();
         let (base, mut previous_sha256) = read_base(&mut reader, disk.create_file(size)?)?;
-        let meta = &base.verified.meta;
+        let meta = &base.verified_archive.meta;
         let cluster = meta.strongroom.cluster_id.replace('-', "");
 
         let mut last: Option<Header> = None;
@@ -315,7 +315,7 @@ impl Chain {
 
         let mut point = self.point;
         point.time = clock::rfc3339(self.time_ms);
-        let mut meta = self.base.verified.meta.clone();
+        let mut meta = self.base.verified_archive.meta.clone();
         meta.id = format!("{}-{}-{}", self.term, point.index, self.time_ms);
         meta.index = point.index;
         meta.term = self.term;

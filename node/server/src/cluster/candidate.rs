@@ -48,9 +48,9 @@ pub struct RestoreCandidate {
     /// The snapshot. A spooled upload is unlinked, so it disappears when the process exits.
     pub file: File,
     /// The file's metadata and checksums, and the count and checksum of its key-value pairs.
-    pub verified: Whole,
+    pub verified_archive: Whole,
     /// The seal configuration, and the wrapped root key, recovery key and keyring, by name.
-    pub(super) core_rows: HashMap<&'static str, Bytes>,
+    pub(super) core_parameters: HashMap<&'static str, Bytes>,
     pub bundle: SealBundle,
     /// The seal keys that the snapshot's values are wrapped with.
     pub(crate) required_keys: SnapshotNeeds,
@@ -84,20 +84,20 @@ impl RestoreCandidate {
                 .into_iter()
                 .map(|name| (core_key(name), name))
                 .collect();
-        let mut core_rows = HashMap::new();
+        let mut core_parameters = HashMap::new();
         let mut collector = Collector::new();
         let copy = file.try_clone().map_err(spool_error)?;
-        let verified = archive::read(copy, |_, row| {
-            collector.add(&row.key, &row.value);
-            if let Some(name) = core_names.get(&row.key) {
-                core_rows.insert(*name, Bytes::from(row.value));
+        let verified = archive::read(copy, |_, pair| {
+            collector.add(&pair.key, &pair.value);
+            if let Some(name) = core_names.get(&pair.key) {
+                core_parameters.insert(*name, Bytes::from(pair.value));
             }
             Ok(())
         })
         .map_err(archive_error)?;
 
-        let core_row = |name: &'static str| {
-            core_rows
+        let core_parameter = |name: &'static str| {
+            core_parameters
                 .get(name)
                 .ok_or_else(|| bad_snapshot(format!("the snapshot contains no {name}")))
         };
@@ -106,13 +106,13 @@ impl RestoreCandidate {
         let bundle = SealBundle::new(
             BundlePosition::default(),
             config,
-            core_row(ROOT_KEY)?,
-            core_row(KEYRING)?,
+            core_parameter(ROOT_KEY)?,
+            core_parameter(KEYRING)?,
         );
         Ok(Self {
             file,
-            verified,
-            core_rows,
+            verified_archive: verified,
+            core_parameters,
             bundle,
             required_keys,
             point_in_time: None,
@@ -126,15 +126,20 @@ impl RestoreCandidate {
     }
 
     /// Like [`RestoreCandidate::wrappings`], but only for the root key, the recovery key and the keyring.
-    pub(crate) fn core_wrappings(&self) -> Vec<Wrapping> {
-        let rows = self.core_rows.values();
-        rows.filter_map(|stored| Wrapping::from_stored(stored))
+    pub(crate) fn core_parameter_wrappings(&self) -> Vec<Wrapping> {
+        let parameters = self.core_parameters.values();
+        parameters
+            .filter_map(|stored| Wrapping::from_stored(stored))
             .collect()
     }
 
     /// Returns the snapshot's seal bundle with its keyring replaced by `keyring`.
     pub(crate) fn bundle_with_keyring(&self, keyring: &[u8]) -> SealBundle {
-        let root_key = self.core_rows.get(ROOT_KEY).cloned().unwrap_or_default();
+        let root_key = self
+            .core_parameters
+            .get(ROOT_KEY)
+            .cloned()
+            .unwrap_or_default();
         SealBundle::new(
             BundlePosition::default(),
             self.bundle.config.clone(),
@@ -144,23 +149,26 @@ impl RestoreCandidate {
     }
 
     /// Rejects a snapshot of format 0 (see [`super::format0`]), which can be recognized only with its keys.
-    pub async fn check_format(&self, hsm: &Hsm) -> Result<(), SnapshotError> {
+    pub async fn reject_if_format0(&self, hsm: &Hsm) -> Result<(), SnapshotError> {
         let keyring = self.bundle.open(hsm).await.map_err(keyring_error)?;
-        super::format0::reject_format0(&self.file, &self.verified.meta, keyring).await
+        super::format0::reject_format0(&self.file, &self.verified_archive.meta, keyring).await
     }
 
     /// Checks that the HSM, with its current keys, decrypts the sealed checksums, and that they match the snapshot.
-    pub async fn check_seal(&self, hsm: &Hsm) -> Result<(), SnapshotError> {
+    pub async fn check_sealed_checksums(&self, hsm: &Hsm) -> Result<(), SnapshotError> {
         if self.point_in_time.is_some() {
             // This node merged it from a base that passed this check and from authenticated change files, unless the restore is forced.
             return Ok(());
         }
 
-        match hsm.unwrap_core(SUMS_PATH, &self.verified.sealed).await {
-            Ok(sums) if *sums.as_ref() == *self.verified.sums => Ok(()),
+        match hsm
+            .unwrap_core(SUMS_PATH, &self.verified_archive.sealed)
+            .await
+        {
+            Ok(sums) if *sums.as_ref() == *self.verified_archive.sums => Ok(()),
             Ok(_) | Err(HsmError::Rejected | HsmError::KeyUnknown { .. }) => {
                 let keys: Vec<String> = self
-                    .verified
+                    .verified_archive
                     .meta
                     .strongroom
                     .seal_keys
@@ -250,7 +258,7 @@ async fn spool_to_disk(
 
     let file = create_unlinked_file(dir).map_err(spool_error)?;
     let mut written = 0;
-    let mut checked_at = 0;
+    let mut written_at_last_check = 0;
     let mut out = tokio::fs::File::from_std(file.try_clone().map_err(spool_error)?);
     loop {
         let frame = match tokio::time::timeout(UPLOAD_IDLE_TIMEOUT, upload.frame()).await {
@@ -274,10 +282,10 @@ async fn spool_to_disk(
             out.write_all(&data).await.map_err(spool_error)?;
             written += data.len() as u64;
         }
-        if written - checked_at >= SPACE_CHECK_INTERVAL_BYTES {
+        if written - written_at_last_check >= SPACE_CHECK_INTERVAL_BYTES {
             out.flush().await.map_err(spool_error)?;
             check_free_space(free_space.clone(), SPACE_CHECK_INTERVAL_BYTES).await?;
-            checked_at = written;
+            written_at_last_check = written;
         }
     }
 

@@ -255,7 +255,7 @@ impl BootstrapNode {
         let recovery_key = SecretBytes::random(RECOVERY_KEY_LEN)
             .map_err(|error| InitError::Failed(format_chain(&error)))?;
         hsm.set_unseal_key(&recovery_key);
-        let key = self.establish_key(hsm).await?;
+        let key = self.establish_seal_key(hsm).await?;
         let seal_config = SealConfig::new(
             ShareConfig {
                 shares: params.shares,
@@ -318,7 +318,7 @@ impl BootstrapNode {
     }
 
     /// Steps 3 and 4: records which HSM key will be used, then makes sure that it exists and works.
-    async fn establish_key(&self, hsm: &Hsm) -> Result<SealKey, InitError> {
+    async fn establish_seal_key(&self, hsm: &Hsm) -> Result<SealKey, InitError> {
         let failed = |error: &dyn std::error::Error| InitError::Failed(format_chain(error));
         let key = core_key(bundle::SEAL_INTENT);
         let recorded = self.raft.state().get(&key).map_err(|e| failed(&e))?;

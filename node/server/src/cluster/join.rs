@@ -204,7 +204,7 @@ pub(crate) async fn fetch_challenge(
     let request = ChallengeRequest {
         server_id: node_id.clone(),
     };
-    let challenge: JoinChallenge = put_bootstrap_step(&target, "challenge", &request).await?;
+    let challenge: JoinChallenge = send_join_request(&target, "challenge", &request).await?;
 
     let seal_config =
         SealConfig::from_json(challenge.seal_config.to_string().as_bytes()).map_err(|error| {
@@ -265,7 +265,7 @@ pub(crate) async fn complete_join(
 
     // Do this before the leader assigns an ID: stores that an interrupted init has left belong to another identity, and would not open afterwards.
     discard_incomplete_init(dir).map_err(|e| failed(&e))?;
-    let grant: JoinGrant = put_bootstrap_step(&target, "answer", &answer).await?;
+    let grant: JoinGrant = send_join_request(&target, "answer", &answer).await?;
     if !join_gate::is_grant_authentic(&secret, &answer.answer, &grant) {
         return Err(JoinError::Failed(format!(
             "the response from {} is not from the leader that issued the challenge",
@@ -362,7 +362,7 @@ async fn try_query_init_state(target: &JoinTarget) -> Option<PeerInitState> {
 }
 
 /// Sends one request of the exchange, and parses the response's `data`. The text of an error response is passed on.
-async fn put_bootstrap_step<Request: serde::Serialize, Response: serde::de::DeserializeOwned>(
+async fn send_join_request<Request: serde::Serialize, Response: serde::de::DeserializeOwned>(
     target: &JoinTarget,
     step: &str,
     body: &Request,

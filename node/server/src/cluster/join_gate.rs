@@ -87,7 +87,7 @@ impl JoinGate {
     }
 
     /// Verifies an answer and consumes its challenge. Returns the secret with which to sign the grant.
-    pub(crate) fn verify(
+    pub(crate) fn verify_answer(
         &self,
         term: u64,
         request: &JoinAnswerRequest,
@@ -106,16 +106,16 @@ struct IssuedChallenges {
     /// Ordered from oldest to newest.
     secrets: Vec<Arc<ChallengeSecret>>,
     /// The number of the latest challenge.
-    last_number: u64,
+    last_challenge_number: u64,
     /// The latest join of each node name.
-    joined: HashMap<String, RecentJoin>,
+    recent_joins: HashMap<String, RecentJoin>,
 }
 
 /// A join, which invalidates the earlier challenges for its node name.
 struct RecentJoin {
     joined_at: Instant,
     /// The number of the latest challenge at the time of the join.
-    last_invalid_number: u64,
+    last_invalid_challenge: u64,
 }
 
 /// The secret that the challenges of one period share.
@@ -143,11 +143,11 @@ impl IssuedChallenges {
             secret.created_at.elapsed() < SECRET_ISSUE_PERIOD && secret.seal_config == *config
         };
         let secret = self.secrets.last().filter(is_usable)?;
-        self.last_number += 1;
+        self.last_challenge_number += 1;
         let config = serde_json::to_value(config).map_err(|e| JoinError::Failed(e.to_string()));
         Some(config.map(|seal_config| JoinChallenge {
             challenge: secret.wrapped.clone(),
-            nonce: challenge_nonce(&secret.secret, self.last_number, server_id),
+            nonce: challenge_nonce(&secret.secret, self.last_challenge_number, server_id),
             seal_config,
         }))
     }
@@ -183,17 +183,17 @@ impl IssuedChallenges {
             );
         }
 
-        let previous_join = self.joined.get(&request.server_id);
-        if previous_join.is_some_and(|join| number <= join.last_invalid_number) {
+        let previous_join = self.recent_joins.get(&request.server_id);
+        if previous_join.is_some_and(|join| number <= join.last_invalid_challenge) {
             return reject(
                 "a node with this name has joined in the meantime; request a new challenge",
             );
         }
         let join = RecentJoin {
             joined_at: Instant::now(),
-            last_invalid_number: self.last_number,
+            last_invalid_challenge: self.last_challenge_number,
         };
-        self.joined.insert(request.server_id.clone(), join);
+        self.recent_joins.insert(request.server_id.clone(), join);
         Ok(secret)
     }
 
@@ -202,7 +202,7 @@ impl IssuedChallenges {
         self.secrets.retain(|secret| {
             secret.term == term && secret.created_at.elapsed() < SECRET_ACCEPT_PERIOD
         });
-        self.joined
+        self.recent_joins
             .retain(|_, join| join.joined_at.elapsed() < SECRET_ACCEPT_PERIOD);
     }
 }

@@ -21,7 +21,7 @@ pub(crate) async fn open_stores(dir: &Path, identity: &RaftIdentity) -> Result<S
     let dir = dir.to_owned();
     let identity = identity.clone();
     let open = move || {
-        if identity.raft_id == init::FIRST_RAFT_ID && !SealBundle::is_saved(&dir) {
+        if identity.raft_id == init::FIRST_RAFT_ID && !SealBundle::file_exists(&dir) {
             Stores::open(&dir, &identity)
         } else {
             Stores::reopen_or_repair(&dir, &identity)

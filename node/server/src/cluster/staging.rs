@@ -39,7 +39,7 @@ pub(crate) struct RestoreCoordinator {
     /// Held while this node proves that it can decrypt a snapshot's keys.
     pub(crate) proof_lock: tokio::sync::Mutex<()>,
     /// The unseal keys that operators are providing for a snapshot.
-    pub(crate) unseal_keys: SnapshotUnsealKeys,
+    pub(crate) snapshot_unseal_keys: SnapshotUnsealKeys,
 }
 
 /// The two kinds of operation. One of each may run at a time.
@@ -51,7 +51,7 @@ pub(crate) enum RestoreKind {
 }
 
 impl RestoreKind {
-    pub(crate) fn of(options: RestoreOptions) -> Self {
+    pub(crate) fn from_options(options: RestoreOptions) -> Self {
         if options.verify_only {
             Self::Verification
         } else {
@@ -62,7 +62,7 @@ impl RestoreKind {
 
 /// The result of a step that has reached the log.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StepOutcome {
+pub(crate) enum RestoreStepOutcome {
     Applied,
     /// One of the step's conditions does not hold, so it has changed nothing. The data stays staged.
     ConditionFailed,
@@ -127,8 +127,8 @@ pub(crate) async fn stage_and_commit(
     let steps = async {
         stage(raft, id, candidate).await?;
         match commit_staged(raft, id, candidate, keyring, Vec::new(), || Ok(())).await? {
-            StepOutcome::Applied => Ok(()),
-            StepOutcome::ConditionFailed => Err(leadership_lost()),
+            RestoreStepOutcome::Applied => Ok(()),
+            RestoreStepOutcome::ConditionFailed => Err(leadership_lost()),
         }
     };
     run_or_abort(raft, id, steps).await
@@ -162,7 +162,7 @@ pub(crate) async fn stage(
 ) -> Result<(), SnapshotError> {
     propose_step(raft, RestoreStep::Begin { id }, Vec::new(), || Ok(())).await?;
     tracing::info!("staging the rows of the snapshot");
-    if stage_chunks(raft, id, candidate).await? != candidate.verified.rows {
+    if stage_chunks(raft, id, candidate).await? != candidate.verified_archive.rows {
         return Err(unavailable("the spooled snapshot has changed".to_owned()));
     }
     Ok(())
@@ -176,18 +176,18 @@ pub(crate) async fn commit_staged(
     keyring: &[u8],
     conditions: Vec<Op>,
     may_commit: impl Fn() -> Result<(), SnapshotError>,
-) -> Result<StepOutcome, SnapshotError> {
+) -> Result<RestoreStepOutcome, SnapshotError> {
     let step = RestoreStep::Commit {
         id,
-        rows: candidate.verified.rows.rows,
-        checksum: candidate.verified.rows.checksum,
-        puts: candidate.verified.meta.strongroom.puts,
+        rows: candidate.verified_archive.rows.rows,
+        checksum: candidate.verified_archive.rows.checksum,
+        puts: candidate.verified_archive.meta.strongroom.puts,
     };
 
     let mut puts = vec![(KEYRING, Bytes::copy_from_slice(keyring))];
     puts.extend(
         candidate
-            .core_rows
+            .core_parameters
             .iter()
             .filter(|(name, _)| **name != KEYRING)
             .map(|(name, value)| (*name, value.clone())),
@@ -209,8 +209,12 @@ async fn stage_chunks(
     let file = candidate.file.try_clone().map_err(spool_error)?;
     let reader_task = tokio::task::spawn_blocking(move || read_chunks(file, &sender));
     let mut seq = 0;
-    while let Some(rows) = receiver.recv().await {
-        let step = RestoreStep::Chunk { id, seq, rows };
+    while let Some(pairs) = receiver.recv().await {
+        let step = RestoreStep::Chunk {
+            id,
+            seq,
+            rows: pairs,
+        };
         propose_step(raft, step, Vec::new(), || Ok(())).await?;
         seq += 1;
     }
@@ -220,23 +224,23 @@ async fn stage_chunks(
     Ok(verified.map_err(archive_error)?.rows)
 }
 
-type RowChunk = Vec<(Bytes, Bytes)>;
+type PairChunk = Vec<(Bytes, Bytes)>;
 
-fn read_chunks(mut file: File, chunks: &mpsc::Sender<RowChunk>) -> Result<Whole, ArchiveError> {
+fn read_chunks(mut file: File, chunks: &mpsc::Sender<PairChunk>) -> Result<Whole, ArchiveError> {
     file.rewind().map_err(ArchiveError::Caller)?;
     let aborted = || io::Error::other("the restore was aborted");
-    let mut chunk = RowChunk::new();
-    let mut bytes = 0;
-    let verified = archive::read(file, |_, row| {
-        let row_bytes = row.key.len() + row.value.len() + 16;
-        if !chunk.is_empty() && bytes + row_bytes > CHUNK_BYTES {
-            bytes = 0;
+    let mut chunk = PairChunk::new();
+    let mut chunk_bytes = 0;
+    let verified = archive::read(file, |_, pair| {
+        let pair_bytes = pair.key.len() + pair.value.len() + 16;
+        if !chunk.is_empty() && chunk_bytes + pair_bytes > CHUNK_BYTES {
+            chunk_bytes = 0;
             chunks
                 .blocking_send(std::mem::take(&mut chunk))
                 .map_err(|_| aborted())?;
         }
-        bytes += row_bytes;
-        chunk.push((row.key.into(), row.value.into()));
+        chunk_bytes += pair_bytes;
+        chunk.push((pair.key.into(), pair.value.into()));
         Ok(())
     })?;
     if !chunk.is_empty() {
@@ -253,7 +257,7 @@ pub(crate) async fn propose_step(
     step: RestoreStep,
     extra_ops: Vec<Op>,
     may_propose: impl Fn() -> Result<(), SnapshotError>,
-) -> Result<StepOutcome, SnapshotError> {
+) -> Result<RestoreStepOutcome, SnapshotError> {
     let is_commit = matches!(step, RestoreStep::Commit { .. });
     let mut ops = vec![Op::Restore(step)];
     ops.extend(extra_ops);
@@ -266,10 +270,10 @@ pub(crate) async fn propose_step(
     loop {
         may_propose()?;
         match raft.propose(command.clone(), deadline).await {
-            Ok(applied) if applied.is_applied() => return Ok(StepOutcome::Applied),
+            Ok(applied) if applied.is_applied() => return Ok(RestoreStepOutcome::Applied),
             // Operation 0 is the step itself, so a later one is one of the caller's conditions.
             Ok(applied) if matches!(applied.outcome, ApplyOutcome::CheckFailed { op: 1.. }) => {
-                return Ok(StepOutcome::ConditionFailed);
+                return Ok(RestoreStepOutcome::ConditionFailed);
             }
             Ok(_) => return Err(leadership_lost()),
             Err(ProposeError::Busy | ProposeError::NoQuorum) if Instant::now() < deadline => {

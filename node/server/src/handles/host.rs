@@ -17,6 +17,6 @@ pub(crate) struct HostHandle {
 impl HostHandle {
     /// The type of the first seal, as reported to clients.
     pub(crate) fn seal_kind(&self) -> &'static str {
-        self.seals.borrow().first.seal.seal_type()
+        self.seals.borrow().preferred.seal.seal_type()
     }
 }

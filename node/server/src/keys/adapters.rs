@@ -341,7 +341,7 @@ impl BarrierPort {
     }
 
     /// The cluster's count of encrypted values, from which the use of the active key is computed. It is 0 on a DR secondary, whose own count would overstate that use: it includes the values that its primary has encrypted, and more.
-    fn counted_puts(&self) -> u64 {
+    fn cluster_encryption_count(&self) -> u64 {
         if self.dr_role().is_secondary() {
             return 0;
         }
@@ -372,7 +372,7 @@ impl Barrier for BarrierPort {
     }
 
     fn encrypt(&self, path: &str, plaintext: &[u8]) -> Result<Vec<u8>, BarrierError> {
-        let puts = self.counted_puts();
+        let puts = self.cluster_encryption_count();
         let ciphertext = self.inner.encrypt(path, plaintext, puts);
         let ciphertext = ciphertext.map_err(barrier_error)?;
         let encryptions = self.inner.active_key().encryptions(puts);
@@ -392,7 +392,7 @@ impl Barrier for BarrierPort {
     fn status(&self) -> BarrierKeyStatus {
         let active = self.inner.active_key();
         let puts = self.encryption_counter.total();
-        let encryptions = active.encryptions(self.counted_puts());
+        let encryptions = active.encryptions(self.cluster_encryption_count());
         BarrierKeyStatus {
             term: active.term,
             install_time_ms: active.install_time_ms,

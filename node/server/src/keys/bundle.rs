@@ -55,7 +55,7 @@ pub struct SealBundle {
 #[derive(Clone, Copy, Default)]
 pub struct BundlePosition {
     pub index: u64,
-    pub keyring_at: u64,
+    pub keyring_index: u64,
     pub restores: u64,
 }
 
@@ -96,7 +96,7 @@ impl SealBundle {
         Self {
             format: FORMAT,
             index: position.index,
-            keyring_at: position.keyring_at,
+            keyring_at: position.keyring_index,
             restores: position.restores,
             config,
             root_key: BASE64.encode(root_key),
@@ -109,12 +109,12 @@ impl SealBundle {
         let state = match Self::from_state(state) {
             // The keys in the file give access to the cluster port, through which the state is repaired.
             Err(error @ BundleError::State(_)) if state.damage().is_some() => {
-                return Self::load(dir)?.ok_or(error).map(Some);
+                return Self::load_file(dir)?.ok_or(error).map(Some);
             }
             read => read?,
         };
 
-        let file = match (Self::load(dir), &state) {
+        let file = match (Self::load_file(dir), &state) {
             (Err(BundleError::Damaged(reason)), Some(_)) => {
                 tracing::warn!(
                     "{FILE} in the data directory is damaged ({reason}); replacing it with the \
@@ -154,26 +154,31 @@ impl SealBundle {
     }
 
     fn read_from_state(state: &RaftState, restores: u64) -> Result<Option<Self>, BundleError> {
-        let read_row = |name| state.get_at(restores, &core_key(name));
-        let (Some((config_at, config)), Some((root_key_at, root_key)), Some((keyring_at, keyring))) = (
-            read_row(SEAL_CONFIG)?,
-            read_row(ROOT_KEY)?,
-            read_row(KEYRING)?,
-        ) else {
+        let read_parameter = |name| state.get_at(restores, &core_key(name));
+        let (
+            Some((config_index, config)),
+            Some((root_key_index, root_key)),
+            Some((keyring_index, keyring)),
+        ) = (
+            read_parameter(SEAL_CONFIG)?,
+            read_parameter(ROOT_KEY)?,
+            read_parameter(KEYRING)?,
+        )
+        else {
             return Ok(None);
         };
         let parsed = SealConfig::from_json(&config)
             .map_err(|error| BundleError::Damaged(error.to_string()))?;
         let position = BundlePosition {
-            index: config_at.max(root_key_at).max(keyring_at),
-            keyring_at,
+            index: config_index.max(root_key_index).max(keyring_index),
+            keyring_index,
             restores,
         };
         Ok(Some(Self::new(position, parsed, &root_key, &keyring)))
     }
 
     /// Whether `dir` has a `seal.json`. Also `true` if that cannot be determined.
-    pub(crate) fn is_saved(dir: &Path) -> bool {
+    pub(crate) fn file_exists(dir: &Path) -> bool {
         dir.join(FILE).try_exists().unwrap_or(true)
     }
 
@@ -186,7 +191,7 @@ impl SealBundle {
     }
 
     /// Reads the copy in `seal.json`.
-    pub fn load(dir: &Path) -> Result<Option<Self>, BundleError> {
+    pub fn load_file(dir: &Path) -> Result<Option<Self>, BundleError> {
         files::read_if_exists(dir, FILE)?
             .map(|content| Self::parse(&content))
             .transpose()

@@ -29,7 +29,7 @@ pub struct EncryptionCounter {
     /// The values encrypted here that no command has reported, minus those that a command has reported too early: a command cannot distinguish its own values from those of commands that are being built concurrently.
     unreported: AtomicI64,
     /// The count at the last logged warning, divided by [`WARN_INTERVAL`].
-    last_warned_step: AtomicU64,
+    last_warned_interval: AtomicU64,
 }
 
 /// The encryptions that a command in flight reports. If it is dropped without an outcome, they count as unreported again.
@@ -63,7 +63,7 @@ impl EncryptionCounter {
             return;
         };
         let step = encryptions / WARN_INTERVAL;
-        if self.last_warned_step.fetch_max(step, Ordering::Relaxed) < step {
+        if self.last_warned_interval.fetch_max(step, Ordering::Relaxed) < step {
             tracing::warn!("{warning}");
         }
     }

@@ -73,7 +73,7 @@ impl Kms for KmsPort {
             .map_err(|error| KmsError::Internal(format_chain(&error)))?;
         let seal = bundle.ok_or(KmsError::Sealed)?.config;
 
-        let (token, name) = token_and_key_name(key);
+        let (token, name) = token_and_key_label(key);
         let public_key = self.keys.register(
             &token,
             key.pin.reveal(),
@@ -153,7 +153,7 @@ fn token_and_key(
     key: &KmsKey,
     public: &KmsPublicKey,
 ) -> (ManagedKeyToken, (ManagedKeyLabel, ManagedPublicKey)) {
-    let (token, name) = token_and_key_name(key);
+    let (token, name) = token_and_key_label(key);
     let public = ManagedPublicKey {
         key_type: hsm_key_type(public.key_type),
         der: public.der.clone(),
@@ -161,7 +161,7 @@ fn token_and_key(
     (token, (name, public))
 }
 
-fn token_and_key_name(key: &KmsKey) -> (ManagedKeyToken, ManagedKeyLabel) {
+fn token_and_key_label(key: &KmsKey) -> (ManagedKeyToken, ManagedKeyLabel) {
     let token = ManagedKeyToken {
         library: key.library.to_ascii_lowercase(),
         slot: key.slot,

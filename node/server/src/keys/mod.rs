@@ -9,7 +9,7 @@
 pub(crate) mod adapters;
 pub(crate) mod bundle;
 pub(crate) mod cloud;
-pub(crate) mod core_rows;
+pub(crate) mod core_parameters;
 pub(crate) mod encryption_counter;
 pub(crate) mod kms;
 pub(crate) mod replication;
@@ -44,7 +44,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The decrypted keys that a core encrypts with. They are replaced when the cluster rotates them.
 pub(crate) struct NodeKeys {
     pub(crate) barrier: Arc<Barrier>,
-    pub(crate) wrapper: Arc<SealWrapper>,
+    pub(crate) seal_wrapper: Arc<SealWrapper>,
     raft: Raft,
     /// Identifies the keys that `barrier` and `wrapper` use.
     in_use: watch::Sender<KeysInUse>,
@@ -70,7 +70,7 @@ impl NodeKeys {
                 generation: 0,
             }),
             barrier: Arc::new(Barrier::new(keyring)),
-            wrapper: Arc::new(SealWrapper::new(hsm.bound_to(&bundle.config))),
+            seal_wrapper: Arc::new(SealWrapper::new(hsm.bound_to(&bundle.config))),
             raft,
             in_use: watch::Sender::new(in_use),
             refresh_requested: Notify::new(),

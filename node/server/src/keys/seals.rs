@@ -30,7 +30,7 @@ fn build_seal(configured: &SealSettings, config: &ServerConfig) -> hsm::Seal {
 
 pub(crate) fn hsm_config(seal: &HsmSeal, config: &ServerConfig) -> HsmConfig {
     HsmConfig {
-        lib: seal.lib.clone(),
+        lib: seal.module_path.clone(),
         module_parameters: seal.module_parameters.clone(),
         slot: seal.slot,
         token_label: seal.token_label.clone(),

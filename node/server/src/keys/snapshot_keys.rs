@@ -42,7 +42,7 @@ pub(crate) struct ShareProgress {
 
 impl SnapshotUnsealKeys {
     /// Starts accepting the unseal keys of `config`. Shares that were already provided for it are kept.
-    pub(crate) fn request(&self, config: &SealConfig) {
+    pub(crate) fn start_collecting(&self, config: &SealConfig) {
         let mut pending = self.lock_pending();
         let previous = pending.take().filter(|existing| existing.config == *config);
         *pending = Some(SnapshotUnsealAttempt {

@@ -100,7 +100,9 @@ impl RemoteKey for TransitSealKey {
     }
 
     async fn encrypt(&self, plaintext: &[u8]) -> Result<String, HsmError> {
-        let data = self.call("encrypt", encrypt_request(plaintext)).await?;
+        let data = self
+            .call("encrypt", encrypt_request_body(plaintext))
+            .await?;
         Ok(data.ciphertext.ok_or(TransitRequestError::NotTransit)?)
     }
 
@@ -114,7 +116,7 @@ impl RemoteKey for TransitSealKey {
 }
 
 /// Builds the JSON in one allocation, without a JSON value, so that no copy of `plaintext` is left in memory. Base64 needs no escaping.
-fn encrypt_request(plaintext: &[u8]) -> Zeroizing<String> {
+fn encrypt_request_body(plaintext: &[u8]) -> Zeroizing<String> {
     let base64 = Zeroizing::new(BASE64.encode(plaintext));
     Zeroizing::new([r#"{"plaintext":""#, &base64, r#""}"#].concat())
 }
@@ -159,7 +161,7 @@ enum TransitRequestError {
         source: HttpClientError,
     },
     #[error("{address}: {path}: {status}: {}", errors.join("; "))]
-    Refused {
+    Rejected {
         address: String,
         path: String,
         status: StatusCode,
@@ -183,7 +185,7 @@ impl From<TransitRequestError> for HsmError {
 fn decrypt_error(error: TransitRequestError) -> HsmError {
     if matches!(
         error,
-        TransitRequestError::Refused {
+        TransitRequestError::Rejected {
             status: StatusCode::BAD_REQUEST,
             ..
         }
@@ -243,7 +245,7 @@ async fn send(
     if status.is_success() {
         return Ok(parsed);
     }
-    Err(TransitRequestError::Refused {
+    Err(TransitRequestError::Rejected {
         address: address(),
         path: path.to_owned(),
         status,
@@ -310,7 +312,7 @@ mod tests {
     #[test]
     fn the_encrypt_request_is_json_with_the_key_in_base64() {
         let request: serde_json::Value =
-            serde_json::from_str(&encrypt_request(&[0xfb, 0xff])).unwrap();
+            serde_json::from_str(&encrypt_request_body(&[0xfb, 0xff])).unwrap();
         assert_eq!(request, json!({ "plaintext": "+/8=" }));
     }
 
@@ -323,7 +325,7 @@ mod tests {
 
     #[test]
     fn only_status_400_of_a_decryption_is_a_misconfiguration() {
-        let refused = |status| TransitRequestError::Refused {
+        let refused = |status| TransitRequestError::Rejected {
             address: "https://keys.invalid".to_owned(),
             path: "transit/decrypt/seal".to_owned(),
             status,

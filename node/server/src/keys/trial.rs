@@ -18,12 +18,15 @@ pub(crate) enum UnsealTrialError {
 
 /// Returns the reason that this node could not unseal itself now, or `None` if it could.
 pub(crate) async fn unseal_failure_reason(hsm: &Hsm, bundle: &SealBundle) -> Option<String> {
-    let outcome = try_unseal(hsm, bundle).await;
+    let outcome = run_unseal_trial(hsm, bundle).await;
     outcome.err().map(|error| error.to_string())
 }
 
 /// Decrypts the wrapped keys with the seal, as at startup.
-pub(crate) async fn try_unseal(hsm: &Hsm, bundle: &SealBundle) -> Result<(), UnsealTrialError> {
+pub(crate) async fn run_unseal_trial(
+    hsm: &Hsm,
+    bundle: &SealBundle,
+) -> Result<(), UnsealTrialError> {
     let config = &bundle.config;
     if hsm.has_break_glass_key(config) {
         return Err(UnsealTrialError::Inconclusive(

@@ -98,7 +98,7 @@ pub(crate) async fn check_snapshot(
     if was_waiting && options.verify_only {
         shared.set_phase(NodePhase::Uninitialized { reason: None });
     }
-    checks::check_on_empty_node(&shared.prover(), candidate, options).await
+    checks::check_on_uninitialized_node(&shared.prover(), candidate, options).await
 }
 
 /// Creates a new cluster from a snapshot. Like an init, it can be repeated after an interruption at any point.
@@ -136,7 +136,7 @@ async fn create_cluster<T, E>(
     populate: impl AsyncFnOnce(&BootstrapNode) -> Result<(T, SealBundle), E>,
     map_error: impl Fn(InitError) -> E,
 ) -> Result<(T, SealedNode), E> {
-    let creation = ClusterCreationGuard::announce(shared).map_err(&map_error)?;
+    let creation = ClusterCreationGuard::begin(shared).map_err(&map_error)?;
     creation
         .ensure_no_other_cluster(retry_join)
         .await
@@ -173,7 +173,7 @@ struct ClusterCreationGuard<'a> {
 }
 
 impl<'a> ClusterCreationGuard<'a> {
-    fn announce(shared: &'a SharedNodeState) -> Result<Self, InitError> {
+    fn begin(shared: &'a SharedNodeState) -> Result<Self, InitError> {
         let mut random = [0; 16];
         getrandom::fill(&mut random).map_err(|error| InitError::Failed(error.to_string()))?;
         let attempt_id = hex::encode(random);

@@ -38,7 +38,7 @@ use self::{
         wait_for_unseal_keys,
     },
     stage::{DataDirectoryError, FatalError, LifecycleStage, NodeStartError, SealedNode},
-    startup::{announce, local_peer_info, start_unsealed_node},
+    startup::{local_peer_info, publish_peer_info, start_unsealed_node},
 };
 use crate::{
     cluster::{
@@ -60,7 +60,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 pub(crate) const JOIN_RETRY_DELAY: Duration = Duration::from_millis(1500);
 
 /// Runs the node until `stop` is cancelled.
-pub(crate) async fn drive(
+pub(crate) async fn run_lifecycle(
     shared: Arc<SharedNodeState>,
     mut requests: mpsc::Receiver<LifecycleRequest>,
     stop: CancellationToken,
@@ -295,7 +295,7 @@ async fn unseal(
         let reason = if needs_unseal_keys {
             WAITING_FOR_UNSEAL_KEYS
         } else {
-            shared.seals.borrow().first.seal.waiting_message()
+            shared.seals.borrow().preferred.seal.waiting_message()
         };
         shared.set_phase(NodePhase::Sealed {
             config: bundle.config.clone(),
@@ -404,7 +404,10 @@ async fn run_unsealed(
     tokio::spawn(
         background
             .clone()
-            .run_until_cancelled_owned(announce(running.raft.clone(), local_peer_info(shared))),
+            .run_until_cancelled_owned(publish_peer_info(
+                running.raft.clone(),
+                local_peer_info(shared),
+            )),
     );
 
     let outcome = tokio::select! {
@@ -422,7 +425,7 @@ async fn run_unsealed(
             shut_down_raft(&running).await;
             Ok(LifecycleStage::Removed { bundle: Box::new(bundle), reason })
         }
-        () = running.seal_token.cancelled() => {
+        () = running.seal_signal.cancelled() => {
             // The newest bundle that this node has decrypted.
             let bundle = SealBundle::clone(&running.key_store.bundle.load());
             let can_unseal_again = shared.hsm.lock(&bundle.config);

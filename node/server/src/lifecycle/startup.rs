@@ -55,7 +55,7 @@ use crate::{
 };
 
 /// How often this node checks that the membership has its current addresses and version.
-const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
+const PUBLISH_PEER_INFO_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Creates the certificates of the cluster port, and binds its sockets.
 async fn bind_cluster_port(
@@ -133,16 +133,16 @@ pub(super) async fn start_unsealed_node(
         raft,
         hsm: shared.hsm.clone(),
         bundle: ArcSwap::from_pointee(bundle.clone()),
-        identity: tls.identity,
+        tls_identity: tls.identity,
         update_lock: Mutex::default(),
-        are_stale: AtomicBool::new(false),
+        keys_are_stale: AtomicBool::new(false),
     };
     let readiness = Readiness::new(shared.has_joined.load(Ordering::Relaxed));
     let unsealed = Arc::new(UnsealedNode::new(
         &host,
         cluster,
         key_store,
-        &shared.restorer,
+        &shared.restore_coordinator,
         readiness,
     ));
 
@@ -173,14 +173,17 @@ fn spawn_tasks(
         cluster: cluster(),
         key_store: key_store(),
         serving: serving(),
-        restorer: Arc::clone(&shared.restorer),
+        restore_coordinator: Arc::clone(&shared.restore_coordinator),
         core_changed: Arc::clone(&shared.core_changed),
         seal_key_wakeup: Arc::clone(&unsealed.seal_key_rotation.wakeup),
     };
     tasks.spawn("serving", serving::supervise_core(supervisor, keyring));
     tasks.spawn(
         "restore cleanup",
-        restore::clean_up_interrupted_restores(unsealed.raft.clone(), Arc::clone(&shared.restorer)),
+        restore::clean_up_interrupted_restores(
+            unsealed.raft.clone(),
+            Arc::clone(&shared.restore_coordinator),
+        ),
     );
     tasks.spawn("expiration sweep", sweep::sweep(serving()));
     tasks.spawn(
@@ -211,7 +214,7 @@ fn spawn_tasks(
     );
     tasks.spawn(
         "seal recovery",
-        unseal_trial::recover_seals(shared.hsm.clone()),
+        unseal_trial::reopen_unavailable_seals(shared.hsm.clone()),
     );
     if shared.hsm.has_break_glass_key(&bundle.config) {
         let audit = unseal::audit_startup_event(serving(), "sys/unseal/break-glass");
@@ -257,16 +260,16 @@ fn spawn_tasks(
 }
 
 /// Keeps this node's addresses and version current in the membership, by sending them to the leader whenever they differ. Once is not enough, because a leader of an older version drops the fields that it does not know.
-pub(crate) async fn announce(raft: Raft, info: PeerInfo) {
+pub(crate) async fn publish_peer_info(raft: Raft, info: PeerInfo) {
     let (version_sender, version_receiver) = watch::channel(None);
     tokio::join!(
-        announce_loop(&raft, &info, version_receiver),
+        publish_peer_info_loop(&raft, &info, version_receiver),
         readiness::request_promotion(&raft, &version_sender)
     );
 }
 
 /// `version_override` is an upgrade version that replaces the configured one; see [`readiness::request_promotion`].
-async fn announce_loop(
+async fn publish_peer_info_loop(
     raft: &Raft,
     info: &PeerInfo,
     mut version_override: watch::Receiver<Option<String>>,
@@ -279,7 +282,7 @@ async fn announce_loop(
             info.upgrade_version.clone_from(version);
         }
         let delay = match raft.announce(info).await {
-            Ok(()) => ANNOUNCE_INTERVAL,
+            Ok(()) => PUBLISH_PEER_INFO_INTERVAL,
             Err(error) => {
                 let reason = format_chain(&error);
                 if reason != last_reason {
@@ -294,7 +297,7 @@ async fn announce_loop(
         tokio::select! {
             () = tokio::time::sleep(jittered(delay)) => {}
             Ok(()) = version_override.changed() => {}
-            changed = role.changed(), if delay == ANNOUNCE_INTERVAL => if changed.is_err() {
+            changed = role.changed(), if delay == PUBLISH_PEER_INFO_INTERVAL => if changed.is_err() {
                 return;
             },
         }

@@ -45,7 +45,7 @@ pub(crate) struct ClusterCa {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClusterTlsError {
     #[error("generating a cluster certificate failed")]
-    Mint(#[from] rcgen::Error),
+    Generate(#[from] rcgen::Error),
     #[error("the cluster CA in the keyring is not usable")]
     Ca(#[source] rustls::Error),
     #[error("the cluster CA in the keyring cannot verify peers")]
@@ -70,7 +70,7 @@ pub(crate) struct NodeTlsIdentity {
 
 /// The CAs that a node trusts.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct CaState {
+pub(crate) struct TrustedCaState {
     /// Digest of all trusted CAs. Members compare it to learn whether they are at the same step of a rotation.
     pub(crate) digest: String,
     /// Whether a CA rotation is in progress.
@@ -195,7 +195,7 @@ pub(crate) fn issue_certificate(
 
 impl NodeTlsIdentity {
     /// Switches to the CAs of `keyring` if they have changed. Open connections are not affected.
-    pub(crate) fn reload_cas(&self, keyring: &Keyring) -> Result<(), ClusterTlsError> {
+    pub(crate) fn reload_trusted_cas(&self, keyring: &Keyring) -> Result<(), ClusterTlsError> {
         let material = ClusterTlsMaterial::new(keyring, &self.name)?;
         if material.ca_digest != self.current.load().ca_digest {
             self.current.store(Arc::new(material));
@@ -204,9 +204,9 @@ impl NodeTlsIdentity {
         Ok(())
     }
 
-    pub(crate) fn ca_state(&self) -> CaState {
+    pub(crate) fn ca_state(&self) -> TrustedCaState {
         let current = self.current.load();
-        CaState {
+        TrustedCaState {
             digest: current.ca_digest.clone(),
             is_rotating: current.is_rotating,
         }
@@ -399,9 +399,9 @@ mod tests {
         keyring.prepare_ca(&new.certificate, &new.key);
         for still_changing in [true, true, false] {
             // One node is a step ahead of the other.
-            one.identity.reload_cas(&keyring).unwrap();
+            one.identity.reload_trusted_cas(&keyring).unwrap();
             assert!(meet(&one, &other));
-            other.identity.reload_cas(&keyring).unwrap();
+            other.identity.reload_trusted_cas(&keyring).unwrap();
             assert!(meet(&one, &other));
             assert_eq!(one.identity.ca_state(), other.identity.ca_state());
             assert_eq!(one.identity.ca_state().is_rotating, still_changing);

@@ -76,7 +76,7 @@ pub(super) async fn serve<S>(
     stream: S,
     protocol: HttpProtocol,
     accepted: AcceptedConnection,
-    http: Arc<ListenerContext>,
+    listener_context: Arc<ListenerContext>,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -89,11 +89,11 @@ pub(super) async fn serve<S>(
         .keep_alive_interval(Some(Duration::from_secs(60)))
         .max_concurrent_streams(256);
 
-    let activity = ConnectionActivity::new(protocol, http.timeouts);
+    let activity = ConnectionActivity::new(protocol, listener_context.timeouts);
     let stream = ClientStream::new(stream, Arc::clone(&activity));
     let mut shutdown = accepted.shutdown;
     let connection_context = Arc::new(ConnectionContext {
-        listener: Arc::clone(&http),
+        listener: Arc::clone(&listener_context),
         client: accepted.client,
     });
     let monitored_stream = stream.clone();
@@ -122,7 +122,8 @@ pub(super) async fn serve<S>(
 
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection.into_owned());
-    let is_crowded = || http.connections.receiver_count() > (http.crowding_threshold)();
+    let is_crowded =
+        || listener_context.connections.receiver_count() > (listener_context.crowding_threshold)();
     let mut is_closing = false;
     loop {
         tokio::select! {

@@ -222,7 +222,7 @@ impl Forwarder {
             }
             if !has_waited {
                 has_waited = true;
-                self.metrics.held.increment(1);
+                self.metrics.waited_for_leader.increment(1);
             }
             // A timeout only triggers the next check.
             let _ = tokio::time::timeout(remaining.min(RETRY_DELAY), changes.changed()).await;
@@ -380,7 +380,7 @@ struct ForwardMetrics {
     not_sent: Counter,
     unknown: Counter,
     /// Requests that waited because there was no leader.
-    held: Counter,
+    waited_for_leader: Counter,
     in_flight: Gauge,
 }
 
@@ -418,7 +418,7 @@ impl ForwardMetrics {
             completed: outcome("answered"),
             not_sent: outcome("not_sent"),
             unknown: outcome("unknown"),
-            held: counter!("strongroom.forwards_held_total"),
+            waited_for_leader: counter!("strongroom.forwards_held_total"),
             in_flight: gauge!("strongroom.forwards_in_flight"),
         }
     }

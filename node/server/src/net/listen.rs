@@ -144,7 +144,7 @@ pub(crate) async fn serve(
     let acceptor = tls.map(TlsAcceptor::from);
     let proxies = Arc::new(proxies);
     let slots = FairSlotPool::new(MAX_CONNECTIONS, "connections");
-    let http = Arc::new(ListenerContext {
+    let context = Arc::new(ListenerContext {
         service,
         timeouts,
         connections: watch::Sender::new(()),
@@ -160,9 +160,9 @@ pub(crate) async fn serve(
             continue;
         };
 
-        let shutdown = http.connections.subscribe();
+        let shutdown = context.connections.subscribe();
         let acceptor = acceptor.clone();
-        let http = Arc::clone(&http);
+        let context = Arc::clone(&context);
         let stop = stop.clone();
         let slots = slots.clone();
         let proxies = Arc::clone(&proxies);
@@ -179,13 +179,13 @@ pub(crate) async fn serve(
             let serving = Box::pin(async move {
                 match handshake(stream, acceptor).await {
                     Some(MaybeTlsStream::Plain(stream)) => {
-                        serve_http(stream, accepted, http, &stop).await
+                        serve_http(stream, accepted, context, &stop).await
                     }
                     Some(MaybeTlsStream::Tls(stream)) => {
                         accepted.client = accepted
                             .client
                             .with_certificates(client_certificates(&stream));
-                        serve_http(*stream, accepted, http, &stop).await;
+                        serve_http(*stream, accepted, context, &stop).await;
                     }
                     None => {}
                 }
@@ -199,8 +199,8 @@ pub(crate) async fn serve(
 
     // Stop accepting, signal every connection, and wait until all have closed.
     drop(listener);
-    http.connections.send_replace(());
-    http.connections.closed().await;
+    context.connections.send_replace(());
+    context.connections.closed().await;
 }
 
 /// Half of the connections that a listener can have. An authenticated connection is never evicted, so beyond this number idle ones must not keep their slots and descriptors for `http_idle_timeout`.
@@ -214,12 +214,12 @@ fn crowding_threshold() -> usize {
 async fn serve_http<S>(
     stream: S,
     accepted: AcceptedConnection,
-    http: Arc<ListenerContext>,
+    context: Arc<ListenerContext>,
     stop: &CancellationToken,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let Some(stream) = read_preface(stream, http.timeouts.read_header, stop).await else {
+    let Some(stream) = read_preface(stream, context.timeouts.read_header, stop).await else {
         return;
     };
     let protocol = if stream.prefix == HTTP2_PREFACE {
@@ -227,7 +227,7 @@ async fn serve_http<S>(
     } else {
         HttpProtocol::Http1
     };
-    Box::pin(connection::serve(stream, protocol, accepted, http)).await;
+    Box::pin(connection::serve(stream, protocol, accepted, context)).await;
 }
 
 /// Determines the client's address and acquires a slot for it. Returns `None` if the connection must be closed.
@@ -274,7 +274,7 @@ where
     let mut head = Vec::with_capacity(HTTP2_PREFACE.len());
     let has_data = tokio::select! {
         () = stop.cancelled() => false,
-        read = tokio::time::timeout(head_timeout, read_version(&mut stream, &mut head)) => {
+        read = tokio::time::timeout(head_timeout, read_until_http_version_known(&mut stream, &mut head)) => {
             matches!(read, Ok(Ok(())))
         }
     };
@@ -282,7 +282,10 @@ where
 }
 
 /// Reads until `head` is the complete HTTP/2 preface or differs from it.
-async fn read_version(stream: &mut (impl AsyncRead + Unpin), head: &mut Vec<u8>) -> io::Result<()> {
+async fn read_until_http_version_known(
+    stream: &mut (impl AsyncRead + Unpin),
+    head: &mut Vec<u8>,
+) -> io::Result<()> {
     while HTTP2_PREFACE.starts_with(head) && head.len() < HTTP2_PREFACE.len() {
         let missing = (HTTP2_PREFACE.len() - head.len()) as u64;
         if stream.take(missing).read_buf(head).await? == 0 {

@@ -164,7 +164,7 @@ fn add_node_gauges(gauges: &mut GaugeCollector, shared: &SharedNodeState) {
     );
 
     if let Some(unsealed) = &unsealed {
-        let keys_are_stale = &unsealed.key_store.are_stale;
+        let keys_are_stale = &unsealed.key_store.keys_are_stale;
         gauges.add(
             "strongroom.keys_are_old",
             &[],
@@ -187,7 +187,7 @@ fn add_seal_gauges(
     shared: &SharedNodeState,
     unsealed: Option<&UnsealedNode>,
 ) {
-    let has_failed_proof = shared.proof_failure().is_some();
+    let has_failed_proof = shared.seal_proof_failure().is_some();
     gauges.add(
         "strongroom.seal_proof_failed",
         &[],
@@ -477,12 +477,12 @@ fn add_leader_gauges(gauges: &mut GaugeCollector, unsealed: &UnsealedNode) {
         add_autopilot_gauges(gauges, &status, unsealed.raft.status().applied);
     }
 
-    if let Some(counted) = unsealed.usage_counts.usage.load_full() {
-        add_usage_gauges(gauges, &counted);
-        add_tally_gauges(gauges, &counted.gauges, &unsealed.cluster.name);
+    if let Some(usage) = unsealed.usage_counts.usage.load_full() {
+        add_usage_gauges(gauges, &usage);
+        add_tally_gauges(gauges, &usage.gauges, &unsealed.cluster.name);
     }
-    if let Some(census) = unsealed.usage_counts.census.load_full() {
-        add_tally_gauges(gauges, &census.gauges, &unsealed.cluster.name);
+    if let Some(detailed_usage) = unsealed.usage_counts.detailed_usage.load_full() {
+        add_tally_gauges(gauges, &detailed_usage.gauges, &unsealed.cluster.name);
     }
 
     if let Some(core) = unsealed.core() {

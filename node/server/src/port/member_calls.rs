@@ -8,7 +8,7 @@ use crate::{
     net::member_call::{self, MemberCallError, MemberCallHandler},
     replication::{status, takeover},
     restore::key_proof,
-    rotation::{discard, key_report},
+    rotation::{key_report, unreadable_value},
     shared::SharedNodeState,
 };
 
@@ -42,9 +42,9 @@ async fn route(
             })
             .await
         }
-        discard::CALL_NAME => {
+        unreadable_value::CALL_NAME => {
             member_call::handle_json(body, |key| {
-                discard::local_report(&unsealed.raft, &shared.hsm, key)
+                unreadable_value::local_report(&unsealed.raft, &shared.hsm, key)
             })
             .await
         }

@@ -47,7 +47,7 @@ use zeroize::Zeroizing;
 use crate::{
     backup::save::Snapshot,
     cluster::join,
-    keys::{core_rows::CoreRows, trial},
+    keys::{core_parameters::CoreParameters, trial},
     process::{BUILD_DATE, hostname, options::cluster_uuid},
     restore,
     rotation::{
@@ -208,7 +208,7 @@ impl LocalNode for NodePort {
     fn falls_behind(&self) -> bool {
         self.0.unsealed().is_some_and(|unsealed| {
             unsealed.raft.is_falling_behind()
-                || unsealed.key_store.are_stale.load(Ordering::Relaxed)
+                || unsealed.key_store.keys_are_stale.load(Ordering::Relaxed)
         })
     }
 
@@ -350,7 +350,7 @@ impl NodeCluster for NodePort {
         join::validate_node_id(&request.server_id)?;
         let secret = unsealed
             .join_gate
-            .verify(unsealed.raft.role().term, &request)?;
+            .verify_answer(unsealed.raft.role().term, &request)?;
 
         let _admission_guard = unsealed.cluster.admission_lock.try_read().map_err(|_| {
             JoinError::Unavailable(
@@ -360,7 +360,9 @@ impl NodeCluster for NodePort {
         })?;
 
         // The joining node supports the level of its challenge, but perhaps no higher one.
-        let check_level = || match CoreRows::read(&unsealed.raft).and_then(|rows| rows.config()) {
+        let check_level = || match CoreParameters::read(&unsealed.raft)
+            .and_then(|parameters| parameters.config())
+        {
             Ok(config) if config.level() <= secret.feature_level() => Ok(()),
             Ok(_) => Err(JoinError::Unavailable(
                 "the feature level has changed; request a new challenge".to_owned(),
@@ -390,7 +392,7 @@ impl NodeShares for NodePort {
     /// Returns the number of recovery shares and their threshold.
     async fn sharing(&self) -> Result<ShamirConfig, StorageError> {
         let unsealed = self.0.unsealed().ok_or(StoreError::Superseded)?;
-        recovery::sharing(&unsealed.key_store).await
+        recovery::read_share_config(&unsealed.key_store).await
     }
 
     fn new_shares(&self, sharing: ShamirConfig) -> Result<NewShares, StorageError> {
@@ -409,7 +411,7 @@ impl NodeShares for NodePort {
         sharing: ShamirConfig,
     ) -> Result<StoredBatch, StorageError> {
         let unsealed = self.0.unsealed().ok_or(StoreError::Superseded)?;
-        recovery::replacement_batch(&unsealed.key_store, key, sharing).await
+        recovery::recovery_key_replacement_batch(&unsealed.key_store, key, sharing).await
     }
 
     async fn nodes_with_old_unseal_keys(&self, deadline: Instant) -> Vec<String> {
@@ -502,8 +504,12 @@ impl NodeKeyManagement for NodePort {
 
     async fn confirm_unreadable(&self, key: &[u8], deadline: Instant) -> Result<(), ClusterError> {
         let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
-        let confirmed =
-            rotation::discard::confirm_unreadable(&self.0.hsm, &unsealed.cluster, key, deadline);
+        let confirmed = rotation::unreadable_value::confirm_unreadable(
+            &self.0.hsm,
+            &unsealed.cluster,
+            key,
+            deadline,
+        );
         confirmed
             .await
             .map_err(|error| ClusterError::Refused(format_chain(&error)))
@@ -546,7 +552,13 @@ impl NodeLifecycle for NodePort {
     }
 
     fn lacks_unseal_keys(&self) -> bool {
-        unseal::lacks_unseal_keys(&self.0) || self.0.restorer.unseal_keys.progress().is_some()
+        unseal::lacks_unseal_keys(&self.0)
+            || self
+                .0
+                .restore_coordinator
+                .snapshot_unseal_keys
+                .progress()
+                .is_some()
     }
 
     async fn unseal(&self, step: UnsealStep) -> Result<(), UnsealError> {
@@ -694,7 +706,7 @@ impl NodeHealth for NodePort {
     }
 
     fn has_failed_seal_proof(&self) -> bool {
-        self.0.proof_failure().is_some()
+        self.0.seal_proof_failure().is_some()
     }
 
     async fn try_unseal(&self) -> Option<String> {
@@ -749,7 +761,7 @@ impl NodeDiagnostics for NodePort {
     }
 
     fn set_log_level(&self, part: Option<&str>, level: Option<Level>) -> Result<(), ClusterError> {
-        telemetry::levels::set(part, level).map_err(ClusterError::Failed)
+        telemetry::levels::set_level(part, level).map_err(ClusterError::Failed)
     }
 
     fn monitor(

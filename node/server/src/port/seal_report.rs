@@ -17,7 +17,7 @@ use strongroom_seal::{
 use crate::{
     keys::{
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY},
-        core_rows::CoreRows,
+        core_parameters::CoreParameters,
     },
     shared::SharedNodeState,
 };
@@ -51,9 +51,9 @@ pub(super) async fn inventory(
         .active_core()
         .ok_or(StoreError::Superseded)?;
 
-    let rows = CoreRows::read(&unsealed.raft)?;
-    let config = rows.config()?;
-    let stored_header = |name| rows.require(name).map(value_header);
+    let parameters = CoreParameters::read(&unsealed.raft)?;
+    let config = parameters.config()?;
+    let stored_header = |name| parameters.require(name).map(value_header);
 
     let parts = config.parts();
     let keys: Vec<_> = parts

@@ -89,7 +89,7 @@ pub(crate) async fn handle_unseal_step(
     };
     if !is_valid {
         // The shares were also collected for a snapshot's unseal key, whose threshold may be higher. So they are not rejected yet.
-        let snapshot_shares = shared.restorer.unseal_keys.progress();
+        let snapshot_shares = shared.restore_coordinator.snapshot_unseal_keys.progress();
         if snapshot_shares.is_some_and(|progress| progress.provided > 0)
             && !migrate
             && unsealed.is_some()
@@ -175,7 +175,7 @@ async fn handle_snapshot_unseal_step(
     step: &UnsealStep,
 ) -> Option<Result<(), UnsealError>> {
     shared.unsealed()?;
-    let snapshot_keys = &shared.restorer.unseal_keys;
+    let snapshot_keys = &shared.restore_coordinator.snapshot_unseal_keys;
     let progress = match step {
         UnsealStep::Share { migrate: true, .. } => return None,
         UnsealStep::Share { share, .. } => snapshot_keys.add_share(&shared.hsm, share)?,

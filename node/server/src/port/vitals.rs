@@ -15,7 +15,7 @@ pub(crate) fn collect_vitals(shared: &SharedNodeState) -> NodeVitals {
     let before = REGISTRY.oldest_snapshot();
     let latencies = |name: &str| latency_quantiles_ms(name, &now, before.as_ref());
     let sum = |name: &str, labels: &[&str]| {
-        let total_in = |reading: &MetricsSnapshot| counter_total(reading, name, labels);
+        let total_in = |snapshot: &MetricsSnapshot| counter_total(snapshot, name, labels);
         total_in(&now).saturating_sub(before.as_ref().map_or(0, total_in))
     };
     let count = |outcome: &str| sum("strongroom.hsm_calls_total", &[outcome]);
@@ -81,8 +81,8 @@ pub(crate) fn collect_vitals(shared: &SharedNodeState) -> NodeVitals {
 }
 
 /// Sums the counters called `name` whose label values include all of `labels`.
-fn counter_total(reading: &MetricsSnapshot, name: &str, labels: &[&str]) -> u64 {
-    let counters = reading.counters.iter().filter(|(series, _)| {
+fn counter_total(snapshot: &MetricsSnapshot, name: &str, labels: &[&str]) -> u64 {
+    let counters = snapshot.counters.iter().filter(|(series, _)| {
         let has_label =
             |label_value: &&str| series.labels.iter().any(|(_, value)| value == label_value);
         series.name == name && labels.iter().all(has_label)

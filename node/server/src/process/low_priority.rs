@@ -29,7 +29,7 @@ const MAX_NICE: i32 = 19;
 /// A runnable thread that gains no clock tick (10 ms) of CPU time in this period is starved.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// For this many polls, a thread that was starved stays out of `SCHED_IDLE`.
-const RELIEF_POLLS: u32 = 20;
+const POLLS_OUTSIDE_IDLE: u32 = 20;
 
 /// Starts the watchdog, which inherits its priority from the first thread that uses this.
 static WATCHDOG: LazyLock<io::Result<mpsc::Sender<WatchedThread>>> = LazyLock::new(|| {
@@ -153,7 +153,7 @@ impl ThreadCpuSample {
 struct StarvationTracker {
     last_sample: ThreadCpuSample,
     /// Polls until the thread returns to `SCHED_IDLE`; 0 while it is there.
-    relief_polls_left: u32,
+    polls_until_idle: u32,
 }
 
 impl StarvationTracker {
@@ -163,11 +163,11 @@ impl StarvationTracker {
             sample.is_none_or(|current| current.is_runnable && current == self.last_sample);
         self.last_sample = sample.unwrap_or_default();
         if is_starved {
-            self.relief_polls_left = RELIEF_POLLS;
+            self.polls_until_idle = POLLS_OUTSIDE_IDLE;
             return Some(PolicyChange::LeaveIdle);
         }
-        self.relief_polls_left = self.relief_polls_left.checked_sub(1)?;
-        (self.relief_polls_left == 0).then_some(PolicyChange::EnterIdle)
+        self.polls_until_idle = self.polls_until_idle.checked_sub(1)?;
+        (self.polls_until_idle == 0).then_some(PolicyChange::EnterIdle)
     }
 }
 
@@ -184,7 +184,7 @@ mod tests {
             assert_eq!(observe(is_runnable, ticks), None);
         }
         assert_eq!(observe(true, 10), Some(PolicyChange::LeaveIdle));
-        assert!((1..RELIEF_POLLS).all(|_| observe(false, 11).is_none()));
+        assert!((1..POLLS_OUTSIDE_IDLE).all(|_| observe(false, 11).is_none()));
         assert_eq!(observe(false, 11), Some(PolicyChange::EnterIdle));
         assert_eq!(observe(false, 11), None);
         assert_eq!(tracker.observe(None), Some(PolicyChange::LeaveIdle));

@@ -24,7 +24,7 @@ pub(crate) fn listener_settings(
         metrics: listener.metrics_access,
         hides_replication_status: listener.hides_replication_status,
         // The operations that recovery shares authorize on this listener without a token.
-        shares_suffice: listener.unauthenticated_recovery,
+        shares_suffice: listener.unauthenticated_share_access,
         forwarded_for: listener.forwarded_for.clone(),
         limits: limits.clone(),
     }

@@ -22,7 +22,7 @@ use crate::{
     handles::ActiveCore,
     keys::{
         bundle::KEYRING,
-        core_rows::{COMMIT_TIMEOUT, error_text},
+        core_parameters::{COMMIT_TIMEOUT, error_text},
         replication::Upstream,
     },
     rotation,
@@ -109,7 +109,7 @@ impl<'a> Applier<'a> {
         }
         let layers = Layers {
             barrier: &served.keys.barrier,
-            wrapper: &served.keys.wrapper,
+            wrapper: &served.keys.seal_wrapper,
         };
         let has_direct = rows.iter().any(|row| row.form == i32::from(Form::Direct));
         let mut effects = match layers.wrap_all(rows, in_use.seal_key).await {

@@ -23,7 +23,7 @@ use zeroize::Zeroizing;
 use super::wire::{ALPN, Stop};
 use crate::{
     keys::{
-        core_rows::error_text,
+        core_parameters::error_text,
         replication::{Authority, KnownSecondary, ReplicationState, Upstream},
     },
     net::cluster_tls,

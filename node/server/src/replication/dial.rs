@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     handles::{HostHandle, KeyStore},
-    keys::{core_rows::error_text, replication::Upstream},
+    keys::{core_parameters::error_text, replication::Upstream},
     process::options::{cluster_uuid, peer_info},
 };
 

@@ -19,7 +19,7 @@ use super::{
     verdict::{Obstacle, Situation, Step},
     wire::{Point, Purpose},
 };
-use crate::keys::{core_rows::error_text, replication::ReplicationState};
+use crate::keys::{core_parameters::error_text, replication::ReplicationState};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Once the primary has been asked to step aside: its backlog may have taken [`TIMEOUT`] to build up.

@@ -19,7 +19,7 @@ use super::{
     wire::{self, Ack, Down, Hello, Purpose, Stop},
 };
 use crate::{
-    keys::{core_rows::error_text, replication::Upstream},
+    keys::{core_parameters::error_text, replication::Upstream},
     process::jittered,
 };
 

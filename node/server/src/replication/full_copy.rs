@@ -25,11 +25,11 @@ use super::{
 };
 use crate::{
     backup::continuous,
-    cluster::staging::{RestoreKind, RestorePermit, StepOutcome, propose_step},
+    cluster::staging::{RestoreKind, RestorePermit, RestoreStepOutcome, propose_step},
     handles::ActiveCore,
     keys::{
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT},
-        core_rows::{CoreRowChange, CoreRows, error_text},
+        core_parameters::{CoreParameterChange, CoreParameters, error_text},
         replication::{ReplicationState, Upstream},
     },
     rotation::{self, RequiredSeals},
@@ -96,7 +96,7 @@ impl<'c> FullCopy<'c> {
     fn layers(&self) -> Layers<'_> {
         Layers {
             barrier: &self.barrier,
-            wrapper: &self.served.keys.wrapper,
+            wrapper: &self.served.keys.seal_wrapper,
         }
     }
 
@@ -107,7 +107,7 @@ impl<'c> FullCopy<'c> {
         Err("this cluster's seal key was replaced, so the full copy starts again".to_owned())
     }
 
-    async fn step(&self, step: RestoreStep, more: Vec<Op>) -> Result<StepOutcome, String> {
+    async fn step(&self, step: RestoreStep, more: Vec<Op>) -> Result<RestoreStepOutcome, String> {
         let stepped = propose_step(&self.dr.cluster.raft, step, more, || Ok(())).await;
         stepped.map_err(|error| format!("storing a full copy failed: {error}"))
     }
@@ -164,7 +164,7 @@ impl<'c> FullCopy<'c> {
             };
             let mut ops = Box::pin(self.core_parameters(&at)).await?;
             ops.extend(Box::pin(self.local_values()).await?);
-            if self.step(step, ops).await? == StepOutcome::Applied {
+            if self.step(step, ops).await? == RestoreStepOutcome::Applied {
                 tracing::info!(
                     records = self.sum.rows,
                     "the full copy from the DR primary has replaced this cluster's data"
@@ -179,7 +179,7 @@ impl<'c> FullCopy<'c> {
     async fn core_parameters(&self, at: &Point) -> Result<Vec<Op>, String> {
         let dr = self.dr;
         // First: whatever is read later is as old, or the command fails.
-        let rows = CoreRows::read(&dr.cluster.raft).map_err(error_text)?;
+        let rows = CoreParameters::read(&dr.cluster.raft).map_err(error_text)?;
         self.served.keys.catch_up().await.map_err(error_text)?;
         self.check_seal_key()?;
         let is_first = Position::load(&dr.cluster.raft).await?.is_none();
@@ -216,7 +216,7 @@ impl<'c> FullCopy<'c> {
             .await
             .map_err(error_text)?,
         ));
-        let mut ops = rows.ops(CoreRowChange {
+        let mut ops = rows.to_raft_ops(CoreParameterChange {
             checks: vec![SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY, KEYRING],
             puts,
             deletes: Vec::new(),
@@ -230,7 +230,7 @@ impl<'c> FullCopy<'c> {
         let (raft, restores) = (&self.dr.cluster.raft, self.served.restores);
         let old = Layers {
             barrier: &self.served.keys.barrier,
-            wrapper: &self.served.keys.wrapper,
+            wrapper: &self.served.keys.seal_wrapper,
         };
         let mut keys: Vec<Bytes> = Vec::new();
         for path in LOCAL_PATHS

@@ -15,7 +15,7 @@ use strongroom_raft::Raft;
 use super::{position::Position, state::Replication};
 use crate::{
     handles::ActiveCore,
-    keys::core_rows::{COMMIT_TIMEOUT, error_text},
+    keys::core_parameters::{COMMIT_TIMEOUT, error_text},
 };
 
 const PATH: &str = "core/replication/confirmed";

@@ -12,7 +12,7 @@ use super::{
     wire::{self, Ack, Down, Hello, Stop},
 };
 use crate::keys::{
-    core_rows::{COMMIT_TIMEOUT, error_text},
+    core_parameters::{COMMIT_TIMEOUT, error_text},
     replication::{ReplicationState, Upstream},
 };
 

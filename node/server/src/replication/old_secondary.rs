@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use super::{operations::Operation, position, probe::PAUSE, wire::Point};
-use crate::keys::core_rows::error_text;
+use crate::keys::core_parameters::error_text;
 
 /// Half of the time that the secondary waits for the response.
 const CATCH_UP: Duration = Duration::from_millis(1500);

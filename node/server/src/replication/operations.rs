@@ -24,7 +24,7 @@ use super::{
 use crate::{
     handles::ActiveCore,
     keys::{
-        core_rows::error_text,
+        core_parameters::error_text,
         replication::{Authority, KnownSecondary, ReplicationState, Upstream},
     },
     process::options::cluster_uuid,

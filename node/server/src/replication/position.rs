@@ -10,7 +10,7 @@ use strongroom_raft::{KeyPrecondition, Op, Raft};
 use strongroom_seal::barrier::core_key;
 
 use super::wire::Point;
-use crate::keys::{core_rows::error_text, replication::ReplicationState};
+use crate::keys::{core_parameters::error_text, replication::ReplicationState};
 
 const PATH: &str = "core/replication-position";
 /// How many log entries are searched for the last change before a point.

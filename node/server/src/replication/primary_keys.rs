@@ -19,7 +19,7 @@ use crate::{
     handles::KeyStore,
     keys::{
         bundle::RECOVERY_KEY,
-        core_rows::{CoreRowChange, CoreRows, error_text},
+        core_parameters::{CoreParameterChange, CoreParameters, error_text},
         replication::{Authority, ReplicationState},
     },
     rotation,
@@ -47,7 +47,7 @@ pub(super) async fn export(
         .await
         .map_err(error_text)?;
     let state = ReplicationState::of(&keyring).map_err(error_text)?;
-    let rows = CoreRows::read(&key_store.raft).map_err(error_text)?;
+    let rows = CoreParameters::read(&key_store.raft).map_err(error_text)?;
     let config = rows.config().map_err(error_text)?;
     let record = key_store
         .hsm
@@ -169,7 +169,7 @@ impl PrimaryKeys {
     pub(super) async fn recovery_rows(
         &self,
         key_store: &KeyStore,
-        rows: &CoreRows,
+        rows: &CoreParameters,
     ) -> Result<Vec<(&'static str, Vec<u8>)>, String> {
         let config = rows.config().map_err(error_text)?;
         if self.message.shares == 0 || needs_own_shares(&config) {
@@ -207,10 +207,10 @@ impl PrimaryKeys {
 
     /// [`PrimaryKeys::recovery_rows`] as conditional operations.
     pub(super) async fn recovery_ops(&self, key_store: &KeyStore) -> Result<Vec<Op>, String> {
-        let rows = CoreRows::read(&key_store.raft).map_err(error_text)?;
+        let rows = CoreParameters::read(&key_store.raft).map_err(error_text)?;
         let puts = self.recovery_rows(key_store, &rows).await?;
         let checks = puts.iter().map(|(name, _)| *name).collect();
-        Ok(rows.ops(CoreRowChange {
+        Ok(rows.to_raft_ops(CoreParameterChange {
             checks,
             puts,
             deletes: Vec::new(),

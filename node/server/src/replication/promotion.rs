@@ -96,7 +96,7 @@ impl Operation {
         };
         // A full copy may have ended since the request began.
         let served = served(&self.dr.serving)?;
-        rotation::add_term(&served, keyring)?;
+        rotation::add_barrier_key(&served, keyring)?;
         Ok(Vec::new())
     }
 
@@ -140,7 +140,7 @@ impl Operation {
     pub(crate) async fn disable_secondary(&self) -> Result<Vec<String>, ClusterError> {
         self.change(DrMode::Secondary, |state, keyring| {
             *state = ReplicationState::default();
-            rotation::add_term(&self.served, keyring)?;
+            rotation::add_barrier_key(&self.served, keyring)?;
             Ok(Vec::new())
         })
         .await?;

@@ -13,7 +13,7 @@ use super::{credentials::fingerprint, position::Position};
 use crate::{
     backup::{retained::REPLACED, scheduled, state::Snapshots},
     handles::HostHandle,
-    keys::{core_rows::error_text, replication::Upstream},
+    keys::{core_parameters::error_text, replication::Upstream},
     process::files,
 };
 

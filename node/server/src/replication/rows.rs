@@ -14,7 +14,7 @@ use strongroom_seal::{
 };
 
 use super::wire::{Form, Row};
-use crate::{cluster::candidate::is_transient, keys::core_rows::error_text};
+use crate::{cluster::candidate::is_transient, keys::core_parameters::error_text};
 
 /// Values that the HSM is given at a time.
 const AT_ONCE: usize = 16;

@@ -34,7 +34,7 @@ use crate::{
     handles::ActiveCore,
     keys::{
         bundle::{KEYRING, RECOVERY_KEY},
-        core_rows::error_text,
+        core_parameters::error_text,
     },
 };
 
@@ -119,7 +119,7 @@ impl<'s> Sender<'s> {
     fn layers(&self) -> Layers<'_> {
         Layers {
             barrier: &self.served.keys.barrier,
-            wrapper: &self.served.keys.wrapper,
+            wrapper: &self.served.keys.seal_wrapper,
         }
     }
 

@@ -26,7 +26,7 @@ use super::{
     takeover,
     wire::{self, Ack, Down, DownMessage, HEARTBEAT, Hello, Purpose, Stop, Welcome},
 };
-use crate::keys::core_rows::error_text;
+use crate::keys::core_parameters::error_text;
 
 /// For each step before the data flows.
 const STEP: Duration = Duration::from_secs(10);

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     handles::ActiveCore,
     keys::{
-        core_rows::error_text,
+        core_parameters::error_text,
         replication::{Authority, Upstream},
     },
     net::member_call,

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     keys::{
-        core_rows::{COMMIT_TIMEOUT, error_text},
+        core_parameters::{COMMIT_TIMEOUT, error_text},
         replication::Upstream,
     },
     net::member_call,

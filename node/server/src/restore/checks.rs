@@ -38,7 +38,7 @@ pub(crate) struct CheckedRestore {
     /// Preconditions that hold while the cluster's seal configuration and its keyring, which the CA was copied from, are unchanged.
     pub(crate) conditions: Vec<Op>,
     /// Raft IDs of the members at the time of the proof.
-    pub(crate) members: Vec<u64>,
+    pub(crate) proven_members: Vec<u64>,
     pub(crate) report: SnapshotReport,
 }
 
@@ -73,7 +73,7 @@ pub(crate) async fn check_in_cluster(
                 ));
             }
             let rejection = member_proofs::rejection_error(&members);
-            return Err(mention_other_seal(
+            return Err(add_other_seal_hint(
                 &context.prover.host,
                 candidate,
                 force,
@@ -87,13 +87,13 @@ pub(crate) async fn check_in_cluster(
         let is_cluster_key = context
             .key_store
             .hsm
-            .shares_keys_of(&hsm, &candidate.verified.sealed);
+            .shares_keys_of(&hsm, &candidate.verified_archive.sealed);
         let verifier = if is_cluster_key {
             &hsm
         } else {
             &context.key_store.hsm
         };
-        candidate.check_seal(verifier).await?;
+        candidate.check_sealed_checksums(verifier).await?;
     }
 
     // The members prove the keyring that would be committed, not the one in the snapshot.
@@ -107,14 +107,17 @@ pub(crate) async fn check_in_cluster(
     };
     let mut warnings = member_proofs::evaluate_proofs(&members, policy)?;
     warnings.extend(revocation);
-    warnings.extend(key_warning(&candidate.bundle.config, &current_config));
-    warnings.extend(seal_warning(&hsm, &candidate.bundle.config));
+    warnings.extend(seal_key_change_warning(
+        &candidate.bundle.config,
+        &current_config,
+    ));
+    warnings.extend(unavailable_seals_warning(&hsm, &candidate.bundle.config));
 
     Ok(CheckedRestore {
         hsm,
         keyring,
         conditions,
-        members: members.iter().map(|member| member.raft_id).collect(),
+        proven_members: members.iter().map(|member| member.raft_id).collect(),
         report: build_report(candidate, &members, warnings),
     })
 }
@@ -170,7 +173,7 @@ async fn revoke_foreign_secondaries(
 }
 
 /// Requires a node that is in no cluster to prove that it can open the snapshot. Returns a handle that uses the snapshot's seal keys.
-pub(crate) async fn check_on_empty_node(
+pub(crate) async fn check_on_uninitialized_node(
     prover: &KeyProver,
     candidate: &RestoreCandidate,
     options: RestoreOptions,
@@ -189,7 +192,8 @@ pub(crate) async fn check_on_empty_node(
         Err(failures) => {
             let rejection = member_proofs::rejection_error(&local_proof(failures));
             // A restore with data loss needs only the root key, the recovery key and the keyring.
-            let Ok(hsm) = key_proof::prove(prover, bundle, &candidate.core_wrappings()).await
+            let Ok(hsm) =
+                key_proof::prove(prover, bundle, &candidate.core_parameter_wrappings()).await
             else {
                 return Err(rejection);
             };
@@ -213,11 +217,11 @@ pub(crate) async fn check_on_empty_node(
         }
     };
 
-    candidate.check_format(&hsm).await?;
+    candidate.reject_if_format0(&hsm).await?;
     if !options.force {
-        candidate.check_seal(&hsm).await?;
+        candidate.check_sealed_checksums(&hsm).await?;
     }
-    warnings.extend(seal_warning(&hsm, &bundle.config));
+    warnings.extend(unavailable_seals_warning(&hsm, &bundle.config));
     Ok((
         hsm,
         build_report(candidate, &local_proof(Vec::new()), warnings),
@@ -225,7 +229,7 @@ pub(crate) async fn check_on_empty_node(
 }
 
 /// With multiple seals, warns about those that did not open their part of the snapshot's active key.
-fn seal_warning(hsm: &Hsm, config: &SealConfig) -> Option<String> {
+fn unavailable_seals_warning(hsm: &Hsm, config: &SealConfig) -> Option<String> {
     let seals = hsm.unavailable_seals(config).join(", ");
     if seals.is_empty() {
         return None;
@@ -293,7 +297,7 @@ fn proof_request(
 }
 
 /// Prefixes `rejection` with the words by which Vault's clients recognize a snapshot of another cluster, if that is the likely cause.
-fn mention_other_seal(
+fn add_other_seal_hint(
     host: &HostHandle,
     candidate: &RestoreCandidate,
     force: bool,
@@ -320,7 +324,7 @@ fn needs_only_active_key(candidate: &RestoreCandidate, current: &SealConfig) -> 
 }
 
 /// Warns if the snapshot's active seal key is not the cluster's.
-fn key_warning(restored: &SealConfig, current: &SealConfig) -> Option<String> {
+fn seal_key_change_warning(restored: &SealConfig, current: &SealConfig) -> Option<String> {
     let is_shamir = restored
         .active()
         .is_some_and(|key| key.seals() == ["shamir/shamir"]);
@@ -341,7 +345,7 @@ fn build_report(
     warnings: Vec<String>,
 ) -> SnapshotReport {
     SnapshotReport {
-        snapshot_id: candidate.verified.meta.id.clone(),
+        snapshot_id: candidate.verified_archive.meta.id.clone(),
         keys: candidate.required_keys.report(),
         nodes: members.iter().map(MemberProof::report).collect(),
         point_in_time: candidate.point_in_time.clone(),

@@ -43,9 +43,9 @@ const NEEDS_MANUAL_UNSEAL: &str = "it requires unseal keys or break-glass shares
 /// The handles that a node needs for a proof, whether or not it is in a cluster.
 pub(crate) struct KeyProver {
     pub(crate) host: Arc<HostHandle>,
-    pub(crate) restorer: Arc<RestoreCoordinator>,
+    pub(crate) restore_coordinator: Arc<RestoreCoordinator>,
     /// Cancelled when the node is sealed; `None` if it is not unsealed. Only an unsealed node accepts a snapshot's unseal keys in addition to its own.
-    pub(crate) seal_token: Option<CancellationToken>,
+    pub(crate) seal_signal: Option<CancellationToken>,
 }
 
 /// The leader's request for a proof.
@@ -99,8 +99,8 @@ pub(crate) async fn prove(
     wrappings: &[Wrapping],
 ) -> Result<Hsm, Vec<KeyProofFailure>> {
     let proof = async {
-        let _guard = prover.restorer.proof_lock.lock().await;
-        let hsm = open_cold(prover, &bundle.config, wrappings).await?;
+        let _guard = prover.restore_coordinator.proof_lock.lock().await;
+        let hsm = open_as_after_restart(prover, &bundle.config, wrappings).await?;
         match bundle.verify_decrypts(&hsm).await {
             Ok(()) => Ok(hsm),
             Err(error) => Err(vec![keyring_failure(&error)]),
@@ -117,15 +117,15 @@ pub(crate) async fn open_keys(
     wrappings: &[Wrapping],
 ) -> Result<Hsm, Vec<KeyProofFailure>> {
     let opened = async {
-        let _guard = prover.restorer.proof_lock.lock().await;
-        open_cold(prover, config, wrappings).await
+        let _guard = prover.restore_coordinator.proof_lock.lock().await;
+        open_as_after_restart(prover, config, wrappings).await
     };
     let opened = tokio::time::timeout(PROOF_TIMEOUT, Box::pin(opened)).await;
     opened.unwrap_or_else(|_| Err(vec![keyring_failure(&HsmError::Timeout.into())]))
 }
 
 /// Opens the seal keys of `wrappings` without using keys in memory. If unseal keys are missing, the node may start accepting them.
-async fn open_cold(
+async fn open_as_after_restart(
     prover: &KeyProver,
     config: &SealConfig,
     wrappings: &[Wrapping],
@@ -149,12 +149,15 @@ async fn open_cold(
     let is_locked = |failure: &SealKeyFailure| failure.error == HsmError::Locked;
     let accepts_unseal_keys = prover.host.config.seal.needs_unseal_keys()
         && prover
-            .seal_token
+            .seal_signal
             .as_ref()
-            .is_some_and(|seal_token| !seal_token.is_cancelled())
+            .is_some_and(|seal_signal| !seal_signal.is_cancelled())
         && prover.host.hsm.awaits_break_glass(config).is_none();
     if accepts_unseal_keys && failures.iter().any(is_locked) {
-        prover.restorer.unseal_keys.request(config);
+        prover
+            .restore_coordinator
+            .snapshot_unseal_keys
+            .start_collecting(config);
     }
 
     let describe = |failure: &SealKeyFailure| KeyProofFailure {

@@ -41,11 +41,11 @@ use crate::{
         snapshot_error::{bad_snapshot, leadership_lost, unavailable},
         staging::{
             self, RESTORE_RETRY_DELAY, RESTORE_STEP_TIMEOUT, RestoreCoordinator, RestoreId,
-            RestoreKind, StepOutcome,
+            RestoreKind, RestoreStepOutcome,
         },
     },
     handles::{NodeClusterHandle, ServingHandle},
-    keys::core_rows::CoreRows,
+    keys::core_parameters::CoreParameters,
     process::jittered,
     rotation::feature_level::FeatureLevelAgreement,
 };
@@ -68,8 +68,8 @@ pub(crate) async fn restore(
     let force = options.force;
     let permit = context
         .prover
-        .restorer
-        .try_acquire(RestoreKind::of(options))?;
+        .restore_coordinator
+        .try_acquire(RestoreKind::from_options(options))?;
     let options = RestoreOptions {
         creates_cluster: false,
         ..options
@@ -87,8 +87,8 @@ pub(crate) async fn restore(
     let mut report = checked.inspect_err(|error| tracing::info!(%error, "rejected a restore"))?;
 
     tracing::warn!(
-        snapshot = %candidate.verified.meta.id,
-        cluster = %candidate.verified.meta.strongroom.cluster_id,
+        snapshot = %candidate.verified_archive.meta.id,
+        cluster = %candidate.verified_archive.meta.strongroom.cluster_id,
         force,
         "restoring a snapshot: all data will be replaced"
     );
@@ -103,7 +103,7 @@ pub(crate) async fn restore(
     });
     let result = staging::run_or_abort(raft, permit.id, steps).await;
     result.inspect_err(|error| tracing::error!(%error, "the restore failed"))?;
-    tracing::warn!(snapshot = %candidate.verified.meta.id, "the snapshot is restored");
+    tracing::warn!(snapshot = %candidate.verified_archive.meta.id, "the snapshot is restored");
 
     let deadline = Instant::now() + READY_TIMEOUT;
     while Instant::now() < deadline && !serves_restored_data(&context.serving, restores_before) {
@@ -118,9 +118,9 @@ async fn check(
     candidate: &RestoreCandidate,
     force: bool,
 ) -> Result<SnapshotReport, SnapshotError> {
-    drop(agree_on_level(&context.cluster, candidate).await?);
+    drop(require_feature_level_support(&context.cluster, candidate).await?);
     let checked = Box::pin(checks::check_in_cluster(context, candidate, force)).await?;
-    candidate.check_format(&checked.hsm).await?;
+    candidate.reject_if_format0(&checked.hsm).await?;
     Ok(checked.report)
 }
 
@@ -135,7 +135,7 @@ async fn commit(
     let term = raft.role().term;
     for _ in 0..MAX_COMMIT_ATTEMPTS {
         // A `FeatureLevelAgreement` already holds the admission lock, which keeps nodes from joining.
-        let agreement = agree_on_level(&context.cluster, candidate).await?;
+        let agreement = require_feature_level_support(&context.cluster, candidate).await?;
         let _admission_guard = match &agreement {
             Some(_) => None,
             None => Some(
@@ -147,7 +147,7 @@ async fn commit(
 
         let checked = checks::check_in_cluster(context, candidate, force).await?;
         let keyring = checked.keyring;
-        let proven_members = checked.members;
+        let proven_members = checked.proven_members;
         let may_commit = || {
             let status = raft.status();
             if !status.is_ready_leader || status.term != term {
@@ -171,7 +171,7 @@ async fn commit(
             may_commit,
         )
         .await?;
-        if outcome == StepOutcome::Applied {
+        if outcome == RestoreStepOutcome::Applied {
             return Ok(checked.report);
         }
         tracing::info!("the cluster's keys have changed during the restore; checking again");
@@ -184,17 +184,17 @@ pub(crate) fn retryable_error(reason: &str) -> SnapshotError {
 }
 
 /// A restore also restores the snapshot's feature level. If that is higher than the cluster's, every member must support it, as when an upgrade is finalized.
-async fn agree_on_level<'r>(
+async fn require_feature_level_support<'r>(
     cluster: &'r NodeClusterHandle,
     candidate: &RestoreCandidate,
 ) -> Result<Option<FeatureLevelAgreement<'r>>, SnapshotError> {
     let level = candidate.bundle.config.level();
-    let active = CoreRows::read(&cluster.raft).and_then(|rows| rows.config());
+    let active = CoreParameters::read(&cluster.raft).and_then(|parameters| parameters.config());
     let active = active.map_err(|error| unavailable(format_chain(&error)))?;
     if level <= active.level() {
         return Ok(None);
     }
-    match FeatureLevelAgreement::reach(cluster, level).await {
+    match FeatureLevelAgreement::verify_and_lock(cluster, level).await {
         Ok(agreement) => Ok(Some(agreement)),
         Err(ClusterError::Refused(reason)) => Err(bad_snapshot(format!(
             "the snapshot is at feature level {level}, and nothing was changed; {reason}"
@@ -216,7 +216,10 @@ fn serves_restored_data(serving: &ServingHandle, restores_before: u64) -> bool {
 }
 
 /// Aborts a staged restore that a former leader left unfinished. Runs while the node is unsealed.
-pub(crate) async fn clean_up_interrupted_restores(raft: Raft, restorer: Arc<RestoreCoordinator>) {
+pub(crate) async fn clean_up_interrupted_restores(
+    raft: Raft,
+    restore_coordinator: Arc<RestoreCoordinator>,
+) {
     loop {
         tokio::time::sleep(jittered(CLEANUP_INTERVAL)).await;
         if !raft.watch().borrow().is_ready_leader {
@@ -226,7 +229,7 @@ pub(crate) async fn clean_up_interrupted_restores(raft: Raft, restorer: Arc<Rest
         let Some(id) = raft.state().staged_restore() else {
             continue;
         };
-        let local_restore = *restorer.lock_current_restore();
+        let local_restore = *restore_coordinator.lock_current_restore();
         if local_restore == Some(id) {
             continue;
         }

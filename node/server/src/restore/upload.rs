@@ -45,7 +45,7 @@ fn is_chain(file: &File) -> bool {
 }
 
 /// Whether the unseal keys of `old` open all seal keys of `new`, because at most a rekey (new shares) lies between them.
-fn is_only_rekeyed(old: &SealConfig, new: &SealConfig) -> bool {
+fn differs_only_by_rekey(old: &SealConfig, new: &SealConfig) -> bool {
     let is_shamir = old
         .active()
         .is_some_and(|key| key.seals() == ["shamir/shamir"]);
@@ -81,7 +81,7 @@ pub(crate) async fn receive(
     };
     // A point in time before a rekey needs the old unseal keys, and the node holds only one set at a time.
     let old = &chain.base.bundle.config;
-    if is_locked(&chain.seal) && is_only_rekeyed(old, &chain.seal) && !is_locked(old) {
+    if is_locked(&chain.seal) && differs_only_by_rekey(old, &chain.seal) && !is_locked(old) {
         chain.seal = old.clone();
     }
     if is_locked(&chain.seal) {
@@ -111,14 +111,14 @@ async fn replay_chain(
 
     if !options.force {
         // The base's checksums, encrypted by its seal.
-        let sealed = &chain.base.verified.sealed;
+        let sealed = &chain.base.verified_archive.sealed;
         // `trust` alone is not enough: in a running cluster, the base's own configuration must not vouch for the base.
         let verifier = match trust.cluster_hsm {
             Some(cluster_hsm) if !cluster_hsm.shares_keys_of(&hsm, sealed) => cluster_hsm,
             None if !trust.accepts(sealed) => return Err(SnapshotError::OtherSeal),
             Some(_) | None => &hsm,
         };
-        Box::pin(chain.base.check_seal(verifier)).await?;
+        Box::pin(chain.base.check_sealed_checksums(verifier)).await?;
     }
 
     let wrapper = SealWrapper::new(hsm.clone());
@@ -165,7 +165,7 @@ async fn replay_chain(
 async fn open_keys(prover: &KeyProver, chain: &Chain, force: bool) -> Result<Hsm, SnapshotError> {
     let mut wrappings: Vec<Wrapping> = chain.wrappings.iter().copied().collect();
     if !force {
-        wrappings.extend(Wrapping::from_stored(&chain.base.verified.sealed));
+        wrappings.extend(Wrapping::from_stored(&chain.base.verified_archive.sealed));
     }
     let opened = key_proof::open_keys(prover, &chain.seal, &wrappings).await;
     opened.map_err(|failures| {

@@ -60,16 +60,16 @@ pub(crate) async fn run(
     let mut last_reason = String::new();
     loop {
         tokio::time::sleep(jittered(POLL_INTERVAL)).await;
-        let cas = key_store.identity.ca_state();
-        if !cas.is_rotating {
+        let ca_state = key_store.tls_identity.ca_state();
+        if !ca_state.is_rotating {
             continue;
         }
         let Some(active_core) = serving.active_core() else {
             continue;
         };
 
-        let reason = match advance(&cluster, &key_store, &active_core, &cas.digest).await {
-            Ok(waits_for) => waits_for,
+        let reason = match advance(&cluster, &key_store, &active_core, &ca_state.digest).await {
+            Ok(blocked_reason) => blocked_reason,
             Err(error) => format_chain(&error),
         };
         // Log each cause once, so that it does not flood the log.

@@ -6,7 +6,7 @@ use strongroom_seal::{
 };
 
 use crate::{
-    keys::{bundle::OpenKeyringError, core_rows::CoreRowError},
+    keys::{bundle::OpenKeyringError, core_parameters::CoreParameterError},
     net::cluster_tls::ClusterTlsError,
 };
 
@@ -16,7 +16,7 @@ pub(super) enum RotationStepError {
     #[error("a restore has replaced the data")]
     Superseded,
     #[error(transparent)]
-    CoreRows(#[from] CoreRowError),
+    CoreParameters(#[from] CoreParameterError),
     #[error(transparent)]
     Storage(#[from] StorageError),
     #[error(transparent)]

@@ -15,7 +15,7 @@ use strongroom_core::{
 use strongroom_raft::{Raft, RaftMemberStatus, fail_point};
 use tokio::sync::RwLockWriteGuard;
 
-use crate::{handles::NodeClusterHandle, keys::core_rows::CoreRows};
+use crate::{handles::NodeClusterHandle, keys::core_parameters::CoreParameters};
 
 /// How long the response waits for every member to record the new level in its data directory.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Returns the active level and the levels that each member currently reports. Works on any node.
 pub(crate) async fn status(raft: &Raft) -> Result<FeatureLevels, ClusterError> {
-    let active = CoreRows::read(raft)?.config()?.level();
+    let active = CoreParameters::read(raft)?.config()?.level();
     Ok(query_members(raft, active, raft.status().members).await)
 }
 
@@ -56,7 +56,7 @@ pub(crate) struct FeatureLevelAgreement<'r> {
 
 impl<'r> FeatureLevelAgreement<'r> {
     /// Checks that every member supports `level`. Runs only on the leader.
-    pub(crate) async fn reach(
+    pub(crate) async fn verify_and_lock(
         cluster: &'r NodeClusterHandle,
         level: u32,
     ) -> Result<Self, ClusterError> {
@@ -94,8 +94,8 @@ pub(crate) async fn raise(
     level: u32,
     deadline: Instant,
 ) -> Result<FeatureLevels, ClusterError> {
-    let rows = CoreRows::read(&cluster.raft)?;
-    let config = rows.config()?;
+    let parameters = CoreParameters::read(&cluster.raft)?;
+    let config = parameters.config()?;
     let active = config.level();
     if level < active {
         return Err(ClusterError::Refused(format!(
@@ -106,8 +106,8 @@ pub(crate) async fn raise(
         return status(&cluster.raft).await;
     }
 
-    let agreement = FeatureLevelAgreement::reach(cluster, level).await?;
-    if let Err(error) = rows
+    let agreement = FeatureLevelAgreement::verify_and_lock(cluster, level).await?;
+    if let Err(error) = parameters
         .put_config(&cluster.raft, &config.at_level(level))
         .await
     {

@@ -35,7 +35,7 @@ use crate::{
     keys::{
         adapters,
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY},
-        core_rows::CoreRows,
+        core_parameters::CoreParameters,
     },
     net::member_call::MemberCallError,
 };
@@ -89,7 +89,7 @@ struct ClusterKeyView {
     /// The record of a seal key that a rotation is about to create.
     intent: Option<SealKey>,
     /// Versions of the seal key that wrap the root key, the recovery key and the keyring.
-    core_versions: Vec<u32>,
+    core_parameter_versions: Vec<u32>,
     /// Whether a restore is staged and not committed yet.
     is_restoring: bool,
     members: Vec<u64>,
@@ -100,17 +100,17 @@ impl ClusterKeyView {
         let state = raft.state();
         let is_restoring = state.staged_restore().is_some();
         let restores = state.restores();
-        let rows = CoreRows::read(raft)?;
+        let parameters = CoreParameters::read(raft)?;
         let index = raft.mod_index(&core_key(SEAL_CONFIG)).await;
-        let core = [ROOT_KEY, RECOVERY_KEY, KEYRING].into_iter();
+        let core_parameter_names = [ROOT_KEY, RECOVERY_KEY, KEYRING].into_iter();
         let members = raft.status().members.into_iter();
         Ok(Self {
-            config: rows.config()?,
+            config: parameters.config()?,
             config_index: index.map_err(adapters::state_error)?.unwrap_or_default(),
             restores,
-            intent: rows.intent()?,
-            core_versions: core
-                .filter_map(|name| wrapped_by(rows.require(name).ok()?))
+            intent: parameters.intent()?,
+            core_parameter_versions: core_parameter_names
+                .filter_map(|name| wrapped_by(parameters.require(name).ok()?))
                 .collect(),
             is_restoring,
             members: members.map(|member| member.raft_id).collect(),
@@ -149,7 +149,7 @@ impl PhysicalKeyInventory {
             global_keep_reasons: Vec::new(),
         };
 
-        inventory.add_recorded_keys(view);
+        inventory.add_seal_config_keys(view);
         for name in history {
             inventory.upsert(name, |_| {});
         }
@@ -204,7 +204,7 @@ impl PhysicalKeyInventory {
     }
 
     /// Adds the keys that the seal configuration and the intent name.
-    fn add_recorded_keys(&mut self, view: &ClusterKeyView) {
+    fn add_seal_config_keys(&mut self, view: &ClusterKeyView) {
         let config = &view.config;
         let intent = view.intent.iter().flat_map(SealKey::parts);
         for part in config.parts().chain(intent) {
@@ -251,22 +251,23 @@ impl PhysicalKeyInventory {
     fn add_value_counts(&mut self, view: &ClusterKeyView, counts: &ValueCounts) {
         let config = &view.config;
         let active = config.active().map_or(0, |key| key.version);
-        let are_current = (counts.keys.seal_key, counts.keys.restores) == (active, view.restores);
+        let counts_are_current =
+            (counts.keys.seal_key, counts.keys.restores) == (active, view.restores);
 
         for key in config.keys() {
-            let count = if are_current {
+            let count = if counts_are_current {
                 counts.of_version(key.version)
             } else {
                 None
             };
-            let is_core = view.core_versions.contains(&key.version);
+            let wraps_core_parameter = view.core_parameter_versions.contains(&key.version);
             let needed = config.keys_of_version(key.version);
             let is_needed = |entry: &&mut InventoryEntry| {
                 needed.iter().any(|name| name.is_same_key(&entry.name))
             };
             for entry in self.entries.iter_mut().filter(is_needed) {
                 entry.value_count = entry.value_count.zip(count).map(|(sum, added)| sum + added);
-                if is_core {
+                if wraps_core_parameter {
                     let message = "it wraps the root key, the recovery key or the keyring";
                     entry.add_keep_reason(ReasonCode::Values, message.to_owned());
                 }
@@ -305,7 +306,7 @@ impl PhysicalKeyInventory {
     ) {
         match report {
             Ok(report) => {
-                self.add_stored_keys(view, name, report);
+                self.add_seal_file_keys(view, name, report);
                 if let Some(details) = &report.details {
                     self.add_details(name, details);
                     self.add_snapshots(name, details, view.config_index.max(counts.since));
@@ -330,7 +331,7 @@ impl PhysicalKeyInventory {
     }
 
     /// Keeps every key if `node` is behind: it may restart with any keys between those in its file and the current ones.
-    fn add_stored_keys(&mut self, view: &ClusterKeyView, node: &str, report: &KeyReport) {
+    fn add_seal_file_keys(&mut self, view: &ClusterKeyView, node: &str, report: &KeyReport) {
         let stored = report.stored.as_ref();
         for name in stored.iter().flat_map(|stored| &stored.keys) {
             self.upsert(name, |_| {});
@@ -470,17 +471,17 @@ impl PhysicalKeyInventory {
         }
 
         // The stanza names a key that the cluster has not changed to yet.
-        let is_pending = active.is_none() && !stanza.disabled;
+        let is_not_active_yet = active.is_none() && !stanza.disabled;
         let is_named = |entry: &InventoryEntry| {
             let is_hmac = |name: &PhysicalKeyName| name.is_hmac && name.has_label_of(&entry.name);
             // A new stanza may reach an old HSM under another name.
-            (is_pending || entry.seals.contains(&key.seal))
+            (is_not_active_yet || entry.seals.contains(&key.seal))
                 && (stanza.may_select(&entry.name)
-                    || (is_pending && stanza.secondary.iter().any(is_hmac)))
+                    || (is_not_active_yet && stanza.secondary.iter().any(is_hmac)))
         };
         let is_listed =
             |entry: &InventoryEntry| stanza.selects(&entry.name) || key.is_same_key(&entry.name);
-        if is_pending && !self.entries.iter().any(is_listed) {
+        if is_not_active_yet && !self.entries.iter().any(is_listed) {
             self.upsert(key, |entry| entry.state = PhysicalKeyState::Configured);
         }
 

@@ -24,7 +24,9 @@ use super::{
 use crate::{
     keys::{
         bundle::SEAL_INTENT,
-        core_rows::{COMMIT_TIMEOUT, CoreRowChange, CoreRowError, CoreRows},
+        core_parameters::{
+            COMMIT_TIMEOUT, CoreParameterChange, CoreParameterError, CoreParameters,
+        },
     },
     net::member_call::MemberCallError,
 };
@@ -45,7 +47,7 @@ pub(super) enum KeyChangeStep {
 /// Returns the next step towards the configured keys, or `None` if they are already in use.
 pub(super) async fn plan_next_step(
     reporter: &KeyReporter,
-    rows: &CoreRows,
+    parameters: &CoreParameters,
     config: &SealConfig,
 ) -> Result<Option<KeyChangeStep>, RotationStepError> {
     let hsm = &reporter.host.hsm;
@@ -88,7 +90,9 @@ pub(super) async fn plan_next_step(
     }
 
     if let Some(rewrapped) = rewrapped {
-        rows.put_config(&reporter.cluster.raft, &rewrapped).await?;
+        parameters
+            .put_config(&reporter.cluster.raft, &rewrapped)
+            .await?;
         tracing::info!("the seal key is now protected by the configured seal");
         return Ok(Some(KeyChangeStep::Rewrapped));
     }
@@ -97,7 +101,7 @@ pub(super) async fn plan_next_step(
 }
 
 /// Whether every member is configured for a key other than `next`.
-pub(super) async fn is_abandoned(
+pub(super) async fn is_configured_on_no_member(
     reporter: &KeyReporter,
     config: &SealConfig,
     next: &SealKey,
@@ -129,10 +133,10 @@ pub(super) async fn members_failing_proof(reporter: &KeyReporter, next: &SealKey
 /// Drops the intent and the prepared key. The key stays on record, so that its version is not reused.
 pub(super) async fn drop_pending_key(
     raft: &Raft,
-    rows: &CoreRows,
+    parameters: &CoreParameters,
     config: &SealConfig,
-) -> Result<(), CoreRowError> {
-    let mut change = CoreRowChange {
+) -> Result<(), CoreParameterError> {
+    let mut change = CoreParameterChange {
         checks: vec![SEAL_CONFIG, SEAL_INTENT],
         puts: Vec::new(),
         deletes: vec![SEAL_INTENT],
@@ -141,7 +145,8 @@ pub(super) async fn drop_pending_key(
         let json = config.with_prepared_key_abandoned().to_json()?;
         change.puts.push((SEAL_CONFIG, json));
     }
-    rows.commit(raft, change, &RequestId::random(), COMMIT_TIMEOUT)
+    parameters
+        .commit(raft, change, &RequestId::random(), COMMIT_TIMEOUT)
         .await
 }
 
@@ -160,14 +165,14 @@ pub(crate) async fn cancel(rotation: &SealKeyRotation) -> Result<Vec<String>, Cl
     Ok(outcome?)
 }
 
-async fn try_cancel(rotation: &SealKeyRotation) -> Result<Vec<String>, CoreRowError> {
-    let rows = CoreRows::read(&rotation.cluster.raft)?;
-    let config = rows.config()?;
+async fn try_cancel(rotation: &SealKeyRotation) -> Result<Vec<String>, CoreParameterError> {
+    let parameters = CoreParameters::read(&rotation.cluster.raft)?;
+    let config = parameters.config()?;
 
     let active = format_labels(&config.active_keys());
     let mut warnings = Vec::new();
-    if let Some(next) = config.prepared().cloned().or(rows.intent()?) {
-        drop_pending_key(&rotation.cluster.raft, &rows, &config).await?;
+    if let Some(next) = config.prepared().cloned().or(parameters.intent()?) {
+        drop_pending_key(&rotation.cluster.raft, &parameters, &config).await?;
         rotation.blocked_reason.store(None);
         tracing::info!(
             version = next.version,

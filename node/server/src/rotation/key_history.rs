@@ -8,7 +8,7 @@ use strongroom_core::{
 };
 use strongroom_seal::{config::SealConfig, physical::PhysicalKeyName};
 
-use crate::keys::core_rows::COMMIT_TIMEOUT;
+use crate::keys::core_parameters::COMMIT_TIMEOUT;
 
 const HISTORY_PATH: &str = "sys/seal-key-history";
 /// Beyond this number, the oldest keys are dropped from the history.

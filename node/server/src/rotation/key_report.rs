@@ -25,7 +25,7 @@ use crate::{
     backup::{continuous::needs::RetainedChains, retained::RetainedSnapshot, state::Snapshots},
     cluster::staging::RestoreCoordinator,
     handles::{HostHandle, KeyStore, NodeClusterHandle, ServingHandle},
-    keys::{bundle::SealBundle, core_rows::error_text, trial},
+    keys::{bundle::SealBundle, core_parameters::error_text, trial},
     net::member_call::{self, MemberCallError},
 };
 
@@ -173,7 +173,7 @@ pub(crate) struct KeyReporter {
     pub(crate) cluster: Arc<NodeClusterHandle>,
     pub(crate) key_store: Arc<KeyStore>,
     pub(crate) serving: Arc<ServingHandle>,
-    pub(crate) restorer: Arc<RestoreCoordinator>,
+    pub(crate) restore_coordinator: Arc<RestoreCoordinator>,
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) chains: RetainedChains,
     pub(crate) basic_reports: BasicReportCache,
@@ -225,7 +225,7 @@ pub(crate) async fn local_report(reporter: &KeyReporter, query: KeyReportQuery) 
     };
     KeyReport {
         configured: reporter.host.hsm.configured_keys(),
-        stored: stored_keys(reporter),
+        stored: read_seal_file_keys(reporter),
         unproven,
         details,
     }
@@ -239,9 +239,9 @@ async fn prove_parts(hsm: &Hsm, parts: &[SealKey]) -> Result<(), HsmError> {
 }
 
 /// Reads `seal.json`, and rewrites it if a crash or a full disk has left it behind the keys in use.
-fn stored_keys(reporter: &KeyReporter) -> Option<SealFileKeys> {
+fn read_seal_file_keys(reporter: &KeyReporter) -> Option<SealFileKeys> {
     let dir = &reporter.host.config.storage.path;
-    let mut stored = SealBundle::load(dir).ok().flatten();
+    let mut stored = SealBundle::load_file(dir).ok().flatten();
     let is_behind = |stored: &Option<SealBundle>| {
         let in_use = reporter.key_store.bundle.load().index;
         stored.as_ref().is_none_or(|stored| stored.index < in_use)
@@ -271,7 +271,10 @@ async fn collect_details(reporter: &KeyReporter, index: u64) -> KeyReportDetails
         .raft
         .wait_applied(index, Instant::now() + CATCH_UP_TIMEOUT);
     let has_caught_up = applied.await.is_ok();
-    let is_restoring = reporter.restorer.lock_current_restore().is_some();
+    let is_restoring = reporter
+        .restore_coordinator
+        .lock_current_restore()
+        .is_some();
     // Read before the files are listed, so that a snapshot that finishes in between is among them.
     let writing_since = reporter.snapshots.retained.writing_since();
 

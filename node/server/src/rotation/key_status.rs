@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     handles::{KeyStore, ServingHandle},
-    keys::{bundle::KEYRING, core_rows::CoreRows},
+    keys::{bundle::KEYRING, core_parameters::CoreParameters},
     net::member_call::MemberCallError,
 };
 
@@ -38,9 +38,9 @@ pub(crate) async fn cluster_keys(rotation: &SealKeyRotation) -> Result<ClusterKe
         return Err(StoreError::Superseded.into());
     };
     let members = rotation.reporter.collect_basic_reports().await;
-    let rows = CoreRows::read(&rotation.cluster.raft)?;
-    let config = rows.config()?;
-    let intent = rows.intent()?;
+    let parameters = CoreParameters::read(&rotation.cluster.raft)?;
+    let config = parameters.config()?;
+    let intent = parameters.intent()?;
 
     let mut behind = members_recorded_as_behind(&rotation.key_store, &rotation.serving).await?;
     for member in members.iter().filter(|member| is_behind(member, &config)) {
@@ -54,7 +54,7 @@ pub(crate) async fn cluster_keys(rotation: &SealKeyRotation) -> Result<ClusterKe
         Some(MIGRATION_PENDING.to_owned())
     } else if config.prepared().is_some() || intent.is_some() {
         Some(KEY_PENDING.to_owned())
-    } else if rows.require(KEYRING).is_ok_and(is_partial) {
+    } else if parameters.require(KEYRING).is_ok_and(is_partial) {
         Some(KEYRING_PENDING.to_owned())
     } else {
         describe_unconfirmed_members(&members, &config)
@@ -132,7 +132,7 @@ async fn members_recorded_as_behind(
 ) -> Result<Vec<String>, StorageError> {
     let active_core = serving.active_core().ok_or(StoreError::Superseded)?;
     // Use the configuration in the state, whose keys this node may not have opened yet.
-    let config = CoreRows::read(&key_store.raft)?.config()?;
+    let config = CoreParameters::read(&key_store.raft)?.config()?;
     if config.has_initial_keys() {
         return Ok(Vec::new());
     }

@@ -19,7 +19,7 @@ use crate::{
     handles::{ActiveCore, HostHandle, KeyStore, NodeClusterHandle},
     keys::{
         bundle::RECOVERY_KEY,
-        core_rows::{COMMIT_TIMEOUT, CoreRows},
+        core_parameters::{COMMIT_TIMEOUT, CoreParameters},
     },
 };
 
@@ -146,8 +146,8 @@ pub(super) async fn load_recovery_key_as_unseal_key(
     host: &HostHandle,
 ) -> Result<UnsealKeyState, RotationStepError> {
     if host.config.seal.needs_unseal_keys() {
-        let rows = CoreRows::read(raft)?;
-        let key = rows.require(RECOVERY_KEY)?;
+        let parameters = CoreParameters::read(raft)?;
+        let key = parameters.require(RECOVERY_KEY)?;
         let key = host.hsm.unwrap_core(RECOVERY_KEY, key).await?;
         if !host.hsm.restore_unseal_key(&key) {
             return Ok(UnsealKeyState::NeedsOperators);

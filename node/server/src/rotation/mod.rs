@@ -7,7 +7,6 @@
 //! - A key is in the log, wrapped, before anything is encrypted with it.
 
 pub(crate) mod cluster_ca;
-pub(crate) mod discard;
 mod error;
 pub(crate) mod failure_log;
 pub(crate) mod feature_level;
@@ -20,6 +19,7 @@ mod member_keys;
 pub(crate) mod recovery;
 pub(crate) mod seal_key;
 pub(crate) mod state;
+pub(crate) mod unreadable_value;
 
 use std::{
     sync::Arc,
@@ -85,19 +85,26 @@ pub(crate) async fn rotate_barrier_key(
     deadline: Instant,
 ) -> Result<(), StorageError> {
     let active_core = serving.active_core().ok_or(StoreError::Superseded)?;
-    let add_key = |keyring: &mut Keyring| {
+    let add_key_unless_secondary = |keyring: &mut Keyring| {
         if ReplicationState::of(keyring)?.is_secondary() {
             return Err(StoreError::Secondary.into());
         }
-        add_term(&active_core, keyring)
+        add_barrier_key(&active_core, keyring)
     };
-    change_keyring_with_retry(key_store, serving, request_id, deadline, add_key).await?;
+    change_keyring_with_retry(
+        key_store,
+        serving,
+        request_id,
+        deadline,
+        add_key_unless_secondary,
+    )
+    .await?;
     tracing::info!("rotated the barrier key");
     Ok(())
 }
 
 /// Adds a barrier key, with the next key term, to `keyring`. Not for a DR secondary, which gets its barrier keys from its primary.
-pub(crate) fn add_term(
+pub(crate) fn add_barrier_key(
     active_core: &ActiveCore,
     keyring: &mut Keyring,
 ) -> Result<(), StorageError> {
@@ -249,7 +256,7 @@ pub(crate) async fn run_rewrap(
         };
 
         let started = Instant::now();
-        let converted = match converter
+        let seal_wrap_backlog = match converter
             .step(
                 &active_core.core,
                 host.config.disable_sealwrap,
@@ -266,7 +273,7 @@ pub(crate) async fn run_rewrap(
             Ok(false) => Ok(RewrapBacklog::Drained),
         };
         let backlog = match rewrap_step(&key_store, &active_core).await {
-            Ok(RewrapBacklog::Drained) => converted,
+            Ok(RewrapBacklog::Drained) => seal_wrap_backlog,
             rewrapped => rewrapped,
         };
         if matches!(backlog, Ok(RewrapBacklog::MorePending)) {

@@ -39,8 +39,8 @@ pub(crate) async fn verify_shares(
     key_store: &KeyStore,
     provided_shares: &[Zeroizing<Vec<u8>>],
 ) -> Result<bool, StorageError> {
-    let (_, wrapped) = read_core_row(key_store, RECOVERY_KEY).await?;
-    let threshold = sharing(key_store).await?.threshold;
+    let (_, wrapped) = read_core_parameter(key_store, RECOVERY_KEY).await?;
+    let threshold = read_share_config(key_store).await?.threshold;
     // The stored record is the key itself or, after a rekey of unseal keys, a digest of it.
     let record = key_store
         .hsm
@@ -52,7 +52,7 @@ pub(crate) async fn verify_shares(
 }
 
 /// Reads the current share configuration from the state. Just after a rekey, the one in a node's memory may be outdated.
-pub(crate) async fn sharing(key_store: &KeyStore) -> Result<ShamirConfig, StorageError> {
+pub(crate) async fn read_share_config(key_store: &KeyStore) -> Result<ShamirConfig, StorageError> {
     let (_, config) = read_seal_config(key_store).await?;
     let ShareConfig { shares, threshold } = config.recovery();
     Ok(ShamirConfig { shares, threshold })
@@ -78,13 +78,13 @@ pub(crate) fn shares_match_key(provided_shares: &[Zeroizing<Vec<u8>>], key: &[u8
 }
 
 /// Builds the batch that makes `key` the cluster's recovery key.
-pub(crate) async fn replacement_batch(
+pub(crate) async fn recovery_key_replacement_batch(
     key_store: &KeyStore,
     key: &[u8],
     sharing: ShamirConfig,
 ) -> Result<StoredBatch, StorageError> {
     let (config_index, config) = read_seal_config(key_store).await?;
-    let (key_index, _) = read_core_row(key_store, RECOVERY_KEY).await?;
+    let (key_index, _) = read_core_parameter(key_store, RECOVERY_KEY).await?;
     let recovery = ShareConfig {
         shares: sharing.shares,
         threshold: sharing.threshold,
@@ -134,11 +134,11 @@ pub(crate) async fn rotate_root_key(
     loop {
         let guard = key_store.update_lock.lock().await;
         // Read the indexes before the keys, so that a concurrent replacement fails the checks.
-        let (keyring_index, _) = read_core_row(key_store, KEYRING).await?;
-        let (root_key_index, _) = read_core_row(key_store, ROOT_KEY).await?;
+        let (keyring_index, _) = read_core_parameter(key_store, KEYRING).await?;
+        let (root_key_index, _) = read_core_parameter(key_store, ROOT_KEY).await?;
         let stored = SealBundle::from_state(&key_store.raft.state())
             .map_err(|error| StoreError::Fatal(format_chain(&error)))?
-            .ok_or_else(|| missing_row_error(KEYRING))?;
+            .ok_or_else(|| missing_parameter_error(KEYRING))?;
         let (_, keyring) = stored
             .open_with_root_key(&key_store.hsm)
             .await
@@ -187,23 +187,23 @@ pub(crate) async fn rotate_root_key(
 }
 
 async fn read_seal_config(key_store: &KeyStore) -> Result<(u64, SealConfig), StorageError> {
-    let (index, json) = read_core_row(key_store, SEAL_CONFIG).await?;
+    let (index, json) = read_core_parameter(key_store, SEAL_CONFIG).await?;
     let config =
         SealConfig::from_json(&json).map_err(|error| StoreError::Fatal(format_chain(&error)))?;
     Ok((index, config))
 }
 
-async fn read_core_row(
+async fn read_core_parameter(
     key_store: &KeyStore,
     name: &'static str,
 ) -> Result<(u64, Vec<u8>), StorageError> {
     let restores = key_store.bundle.load().restores;
     let stored = key_store.raft.get_at(restores, &core_key(name)).await;
     let stored = stored.map_err(adapters::state_error)?;
-    let (index, value) = stored.ok_or_else(|| missing_row_error(name))?;
+    let (index, value) = stored.ok_or_else(|| missing_parameter_error(name))?;
     Ok((index, value.to_vec()))
 }
 
-fn missing_row_error(name: &str) -> StoreError {
+fn missing_parameter_error(name: &str) -> StoreError {
     StoreError::Fatal(format!("{name} is missing from storage"))
 }

@@ -36,11 +36,12 @@ use strongroom_seal::{
 };
 
 use super::{
-    add_term, change_keyring,
+    add_barrier_key, change_keyring,
     error::RotationStepError,
     failure_log::FailureLog,
     key_change::{
-        KeyChangeStep, drop_pending_key, is_abandoned, members_failing_proof, plan_next_step,
+        KeyChangeStep, drop_pending_key, is_configured_on_no_member, members_failing_proof,
+        plan_next_step,
     },
     key_history,
     member_keys::{
@@ -52,7 +53,9 @@ use crate::{
     handles::{ActiveCore, KeyStore, NodeClusterHandle},
     keys::{
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT},
-        core_rows::{COMMIT_TIMEOUT, CoreRowChange, CoreRowError, CoreRows},
+        core_parameters::{
+            COMMIT_TIMEOUT, CoreParameterChange, CoreParameterError, CoreParameters,
+        },
         replication::ReplicationState,
     },
     net::cluster_tls,
@@ -72,7 +75,7 @@ pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
     let mut last_reason = String::new();
     let mut failure_log = FailureLog::default();
     let mut last_key_search = Instant::now();
-    let mut may_inherit_key = true;
+    let mut prepared_key_may_be_inherited = true;
     loop {
         tokio::select! {
             () = rotation.wakeup.notified() => {}
@@ -92,11 +95,13 @@ pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
         .await;
         let is_leader = rotation.cluster.raft.watch().borrow().is_ready_leader;
         let outcome = match published {
-            Ok(()) if is_leader => advance(&rotation, &active_core, &mut may_inherit_key).await,
+            Ok(()) if is_leader => {
+                advance(&rotation, &active_core, &mut prepared_key_may_be_inherited).await
+            }
             published => published.map(|()| None),
         };
         let (reason, is_error) = match outcome {
-            Ok(waits_for) => (waits_for, false),
+            Ok(blocked_reason) => (blocked_reason, false),
             // A restore has replaced the data in the meantime.
             Err(_) if !active_core.matches_state(&rotation.cluster.raft.state()) => continue,
             Err(error) => (Some(format_chain(&error)), true),
@@ -120,17 +125,17 @@ pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
 async fn advance(
     rotation: &SealKeyRotation,
     active_core: &ActiveCore,
-    may_inherit_key: &mut bool,
+    prepared_key_may_be_inherited: &mut bool,
 ) -> Result<Option<String>, RotationStepError> {
-    let rows = CoreRows::read(&rotation.cluster.raft)?;
-    let config = rows.config()?;
+    let parameters = CoreParameters::read(&rotation.cluster.raft)?;
+    let config = parameters.config()?;
     key_history::record(active_core.core.storage(), &config).await?;
     let seals = rotation.host.hsm.seals();
 
     // A key is prepared: abandon or activate it.
     if let Some(key) = config.prepared() {
         // After break-glass, a new seal may have the same name as the lost seal that held the key.
-        let is_lost = *may_inherit_key
+        let is_lost = *prepared_key_may_be_inherited
             && rotation.host.hsm.has_break_glass_key(&config)
             && rotation.key_store.bundle.load().config == config
             && !rotation.host.hsm.has_key(key.version);
@@ -139,18 +144,18 @@ async fn advance(
                 && members_with_other_seals(rotation, active_core, &seals)
                     .await?
                     .is_empty())
-            || is_abandoned(&rotation.reporter, &config, key).await
+            || is_configured_on_no_member(&rotation.reporter, &config, key).await
         {
-            return abandon(&rotation.cluster.raft, &rows, &config, key).await;
+            return abandon(&rotation.cluster.raft, &parameters, &config, key).await;
         }
-        return activate(rotation, active_core, &rows, &config, key).await;
+        return activate(rotation, active_core, &parameters, &config, key).await;
     }
 
-    let intent = rows.intent()?;
+    let intent = parameters.intent()?;
     if let Some(intent) = &intent
-        && is_abandoned(&rotation.reporter, &config, intent).await
+        && is_configured_on_no_member(&rotation.reporter, &config, intent).await
     {
-        return abandon(&rotation.cluster.raft, &rows, &config, intent).await;
+        return abandon(&rotation.cluster.raft, &parameters, &config, intent).await;
     }
     if let Some(reason) = seal_change_blocker(rotation, active_core, &config, &seals).await? {
         return Ok(Some(reason));
@@ -160,26 +165,33 @@ async fn advance(
     let Some(intent) = intent else {
         let step = match rotation.host.hsm.plan_next(&config, false).await? {
             Some(intent) => Some(KeyChangeStep::Intent(Box::new(intent))),
-            None => plan_next_step(&rotation.reporter, &rows, &config).await?,
+            None => plan_next_step(&rotation.reporter, &parameters, &config).await?,
         };
         return match step {
             Some(KeyChangeStep::Intent(intent)) => {
                 record_intent(
                     &rotation.cluster.raft,
-                    &rows,
+                    &parameters,
                     &intent,
                     &RequestId::random(),
                     COMMIT_TIMEOUT,
                 )
                 .await?;
                 // Start over to read the stored intent with its log index.
-                Box::pin(advance(rotation, active_core, may_inherit_key)).await
+                Box::pin(advance(
+                    rotation,
+                    active_core,
+                    prepared_key_may_be_inherited,
+                ))
+                .await
             }
             Some(KeyChangeStep::Rewrapped) => Ok(None),
-            Some(KeyChangeStep::Waiting(reason)) => complete_keyring(&rotation.key_store, &rows)
-                .await
-                .map(|()| Some(reason)),
-            None => complete_keyring(&rotation.key_store, &rows)
+            Some(KeyChangeStep::Waiting(reason)) => {
+                wrap_keyring_with_all_seals(&rotation.key_store, &parameters)
+                    .await
+                    .map(|()| Some(reason))
+            }
+            None => wrap_keyring_with_all_seals(&rotation.key_store, &parameters)
                 .await
                 .map(|()| None),
         };
@@ -197,13 +209,13 @@ async fn advance(
     prepare_key(
         &rotation.cluster.raft,
         &rotation.host.hsm,
-        &rows,
+        &parameters,
         &config,
         &intent,
     )
     .await?;
     fail_point("seal-prepared");
-    *may_inherit_key = false;
+    *prepared_key_may_be_inherited = false;
     // Wake this task, so that this node records the prepared key at once.
     rotation.wakeup.notify_one();
     Ok(None)
@@ -251,11 +263,11 @@ async fn seal_change_blocker(
 /// Abandons `key`, which is either the prepared key or the intent.
 async fn abandon(
     raft: &Raft,
-    rows: &CoreRows,
+    parameters: &CoreParameters,
     config: &SealConfig,
     key: &SealKey,
 ) -> Result<Option<String>, RotationStepError> {
-    drop_pending_key(raft, rows, config).await?;
+    drop_pending_key(raft, parameters, config).await?;
     tracing::info!(
         version = key.version,
         label = key.label,
@@ -268,16 +280,16 @@ async fn abandon(
 async fn activate(
     rotation: &SealKeyRotation,
     active_core: &ActiveCore,
-    rows: &CoreRows,
+    parameters: &CoreParameters,
     config: &SealConfig,
     key: &SealKey,
 ) -> Result<Option<String>, RotationStepError> {
     if let Some(reason) = key.direct_unsupported_reason()
-        && let Some(user) = seal_wrap::direct_wrap_blocker(&active_core.core).await?
+        && let Some(blocker) = seal_wrap::direct_wrap_blocker(&active_core.core).await?
     {
         return Ok(Some(format!(
             "the new seal key cannot be used for direct seal wrap: {reason}; it becomes active \
-             when {user}"
+             when {blocker}"
         )));
     }
 
@@ -315,7 +327,7 @@ async fn activate(
         &rotation.cluster,
         &rotation.key_store,
         active_core,
-        rows,
+        parameters,
         config,
     )
     .await?;
@@ -323,8 +335,11 @@ async fn activate(
 }
 
 /// Wraps the keyring with all seals, if a restore or DR replication stored it while one was unavailable.
-async fn complete_keyring(key_store: &KeyStore, rows: &CoreRows) -> Result<(), RotationStepError> {
-    if !is_partial(rows.require(KEYRING)?) {
+async fn wrap_keyring_with_all_seals(
+    key_store: &KeyStore,
+    parameters: &CoreParameters,
+) -> Result<(), RotationStepError> {
+    if !is_partial(parameters.require(KEYRING)?) {
         return Ok(());
     }
     let id = RequestId::random();
@@ -335,18 +350,18 @@ async fn complete_keyring(key_store: &KeyStore, rows: &CoreRows) -> Result<(), R
 /// Step 1: commits the intent.
 async fn record_intent(
     raft: &Raft,
-    rows: &CoreRows,
+    parameters: &CoreParameters,
     intent: &SealKey,
     id: &RequestId,
     timeout: Duration,
-) -> Result<(), CoreRowError> {
+) -> Result<(), CoreParameterError> {
     let json = serde_json::to_vec(intent)?;
-    let change = CoreRowChange {
+    let change = CoreParameterChange {
         checks: vec![SEAL_CONFIG, SEAL_INTENT],
         puts: vec![(SEAL_INTENT, json)],
         deletes: Vec::new(),
     };
-    rows.commit(raft, change, id, timeout).await?;
+    parameters.commit(raft, change, id, timeout).await?;
     fail_point("seal-intent");
     Ok(())
 }
@@ -355,11 +370,11 @@ async fn record_intent(
 async fn prepare_key(
     raft: &Raft,
     hsm: &Hsm,
-    rows: &CoreRows,
+    parameters: &CoreParameters,
     config: &SealConfig,
     intent: &SealKey,
 ) -> Result<(), RotationStepError> {
-    let mut change = CoreRowChange {
+    let mut change = CoreParameterChange {
         checks: vec![SEAL_CONFIG, SEAL_INTENT],
         puts: Vec::new(),
         deletes: vec![SEAL_INTENT],
@@ -386,7 +401,7 @@ async fn prepare_key(
         Err(error) => Err(error),
     };
 
-    let committed = rows
+    let committed = parameters
         .commit(raft, change, &RequestId::random(), COMMIT_TIMEOUT)
         .await;
     outcome?;
@@ -409,7 +424,7 @@ async fn commit_activation(
     cluster: &NodeClusterHandle,
     key_store: &KeyStore,
     active_core: &ActiveCore,
-    rows: &CoreRows,
+    parameters: &CoreParameters,
     config: &SealConfig,
 ) -> Result<(), RotationStepError> {
     let (Some(next_key), Some(new_config)) =
@@ -427,13 +442,13 @@ async fn commit_activation(
         }
 
         let new_config = hsm.rewrap_older_keys(&new_config, clock::now_ms()).await?;
-        let (_, mut keyring) = rows.bundle()?.open_with_root_key(hsm).await?;
-        let wrapped_recovery_key = rows.require(RECOVERY_KEY)?;
+        let (_, mut keyring) = parameters.bundle()?.open_with_root_key(hsm).await?;
+        let wrapped_recovery_key = parameters.require(RECOVERY_KEY)?;
         let recovery_key = hsm.unwrap_core(RECOVERY_KEY, wrapped_recovery_key).await?;
 
         let root_key = RootKey::generate()?;
         if !ReplicationState::of(&keyring)?.is_secondary() {
-            add_term(active_core, &mut keyring)?;
+            add_barrier_key(active_core, &mut keyring)?;
         }
         let ca = cluster_tls::generate_ca(&cluster.id)?;
         keyring.prepare_ca(&ca.certificate, &ca.key);
@@ -448,14 +463,15 @@ async fn commit_activation(
             let blob = hsm.wrap_core_by(next_key.version, name, plaintext).await?;
             wrapped.push((name, blob));
         }
-        CoreRowChange {
+        CoreParameterChange {
             checks: vec![SEAL_CONFIG, ROOT_KEY, RECOVERY_KEY, KEYRING],
             puts: wrapped,
             deletes: Vec::new(),
         }
     };
 
-    rows.commit(&cluster.raft, change, &RequestId::random(), COMMIT_TIMEOUT)
+    parameters
+        .commit(&cluster.raft, change, &RequestId::random(), COMMIT_TIMEOUT)
         .await?;
     fail_point("seal-taken-over");
     let caught_up = active_core.keys.catch_up().await;
@@ -469,7 +485,7 @@ async fn commit_activation(
 }
 
 /// Whether the stanza of an enabled HSM seal has the label of a key that the cluster has used before, but does not use now. A generated key's label would then be derived from that former key's.
-fn names_former_key(config: &SealConfig, configured: &[ConfiguredKey]) -> bool {
+fn is_configured_for_former_key(config: &SealConfig, configured: &[ConfiguredKey]) -> bool {
     let mut in_hsm = enabled(configured).filter(|stanza| stanza.key.is_in_hsm());
     in_hsm.any(|stanza| {
         config.parts().any(|part| part.label == stanza.key.label)
@@ -496,9 +512,9 @@ pub(crate) async fn request_rotation(
         .map_err(|error| ClusterError::Unavailable(format_chain(&error)))?
         .is_none()
     {
-        let rows = CoreRows::read(&rotation.cluster.raft)?;
-        let config = rows.config()?;
-        if config.prepared().is_some() || rows.intent()?.is_some() {
+        let parameters = CoreParameters::read(&rotation.cluster.raft)?;
+        let config = parameters.config()?;
+        if config.prepared().is_some() || parameters.intent()?.is_some() {
             let reason = "a seal key rotation is already in progress; sys/sealwrap/rewrap shows \
                 its progress, and DELETE sys/rotate/seal cancels it";
             return Err(ClusterError::Refused(reason.to_owned()));
@@ -508,7 +524,7 @@ pub(crate) async fn request_rotation(
                 that migration already creates a new seal key";
             return Err(ClusterError::Refused(reason.to_owned()));
         }
-        if names_former_key(&config, &rotation.host.hsm.configured_keys()) {
+        if is_configured_for_former_key(&config, &rotation.host.hsm.configured_keys()) {
             let reason = "the leader is configured with a previous seal key; configure the active \
                 one, or wait until the cluster has changed back";
             return Err(ClusterError::Refused(reason.to_owned()));
@@ -528,7 +544,7 @@ pub(crate) async fn request_rotation(
             version = intent.version;
             record_intent(
                 &rotation.cluster.raft,
-                &rows,
+                &parameters,
                 &intent,
                 request_id,
                 COMMIT_TIMEOUT,
@@ -539,15 +555,15 @@ pub(crate) async fn request_rotation(
 
     // Poll until the key is active, the rotation is dropped, or the wait times out.
     let wait_deadline = deadline.min(Instant::now() + ACTIVATION_TIMEOUT);
-    let mut is_dropped = false;
+    let mut has_seen_intent_dropped = false;
     loop {
         rotation.wakeup.notify_one();
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let rows = CoreRows::read(&rotation.cluster.raft)?;
-        let config = rows.config()?;
+        let parameters = CoreParameters::read(&rotation.cluster.raft)?;
+        let config = parameters.config()?;
         let is_prepared = config.prepared().is_some();
         let blocked_reason = rotation.blocked_reason.load_full();
-        let is_pending = is_prepared || rows.intent()?.is_some();
+        let is_pending = is_prepared || parameters.intent()?.is_some();
         match (is_pending, blocked_reason) {
             (false, _)
                 if version > 0 && config.active().is_some_and(|key| key.version >= version) =>
@@ -556,7 +572,7 @@ pub(crate) async fn request_rotation(
             }
             (false, None) if version == 0 => return Ok(None),
             // The reason is stored just after the intent is dropped, so poll once more.
-            (false, None) if !std::mem::replace(&mut is_dropped, true) => {}
+            (false, None) if !std::mem::replace(&mut has_seen_intent_dropped, true) => {}
             (false, None) => {
                 let reason = "the seal key rotation was canceled";
                 return Err(ClusterError::Refused(reason.to_owned()));

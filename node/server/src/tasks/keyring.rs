@@ -53,13 +53,13 @@ pub(crate) async fn follow(
         let Err(error) = load_newer_keys(host, key_store, seal_key_wakeup, keys).await else {
             if last_error.take().is_some() {
                 serving.unavailable_reason.store(None);
-                key_store.are_stale.store(false, Ordering::Relaxed);
+                key_store.keys_are_stale.store(false, Ordering::Relaxed);
                 tracing::info!("decrypted the newest keys");
             }
             continue;
         };
 
-        key_store.are_stale.store(true, Ordering::Relaxed);
+        key_store.keys_are_stale.store(true, Ordering::Relaxed);
         let reason = describe_failure(&error);
         if last_error.as_ref() != Some(&reason) {
             tracing::error!("{reason}");
@@ -106,9 +106,9 @@ async fn load_newer_keys(
     let keyring = newer.open(&host.hsm).await?;
     if newer.config != current.config {
         // The cached data keys were wrapped with another seal key.
-        keys.wrapper.clear().await;
+        keys.seal_wrapper.clear().await;
     }
-    key_store.identity.reload_cas(&keyring)?;
+    key_store.tls_identity.reload_trusted_cas(&keyring)?;
 
     let term = keyring.active_term();
     keys.replace(keyring, &newer);

@@ -21,9 +21,9 @@ const EVALUATION_TIMEOUT: Duration = Duration::from_millis(1800);
 /// The delay between two background evaluations.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The release whose leader does not promote a node of a newer version, even when quorum depends on it.
-const VOTE_WITHHOLDING_VERSION: &str = "0.1.0";
+const NON_PROMOTING_VERSION: &str = "0.1.0";
 /// How long such a cluster must be without failure tolerance before a learner requests promotion. This is autopilot's default `last_contact_threshold`, so that a mere restart does not trigger it.
-const VOTER_TIMEOUT: Duration = Duration::from_secs(10);
+const PROMOTION_REQUEST_DELAY: Duration = Duration::from_secs(10);
 
 /// Tracks whether this node may report itself healthy after joining.
 pub(crate) struct Readiness {
@@ -66,7 +66,7 @@ impl Readiness {
                     if !is_ready()
                         && MemberAvailability::query(raft)
                             .await
-                            .is_some_and(|availability| availability.is_settled())
+                            .is_some_and(|availability| availability.is_as_safe_as_possible())
                     {
                         self.is_ready.store(true, Ordering::Relaxed);
                     }
@@ -88,9 +88,9 @@ impl Readiness {
 }
 
 /// The committed members and their current availability.
-struct MemberAvailability(Vec<Member>);
+struct MemberAvailability(Vec<QueriedMember>);
 
-struct Member {
+struct QueriedMember {
     status: RaftMemberStatus,
     is_available: bool,
 }
@@ -110,14 +110,14 @@ impl MemberAvailability {
             .members
             .into_iter()
             .zip(reports)
-            .map(|(status, report)| Member {
+            .map(|(status, report)| QueriedMember {
                 status,
                 is_available: report.is_some_and(|report| report.is_available),
             });
         Some(Self(members.collect()))
     }
 
-    fn voters(&self) -> impl Iterator<Item = &Member> {
+    fn voters(&self) -> impl Iterator<Item = &QueriedMember> {
         self.0.iter().filter(|member| member.status.voter)
     }
 
@@ -137,7 +137,7 @@ impl MemberAvailability {
                     .any(|voter| voter.is_available && voter.status.info.redundancy_zone == *zone)
         };
         let learners = self.0.iter().filter(
-            move |Member {
+            move |QueriedMember {
                       status,
                       is_available,
                   }| {
@@ -148,7 +148,7 @@ impl MemberAvailability {
     }
 
     /// Whether a voter may be stopped, or waiting would not make that any safer.
-    fn is_settled(&self) -> bool {
+    fn is_as_safe_as_possible(&self) -> bool {
         // With an even number of voters, autopilot demotes an unresponsive one.
         let voters = self.voters().count();
         let awaits_demotion = voters > MIN_REDUNDANT_VOTERS && voters.is_multiple_of(2);
@@ -168,14 +168,14 @@ pub(crate) async fn request_promotion(
     loop {
         tokio::time::sleep(POLL_INTERVAL * 4).await;
         let mut needed_version = None;
-        if let Some(version) = withholding_leader_version(raft) {
+        if let Some(version) = non_promoting_leader_version(raft) {
             // Leave the override as it is while leadership or membership is changing.
             let Some(members) = MemberAvailability::query(raft).await else {
                 continue;
             };
             // Only one learner requests promotion, because that leader adds voters without demoting the unresponsive one.
             let is_first = members.awaiting_promotion().min() == Some(raft.status().raft_id);
-            if is_first && !members.is_settled() {
+            if is_first && !members.is_as_safe_as_possible() {
                 needed_version = Some(version);
             }
         }
@@ -183,7 +183,7 @@ pub(crate) async fn request_promotion(
         // Announce the version only after the risk has lasted for `PROMOTION_REQUEST_DELAY`.
         if needed_version.is_some() {
             let since = at_risk_since.get_or_insert_with(Instant::now);
-            if since.elapsed() < VOTER_TIMEOUT {
+            if since.elapsed() < PROMOTION_REQUEST_DELAY {
                 needed_version = None;
             }
         } else {
@@ -203,7 +203,7 @@ pub(crate) async fn request_promotion(
 }
 
 /// Returns the leader's upgrade version if this node is a learner and there are several voters, all of release 0.1.0. With a newer voter, leadership is about to move there; and that release's leader does promote a newer node to replace a single voter.
-fn withholding_leader_version(raft: &Raft) -> Option<String> {
+fn non_promoting_leader_version(raft: &Raft) -> Option<String> {
     let status = raft.status();
     let local_member = status
         .members
@@ -211,11 +211,11 @@ fn withholding_leader_version(raft: &Raft) -> Option<String> {
         .find(|m| m.raft_id == status.raft_id)?;
     let leader = status.members.iter().find(|member| member.leader)?;
     let voters = || status.members.iter().filter(|member| member.voter);
-    let is_withheld = !local_member.voter
+    let is_promotion_blocked = !local_member.voter
         && !local_member.info.non_voter
         && voters().count() > 1
-        && voters().all(|voter| voter.info.version == VOTE_WITHHOLDING_VERSION);
-    is_withheld.then(|| super::autopilot::upgrade_version(&leader.info))
+        && voters().all(|voter| voter.info.version == NON_PROMOTING_VERSION);
+    is_promotion_blocked.then(|| super::autopilot::upgrade_version(&leader.info))
 }
 
 #[cfg(test)]
@@ -240,7 +240,7 @@ mod tests {
                 last_ack: None,
                 matched: None,
             };
-            Member {
+            QueriedMember {
                 status,
                 is_available: role == role.to_uppercase(),
             }
@@ -267,7 +267,7 @@ mod tests {
             ("V1 V2 v3 L1", true),
             ("V1 V2 v3 L3", false),
         ] {
-            assert_eq!(members(text).is_settled(), is_settled, "{text}");
+            assert_eq!(members(text).is_as_safe_as_possible(), is_settled, "{text}");
         }
     }
 }

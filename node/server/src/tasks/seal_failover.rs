@@ -93,8 +93,8 @@ pub(crate) async fn run(
             .await
             .is_ok();
         let health = key_store.seal_health();
-        let is_lost =
-            !matches!(health, SealHealth::Ok | SealHealth::Locked) || has_wrong_keys(&key_store);
+        let is_lost = !matches!(health, SealHealth::Ok | SealHealth::Locked)
+            || has_stale_keys_or_failed_proof(&key_store);
         state.is_lost.store(is_lost, Ordering::Relaxed);
         if !is_lost || !cluster.raft.role().is_ready_leader {
             state.has_no_successor.store(false, Ordering::Relaxed);
@@ -114,8 +114,8 @@ pub(crate) async fn run(
 }
 
 /// Whether the seal does not decrypt the newest keys, or has failed a proof.
-fn has_wrong_keys(key_store: &KeyStore) -> bool {
-    key_store.are_stale.load(Ordering::Relaxed) || key_store.proof_failure().is_some()
+fn has_stale_keys_or_failed_proof(key_store: &KeyStore) -> bool {
+    key_store.keys_are_stale.load(Ordering::Relaxed) || key_store.seal_proof_failure().is_some()
 }
 
 async fn try_failover(cluster: &NodeClusterHandle, key_store: &KeyStore) -> SealFailover {
@@ -168,7 +168,7 @@ async fn try_failover(cluster: &NodeClusterHandle, key_store: &KeyStore) -> Seal
 
 /// Whether one of this node's seals proves the active key now.
 async fn seal_works(key_store: &KeyStore) -> bool {
-    if has_wrong_keys(key_store) {
+    if has_stale_keys_or_failed_proof(key_store) {
         return false;
     }
     let bundle = key_store.bundle.load_full();
@@ -185,7 +185,7 @@ async fn seal_works(key_store: &KeyStore) -> bool {
 /// Whether the member is healthy, and one of its seals proves the active key now.
 async fn can_lead(cluster: &NodeClusterHandle, key_store: &KeyStore, member: u64) -> bool {
     let deadline = Instant::now() + PROBE_TIMEOUT;
-    let keys_are_stale = key_store.are_stale.load(Ordering::Relaxed);
+    let keys_are_stale = key_store.keys_are_stale.load(Ordering::Relaxed);
     let Ok(Some(newest)) = SealBundle::from_state(&cluster.raft.state()) else {
         return false;
     };

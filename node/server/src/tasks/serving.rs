@@ -57,7 +57,7 @@ pub(crate) struct CoreSupervisor {
     pub(crate) cluster: Arc<NodeClusterHandle>,
     pub(crate) key_store: Arc<KeyStore>,
     pub(crate) serving: Arc<ServingHandle>,
-    pub(crate) restorer: Arc<RestoreCoordinator>,
+    pub(crate) restore_coordinator: Arc<RestoreCoordinator>,
     /// Notified when there is a new core.
     pub(crate) core_changed: Arc<Notify>,
     /// Notified when this node has switched to new keys.
@@ -85,13 +85,15 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
                 bundle = newer;
                 supervisor
                     .key_store
-                    .are_stale
+                    .keys_are_stale
                     .store(false, Ordering::Relaxed);
                 decrypted_keyring
             }
         };
 
-        if wait_for_catch_up(&supervisor.serving, bundle.restores).await == CatchUp::Reached {
+        if wait_for_catch_up(&supervisor.serving, bundle.restores).await
+            == StateCatchUpOutcome::Reached
+        {
             let mismatches = supervisor.cluster.raft.integrity_stats().digest_mismatches;
             let active_core = build_core(
                 &supervisor.host,
@@ -164,7 +166,7 @@ async fn wait_for_divergence_repair(raft: &Raft, known_mismatches: u64) {
 
 /// The outcome of [`wait_for_catch_up`].
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum CatchUp {
+enum StateCatchUpOutcome {
     /// The state holds the expected data.
     Reached,
     /// A later restore has already replaced that data.
@@ -172,15 +174,15 @@ enum CatchUp {
 }
 
 /// Waits until this node's state holds the data of restore count `restores`, including the cluster's first entries, which a node that has just joined lacks.
-async fn wait_for_catch_up(serving: &ServingHandle, restores: u64) -> CatchUp {
+async fn wait_for_catch_up(serving: &ServingHandle, restores: u64) -> StateCatchUpOutcome {
     let state = serving.raft.state();
     let mut changes = serving.raft.watch();
     let started = Instant::now();
     let mut has_warned = false;
     loop {
         let outcome = match SealBundle::from_state(&state) {
-            Ok(Some(stored)) if stored.restores == restores => Some(CatchUp::Reached),
-            Ok(Some(stored)) if stored.restores > restores => Some(CatchUp::Superseded),
+            Ok(Some(stored)) if stored.restores == restores => Some(StateCatchUpOutcome::Reached),
+            Ok(Some(stored)) if stored.restores > restores => Some(StateCatchUpOutcome::Superseded),
             Ok(_) => None,
             // Raft has reported the corruption and is repairing it.
             Err(_) if state.damage().is_some() => None,
@@ -212,13 +214,16 @@ async fn wait_for_catch_up(serving: &ServingHandle, restores: u64) -> CatchUp {
 async fn decrypt_newest_keys(supervisor: &CoreSupervisor) -> (Arc<SealBundle>, Keyring) {
     let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
     loop {
-        let error = match decrypt_restored_keys(&supervisor.key_store, &supervisor.restorer).await {
-            Ok(decrypted) => {
-                supervisor.serving.unavailable_reason.store(None);
-                return decrypted;
-            }
-            Err(error) => error,
-        };
+        let error =
+            match decrypt_restored_keys(&supervisor.key_store, &supervisor.restore_coordinator)
+                .await
+            {
+                Ok(decrypted) => {
+                    supervisor.serving.unavailable_reason.store(None);
+                    return decrypted;
+                }
+                Err(error) => error,
+            };
 
         // From here on it may take a long time, so requests are rejected instead of held.
         supervisor
@@ -244,7 +249,7 @@ async fn decrypt_newest_keys(supervisor: &CoreSupervisor) -> (Arc<SealBundle>, K
 /// Decrypts the keys that a restore has brought, and loads their CAs, because this node may have missed a step of a CA rotation before the restore.
 async fn decrypt_restored_keys(
     key_store: &KeyStore,
-    restorer: &RestoreCoordinator,
+    restore_coordinator: &RestoreCoordinator,
 ) -> Result<(Arc<SealBundle>, Keyring), LoadKeysError> {
     let bundle = SealBundle::from_state(&key_store.raft.state())?.map(Arc::new);
     let bundle = bundle.ok_or(LoadKeysError::Missing)?;
@@ -253,8 +258,8 @@ async fn decrypt_restored_keys(
     let opened = key_store.hsm.open_restored(&bundle.config).await;
     opened.map_err(OpenKeyringError::Hsm)?;
     let keyring = bundle.open(&key_store.hsm).await?;
-    key_store.identity.reload_cas(&keyring)?;
-    restorer.unseal_keys.cancel();
+    key_store.tls_identity.reload_trusted_cas(&keyring)?;
+    restore_coordinator.snapshot_unseal_keys.cancel();
     // Store it while `update_lock` is held, because the next holder may open the keys in `key_store.bundle`.
     key_store.bundle.store(Arc::clone(&bundle));
     Ok((bundle, keyring))
@@ -280,7 +285,7 @@ fn build_core(
             Arc::clone(&keys),
             encryption_counter,
         )),
-        Arc::new(SealWrapPort::new(Arc::clone(&keys.wrapper))),
+        Arc::new(SealWrapPort::new(Arc::clone(&keys.seal_wrapper))),
         cluster_identity(&host.config, &cluster.id),
     );
 

@@ -40,7 +40,7 @@ pub(super) async fn rewrite(
     let level = key_store.raft.recorded_level();
     let write = move || {
         identity.rewrite(&dir, level)?;
-        let stored = SealBundle::load(&dir).ok().flatten();
+        let stored = SealBundle::load_file(&dir).ok().flatten();
         match bundle.filter(|bundle| stored.is_none_or(|stored| stored.index <= bundle.index)) {
             Some(bundle) => Ok(bundle.save(&dir)?),
             None => Ok(()),

@@ -14,18 +14,18 @@ pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Another member that may lead.
 #[derive(Clone)]
-pub(super) struct Candidate {
+pub(super) struct TransferCandidate {
     raft_id: u64,
     name: String,
 }
 
-pub(super) fn candidates(cluster: &NodeClusterHandle) -> Vec<Candidate> {
+pub(super) fn candidates(cluster: &NodeClusterHandle) -> Vec<TransferCandidate> {
     let members = cluster.raft.status().members.into_iter();
     members
         .filter(|member| {
             member.voter && member.raft_id != cluster.raft_id && !member.info.leader_ineligible
         })
-        .map(|member| Candidate {
+        .map(|member| TransferCandidate {
             raft_id: member.raft_id,
             name: member.info.name,
         })
@@ -35,12 +35,12 @@ pub(super) fn candidates(cluster: &NodeClusterHandle) -> Vec<Candidate> {
 /// Transfers leadership to the first candidate that passes `check` and accepts it, and returns its name. Checks `concurrency` candidates at a time, and gives up when this node no longer leads. Calls `on_failure` for each transfer that fails.
 pub(super) async fn to_first_eligible<F: Future<Output = bool>>(
     raft: &Raft,
-    candidates: Vec<Candidate>,
+    candidates: Vec<TransferCandidate>,
     concurrency: usize,
     check: impl Fn(u64) -> F,
     mut on_failure: impl FnMut(String, TransferError),
 ) -> Option<String> {
-    let checks = stream::iter(candidates).map(|Candidate { raft_id, name }| {
+    let checks = stream::iter(candidates).map(|TransferCandidate { raft_id, name }| {
         let passes = check(raft_id);
         async move { passes.await.then_some(name) }
     });

@@ -20,7 +20,7 @@ use crate::{
     handles::{HostHandle, KeyStore, ServingHandle},
     keys::{
         bundle::SealBundle,
-        trial::{UnsealTrialError, try_unseal},
+        trial::{UnsealTrialError, run_unseal_trial},
     },
     process::jittered,
 };
@@ -36,13 +36,13 @@ pub(crate) type LastUnsealTrial = ArcSwapOption<UnsealCheck>;
 /// The last trial in which every seal was healthy.
 #[derive(Clone, Copy)]
 struct HealthyTrial {
-    at: Instant,
+    finished_at: Instant,
     /// Log index of the keys that were tested.
     index: u64,
 }
 
 /// Opens the keys of unavailable seals as soon as they are available again. Never returns.
-pub(crate) async fn recover_seals(hsm: Hsm) {
+pub(crate) async fn reopen_unavailable_seals(hsm: Hsm) {
     loop {
         tokio::time::sleep(jittered(RETRY_INTERVAL)).await;
         hsm.open_missing_parts().await;
@@ -67,19 +67,19 @@ pub(crate) async fn run(
         tokio::time::sleep(jittered(RETRY_INTERVAL)).await;
         let bundle = key_store.bundle.load_full();
         let is_recently_healthy = last_healthy.is_some_and(|trial| {
-            trial.at.elapsed() < HEALTHY_TRIAL_INTERVAL && trial.index == bundle.index
+            trial.finished_at.elapsed() < HEALTHY_TRIAL_INTERVAL && trial.index == bundle.index
         });
         // A restore or a rotation has replaced the keys.
         let keys_changed =
             || serving.active_core().is_none() || key_store.bundle.load().index != bundle.index;
         let is_suspect = !host.hsm.unavailable_seals(&bundle.config).is_empty()
-            || key_store.proof_failure().is_some();
+            || key_store.seal_proof_failure().is_some();
         if keys_changed() || (is_recently_healthy && !is_suspect) {
             continue;
         }
 
         let previous = last_trial.load_full();
-        let outcome = try_unseal(&host.hsm, &bundle).await;
+        let outcome = run_unseal_trial(&host.hsm, &bundle).await;
         let reason = outcome.as_ref().err().map(ToString::to_string);
         let trial = try_each_seal(&host.hsm, &bundle, reason, previous.as_deref()).await;
         if keys_changed() {
@@ -89,7 +89,7 @@ pub(crate) async fn run(
         log_changes(&trial, previous.is_none());
         let is_healthy = trial.why.is_none() && trial.seals.iter().all(|seal| seal.why.is_none());
         last_healthy = is_healthy.then(|| HealthyTrial {
-            at: Instant::now(),
+            finished_at: Instant::now(),
             index: bundle.index,
         });
         last_trial.store(Some(Arc::new(trial)));
@@ -105,7 +105,7 @@ pub(crate) async fn run(
         let is_connected = host.hsm.health_for(Some(&bundle.config)) == SealHealth::Ok;
         let is_due =
             last_reinitialized.is_none_or(|instant| instant.elapsed() >= HEALTHY_TRIAL_INTERVAL);
-        if is_connected && is_due && key_store.proof_failure().is_some() {
+        if is_connected && is_due && key_store.seal_proof_failure().is_some() {
             last_reinitialized = Some(Instant::now());
             host.hsm.reinitialize().await;
         }

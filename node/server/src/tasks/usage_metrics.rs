@@ -37,7 +37,7 @@ pub(crate) struct LeaderUsageCounts {
     /// The last count of leases and tokens.
     pub(crate) usage: ArcSwapOption<UsageCounts>,
     /// The last collection of the more expensive usage gauges, which runs every `usage_gauge_period`.
-    pub(crate) census: ArcSwapOption<DetailedUsageCounts>,
+    pub(crate) detailed_usage: ArcSwapOption<DetailedUsageCounts>,
 }
 
 /// Runs the background work for metrics while the node is unsealed.
@@ -78,14 +78,14 @@ async fn count_while_leader(
         let Ok(term) = elected.map(|role| role.term) else {
             return;
         };
-        let _tenure = LEADERSHIP_LOST_TIMER.start();
+        let _leadership_timing = LEADERSHIP_LOST_TIMER.start();
         tokio::select! {
             _ = role.wait_for(|role| !role.is_ready_leader || role.term != term) => {}
             () = refresh_usage(serving, counts, settings) => {}
-            () = refresh_census(serving, counts, settings) => {}
+            () = refresh_detailed_usage(serving, counts, settings) => {}
         }
         counts.usage.store(None);
-        counts.census.store(None);
+        counts.detailed_usage.store(None);
     }
 }
 
@@ -115,7 +115,7 @@ async fn refresh_usage(
 }
 
 /// Keeps [`LeaderUsageCounts::detailed_usage`] current. Never returns.
-async fn refresh_census(
+async fn refresh_detailed_usage(
     serving: &ServingHandle,
     counts: &LeaderUsageCounts,
     settings: &TelemetryConfig,
@@ -125,21 +125,23 @@ async fn refresh_census(
     };
     loop {
         let Some(core) = serving.core() else {
-            counts.census.store(None);
+            counts.detailed_usage.store(None);
             tokio::time::sleep(Duration::from_secs(1)).await;
             continue;
         };
         let max_series = settings.maximum_gauge_cardinality;
-        let census = DetailedUsageCounts::count(&core, clock::now_ms(), max_series).await;
+        let detailed_usage = DetailedUsageCounts::count(&core, clock::now_ms(), max_series).await;
         drop(core);
-        let pause = match &census {
+        let pause = match &detailed_usage {
             Ok(_) => period,
             Err(error) => {
                 tracing::warn!(error = %format_chain(error), "collecting usage gauges failed");
                 period.min(MAX_COUNT_INTERVAL)
             }
         };
-        counts.census.store(census.ok().map(Arc::new));
+        counts
+            .detailed_usage
+            .store(detailed_usage.ok().map(Arc::new));
         tokio::time::sleep(pause).await;
     }
 }

@@ -12,7 +12,7 @@ use rocksdb::{DB, DBRecoveryMode, Options};
 use crate::{
     disk::{
         keys::{CF_META, META_FORMAT, be_u64},
-        manifest::{self, Access},
+        manifest::{self, ManifestAccess},
         rocks::cf,
     },
     types::{LogId, error::OpenError, proto::LogIdProto},
@@ -38,7 +38,7 @@ pub(super) fn to_io_error(error: OpenError) -> io::Error {
 
 /// Opens the database at `path` read-only. Its write-ahead log is replayed in memory. A column family that is not in `known_families` is an error.
 pub(super) fn open(path: &Path, known_families: &[&str]) -> io::Result<DB> {
-    manifest::check(path, Access::ReadOnly).map_err(to_io_error)?;
+    manifest::check(path, ManifestAccess::ReadOnly).map_err(to_io_error)?;
 
     let mut options = Options::default();
     options.set_paranoid_checks(true);
@@ -58,7 +58,7 @@ pub(super) fn open(path: &Path, known_families: &[&str]) -> io::Result<DB> {
     for entry in fs::read_dir(path)? {
         let file = entry?.path();
         if file.extension().is_some_and(|extension| extension == "log") {
-            check_record_kinds(&file)?;
+            reject_recycled_record_types(&file)?;
         }
     }
 
@@ -66,7 +66,7 @@ pub(super) fn open(path: &Path, known_families: &[&str]) -> io::Result<DB> {
 }
 
 /// Rejects a write-ahead log that contains one of the record types (5 to 8, 11, 131) that RocksDB uses only when it recycles log files. Recycling was never enabled, so such a record is damage, and RocksDB would read it in an endless loop.
-fn check_record_kinds(path: &Path) -> io::Result<()> {
+fn reject_recycled_record_types(path: &Path) -> io::Result<()> {
     let (file, mut block) = (File::open(path)?, Vec::with_capacity(WAL_BLOCK_BYTES));
     while (&file)
         .take(WAL_BLOCK_BYTES as u64)
@@ -97,9 +97,11 @@ pub(super) fn read_meta<T>(
     key: &[u8],
     parse: impl FnOnce(&[u8]) -> Option<T>,
 ) -> io::Result<Option<T>> {
-    let row = db.get_cf(cf(db, CF_META)?, key).map_err(io::Error::other)?;
+    let value = db.get_cf(cf(db, CF_META)?, key).map_err(io::Error::other)?;
     let malformed = || invalid_data(format!("row `{}` is malformed", key.escape_ascii()));
-    row.map(|row| parse(&row).ok_or_else(malformed)).transpose()
+    value
+        .map(|value| parse(&value).ok_or_else(malformed))
+        .transpose()
 }
 
 /// Reads a counter from `meta`; 0 if it is absent.
@@ -109,13 +111,15 @@ pub(super) fn read_counter(db: &DB, key: &[u8]) -> io::Result<u64> {
 
 /// Reads a log id from `meta`.
 pub(super) fn read_log_id(db: &DB, key: &[u8]) -> io::Result<Option<LogId>> {
-    read_meta(db, key, |row| LogIdProto::decode(row).ok().map(LogId::from))
+    read_meta(db, key, |value| {
+        LogIdProto::decode(value).ok().map(LogId::from)
+    })
 }
 
 /// Checks the value of the format key, `layout u32 BE | cluster id 16 | raft id u64 BE`: its layout must be one of `layouts`, and the rest must begin with `owner`, the expected cluster id with or without the Raft id.
 pub(super) fn check_owner(db: &DB, layouts: &[u32], owner: &[u8]) -> io::Result<()> {
-    let parse = |row: &[u8]| {
-        let (layout, rest) = row.split_first_chunk()?;
+    let parse = |value: &[u8]| {
+        let (layout, rest) = value.split_first_chunk()?;
         Some((u32::from_be_bytes(*layout), rest.starts_with(owner)))
     };
     let path = db.path().display();

@@ -37,7 +37,7 @@ pub(super) struct Format0Directory {
     pub(super) state: DB,
     pub(super) position: StatePosition,
     /// The log entries that `state` has not applied.
-    pub(super) tail: Vec<RaftEntry>,
+    pub(super) unapplied_entries: Vec<RaftEntry>,
     _lock: Option<File>,
 }
 
@@ -91,20 +91,20 @@ impl Format0Directory {
             identity,
             state,
             position,
-            tail: unapplied_entries(log, applied, installed)?,
+            unapplied_entries: select_unapplied_entries(log, applied, installed)?,
             _lock: lock,
         })
     }
 
     /// Id of the last entry, in the log or in the state.
     pub(super) fn last_log_id(&self) -> Option<LogId> {
-        let last = self.tail.last().map(|entry| entry.log_id);
+        let last = self.unapplied_entries.last().map(|entry| entry.log_id);
         last.or(self.position.applied)
     }
 
     /// The newest membership, committed or not: the one that an election uses.
     pub(super) fn membership(&self) -> &Membership {
-        let mut entries = self.tail.iter().rev();
+        let mut entries = self.unapplied_entries.iter().rev();
         let logged = entries.find_map(|entry| match &entry.payload {
             EntryPayload::Membership(membership) => Some(membership),
             EntryPayload::Blank | EntryPayload::Normal(_) => None,
@@ -141,7 +141,7 @@ pub(crate) fn newest_snapshot(dir: &Path) -> io::Result<Option<(LogId, PathBuf)>
 }
 
 /// Returns the entries after `applied`, or an error if log and state disagree. `log` must have been read starting at the index of `applied`. `installed` is the last entry of the snapshot that the state came from, if any.
-fn unapplied_entries(
+fn select_unapplied_entries(
     log: Format0Log,
     applied: Option<LogId>,
     installed: Option<LogId>,

@@ -51,13 +51,13 @@ pub(super) fn read(path: &Path, owner: &[u8], from: u64) -> io::Result<Format0Lo
 
 fn read_entries(db: &DB, from: u64) -> io::Result<Vec<RaftEntry>> {
     let start = from.to_be_bytes();
-    let rows = db.iterator_cf(
+    let pairs = db.iterator_cf(
         cf(db, CF_LOG)?,
         IteratorMode::From(&start, Direction::Forward),
     );
     let mut entries: Vec<RaftEntry> = Vec::new();
-    for (row, index) in rows.zip(from..=u64::MAX) {
-        let (key, record) = row.map_err(io::Error::other)?;
+    for (pair, index) in pairs.zip(from..=u64::MAX) {
+        let (key, record) = pair.map_err(io::Error::other)?;
         let entry_error = |reason| invalid_data(format!("log entry {index} {reason}"));
         if be_u64(&key) != Some(index) {
             return Err(entry_error("is missing"));
@@ -106,11 +106,12 @@ fn check_witness(path: &Path, batches: u64) -> io::Result<()> {
 
 /// Compares the log with the value of its `trailer` key, a summary that begins with four `u64 BE`: batch number, index after the last entry, first index, number of truncations. The earliest builds wrote no trailer, and one that is older than the last batch is ignored.
 fn check_trailer(db: &DB, batches: u64, LogIndex(first): LogIndex) -> io::Result<()> {
-    let Some([number, next, trailer_first, truncations]) = read_meta(db, b"trailer", parse_u64s)?
+    let Some([trailer_batches, trailer_next, trailer_first, truncations]) =
+        read_meta(db, b"trailer", parse_u64s)?
     else {
         return Ok(());
     };
-    if number < batches {
+    if trailer_batches < batches {
         return Ok(());
     }
 
@@ -119,8 +120,8 @@ fn check_trailer(db: &DB, batches: u64, LogIndex(first): LogIndex) -> io::Result
     let end = last.and_then(|(key, _)| be_u64(&key)?.checked_add(1));
 
     for (field, actual, expected) in [
-        ("number of batches", batches, number),
-        ("next index", end.unwrap_or(0).max(first), next),
+        ("number of batches", batches, trailer_batches),
+        ("next index", end.unwrap_or(0).max(first), trailer_next),
         ("first index", first, trailer_first),
         (
             "number of truncations",
@@ -156,8 +157,8 @@ fn check_truncations(db: &DB) -> io::Result<()> {
 }
 
 /// Parses the first `N` numbers (`u64 BE`) of a stored value.
-fn parse_u64s<const N: usize>(row: &[u8]) -> Option<[u64; N]> {
-    let (chunks, _) = row.as_chunks::<8>();
+fn parse_u64s<const N: usize>(value: &[u8]) -> Option<[u64; N]> {
+    let (chunks, _) = value.as_chunks::<8>();
     Some(chunks.first_chunk::<N>()?.map(u64::from_be_bytes))
 }
 

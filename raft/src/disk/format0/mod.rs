@@ -116,7 +116,7 @@ impl Format0Cluster {
     /// Number of puts ever applied, which measures how often the barrier key was used to encrypt.
     #[must_use]
     pub fn puts(&self) -> u64 {
-        self.replayed.puts
+        self.replayed.put_count
     }
 
     /// Names of all members, voters and learners.
@@ -151,7 +151,7 @@ impl Format0Cluster {
         &self,
         visit: impl FnMut(&[u8], u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        self.replayed.for_each_row(&self.newest.state, visit)
+        self.replayed.for_each_pair(&self.newest.state, visit)
     }
 }
 

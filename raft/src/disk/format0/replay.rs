@@ -38,11 +38,11 @@ use crate::{
 /// Format number of the window command, which has no operations.
 const WINDOW_COMMAND: u32 = 2;
 /// Idempotency window in log entries, before the window command.
-const PRE_WINDOW_ENTRIES: u64 = 65_536;
+const INITIAL_WINDOW_ENTRIES: u64 = 65_536;
 /// Idempotency window in log entries, after the window command.
-const WINDOW_ENTRIES: u64 = 900_000;
+const EXTENDED_WINDOW_ENTRIES: u64 = 900_000;
 /// Idempotency window in milliseconds, after the window command.
-const WINDOW_MS: u64 = 10 * 60 * 1000;
+const EXTENDED_WINDOW_MS: u64 = 10 * 60 * 1000;
 
 /// The fields of a command that the current decoder rejects or reads differently.
 #[derive(Clone, PartialEq, Message)]
@@ -65,9 +65,10 @@ impl RequestAppliedAt {
     fn is_in_idempotency_window(self, LogIndex(index): LogIndex, clock_ms: u64) -> bool {
         let distance = index.saturating_sub(self.index);
         match self.clock_ms {
-            None => distance < PRE_WINDOW_ENTRIES,
+            None => distance < INITIAL_WINDOW_ENTRIES,
             Some(applied_at_ms) => {
-                distance < WINDOW_ENTRIES && clock_ms.saturating_sub(applied_at_ms) <= WINDOW_MS
+                distance < EXTENDED_WINDOW_ENTRIES
+                    && clock_ms.saturating_sub(applied_at_ms) <= EXTENDED_WINDOW_MS
             }
         }
     }
@@ -80,16 +81,16 @@ pub(crate) struct ReplayedChanges {
     /// The column family was cleared, so its content on disk is ignored.
     cleared: bool,
     /// `mod_index` and value of each changed key; `None`: deleted.
-    rows: BTreeMap<Bytes, Option<(u64, Bytes)>>,
+    changed_keys: BTreeMap<Bytes, Option<(u64, Bytes)>>,
     /// The state's [put count](crate::RaftState::put_count) after the replay.
-    pub(crate) puts: u64,
+    pub(crate) put_count: u64,
 }
 
 /// Applies every entry that the directory's state has not applied yet.
 pub(super) fn replay(directory: &Format0Directory) -> io::Result<ReplayedChanges> {
     let state = &directory.state;
     let mut commands = Vec::new();
-    for entry in &directory.tail {
+    for entry in &directory.unapplied_entries {
         if let EntryPayload::Normal(encoded) = &entry.payload {
             let index = entry.log_id.index;
             let entry_error = |error| invalid_data(format!("log entry {index}: {error}"));
@@ -99,13 +100,13 @@ pub(super) fn replay(directory: &Format0Directory) -> io::Result<ReplayedChanges
 
     let ids = commands.iter().map(|(_, (_, command))| command.request_id);
     let mut requests = applied_requests(directory, ids)?;
-    let mut has_window = read_meta(state, b"window", |_| Some(()))?.is_some();
+    let mut is_window_extended = read_meta(state, b"window", |_| Some(()))?.is_some();
     let mut clock_ms = read_counter(state, b"clock")?;
 
     let mut changes = BatchChanges::default();
     for (index, (header, mut command)) in commands {
-        has_window |= header.format == WINDOW_COMMAND;
-        if has_window {
+        is_window_extended |= header.format == WINDOW_COMMAND;
+        if is_window_extended {
             clock_ms = clock_ms.max(header.proposed_at_ms);
         }
 
@@ -121,7 +122,7 @@ pub(super) fn replay(directory: &Format0Directory) -> io::Result<ReplayedChanges
         if id != [0; 16] && applied.outcome != ApplyOutcome::Superseded {
             let applied_at = RequestAppliedAt {
                 index,
-                clock_ms: has_window.then_some(clock_ms),
+                clock_ms: is_window_extended.then_some(clock_ms),
             };
             requests.insert(id, Some(applied_at));
         }
@@ -166,8 +167,8 @@ fn applied_requests(
     let state = &directory.state;
     let start = keys::request_key(0);
     let from = IteratorMode::From(&start, Direction::Forward);
-    for row in state.iterator_cf(cf(state, CF_META)?, from) {
-        let (key, value) = row.map_err(io::Error::other)?;
+    for pair in state.iterator_cf(cf(state, CF_META)?, from) {
+        let (key, value) = pair.map_err(io::Error::other)?;
         let Some(index) = keys::request_index(&key).filter(|index| *index <= applied) else {
             break;
         };
@@ -192,9 +193,9 @@ fn applied_requests(
 
 impl ApplyView for Format0Directory {
     fn mod_index(&self, family: &'static str, key: &[u8]) -> io::Result<Option<u64>> {
-        let row = self.state.get_pinned_cf(cf(&self.state, family)?, key);
-        let row = row.map_err(io::Error::other)?;
-        row.map(|row| Ok(split_value(&row)?.0)).transpose()
+        let stored = self.state.get_pinned_cf(cf(&self.state, family)?, key);
+        let stored = stored.map_err(io::Error::other)?;
+        stored.map(|stored| Ok(split_value(&stored)?.0)).transpose()
     }
 
     fn restore_count(&self) -> u64 {
@@ -230,7 +231,7 @@ impl ReplayedChanges {
 
         let live = keys::live_family_after(restores);
         let mut cleared = false;
-        let mut rows = BTreeMap::new();
+        let mut changed_keys = BTreeMap::new();
         for change in changes.list {
             match change {
                 StateChange::Put {
@@ -238,11 +239,13 @@ impl ReplayedChanges {
                     key,
                     mod_index,
                     value,
-                } if family == live => _ = rows.insert(key, Some((mod_index, value))),
-                StateChange::Delete { family, key } if family == live => _ = rows.insert(key, None),
+                } if family == live => _ = changed_keys.insert(key, Some((mod_index, value))),
+                StateChange::Delete { family, key } if family == live => {
+                    _ = changed_keys.insert(key, None)
+                }
                 StateChange::Clear { family } if family == live => {
                     cleared = true;
-                    rows.clear();
+                    changed_keys.clear();
                 }
                 StateChange::Put { .. }
                 | StateChange::Delete { .. }
@@ -256,27 +259,27 @@ impl ReplayedChanges {
         Self {
             family: live,
             cleared,
-            rows,
-            puts,
+            changed_keys,
+            put_count: puts,
         }
     }
 
     /// Visits the key-value pairs of `state` with the changes merged in, in key order.
-    pub(crate) fn for_each_row(
+    pub(crate) fn for_each_pair(
         &self,
         state: &DB,
         mut visit: impl FnMut(&[u8], u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        let written = self.rows.iter();
-        let written = written.filter_map(|(key, row)| Some((key, row.as_ref()?)));
+        let written = self.changed_keys.iter();
+        let written = written.filter_map(|(key, pair)| Some((key, pair.as_ref()?)));
         let mut written = written.peekable();
         if !self.cleared {
-            for row in state.iterator_cf(cf(state, self.family)?, IteratorMode::Start) {
-                let (key, stored) = row.map_err(io::Error::other)?;
+            for pair in state.iterator_cf(cf(state, self.family)?, IteratorMode::Start) {
+                let (key, stored) = pair.map_err(io::Error::other)?;
                 while let Some((key, (index, value))) = written.next_if(|(new, _)| ***new < *key) {
                     visit(key, *index, value)?;
                 }
-                if !self.rows.contains_key(&*key) {
+                if !self.changed_keys.contains_key(&*key) {
                     let (index, value) = split_value(&stored)?;
                     visit(&key, index, value)?;
                 }

@@ -53,7 +53,7 @@ pub fn create_log(dir: &Path, identity: &RaftIdentity) -> Result<(), OpenError> 
 
     let log = LogStore::open(&path, identity)?;
     let first_vote = Vote::new(0, identity.raft_id);
-    let queued = log.update_summary(None, |summary| {
+    let queued = log.queue_summary_change(None, |summary| {
         summary.vote = summary.vote.or(Some(first_vote))
     });
     log.close();
@@ -80,7 +80,7 @@ pub fn remove_unused_log(dir: &Path) -> Result<bool, OpenError> {
         return Ok(true);
     }
     let last = recover(&path)?.last_header;
-    if last.is_some_and(|head| head.summary().last.is_some()) {
+    if last.is_some_and(|header| header.summary().last.is_some()) {
         return Ok(false);
     }
     remove_files(&path).map_err(io_error)?;

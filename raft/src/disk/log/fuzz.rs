@@ -42,7 +42,7 @@ struct UnpaddedRecord {
 
 /// One record for each of [`sample_entries`]: the first in segment 1, the others in segment 2.
 fn valid_log() -> FuzzedLog {
-    let mut previous_head = LogRecordHeader::origin(vec![1; 28]);
+    let mut previous_header = LogRecordHeader::before_first_record(vec![1; 28]);
     let mut records = Vec::new();
     for (number, entry) in (1..).zip(sample_entries()) {
         let summary = LogSummary {
@@ -52,12 +52,12 @@ fn valid_log() -> FuzzedLog {
             committed: Some(entry.log_id),
             last: Some(entry.log_id),
         };
-        let mut record = LogRecord::new(&previous_head, &[entry], &summary).unwrap();
+        let mut record = LogRecord::new(&previous_header, &[entry], &summary).unwrap();
         record.header.segment = number.min(2);
         let mut buffer = Vec::new();
         let (_, body) = record.encode(&mut buffer).unwrap().split_at(HEADER_BYTES);
         let body = body.split_at(record.header.length as usize).0.to_vec();
-        previous_head = record.header.clone();
+        previous_header = record.header.clone();
         records.push(UnpaddedRecord {
             head: record.header,
             body,

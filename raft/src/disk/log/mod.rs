@@ -91,7 +91,7 @@ struct LogWriter {
     /// Index of the first entry, present or future. openraft's log starts at 0; its storage test suite starts elsewhere.
     first_index: u64,
     /// Number of truncations and purges since the log was opened.
-    removals: u64,
+    removal_count: u64,
     tail: LogTail,
     sizes: LogSizeIndex,
     /// In ascending order of both index and change number.
@@ -108,7 +108,7 @@ impl LogWriter {
         Self {
             summary,
             first_index: first,
-            removals: 0,
+            removal_count: 0,
             tail: LogTail::default(),
             sizes: durable.map_or_else(LogSizeIndex::default, |last| {
                 LogSizeIndex::new(first..=last, stored_bytes)
@@ -203,7 +203,10 @@ impl LogStore {
 
         let is_new = last.is_none();
         let last = last.unwrap_or_else(|| {
-            LogRecordHeader::origin(keys::format_value(&identity.cluster_id, identity.raft_id))
+            LogRecordHeader::before_first_record(keys::format_value(
+                &identity.cluster_id,
+                identity.raft_id,
+            ))
         });
         identity.check_owns(path, &last.owner)?;
         let summary = last.summary();
@@ -311,7 +314,7 @@ impl LogStore {
     }
 
     /// Id of the last entry of each leader, from entry `first` to entry `last`, by bisection. Blocks.
-    fn last_of_each_leader(&self, first: LogId, last: LogId) -> io::Result<Vec<LogId>> {
+    fn last_log_id_of_each_leader(&self, first: LogId, last: LogId) -> io::Result<Vec<LogId>> {
         let mut last_ids = Vec::new();
         let mut spans = vec![(first, last)];
         while let Some((low, high)) = spans.pop() {
@@ -378,14 +381,14 @@ impl LogStore {
             .or(new_summary.last);
         writer.write(&self.0.flusher, waiter, new_summary, &entries)?;
 
-        let number = writer.summary.change_number;
+        let change_number = writer.summary.change_number;
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
             if was_empty {
                 writer.first_index = first.log_id.index;
             }
             writer.pending_appends.push_back(PendingAppend {
                 last_index: last.log_id.index,
-                change_number: number,
+                change_number,
             });
         }
 
@@ -405,7 +408,7 @@ impl LogStore {
     }
 
     /// Queues a change that appends and removes nothing.
-    fn update_summary(
+    fn queue_summary_change(
         &self,
         waiter: Option<FlushWaiter>,
         change: impl FnOnce(&mut LogSummary),
@@ -432,7 +435,7 @@ impl LogStore {
         new_summary.last = last.filter(is_after_purged).or(new_summary.purged);
         writer.write(&self.0.flusher, None, new_summary, &[])?;
 
-        writer.removals += 1;
+        writer.removal_count += 1;
         writer.sizes.truncate_after(next.saturating_sub(1));
         let last_retained = next.checked_sub(1);
         writer.durable_index = writer.durable_index.min(last_retained);
@@ -459,7 +462,7 @@ impl LogStore {
         new_summary.purged = Some(upto);
         writer.write(&self.0.flusher, None, new_summary, &[])?;
         writer.first_index = upto.index + 1;
-        writer.removals += 1;
+        writer.removal_count += 1;
         writer.sizes.purge(upto.index);
         drop(writer);
         fail::point("purge-begun");
@@ -467,7 +470,7 @@ impl LogStore {
     }
 
     /// Removes the files of purged entries. With `has_free_space`, some recent ones are kept to be reused as new segments.
-    pub(crate) async fn reclaim(&self, has_free_space: bool) -> io::Result<()> {
+    pub(crate) async fn remove_purged_files(&self, has_free_space: bool) -> io::Result<()> {
         let segments = Arc::clone(&self.0.segments);
         spawn_blocking(move || {
             let max_spares = if has_free_space {
@@ -518,7 +521,7 @@ impl LogStore {
                     .tail
                     .first_index()
                     .map_or(end, |first| end.min(first));
-                (start..end, writer.removals)
+                (start..end, writer.removal_count)
             };
 
             let segments = Arc::clone(&self.0.segments);
@@ -526,7 +529,7 @@ impl LogStore {
             let read = read.await.map_err(io::Error::other)?;
 
             // Retry if a concurrent truncation or purge may have caused the error.
-            if read.is_ok() || lock(&self.0.writer).removals == removals {
+            if read.is_ok() || lock(&self.0.writer).removal_count == removals {
                 return read;
             }
         }

@@ -24,7 +24,7 @@ pub(super) struct SegmentReader {
     file: File,
     segment: u64,
     /// Offset at which reading stops.
-    pub(super) end: u64,
+    pub(super) end_offset: u64,
     /// The bytes that were read last, starting at `window_offset` in the file.
     window: Vec<u8>,
     window_offset: u64,
@@ -39,7 +39,7 @@ impl SegmentReader {
         Ok(Self {
             file,
             segment,
-            end,
+            end_offset: end,
             window: Vec::new(),
             window_offset: 0,
         })
@@ -47,7 +47,8 @@ impl SegmentReader {
 
     /// Reads `length` bytes at `offset`, or fewer at the end of the segment.
     fn read_bytes(&mut self, offset: u64, length: usize) -> io::Result<&[u8]> {
-        let remaining = usize::try_from(self.end.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let remaining =
+            usize::try_from(self.end_offset.saturating_sub(offset)).unwrap_or(usize::MAX);
         let length = length.min(remaining);
 
         let buffered = self.window_offset..=self.window_offset + self.window.len() as u64;
@@ -103,7 +104,7 @@ impl SegmentReader {
     /// Finds the header of the record that holds entry `index`.
     fn find_record(&mut self, index: u64) -> io::Result<Option<LogRecordHeader>> {
         let mut low = 0;
-        let mut high = self.end;
+        let mut high = self.end_offset;
         while low < high {
             let middle = low.midpoint(high) / PAGE_BYTES as u64 * PAGE_BYTES as u64;
             match self.find_first_header(middle..high)? {

@@ -85,7 +85,7 @@ pub(super) struct LogRecordHeader {
 
 impl LogRecordHeader {
     /// A stand-in for the header that precedes the first record of `owner`'s log.
-    pub(super) fn origin(owner: Vec<u8>) -> Self {
+    pub(super) fn before_first_record(owner: Vec<u8>) -> Self {
         Self {
             owner,
             ..Self::default()
@@ -241,7 +241,7 @@ mod tests {
             let id = Some(log_id(u64::MAX, u64::MAX, u64::MAX));
             let vote = Some(Vote::new_committed(u64::MAX, u64::MAX));
             let summary = LogSummary { change_number: u64::MAX, vote, purged: id, committed: id, last: id };
-            let before = LogRecordHeader { segment: u64::MAX, ..LogRecordHeader::origin(vec![1; 28]) };
+            let before = LogRecordHeader { segment: u64::MAX, ..LogRecordHeader::before_first_record(vec![1; 28]) };
             let mut record = LogRecord::new(&before, std::slice::from_ref(&entry), &summary).unwrap();
             let mut bytes = record.encode(&mut Vec::new()).unwrap().to_vec();
             prop_assert_eq!(decode(&bytes), Some((summary, entry)));

@@ -84,7 +84,7 @@ fn scan(dir: &Path) -> io::Result<RecoveredLog> {
             let end = if number == last.segment {
                 last.end_offset()
             } else {
-                reader.end
+                reader.end_offset
             };
             files.live.push(Segment {
                 number,
@@ -126,7 +126,7 @@ fn last_record(mut reader: SegmentReader) -> io::Result<Option<LogRecordHeader>>
         last = Some(header);
     }
 
-    if let Some(later) = reader.find_first_header(offset + PAGE_BYTES as u64..reader.end)? {
+    if let Some(later) = reader.find_first_header(offset + PAGE_BYTES as u64..reader.end_offset)? {
         let problem = format!("the record at byte {offset} is damaged, and it is not the last");
         return Err(damaged_error(later.segment, &problem));
     }

@@ -150,7 +150,7 @@ fn verify_segment(
 
     if offset == 0
         || reader
-            .find_first_header(offset + PAGE_BYTES as u64..reader.end)?
+            .find_first_header(offset + PAGE_BYTES as u64..reader.end_offset)?
             .is_some()
     {
         return Err(damaged_record_error(segment, offset));

@@ -212,7 +212,7 @@ pub(super) struct Appender {
 }
 
 impl Appender {
-    /// Continues the log after `last`, which is the last intact record or [`LogRecordHeader::origin`].
+    /// Continues the log after `last`, which is the last intact record or [`LogRecordHeader::before_first_record`].
     pub(super) fn open(segments: Arc<Segments>, last: LogRecordHeader) -> io::Result<Self> {
         let file = if last.segment > 0 {
             Some(segments.open(last.segment)?)

@@ -11,10 +11,10 @@ const MARK_INTERVAL_BYTES: u64 = 1 << 20;
 
 /// A sample of the running total, at one entry.
 #[derive(Debug)]
-struct Mark {
+struct LogSizeMark {
     index: u64,
     /// Bytes up to and including that entry.
-    total: u64,
+    total_bytes: u64,
 }
 
 /// Running total of bytes, with marks to find the total at an earlier entry.
@@ -22,7 +22,7 @@ struct Mark {
 pub(super) struct LogSizeIndex {
     total_bytes: u64,
     /// In ascending order of both index and total.
-    marks: VecDeque<Mark>,
+    marks: VecDeque<LogSizeMark>,
 }
 
 impl LogSizeIndex {
@@ -32,13 +32,13 @@ impl LogSizeIndex {
         let before = first.saturating_sub(1);
         let marks = if last > before {
             VecDeque::from([
-                Mark {
+                LogSizeMark {
                     index: before,
-                    total: 0,
+                    total_bytes: 0,
                 },
-                Mark {
+                LogSizeMark {
                     index: last,
-                    total: bytes,
+                    total_bytes: bytes,
                 },
             ])
         } else {
@@ -52,17 +52,17 @@ impl LogSizeIndex {
 
     pub(super) fn append(&mut self, LogIndex(index): LogIndex, bytes: u64) {
         if self.marks.is_empty() {
-            self.marks.push_back(Mark {
+            self.marks.push_back(LogSizeMark {
                 index: index.saturating_sub(1),
-                total: self.total_bytes,
+                total_bytes: self.total_bytes,
             });
         }
         self.total_bytes += bytes;
-        let marked = self.marks.back().map_or(0, |mark| mark.total);
+        let marked = self.marks.back().map_or(0, |mark| mark.total_bytes);
         if self.total_bytes - marked >= MARK_INTERVAL_BYTES {
-            self.marks.push_back(Mark {
+            self.marks.push_back(LogSizeMark {
                 index,
-                total: self.total_bytes,
+                total_bytes: self.total_bytes,
             });
         }
     }
@@ -73,8 +73,15 @@ impl LogSizeIndex {
             self.marks.pop_back();
         }
         self.total_bytes = total;
-        if self.marks.back().is_some_and(|mark| mark.total < total) {
-            self.marks.push_back(Mark { index: last, total });
+        if self
+            .marks
+            .back()
+            .is_some_and(|mark| mark.total_bytes < total)
+        {
+            self.marks.push_back(LogSizeMark {
+                index: last,
+                total_bytes: total,
+            });
         }
     }
 
@@ -83,7 +90,10 @@ impl LogSizeIndex {
         while self.marks.front().is_some_and(|mark| mark.index <= upto) {
             self.marks.pop_front();
         }
-        self.marks.push_front(Mark { index: upto, total });
+        self.marks.push_front(LogSizeMark {
+            index: upto,
+            total_bytes: total,
+        });
     }
 
     /// The total up to and including entry `index`, interpolated between marks.
@@ -93,13 +103,13 @@ impl LogSizeIndex {
             .checked_sub(1)
             .and_then(|position| self.marks.get(position));
         match (before, self.marks.get(after)) {
-            (None, first) => first.map_or(self.total_bytes, |mark| mark.total),
+            (None, first) => first.map_or(self.total_bytes, |mark| mark.total_bytes),
             // Less than `MARK_INTERVAL_BYTES` lies after the last mark.
-            (Some(last), None) => last.total,
+            (Some(last), None) => last.total_bytes,
             (Some(low), Some(high)) => {
-                low.total
+                low.total_bytes
                     + mul_div_ceil(
-                        high.total - low.total,
+                        high.total_bytes - low.total_bytes,
                         index - low.index,
                         high.index - low.index,
                     )
@@ -115,7 +125,7 @@ impl LogSizeIndex {
     /// The lowest index after which there are at most `bytes`, interpolated between marks and rounded up.
     pub(super) fn purge_index_for_size(&self, bytes: u64) -> u64 {
         let from = self.total_bytes.saturating_sub(bytes);
-        let after = self.marks.partition_point(|mark| mark.total < from);
+        let after = self.marks.partition_point(|mark| mark.total_bytes < from);
         let before = after
             .checked_sub(1)
             .and_then(|position| self.marks.get(position));
@@ -126,8 +136,8 @@ impl LogSizeIndex {
                 low.index
                     + mul_div_ceil(
                         high.index - low.index,
-                        from - low.total,
-                        high.total - low.total,
+                        from - low.total_bytes,
+                        high.total_bytes - low.total_bytes,
                     )
             }
         }

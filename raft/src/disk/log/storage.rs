@@ -76,7 +76,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
         let log = self.clone();
         let (first, last) = range.into_inner();
-        let search = spawn_blocking(move || log.last_of_each_leader(first, last));
+        let search = spawn_blocking(move || log.last_log_id_of_each_leader(first, last));
         search.await.map_err(io::Error::other)?
     }
 
@@ -115,14 +115,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let (tx, synced) = oneshot::channel();
-        self.update_summary(Some(FlushWaiter::Sync(tx)), |summary| {
+        self.queue_summary_change(Some(FlushWaiter::Sync(tx)), |summary| {
             summary.vote = Some(*vote)
         })?;
         synced.await.map_err(|_| closed_error())?
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        self.update_summary(None, |summary| summary.committed = committed)
+        self.queue_summary_change(None, |summary| summary.committed = committed)
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {

@@ -78,9 +78,9 @@ impl SyncTimes {
 
 /// One histogram for each of the last [`WINDOW_SECONDS`] seconds.
 #[derive(Debug, Default)]
-pub(crate) struct SyncWindow(VecDeque<[u32; BUCKET_COUNT]>);
+pub(crate) struct SyncHistogramWindow(VecDeque<[u32; BUCKET_COUNT]>);
 
-impl SyncWindow {
+impl SyncHistogramWindow {
     /// Advances the window by one second. Returns the median in microseconds, as a power of two, if there are enough samples.
     pub(crate) fn advance_and_median_us(&mut self, times: &SyncTimes) -> Option<u64> {
         self.0.push_back(times.take_counts());
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn the_median_of_the_last_seconds() {
         let times = SyncTimes::default();
-        let mut window = SyncWindow::default();
+        let mut window = SyncHistogramWindow::default();
         assert_eq!(
             window.advance_and_median_us(&times),
             None,

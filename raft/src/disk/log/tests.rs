@@ -491,7 +491,7 @@ async fn purged_segments_are_recycled_unless_the_disk_is_full() {
         (segment_files(dir.path()).len(), log.size_bytes()),
         (before, before as u64 * SEGMENT_BYTES)
     );
-    log.reclaim(false).await.unwrap();
+    log.remove_purged_files(false).await.unwrap();
     assert_eq!(segment_files(dir.path()).len(), 3);
     log.close();
     let mut log = open(dir.path()).unwrap();

@@ -137,17 +137,18 @@ impl BatchChanges {
             }
             // All copies of the request are logged after the index `seen_at`. If that is outside the window, a copy may have been applied and its record expired.
             if is_outside_idempotency_window(command.seen_at, index) {
-                return Ok(first_result(index, ApplyOutcome::Expired));
+                return Ok(non_duplicate_result(index, ApplyOutcome::Expired));
             }
         }
 
         let restores = self.restore_count(view);
         if command.restores != restores && command.restore_step().is_none() {
             // No idempotency record: the same request may be proposed again, built for the new data.
-            return Ok(first_result(index, ApplyOutcome::Superseded));
+            return Ok(non_duplicate_result(index, ApplyOutcome::Superseded));
         }
 
-        let applied = first_result(index, self.evaluate_checks(view, restores, &command.ops)?);
+        let applied =
+            non_duplicate_result(index, self.evaluate_checks(view, restores, &command.ops)?);
         let mut response = Bytes::new();
         if applied.is_applied() {
             response = command.answer;
@@ -299,32 +300,32 @@ impl BatchChanges {
                 };
                 self.overlays.insert(family, cleared);
                 self.list.push(StateChange::Clear { family });
-                self.set_staging(Some(StagedRestore::new(id)));
+                self.set_staged_restore(Some(StagedRestore::new(id)));
             }
-            RestoreStep::Chunk { rows, .. } => {
+            RestoreStep::Chunk { rows: pairs, .. } => {
                 let Some(mut staging) = self.staging(view)? else {
                     return Ok(());
                 };
                 staging.next_seq += 1;
-                for (key, value) in rows {
+                for (key, value) in pairs {
                     staging.sum.add(&key, &value);
                     self.put(family, index, key, value);
                 }
-                self.set_staging(Some(staging));
+                self.set_staged_restore(Some(staging));
             }
             RestoreStep::Commit { id, puts, .. } => {
-                self.set_staging(None);
+                self.set_staged_restore(None);
                 self.restore_count = Some(restores + 1);
                 self.min_put_count = self.min_put_count.max(puts);
                 let restores = restores + 1;
                 self.list.push(StateChange::Restored { restores, id });
             }
-            RestoreStep::Abort { .. } => self.set_staging(None),
+            RestoreStep::Abort { .. } => self.set_staged_restore(None),
         }
         Ok(())
     }
 
-    fn set_staging(&mut self, staging: Option<StagedRestore>) {
+    fn set_staged_restore(&mut self, staging: Option<StagedRestore>) {
         self.staging = Some(staging);
         self.list.push(StateChange::Staging(staging));
     }
@@ -348,7 +349,7 @@ impl BatchChanges {
 }
 
 /// The result of the command at `index`, which is not a duplicate.
-fn first_result(index: u64, outcome: ApplyOutcome) -> Applied {
+fn non_duplicate_result(index: u64, outcome: ApplyOutcome) -> Applied {
     Applied {
         index,
         outcome,
@@ -369,9 +370,12 @@ fn is_step_valid(step: &RestoreStep, staged: Option<&StagedRestore>) -> bool {
             staged.is_some_and(|staged| staged.id == *id && staged.next_seq == *seq)
         }
         RestoreStep::Commit {
-            id, rows, checksum, ..
+            id,
+            rows: pair_count,
+            checksum,
+            ..
         } => staged.is_some_and(|staged| {
-            staged.id == *id && staged.sum.rows == *rows && staged.sum.checksum == *checksum
+            staged.id == *id && staged.sum.rows == *pair_count && staged.sum.checksum == *checksum
         }),
         RestoreStep::Abort { id } => staged.is_some_and(|staged| staged.id == *id),
     }

@@ -73,7 +73,7 @@ pub(super) fn write_tracking_rows(
 }
 
 /// The markers for the entries after an index, read from one RocksDB snapshot.
-struct ChangeTracking {
+struct ChangeStreamMarkers {
     /// Commands without effect in the requested range.
     no_effect_indexes: BTreeMap<u64, Vec<u8>>,
     /// ID of the last restore up to that index.
@@ -84,25 +84,26 @@ struct ChangeTracking {
 }
 
 /// Reads the markers for `(after, through]`. Returns `None` if they may be incomplete.
-fn read_tracking(db: &DB, after: u64, through: u64) -> io::Result<Option<ChangeTracking>> {
+fn read_markers(db: &DB, after: u64, through: u64) -> io::Result<Option<ChangeStreamMarkers>> {
     let meta = cf(db, CF_META)?;
     let snapshot = db.snapshot();
     let get = |key: &[u8]| snapshot.get_cf(meta, key).map_err(io::Error::other);
-    let rows = |key_at: fn(u64) -> [u8; 9], last: u64| -> io::Result<BTreeMap<u64, Vec<u8>>> {
-        let mut options = ReadOptions::default();
-        options.set_iterate_upper_bound(key_at(last + 1));
-        let mut rows = snapshot.raw_iterator_cf_opt(meta, options);
-        rows.seek(key_at(after + 1));
-        let mut by_index = BTreeMap::new();
-        while let Some((key, value)) = rows.item() {
-            let index = key.get(1..).and_then(be_u64);
-            let index = index.ok_or_else(|| damaged_error("an index of the change stream"))?;
-            by_index.insert(index, value.to_vec());
-            rows.next();
-        }
-        rows.status().map_err(io::Error::other)?;
-        Ok(by_index)
-    };
+    let read_range =
+        |key_at: fn(u64) -> [u8; 9], last: u64| -> io::Result<BTreeMap<u64, Vec<u8>>> {
+            let mut options = ReadOptions::default();
+            options.set_iterate_upper_bound(key_at(last + 1));
+            let mut read_range = snapshot.raw_iterator_cf_opt(meta, options);
+            read_range.seek(key_at(after + 1));
+            let mut by_index = BTreeMap::new();
+            while let Some((key, value)) = read_range.item() {
+                let index = key.get(1..).and_then(be_u64);
+                let index = index.ok_or_else(|| damaged_error("an index of the change stream"))?;
+                by_index.insert(index, value.to_vec());
+                read_range.next();
+            }
+            read_range.status().map_err(io::Error::other)?;
+            Ok(by_index)
+        };
 
     let applied = LogIdProto::decode(get(META_APPLIED)?.unwrap_or_default().as_slice())
         .map_err(|_| damaged_error("the applied log id"))?
@@ -113,7 +114,7 @@ fn read_tracking(db: &DB, after: u64, through: u64) -> io::Result<Option<ChangeT
     }
 
     // A restore's marker holds the ID of the previous restore, which was current at `after`.
-    let next_restore = rows(keys::restore_key, applied)?.pop_first();
+    let next_restore = read_range(keys::restore_key, applied)?.pop_first();
     let restore = match &next_restore {
         Some((_, previous)) => <[u8; 16]>::try_from(previous.as_slice())
             .map_err(|_| damaged_error("a previous restore's ID"))?,
@@ -121,8 +122,8 @@ fn read_tracking(db: &DB, after: u64, through: u64) -> io::Result<Option<ChangeT
     };
 
     let puts = get(META_PUT_COUNT)?.map_or(Some(0), |bytes| be_u64(&bytes));
-    Ok(Some(ChangeTracking {
-        no_effect_indexes: rows(keys::no_effect_key, through)?,
+    Ok(Some(ChangeStreamMarkers {
+        no_effect_indexes: read_range(keys::no_effect_key, through)?,
         last_restore_id: restore,
         next_restore_index: next_restore.map(|(index, _)| index),
         put_count: puts.ok_or_else(|| damaged_error("the number of puts"))?,
@@ -184,8 +185,9 @@ impl RaftState {
     ) -> Result<ChangeStreamBatch, ChangesError> {
         let last = entries.last().map_or(after, |entry| entry.log_id.index);
         let generation = self.generation().map_err(to_changes_error)?;
-        let tracking = generation.guarded_read(|| read_tracking(&generation.db, after, last));
-        let tracking = tracking
+        let markers =
+            generation.read_recording_damage(|| read_markers(&generation.db, after, last));
+        let markers = markers
             .map_err(to_changes_error)?
             .ok_or(ChangesError::Unavailable)?;
 
@@ -193,14 +195,14 @@ impl RaftState {
             changes: Vec::new(),
             through: after,
             term,
-            timeline: timeline_id(&self.identity.cluster_id, &tracking.last_restore_id, term),
-            put_count: tracking.put_count,
+            timeline: timeline_id(&self.identity.cluster_id, &markers.last_restore_id, term),
+            put_count: markers.put_count,
         };
         for entry in entries {
             let index = entry.log_id.index;
             let entry_term = entry.log_id.leader_id.term;
             // A batch never crosses into another timeline.
-            if tracking.next_restore_index == Some(index)
+            if markers.next_restore_index == Some(index)
                 || Epoch::from_term(entry_term) != Epoch::from_term(term)
             {
                 if changes.through == after {
@@ -212,7 +214,7 @@ impl RaftState {
             changes.through = index;
             changes.term = entry_term;
             if let EntryPayload::Normal(encoded) = &entry.payload
-                && !tracking.no_effect_indexes.contains_key(&index)
+                && !markers.no_effect_indexes.contains_key(&index)
             {
                 let (command, time_ms) =
                     Command::decode_timed(encoded).map_err(to_changes_error)?;

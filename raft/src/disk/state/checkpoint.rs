@@ -144,7 +144,7 @@ impl RaftState {
     /// `Closed` during shutdown; `Read` when the disk or the data fails.
     pub fn checkpoint(&self) -> Result<Checkpoint, StateError> {
         let generation = self.generation()?;
-        let checkpoint = generation.guarded_read(|| {
+        let checkpoint = generation.read_recording_damage(|| {
             let dir = CheckpointDir::create(self, &generation.db)?;
             let db = rocks::open_read_only(dir.path()).map_err(io::Error::other)?;
             Ok(Checkpoint {

@@ -53,18 +53,18 @@ impl RaftState {
 
         let staging_family = keys::staging_family_after(old.last_restore.0);
         let is_staged = |change: &StateChange| matches!(change, StateChange::Put { family, .. } if *family == staging_family);
-        let has_staged_rows = changes.list.iter().any(is_staged);
+        let has_staged_data = changes.list.iter().any(is_staged);
         // The family that is not live may hold data that a restore has replaced or abandoned. Clearing it is safe for readers: one that still took that family for the live one retries. It is skipped if this batch stages a restore's data there, because its files could be deleted with the others.
-        let clears_leftovers = old.staging.is_none()
-            && !has_staged_rows
+        let clears_obsolete_data = old.staging.is_none()
+            && !has_staged_data
             && !changes.has_restore()
-            && generation.has_leftovers.swap(false, Ordering::Relaxed);
+            && generation.has_obsolete_data.swap(false, Ordering::Relaxed);
 
         let mut batch = build_write_batch(
             db,
             changes,
             &mut position,
-            clears_leftovers.then_some(staging_family),
+            clears_obsolete_data.then_some(staging_family),
         )?;
         let before = applied_index(&old);
         let after = applied_index(&position);
@@ -78,8 +78,8 @@ impl RaftState {
             !changes.list.iter().any(clears_live_family),
             "emptied under its readers"
         );
-        let write_guard = generation
-            .row_cache
+        let in_flight_batch = generation
+            .value_cache
             .begin_write(&changes.list, live, restored);
         self.readable_index.fetch_max(after, Ordering::SeqCst);
         // After a failure nothing more is written. The keys in the batch, and uncached keys in the same cache shards, continue to be read from the database.
@@ -92,16 +92,16 @@ impl RaftState {
             .restores
             .store(position.last_restore.0, Ordering::Release);
         generation
-            .row_cache
-            .end_write(&changes.list, live, write_guard);
+            .value_cache
+            .end_write(&changes.list, live, in_flight_batch);
         generation.watches.record(&changes.list, live);
-        generation.index_requests(changes)?;
+        generation.index_request_ids(changes)?;
 
-        if clears_leftovers {
+        if clears_obsolete_data {
             reclaim_space(db, staging_family, &self.background_threads)?;
         }
-        if restored || (position.staging.is_none() && (old.staging.is_some() || has_staged_rows)) {
-            generation.has_leftovers.store(true, Ordering::Relaxed);
+        if restored || (position.staging.is_none() && (old.staging.is_some() || has_staged_data)) {
+            generation.has_obsolete_data.store(true, Ordering::Relaxed);
         }
 
         self.position.send_replace(position);

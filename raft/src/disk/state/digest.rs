@@ -70,7 +70,7 @@ pub(crate) struct StateDigest {
 
 impl RaftState {
     /// Hands the current state to the digest thread and waits for it to take a snapshot. Called by apply between two batches.
-    pub(super) async fn offer_digest(&self, sender: mpsc::Sender<DigestPoint>) {
+    pub(super) async fn pause_for_digest(&self, sender: mpsc::Sender<DigestPoint>) {
         let Ok(generation) = self.generation() else {
             return;
         };

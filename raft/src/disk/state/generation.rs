@@ -15,8 +15,8 @@ use super::{
     apply::BatchChanges,
     generation_health::GenerationHealth,
     idempotency::{self, IdempotencyIndex},
-    row_cache::{CacheFillTicket, RowCache, RowCacheLookup, VersionedRow},
     stored::{StatePosition, applied_index, read_raw, split_value},
+    value_cache::{CacheFillTicket, ModIndexAndValue, ValueCache, ValueCacheLookup},
     watches::PrefixWatches,
 };
 use crate::{
@@ -32,9 +32,9 @@ pub(super) struct StateGeneration {
     /// The restore count of [`StatePosition::last_restore`], as an atomic for readers.
     pub(super) restores: AtomicU64,
     /// The column family that is not live holds data that a restore has replaced or abandoned, and that is yet to be deleted.
-    pub(super) has_leftovers: AtomicBool,
+    pub(super) has_obsolete_data: AtomicBool,
     idempotency_index: Mutex<IdempotencyIndex>,
-    pub(super) row_cache: RowCache,
+    pub(super) value_cache: ValueCache,
     pub(super) watches: Arc<PrefixWatches>,
     pub(super) health: Arc<GenerationHealth>,
 }
@@ -42,7 +42,7 @@ pub(super) struct StateGeneration {
 impl StateGeneration {
     pub(super) fn new(number: u64, db: Arc<DB>, position: &StatePosition) -> io::Result<Self> {
         let family = cf(&db, keys::staging_family_after(position.last_restore.0))?;
-        let leftovers = position.staging.is_none()
+        let has_obsolete_data = position.staging.is_none()
             && db.iterator_cf(family, IteratorMode::Start).next().is_some();
         let idempotency_index = IdempotencyIndex::open(&db, applied_index(position))?;
         Ok(Self {
@@ -50,15 +50,18 @@ impl StateGeneration {
             health: Arc::new(GenerationHealth::load(db.path())),
             db,
             restores: position.last_restore.0.into(),
-            has_leftovers: leftovers.into(),
+            has_obsolete_data: has_obsolete_data.into(),
             idempotency_index: Mutex::new(idempotency_index),
-            row_cache: RowCache::default(),
+            value_cache: ValueCache::default(),
             watches: Arc::default(),
         })
     }
 
     /// Runs `read` unless the generation is withheld from readers because its data may be wrong, and records any damage that it encounters.
-    pub(super) fn guarded_read<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    pub(super) fn read_recording_damage<T>(
+        &self,
+        read: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<T> {
         self.health.check_readable()?;
         read().inspect_err(|error| {
             self.health.mark_if_damage(error);
@@ -66,7 +69,7 @@ impl StateGeneration {
     }
 
     /// Adds the request ids in `changes` to the idempotency index. Call it after they are written.
-    pub(super) fn index_requests(&self, changes: &BatchChanges) -> io::Result<()> {
+    pub(super) fn index_request_ids(&self, changes: &BatchChanges) -> io::Result<()> {
         let mut idempotency_index = lock(&self.idempotency_index);
         for (request_id, applied) in changes.new_idempotency_records() {
             idempotency_index.insert(request_id, applied.index)?;
@@ -81,21 +84,25 @@ impl StateGeneration {
     }
 
     /// Reads the `mod_index` and value of `key`. `family` must be the live one.
-    pub(super) fn get(&self, family: &'static str, key: &[u8]) -> io::Result<VersionedRow> {
-        match self.row_cache.get(key) {
-            RowCacheLookup::Hit(row) => Ok(row),
-            RowCacheLookup::Miss(ticket) => self.read_through(family, key, &ticket, |row| {
-                row.map(|(mod_index, value)| (mod_index, Bytes::copy_from_slice(value)))
-            }),
+    pub(super) fn get(&self, family: &'static str, key: &[u8]) -> io::Result<ModIndexAndValue> {
+        match self.value_cache.get(key) {
+            ValueCacheLookup::Hit(versioned) => Ok(versioned),
+            ValueCacheLookup::Miss(ticket) => {
+                self.read_through(family, key, &ticket, |versioned| {
+                    versioned.map(|(mod_index, value)| (mod_index, Bytes::copy_from_slice(value)))
+                })
+            }
         }
     }
 
     /// Log index of the last write of `key`. `family` must be the live one.
     pub(super) fn mod_index(&self, family: &'static str, key: &[u8]) -> io::Result<Option<u64>> {
-        match self.row_cache.mod_index(key) {
-            RowCacheLookup::Hit(index) => Ok(index),
-            RowCacheLookup::Miss(ticket) => {
-                self.read_through(family, key, &ticket, |row| row.map(|(index, _)| index))
+        match self.value_cache.mod_index(key) {
+            ValueCacheLookup::Hit(index) => Ok(index),
+            ValueCacheLookup::Miss(ticket) => {
+                self.read_through(family, key, &ticket, |versioned| {
+                    versioned.map(|(index, _)| index)
+                })
             }
         }
     }
@@ -109,10 +116,10 @@ impl StateGeneration {
         extract: impl FnOnce(Option<(u64, &[u8])>) -> T,
     ) -> io::Result<T> {
         let stored = read_raw(&self.db, family, key)?;
-        let row = stored.as_deref().map(split_value).transpose()?;
+        let versioned = stored.as_deref().map(split_value).transpose()?;
         // A concurrent restore may have made the other family the live one.
         let is_live = || keys::live_family_after(self.restores.load(Ordering::Acquire)) == family;
-        self.row_cache.fill(key, ticket, row, is_live);
-        Ok(extract(row))
+        self.value_cache.fill(key, ticket, versioned, is_live);
+        Ok(extract(versioned))
     }
 }

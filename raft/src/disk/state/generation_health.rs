@@ -31,7 +31,7 @@ pub(crate) struct GenerationHealth {
     damage: Mutex<Option<Damage>>,
     withheld: AtomicBool,
     /// No log entry is applied to it any more.
-    halted: AtomicBool,
+    apply_halted: AtomicBool,
 }
 
 impl GenerationHealth {
@@ -73,8 +73,8 @@ impl GenerationHealth {
     }
 
     /// Stops applying log entries to the generation.
-    pub(super) fn halt(&self) {
-        self.halted.store(true, Ordering::SeqCst);
+    pub(super) fn halt_apply(&self) {
+        self.apply_halted.store(true, Ordering::SeqCst);
         // The damage may have been cleared since it was observed, and only a damaged state is repaired.
         self.mark_damaged("a log entry could not be applied".to_owned());
     }
@@ -83,7 +83,7 @@ impl GenerationHealth {
     pub(crate) fn withhold(&self, damage: Damage) {
         *lock(&self.damage) = Some(damage);
         self.withheld.store(true, Ordering::SeqCst);
-        self.halt();
+        self.halt_apply();
     }
 
     /// Fails if the generation must not be read.
@@ -98,7 +98,7 @@ impl GenerationHealth {
 }
 
 /// What the node must do after [`RaftState::clear_damage`].
-pub(crate) enum AfterClear {
+pub(crate) enum AfterDamageCleared {
     Continue,
     /// Applying has halted in the middle of a batch, and resumes only after a restart.
     Restart,
@@ -119,8 +119,8 @@ impl RaftState {
     }
 
     /// Whether log entries are not applied until a repair.
-    pub(crate) fn is_halted(&self) -> bool {
-        self.with_health(|health| health.halted.load(Ordering::SeqCst)) == Some(true)
+    pub(crate) fn is_apply_halted(&self) -> bool {
+        self.with_health(|health| health.apply_halted.load(Ordering::SeqCst)) == Some(true)
     }
 
     /// Whether a new snapshot may replace the local one. For a damaged state only if the snapshot is damaged too: an intact snapshot and the log after it are a second copy of the state.
@@ -131,11 +131,12 @@ impl RaftState {
             .is_none();
         let snapshot = self.snapshots.newest();
         is_intact
-            || (!self.is_halted() && snapshot.is_some_and(|snapshot| snapshot.damage().is_some()))
+            || (!self.is_apply_halted()
+                && snapshot.is_some_and(|snapshot| snapshot.damage().is_some()))
     }
 
     /// Checks whether a flush or a compaction has encountered damage. RocksDB reports that only to the next write. Blocks.
-    pub(crate) fn observe_background_errors(&self) {
+    pub(crate) fn check_background_errors(&self) {
         let Ok(generation) = self.generation() else {
             return;
         };
@@ -178,10 +179,10 @@ impl RaftState {
     }
 
     /// Undoes [`RaftState::record_damage`] for generation `number`, which has passed a scrub. Blocks.
-    pub(crate) fn clear_damage(&self, number: u64) -> io::Result<AfterClear> {
+    pub(crate) fn clear_damage(&self, number: u64) -> io::Result<AfterDamageCleared> {
         let generation = self.generation().map_err(io::Error::other)?;
         if self.damaged_generation() != Some(number) {
-            return Ok(AfterClear::Continue);
+            return Ok(AfterDamageCleared::Continue);
         }
         match fs::remove_file(generation_dir(&self.dir, number).join(DAMAGED_FILE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -189,11 +190,11 @@ impl RaftState {
         }
         rocks::set_auto_compaction(&generation.db, true)?;
         let mut damage = lock(&generation.health.damage);
-        if generation.health.halted.load(Ordering::SeqCst) {
-            return Ok(AfterClear::Restart);
+        if generation.health.apply_halted.load(Ordering::SeqCst) {
+            return Ok(AfterDamageCleared::Restart);
         }
         damage.take_if(|damage| damage.kind == DamageKind::State);
-        Ok(AfterClear::Continue)
+        Ok(AfterDamageCleared::Continue)
     }
 
     fn with_health<T>(&self, read: impl FnOnce(&GenerationHealth) -> T) -> Option<T> {

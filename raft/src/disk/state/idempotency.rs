@@ -174,9 +174,9 @@ fn read_record_at(
     index: u64,
 ) -> io::Result<Option<Applied>> {
     let meta = cf(db, CF_META)?;
-    let rows = iterate_runs_from(db, index, ReadOptions::default())?;
-    let Some((key, row)) = rows.item() else {
-        return rows.status().map(|()| None).map_err(io::Error::other);
+    let runs = iterate_runs_from(db, index, ReadOptions::default())?;
+    let Some((key, row)) = runs.item() else {
+        return runs.status().map(|()| None).map_err(io::Error::other);
     };
 
     let (indexes, records) = parse_run(key, row)?;
@@ -218,18 +218,18 @@ fn read_record_at(
 /// The log indexes and responses of up to `limit` commands after `index`, including expired ones that are not deleted yet.
 pub(super) fn responses_after(db: &DB, index: u64, limit: usize) -> io::Result<Vec<(u64, Bytes)>> {
     let meta = cf(db, CF_META)?;
-    let row = |key| db.get_pinned_cf(meta, key).map_err(io::Error::other);
-    let mut rows = iterate_runs_from(db, index.saturating_add(1), rocks::uncached_read_options())?;
+    let read_value = |key| db.get_pinned_cf(meta, key).map_err(io::Error::other);
+    let mut runs = iterate_runs_from(db, index.saturating_add(1), rocks::uncached_read_options())?;
 
     let mut results = Vec::new();
     while results.len() < limit
-        && let Some((key, records)) = rows.item()
+        && let Some((key, records)) = runs.item()
     {
         let (indexes, records) = parse_run(key, records)?;
-        let responses = row(keys::responses_key(*indexes.end()))?;
+        let responses = read_value(keys::responses_key(*indexes.end()))?;
         // Earlier builds wrote runs of one command.
         let legacy_response = match (&responses, records) {
-            (None, [_]) => row(keys::legacy_response_key(*indexes.end()))?,
+            (None, [_]) => read_value(keys::legacy_response_key(*indexes.end()))?,
             _ => None,
         };
 
@@ -244,10 +244,10 @@ pub(super) fn responses_after(db: &DB, index: u64, limit: usize) -> io::Result<V
             };
             results.push((log_index, Bytes::copy_from_slice(response)));
         }
-        rows.next();
+        runs.next();
     }
 
-    rows.status().map_err(io::Error::other)?;
+    runs.status().map_err(io::Error::other)?;
     results.truncate(limit);
     Ok(results)
 }
@@ -267,9 +267,9 @@ fn nth_response(mut responses: &[u8], position: usize) -> Option<&[u8]> {
 fn load_index(db: &DB, from: u64, applied: u64) -> io::Result<RequestIndex> {
     let window = from..=applied;
     let mut request_index = RequestIndex::new(IDEMPOTENCY_WINDOW_ENTRIES);
-    let mut rows = iterate_runs_from(db, from, rocks::uncached_read_options())?;
-    while let Some((key, row)) = rows.item() {
-        let (indexes, records) = parse_run(key, row)?;
+    let mut runs = iterate_runs_from(db, from, rocks::uncached_read_options())?;
+    while let Some((key, run)) = runs.item() {
+        let (indexes, records) = parse_run(key, run)?;
         let commands = indexes.zip(records);
         for (index, record) in commands.filter(|(index, _)| window.contains(index)) {
             let (id, _) = decode_record(record)?;
@@ -277,9 +277,9 @@ fn load_index(db: &DB, from: u64, applied: u64) -> io::Result<RequestIndex> {
                 .insert(&id, index)
                 .map_err(out_of_order_error)?;
         }
-        rows.next();
+        runs.next();
     }
-    rows.status().map_err(io::Error::other)?;
+    runs.status().map_err(io::Error::other)?;
     Ok(request_index)
 }
 
@@ -290,18 +290,18 @@ fn iterate_runs_from(
     mut options: ReadOptions,
 ) -> io::Result<DBRawIterator<'_>> {
     options.set_iterate_upper_bound(keys::request_keys_end());
-    let mut rows = db.raw_iterator_cf_opt(cf(db, CF_META)?, options);
-    rows.seek(keys::request_key(index));
-    Ok(rows)
+    let mut runs = db.raw_iterator_cf_opt(cf(db, CF_META)?, options);
+    runs.seek(keys::request_key(index));
+    Ok(runs)
 }
 
 /// The log indexes of a run's commands, and their records.
 fn parse_run<'a>(
     key: &[u8],
-    row: &'a [u8],
+    run: &'a [u8],
 ) -> io::Result<(RangeInclusive<u64>, &'a [[u8; RECORD_BYTES]])> {
     let last = keys::request_index(key).ok_or_else(|| damaged_error("a request's index"))?;
-    let (records, rest) = row.as_chunks();
+    let (records, rest) = run.as_chunks();
     let preceding = (records.len() as u64).checked_sub(1);
     match preceding.and_then(|preceding| last.checked_sub(preceding)) {
         Some(first) if rest.is_empty() => Ok((first..=last, records)),

@@ -50,7 +50,7 @@ type Responder = openraft::storage::ApplyResponder<TypeConfig>;
 
 /// How far [`StateMachine::apply_entries`] got.
 #[derive(PartialEq, Eq)]
-enum BatchProgress {
+enum ApplyBatchProgress {
     Complete,
     /// Damage halted the state before the last entry was applied.
     Halted,
@@ -132,7 +132,7 @@ impl StateMachine {
         if !self.tolerates_damage || !generation.health.mark_if_damage(&error) {
             return Err(error);
         }
-        generation.health.halt();
+        generation.health.halt_apply();
         tracing::error!(%error, "no log entries are applied until the state is repaired");
         Ok(())
     }
@@ -163,7 +163,7 @@ impl StateMachine {
         self.log.wait_durable(last).await?;
         let mut detached = self.state.apply_gate.detached_through.lock().await;
         let is_attached = detached.is_none() && self.state.accepts_entries();
-        if !is_attached || self.apply_entries(batch).await? == BatchProgress::Halted {
+        if !is_attached || self.apply_entries(batch).await? == ApplyBatchProgress::Halted {
             *detached = Some(last);
         }
         Ok(())
@@ -172,16 +172,20 @@ impl StateMachine {
     async fn apply_entries(
         &self,
         batch: Vec<EntryResponder<TypeConfig>>,
-    ) -> io::Result<BatchProgress> {
+    ) -> io::Result<ApplyBatchProgress> {
         let mut entries = batch.into_iter().peekable();
         while entries.peek().is_some() {
-            match self.apply_until_boundary(&mut entries) {
-                Ok(Some(digest)) => self.state.offer_digest(digest).await,
+            match self.apply_until_restore_or_digest(&mut entries) {
+                Ok(Some(digest_request)) => self.state.pause_for_digest(digest_request).await,
                 Ok(None) => {}
-                Err(error) => return self.halt_on_damage(error).map(|()| BatchProgress::Halted),
+                Err(error) => {
+                    return self
+                        .halt_on_damage(error)
+                        .map(|()| ApplyBatchProgress::Halted);
+                }
             }
         }
-        Ok(BatchProgress::Complete)
+        Ok(ApplyBatchProgress::Complete)
     }
 
     /// Takes the request for a digest of the state after this entry, if there is one.
@@ -197,12 +201,12 @@ impl StateMachine {
     }
 
     /// Applies `entries` atomically, up to a restore's commit or an entry after which a hash of the state (`digest.rs`) is requested. Returns that request.
-    fn apply_until_boundary(
+    fn apply_until_restore_or_digest(
         &self,
         entries: &mut impl ExactSizeIterator<Item = EntryResponder<TypeConfig>>,
     ) -> io::Result<Option<mpsc::Sender<DigestPoint>>> {
-        let mut digest = None;
-        let wants_digest = !self.state.digest_requests.is_empty();
+        let mut digest_request = None;
+        let has_digest_requests = !self.state.digest_requests.is_empty();
         let started_at = Instant::now();
         let mut applied_entries = 0;
         let view = DbView(self.state.generation().map_err(io::Error::other)?);
@@ -213,13 +217,13 @@ impl StateMachine {
         let mut replies: Vec<(Responder, Applied)> = Vec::new();
 
         for (entry, responder) in entries {
-            if wants_digest {
-                digest = self.take_digest_request(&entry.payload);
+            if has_digest_requests {
+                digest_request = self.take_digest_request(&entry.payload);
             }
             let applied = apply_entry(&view, &mut changes, entry.log_id, entry.payload)?;
             replies.extend(responder.map(|responder| (responder, applied)));
             applied_entries += 1;
-            if changes.has_restore() || digest.is_some() {
+            if changes.has_restore() || digest_request.is_some() {
                 break;
             }
         }
@@ -234,7 +238,7 @@ impl StateMachine {
         for (responder, applied) in replies {
             responder.send(applied);
         }
-        Ok(digest)
+        Ok(digest_request)
     }
 }
 

@@ -20,10 +20,10 @@ mod generation_health;
 pub(super) mod idempotency;
 mod machine;
 mod replace;
-mod row_cache;
 mod scrub;
 pub(crate) mod snapshot;
 pub(super) mod stored;
+mod value_cache;
 mod watches;
 
 use std::{
@@ -48,19 +48,19 @@ use self::{
     directories::{list_generations, set_current},
     generation::StateGeneration,
     replace::ApplyGate,
-    row_cache::RowCacheLookup,
-    stored::{FlushMode, applied_index, claim_database, damaged_error, flush},
+    stored::{FlushMode, applied_index, damaged_error, flush, write_identity},
+    value_cache::ValueCacheLookup,
 };
 pub use self::{
     checkpoint::{Checkpoint, CheckpointRow},
-    row_cache::set_cache_size,
     snapshot::SnapshotStats,
+    value_cache::set_cache_size,
     watches::{KeyChange, PrefixWatch},
 };
 pub(crate) use self::{
     digest::{DigestPoint, StateDigest},
     directories::{current_generation, generation_dir},
-    generation_health::AfterClear,
+    generation_health::AfterDamageCleared,
     machine::{OpenraftHandle, StateMachine},
     snapshot::{LocalSnapshots, SnapshotDir},
     stored::{StatePosition, live_family, read_position, read_staging, split_value},
@@ -69,7 +69,7 @@ use crate::{
     disk::{
         identity::RaftIdentity,
         keys::{self, CF_META, FIRST_GENERATION, META_INSTALLED, SNAPSHOT_DIR, STATE_DIR},
-        rocks::{self, Ownership, cf},
+        rocks::{self, DatabaseOwnership, cf},
     },
     process::lock,
     types::{
@@ -113,11 +113,11 @@ pub(crate) enum CachedRead<T> {
     Miss,
 }
 
-impl<T> From<RowCacheLookup<T>> for CachedRead<T> {
-    fn from(lookup: RowCacheLookup<T>) -> Self {
+impl<T> From<ValueCacheLookup<T>> for CachedRead<T> {
+    fn from(lookup: ValueCacheLookup<T>) -> Self {
         match lookup {
-            RowCacheLookup::Hit(value) => Self::Hit(value),
-            RowCacheLookup::Miss(_) => Self::Miss,
+            ValueCacheLookup::Hit(value) => Self::Hit(value),
+            ValueCacheLookup::Miss(_) => Self::Miss,
         }
     }
 }
@@ -136,14 +136,14 @@ impl RaftState {
         let number = current_generation(dir)?;
         let path = generation_dir(dir, number.unwrap_or(FIRST_GENERATION));
         let db = Arc::new(rocks::open(&path)?);
-        if rocks::check_identity(&db, &path, identity)? == Ownership::Unclaimed {
+        if rocks::check_identity(&db, &path, identity)? == DatabaseOwnership::NoIdentity {
             if number.is_some() {
                 return Err(OpenError::Damaged {
                     path,
                     why: "the state has no format key".to_owned(),
                 });
             }
-            claim_database(&db, identity).map_err(io_error(&path))?;
+            write_identity(&db, identity).map_err(io_error(&path))?;
         }
         if number.is_none() {
             set_current(dir, FIRST_GENERATION).map_err(io_error(dir))?;
@@ -157,7 +157,7 @@ impl RaftState {
         let number = number.unwrap_or(FIRST_GENERATION);
         let generation = StateGeneration::new(number, db, &position).map_err(damaged)?;
 
-        remove_leftovers(data_dir, dir, number).map_err(io_error(dir))?;
+        remove_unfinished_directories(data_dir, dir, number).map_err(io_error(dir))?;
         let root = data_dir.join(SNAPSHOT_DIR);
         let snapshots = LocalSnapshots::open(root.clone(), identity).map_err(io_error(&root))?;
         let dir = dir.to_owned();
@@ -208,7 +208,9 @@ impl RaftState {
         restores: u64,
         key: &[u8],
     ) -> Result<CachedRead<Option<(u64, Bytes)>>, StateError> {
-        self.read_live_family(Some(restores), |live, _| Ok(live.row_cache.get(key).into()))
+        self.read_live_family(Some(restores), |live, _| {
+            Ok(live.value_cache.get(key).into())
+        })
     }
 
     /// Like [`RaftState::mod_index`], using only the value cache.
@@ -216,13 +218,13 @@ impl RaftState {
         &self,
         key: &[u8],
     ) -> Result<CachedRead<Option<u64>>, StateError> {
-        self.read_live_family(None, |live, _| Ok(live.row_cache.mod_index(key).into()))
+        self.read_live_family(None, |live, _| Ok(live.value_cache.mod_index(key).into()))
     }
 
     /// Evicts the value under `key` from the cache, because the caller caches it itself. Until it is read or written again, only its `mod_index` is cached.
     pub fn release(&self, key: &[u8]) {
         if let Some(generation) = self.live.load().as_ref() {
-            generation.row_cache.release(key);
+            generation.value_cache.evict_value(key);
         }
     }
 
@@ -233,7 +235,8 @@ impl RaftState {
     pub fn outcome(&self, request_id: &[u8; 16]) -> Result<Option<Applied>, StateError> {
         let live = self.live.load();
         let generation = live.as_ref().ok_or(StateError::Closed)?;
-        let record = generation.guarded_read(|| generation.idempotency_record(request_id))?;
+        let record =
+            generation.read_recording_damage(|| generation.idempotency_record(request_id))?;
         // Check expiry after the read: a record that was deleted during the read has expired by then.
         let next = self.readable_index() + 1;
         Ok(record.filter(|original| !apply::is_outside_idempotency_window(original.index, next)))
@@ -248,7 +251,7 @@ impl RaftState {
         let live = self.live.load();
         let generation = live.as_ref().ok_or(StateError::Closed)?;
         Ok(generation
-            .guarded_read(|| idempotency::responses_after(&generation.db, index, limit))?)
+            .read_recording_damage(|| idempotency::responses_after(&generation.db, index, limit))?)
     }
 
     /// The log index of the last write of `key`, without returning its value, which may be large.
@@ -300,17 +303,17 @@ impl RaftState {
 
         self.read_live_family(restores, |StateGeneration { db, .. }, family| {
             // A raw iterator does not copy the values.
-            let mut rows =
+            let mut iterator =
                 db.raw_iterator_cf_opt(cf(db, family)?, rocks::prefix_read_options(prefix));
-            rows.seek(&start);
+            iterator.seek(&start);
             let mut matching_keys = Vec::new();
-            while let Some(key) = rows.key().filter(|key| key.starts_with(prefix))
+            while let Some(key) = iterator.key().filter(|key| key.starts_with(prefix))
                 && matching_keys.len() < limit
             {
                 matching_keys.push(Bytes::copy_from_slice(key));
-                rows.next();
+                iterator.next();
             }
-            rows.status().map_err(io::Error::other)?;
+            iterator.status().map_err(io::Error::other)?;
             Ok(matching_keys)
         })
     }
@@ -328,17 +331,17 @@ impl RaftState {
         mut visit: impl FnMut(&[u8]) -> ControlFlow<(), Option<Vec<u8>>>,
     ) -> Result<(), StateError> {
         self.read_live_family(Some(restores), |StateGeneration { db, .. }, family| {
-            let mut rows =
+            let mut iterator =
                 db.raw_iterator_cf_opt(cf(db, family)?, rocks::prefix_read_options(prefix));
-            rows.seek(prefix);
-            while let Some(key) = rows.key().filter(|key| key.starts_with(prefix)) {
+            iterator.seek(prefix);
+            while let Some(key) = iterator.key().filter(|key| key.starts_with(prefix)) {
                 match visit(key) {
-                    ControlFlow::Continue(None) => rows.next(),
-                    ControlFlow::Continue(Some(past)) => seek_past(&mut rows, &past),
+                    ControlFlow::Continue(None) => iterator.next(),
+                    ControlFlow::Continue(Some(past)) => seek_past(&mut iterator, &past),
                     ControlFlow::Break(()) => break,
                 }
             }
-            rows.status().map_err(io::Error::other)
+            iterator.status().map_err(io::Error::other)
         })
     }
 
@@ -355,8 +358,8 @@ impl RaftState {
             if expected_restores.is_some_and(|expected_restores| expected_restores != restores) {
                 return Err(StateError::Superseded);
             }
-            let result =
-                generation.guarded_read(|| read(generation, keys::live_family_after(restores)));
+            let result = generation
+                .read_recording_damage(|| read(generation, keys::live_family_after(restores)));
             if generation.restores.load(Ordering::Acquire) == restores {
                 return Ok(result?);
             }
@@ -479,7 +482,7 @@ impl RaftState {
     }
 
     /// Completes an installation that a crash has interrupted: installs the newest snapshot if the state is behind it. Blocks.
-    pub(crate) fn finish_install(&self) -> io::Result<()> {
+    pub(crate) fn finish_snapshot_install(&self) -> io::Result<()> {
         match self.snapshots.newest() {
             Some(newest) if newest.meta.last_log_id > self.position.borrow().applied => {
                 let meta = newest.meta.clone();
@@ -525,19 +528,19 @@ impl Drop for RaftState {
 }
 
 /// Advances the iterator to the first key after `past`.
-fn seek_past(rows: &mut DBRawIterator<'_>, past: &[u8]) {
+fn seek_past(iterator: &mut DBRawIterator<'_>, past: &[u8]) {
     // Stepping over a few keys is cheaper than a seek.
     for _ in 0..16 {
-        rows.next();
-        if rows.key().is_none_or(|key| key > past) {
+        iterator.next();
+        if iterator.key().is_none_or(|key| key > past) {
             return;
         }
     }
-    rows.seek([past, &[0]].concat());
+    iterator.seek([past, &[0]].concat());
 }
 
 /// Removes the leftovers of a crash: generations other than the live one, and a partly received snapshot.
-fn remove_leftovers(data_dir: &Path, dir: &Path, live: u64) -> io::Result<()> {
+fn remove_unfinished_directories(data_dir: &Path, dir: &Path, live: u64) -> io::Result<()> {
     for number in list_generations(dir)? {
         if number != live {
             snapshot::remove_dir(&generation_dir(dir, number))?;

@@ -70,11 +70,11 @@ impl RaftState {
     }
 
     pub(super) fn accepts_entries(&self) -> bool {
-        !self.apply_gate.paused.load(Ordering::SeqCst) && !self.is_halted()
+        !self.apply_gate.paused.load(Ordering::SeqCst) && !self.is_apply_halted()
     }
 
     /// Index of the last entry that is committed and durable here, applied or not.
-    pub(crate) async fn delivered_index(&self) -> u64 {
+    pub(crate) async fn durable_committed_index(&self) -> u64 {
         let detached = self.apply_gate.detached_through.lock().await;
         detached.unwrap_or_else(|| self.applied())
     }
@@ -94,9 +94,9 @@ impl RaftState {
             let _building = lock(&state.snapshot_build_lock);
             let index = meta.last_log_id.map_or(0, |id| id.index);
             let visible_index = state.applied().max(state.readable_index());
-            let delivered = detached.unwrap_or_else(|| state.applied());
+            let durable_committed = detached.unwrap_or_else(|| state.applied());
             let local_snapshot = state.snapshots.newest();
-            if !(visible_index..=delivered).contains(&index)
+            if !(visible_index..=durable_committed).contains(&index)
                 || local_snapshot.is_some_and(|newest| newest.index() >= index)
             {
                 return Err(io::Error::other("the state has moved past the snapshot"));
@@ -166,7 +166,7 @@ impl RaftState {
 
         self.readable_index.store(self.applied(), Ordering::SeqCst);
         self.remove_unopened_generation(old_generation);
-        snapshot::increment(&self.counters.rebuilt, 1);
+        snapshot::increment(&self.counters.state_rebuilds, 1);
         Ok(())
     }
 

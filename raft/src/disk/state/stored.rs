@@ -137,7 +137,7 @@ pub(crate) fn read_position(db: &DB) -> io::Result<StatePosition> {
 }
 
 /// Durably marks a new database as belonging to this node.
-pub(super) fn claim_database(db: &DB, identity: &RaftIdentity) -> io::Result<()> {
+pub(super) fn write_identity(db: &DB, identity: &RaftIdentity) -> io::Result<()> {
     let value = keys::format_value(&identity.cluster_id, identity.raft_id);
     db.put_cf_opt(cf(db, CF_META)?, META_FORMAT, value, &without_wal())
         .map_err(io::Error::other)?;

@@ -455,9 +455,9 @@ async fn while_a_batch_is_written_its_rows_are_as_the_database_has_them() {
     apply(&stores, vec![put(0, "kept"), put(1, "other")]).await;
     assert_eq!(state.mod_index(b"kept").unwrap(), Some(0));
     let generation = state.generation().unwrap();
-    let here = |key: &str| match generation.row_cache.mod_index(key.as_bytes()) {
-        RowCacheLookup::Hit(index) => index,
-        RowCacheLookup::Miss(_) => None,
+    let here = |key: &str| match generation.value_cache.mod_index(key.as_bytes()) {
+        ValueCacheLookup::Hit(index) => index,
+        ValueCacheLookup::Miss(_) => None,
     };
     assert_eq!((here("kept"), here("other")), (Some(0), None));
     let mut changes = BatchChanges::default();
@@ -470,7 +470,7 @@ async fn while_a_batch_is_written_its_rows_are_as_the_database_has_them() {
         });
     }
     let writing = generation
-        .row_cache
+        .value_cache
         .begin_write(&changes.list, CF_KV, false);
     assert_eq!(state.mod_index(b"kept").unwrap(), Some(0));
     assert_eq!(state.mod_index(b"other").unwrap(), Some(1));
@@ -484,7 +484,7 @@ async fn while_a_batch_is_written_its_rows_are_as_the_database_has_them() {
     }
     assert_eq!((here("kept"), here("other")), (None, None));
     generation
-        .row_cache
+        .value_cache
         .end_write(&changes.list, CF_KV, writing);
     assert_eq!((here("kept"), here("other")), (Some(7), None));
     assert_eq!(state.get(b"kept").unwrap(), Some((7, Bytes::new())));
@@ -750,7 +750,7 @@ async fn a_restore_that_follows_another_at_once_takes_nothing_from_its_readers()
     assert_eq!(stored(&state, CF_KV), 200, "what is staged");
     // Nor were files of that family deleted, which could have been those of what is staged.
     let generation = state.generation().unwrap();
-    let leftovers = || generation.has_leftovers.load(Ordering::Relaxed);
+    let leftovers = || generation.has_obsolete_data.load(Ordering::Relaxed);
     assert!(leftovers());
     let steps = [
         RestoreStep::Abort { id: [8; 16] },

@@ -311,7 +311,7 @@ async fn a_record_of_a_recycled_log_is_damage_like_any_other() {
         let kind = kind(&file, good.path());
         let is_log = kind == "state/MANIFEST";
         let bytes = fs::read(&file).unwrap();
-        let mut places = manifest::tests::places(&bytes);
+        let mut places = manifest::tests::fragment_offsets(&bytes);
         if !is_log || places.is_empty() {
             continue;
         }

@@ -81,7 +81,7 @@ impl Default for RaftAutopilotSettings {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberProgress {
     /// Index of the last entry known to be replicated to the member.
-    pub(crate) matched: Option<u64>,
+    pub(crate) matched_index: Option<u64>,
     /// Time since the member last responded.
     pub(crate) ack_age: Option<Duration>,
     /// How long the member has been continuously healthy.
@@ -100,11 +100,11 @@ pub(crate) struct AutopilotView {
     /// A member that responded within this time is responsive.
     pub(crate) max_ack_age: Duration,
     /// How long this node has been the leader.
-    pub(crate) leader_age: Duration,
+    pub(crate) time_as_leader: Duration,
     /// The settings that apply until `operator_settings` is set.
-    pub(crate) defaults: RaftAutopilotSettings,
+    pub(crate) default_settings: RaftAutopilotSettings,
     /// `None` until the server has read them from storage. Meanwhile no upgrade migration is planned, no dead node is removed, and a silent voter is replaced only within its redundancy zone.
-    pub(crate) autopilot: Option<RaftAutopilotSettings>,
+    pub(crate) operator_settings: Option<RaftAutopilotSettings>,
     /// Whether autopilot may transfer leadership now. False shortly after an election or a transfer attempt.
     pub(crate) may_transfer: bool,
     /// An operator recently chose this node as the leader.
@@ -135,9 +135,9 @@ pub(crate) fn plan(view: &AutopilotView) -> Option<AutopilotAction> {
     if view.membership.get_joint_config().len() > 1 {
         return Some(AutopilotAction::FinishJoint);
     }
-    view.superseded_learner()
+    view.replaced_learner()
         .map(AutopilotAction::DropLearner)
-        .or_else(|| view.demote_marked_voter())
+        .or_else(|| view.demote_voter_marked_non_voter())
         .or_else(|| upgrade::plan_upgrade_migration(view))
         .or_else(|| view.plan_promotion())
         .or_else(|| zones::demote_surplus_voter(view))
@@ -148,7 +148,9 @@ pub(crate) fn plan(view: &AutopilotView) -> Option<AutopilotAction> {
 
 impl AutopilotView {
     pub(crate) fn settings(&self) -> &RaftAutopilotSettings {
-        self.autopilot.as_ref().unwrap_or(&self.defaults)
+        self.operator_settings
+            .as_ref()
+            .unwrap_or(&self.default_settings)
     }
 
     pub(crate) fn voters(&self) -> BTreeSet<u64> {
@@ -159,7 +161,7 @@ impl AutopilotView {
         self.membership.learner_ids()
     }
 
-    pub(crate) fn info(&self, id: u64) -> Option<&PeerInfo> {
+    pub(crate) fn peer_info(&self, id: u64) -> Option<&PeerInfo> {
         self.membership.get_node(&id)
     }
 
@@ -184,7 +186,7 @@ impl AutopilotView {
             ..
         } = self.progress(id);
         // A node that never responded has never been healthy.
-        ack_age.or(unhealthy_for).unwrap_or(self.leader_age)
+        ack_age.or(unhealthy_for).unwrap_or(self.time_as_leader)
     }
 
     /// The number of entries that `id` is behind the leader.
@@ -192,13 +194,13 @@ impl AutopilotView {
         if id == self.leader {
             return 0;
         }
-        let matched = self.progress(id).matched.unwrap_or(0);
+        let matched = self.progress(id).matched_index.unwrap_or(0);
         self.last_log_index.saturating_sub(matched)
     }
 
     fn has_caught_up(&self, id: u64) -> bool {
         self.is_responsive(id)
-            && self.progress(id).matched.is_some()
+            && self.progress(id).matched_index.is_some()
             && self.lag(id) <= MAX_CAUGHT_UP_LAG_ENTRIES
     }
 
@@ -216,34 +218,34 @@ impl AutopilotView {
         let stabilization_time = self.settings().server_stabilization_time;
         self.has_caught_up(id)
             && (self.voters().len() < MIN_REDUNDANT_VOTERS
-                || self.leader_age <= stabilization_time.mul_f64(1.1)
+                || self.time_as_leader <= stabilization_time.mul_f64(1.1)
                 || self.has_been_healthy_for(id, stabilization_time))
     }
 
     /// Whether a majority of `voters` is responsive.
-    pub(crate) fn is_quorate(&self, voters: &BTreeSet<u64>) -> bool {
+    pub(crate) fn has_responsive_majority(&self, voters: &BTreeSet<u64>) -> bool {
         let responsive = voters.iter().filter(|id| self.is_responsive(**id)).count();
         !voters.is_empty() && responsive >= majority(voters.len())
     }
 
-    fn superseded_learner(&self) -> Option<u64> {
+    fn replaced_learner(&self) -> Option<u64> {
         self.learners().find(|id| {
-            let own_name = self.info(*id).map(|info| &info.name);
+            let learner_name = self.peer_info(*id).map(|info| &info.name);
             *id != self.leader
                 && self
                     .membership
                     .nodes()
-                    .any(|(other, info)| other > id && Some(&info.name) == own_name)
+                    .any(|(other, info)| other > id && Some(&info.name) == learner_name)
         })
     }
 
-    fn demote_marked_voter(&self) -> Option<AutopilotAction> {
+    fn demote_voter_marked_non_voter(&self) -> Option<AutopilotAction> {
         let voters = self.voters();
-        let is_marked_non_voter = |id: &u64| self.info(*id).is_some_and(|info| info.non_voter);
+        let is_marked_non_voter = |id: &u64| self.peer_info(*id).is_some_and(|info| info.non_voter);
         let id = voters.iter().copied().find(|id| {
             is_marked_non_voter(id)
                 && *id != self.leader
-                && self.is_quorate(&without(&voters, &[*id]))
+                && self.has_responsive_majority(&voters_without(&voters, &[*id]))
         })?;
         Some(AutopilotAction::Reshape {
             promote: Vec::new(),
@@ -255,7 +257,7 @@ impl AutopilotView {
         // Newest version first: after its promotion, a learner of an older version may no longer be needed.
         let mut learners: Vec<u64> = self.learners().collect();
         learners.sort_by(|a, b| {
-            let version = |id: &u64| self.info(*id).map(upgrade::effective_version);
+            let version = |id: &u64| self.peer_info(*id).map(upgrade::effective_version);
             version(b).cmp(&version(a)).then(a.cmp(b))
         });
         learners
@@ -268,9 +270,9 @@ impl AutopilotView {
             return None;
         }
 
-        let info = self.info(id)?;
+        let info = self.peer_info(id)?;
         let has_same_name = |voter: &u64| {
-            self.info(*voter)
+            self.peer_info(*voter)
                 .is_some_and(|voter_info| voter_info.name == info.name)
         };
         let replaces: Vec<u64> = self
@@ -281,16 +283,16 @@ impl AutopilotView {
             .collect();
 
         if info.non_voter {
-            let remaining = without(&self.voters(), &replaces);
-            let can_remove = !replaces.is_empty() && self.is_quorate(&remaining);
+            let remaining = voters_without(&self.voters(), &replaces);
+            let can_remove = !replaces.is_empty() && self.has_responsive_majority(&remaining);
             return can_remove.then_some(AutopilotAction::RemoveVoters(replaces));
         }
 
         if !replaces.is_empty() {
-            let mut new_voters = without(&self.voters(), &replaces);
+            let mut new_voters = voters_without(&self.voters(), &replaces);
             new_voters.insert(id);
             return self
-                .is_quorate(&new_voters)
+                .has_responsive_majority(&new_voters)
                 .then_some(AutopilotAction::Promote { id, replaces });
         }
 
@@ -306,9 +308,9 @@ impl AutopilotView {
         // A fourth voter beside a dead one would raise the quorum from two to three, and the next node to be replaced would take the
         // cluster down.
         let voters = self.voters();
-        let one_is_down = voters.len() >= MIN_REDUNDANT_VOTERS
+        let has_silent_voter = voters.len() >= MIN_REDUNDANT_VOTERS
             && !voters.iter().all(|id| self.is_responsive(*id));
-        if one_is_down || upgrade::must_defer_promotion(self, id) {
+        if has_silent_voter || upgrade::must_defer_promotion(self, id) {
             return self.demote_silent_voter(vec![id]);
         }
         Some(promotion)
@@ -332,7 +334,7 @@ impl AutopilotView {
 
     /// Demotes the voter that has been silent longest, if for more than `last_contact_threshold`, and promotes `promote` in the same change. The demoted node remains as a learner.
     fn demote_silent_voter(&self, promote: Vec<u64>) -> Option<AutopilotAction> {
-        let threshold = self.autopilot.as_ref()?.last_contact_threshold;
+        let threshold = self.operator_settings.as_ref()?.last_contact_threshold;
         let voters = self.voters();
         let silent = voters
             .iter()
@@ -341,10 +343,10 @@ impl AutopilotView {
                 !self.is_responsive(*voter) && self.time_since_contact(*voter) > threshold
             })
             .max_by_key(|voter| self.time_since_contact(*voter))?;
-        let mut new_voters = without(&voters, &[silent]);
+        let mut new_voters = voters_without(&voters, &[silent]);
         new_voters.extend(&promote);
         // Committing the change needs a quorum of the old voters too.
-        if !self.is_quorate(&voters) || !self.is_quorate(&new_voters) {
+        if !self.has_responsive_majority(&voters) || !self.has_responsive_majority(&new_voters) {
             return None;
         }
         Some(AutopilotAction::Reshape {
@@ -354,7 +356,7 @@ impl AutopilotView {
     }
 
     fn plan_dead_server_removal(&self) -> Option<AutopilotAction> {
-        let settings = self.autopilot.as_ref()?;
+        let settings = self.operator_settings.as_ref()?;
         let min_quorum = usize::try_from(settings.min_quorum).unwrap_or(usize::MAX);
         if !settings.cleanup_dead_servers || min_quorum < MIN_REDUNDANT_VOTERS {
             return None;
@@ -366,11 +368,11 @@ impl AutopilotView {
             return Some(AutopilotAction::RemoveDead { id, voter: false });
         }
         let id = voters.iter().copied().find(|id| {
-            let remaining = without(&voters, &[*id]);
+            let remaining = voters_without(&voters, &[*id]);
             *id != self.leader
                 && is_dead(id)
                 && remaining.len() >= min_quorum
-                && self.is_quorate(&remaining)
+                && self.has_responsive_majority(&remaining)
         })?;
         Some(AutopilotAction::RemoveDead { id, voter: true })
     }
@@ -381,7 +383,7 @@ impl AutopilotView {
     /// `Quorum`, with a message for the operator.
     pub(crate) fn check_quorum_without(&self, ids: &[u64]) -> Result<(), MembershipError> {
         let voters = self.voters();
-        let remaining = without(&voters, ids);
+        let remaining = voters_without(&voters, ids);
         if remaining == voters {
             return Ok(());
         }
@@ -390,7 +392,7 @@ impl AutopilotView {
                 "the node is the cluster's last voter".to_owned(),
             ));
         }
-        if self.is_quorate(&remaining) {
+        if self.has_responsive_majority(&remaining) {
             return Ok(());
         }
         let responsive = remaining
@@ -411,7 +413,7 @@ pub(crate) fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-fn without(voters: &BTreeSet<u64>, ids: &[u64]) -> BTreeSet<u64> {
+fn voters_without(voters: &BTreeSet<u64>, ids: &[u64]) -> BTreeSet<u64> {
     let remaining = voters.iter().filter(|id| !ids.contains(id));
     remaining.copied().collect()
 }

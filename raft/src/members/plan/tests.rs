@@ -88,7 +88,7 @@ fn view(configs: &[&[u64]], nodes: &[Node]) -> AutopilotView {
         .iter()
         .map(|node| {
             let progress = MemberProgress {
-                matched: node.matched,
+                matched_index: node.matched,
                 ack_age: node.ack_age,
                 healthy_for: node.healthy_for,
                 unhealthy_for: None,
@@ -102,9 +102,9 @@ fn view(configs: &[&[u64]], nodes: &[Node]) -> AutopilotView {
         progress,
         last_log_index: 1000,
         max_ack_age: FRESH,
-        leader_age: LONG,
-        defaults: RaftAutopilotSettings::default(),
-        autopilot: Some(RaftAutopilotSettings::default()),
+        time_as_leader: LONG,
+        default_settings: RaftAutopilotSettings::default(),
+        operator_settings: Some(RaftAutopilotSettings::default()),
         may_transfer: true,
         is_chosen_by_operator: false,
     }
@@ -252,7 +252,7 @@ fn a_fourth_node_must_be_stable_first() {
     assert_eq!(planned(three, &nodes(10)), promote(4, &[]));
     // A leader younger than that cannot tell.
     let mut young = view(three, &nodes(9));
-    young.leader_age = Duration::from_secs(11);
+    young.time_as_leader = Duration::from_secs(11);
     assert_eq!(plan(&young), promote(4, &[]));
     // Without redundancy nobody waits.
     let two = [node(1, "a"), node(2, "b"), node(3, "c").healthy_for(0)];
@@ -275,7 +275,7 @@ fn a_node_that_has_just_joined_is_not_dead() {
         ..RaftAutopilotSettings::default()
     };
     let limit = settings.dead_server_last_contact_threshold;
-    view.autopilot = Some(settings);
+    view.operator_settings = Some(settings);
     let mut watched_for = |time| {
         view.progress.entry(4).or_default().unhealthy_for = Some(time);
         plan(&view)
@@ -365,10 +365,10 @@ fn silent_nodes_are_removed_if_the_operator_wants_that() {
             min_quorum,
             ..RaftAutopilotSettings::default()
         };
-        view.autopilot = Some(settings);
+        view.operator_settings = Some(settings);
         assert_eq!(plan(&view), want, "{what}");
         if want.is_some() {
-            view.leader_age = day;
+            view.time_as_leader = day;
             let early = plan(&view);
             let known = what != "never heard of";
             assert_eq!(early.is_some(), known, "{what}: to a new leader");
@@ -400,9 +400,9 @@ fn a_new_version_takes_over_when_there_are_enough_of_it() {
     assert_eq!(status(&view(three, &nodes)), "promoting");
     // Before the operator's settings are known, and if they forbid it.
     let mut other = view(three, &nodes);
-    other.autopilot = None;
+    other.operator_settings = None;
     assert_eq!(plan(&other), None);
-    other.autopilot = Some(RaftAutopilotSettings {
+    other.operator_settings = Some(RaftAutopilotSettings {
         disable_upgrade_migration: true,
         ..RaftAutopilotSettings::default()
     });
@@ -455,7 +455,7 @@ fn only_an_even_number_of_voters_shrinks() {
     assert_eq!(planned(&[&[1, 2, 3, 4, 5]], &nodes(5, 2)), None);
     assert_eq!(planned(&[&[1, 2, 3]], &nodes(3, 1)), None);
     let mut four = view(&[&[1, 2, 3, 4]], &nodes(4, 1));
-    four.autopilot.as_mut().unwrap().min_quorum = 4;
+    four.operator_settings.as_mut().unwrap().min_quorum = 4;
     assert_eq!(plan(&four), None);
 }
 
@@ -484,10 +484,13 @@ fn replacing_voters_one_at_a_time_keeps_quorum() {
             }
             now.progress.insert(old, MemberProgress::default());
             if now.leader == old {
-                let others = without(&now.voters(), &[old]);
+                let others = voters_without(&now.voters(), &[old]);
                 now.leader = others.into_iter().max().unwrap();
             }
-            assert!(now.is_quorate(&now.voters()), "{count} of {version}: {old}");
+            assert!(
+                now.has_responsive_majority(&now.voters()),
+                "{count} of {version}: {old}"
+            );
         }
         for _ in 0..20 {
             let Some(action) = plan(&now) else { break };
@@ -768,8 +771,8 @@ fn any_view() -> impl Strategy<Value = AutopilotView> {
                 all.push(node);
             }
             let mut view = view(&[&voters], &all);
-            view.leader_age = Duration::from_secs(leader_age);
-            view.autopilot = loaded.then(|| RaftAutopilotSettings {
+            view.time_as_leader = Duration::from_secs(leader_age);
+            view.operator_settings = loaded.then(|| RaftAutopilotSettings {
                 cleanup_dead_servers: cleanup,
                 min_quorum: 3,
                 disable_upgrade_migration: no_migration,
@@ -778,7 +781,7 @@ fn any_view() -> impl Strategy<Value = AutopilotView> {
             view
         })
         .prop_filter("a leader without a quorum does nothing", |view| {
-            view.is_quorate(&view.voters())
+            view.has_responsive_majority(&view.voters())
         })
 }
 
@@ -817,7 +820,7 @@ fn carried_out(view: &AutopilotView, action: &AutopilotAction) -> AutopilotView 
             // The old leader goes on as a follower that is well.
             let old = after.progress.entry(after.leader).or_default();
             *old = MemberProgress {
-                matched: Some(after.last_log_index),
+                matched_index: Some(after.last_log_index),
                 ack_age: Some(Duration::ZERO),
                 healthy_for: Some(LONG),
                 unhealthy_for: None,
@@ -845,16 +848,16 @@ proptest! {
             let after = carried_out(&view, &action);
             let voters = after.voters();
             prop_assert!(!voters.is_empty());
-            prop_assert!(after.info(view.leader).is_some(), "{:?} removes the leader", action);
-            if view.is_quorate(&before) {
-                prop_assert!(after.is_quorate(&voters), "{:?} loses the quorum", action);
+            prop_assert!(after.peer_info(view.leader).is_some(), "{:?} removes the leader", action);
+            if view.has_responsive_majority(&before) {
+                prop_assert!(after.has_responsive_majority(&voters), "{:?} loses the quorum", action);
             }
             if let AutopilotAction::RemoveDead { voter: true, .. } = action {
                 prop_assert!(voters.len() >= 3, "{:?} goes below min_quorum", action);
             }
             if let AutopilotAction::Transfer(to) = action {
                 prop_assert!(before.contains(&to) && view.is_responsive(to));
-                let (own, other) = (view.info(view.leader).unwrap(), view.info(to).unwrap());
+                let (own, other) = (view.peer_info(view.leader).unwrap(), view.peer_info(to).unwrap());
                 let must = own.leader_ineligible || own.non_voter || !before.contains(&view.leader);
                 prop_assert!(must || has_newer_version(other, own));
                 prop_assert!(!other.leader_ineligible);

@@ -36,7 +36,7 @@ pub(crate) fn check_transfer_result(
         TransferTarget::Named(name) if leader != target => Err(TransferError::Another {
             wanted: name.clone(),
             leader: view
-                .info(leader)
+                .peer_info(leader)
                 .map_or_else(|| leader.to_string(), |info| info.name.clone()),
         }),
         TransferTarget::Named(_) | TransferTarget::BestEligible | TransferTarget::AnyVoter => {
@@ -116,7 +116,7 @@ fn caught_up_voters(view: &AutopilotView) -> impl Iterator<Item = (u64, &PeerInf
         .voter_ids()
         .filter(|id| *id != view.leader)
         .filter(move |id| view.is_responsive(*id) && view.lag(*id) <= max_lag)
-        .filter_map(|id| Some((id, view.info(id)?)))
+        .filter_map(|id| Some((id, view.peer_info(id)?)))
 }
 
 /// A voter that should be the leader instead of this node: because this node is not a voter or is marked ineligible, or because that voter has a newer version.
@@ -124,14 +124,14 @@ pub(super) fn preferred_leader(view: &AutopilotView) -> Option<u64> {
     if !view.may_transfer {
         return None;
     }
-    let own_info = view.info(view.leader)?;
+    let own_info = view.peer_info(view.leader)?;
     let candidate = best_candidate(view, &[], IneligibleVoters::Exclude)?;
-    let candidate_info = view.info(candidate)?;
+    let candidate_info = view.peer_info(candidate)?;
     if !view.voters().contains(&view.leader) || own_info.non_voter || own_info.leader_ineligible {
         return Some(candidate);
     }
     let stabilization_time = view.settings().server_stabilization_time;
-    let should_transfer = view.autopilot.is_some()
+    let should_transfer = view.operator_settings.is_some()
         && has_newer_version(candidate_info, own_info)
         && !view.is_chosen_by_operator
         && view.has_been_healthy_for(candidate, stabilization_time);

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use semver::Version;
 
-use super::{AutopilotAction, AutopilotView, MIN_REDUNDANT_VOTERS, without};
+use super::{AutopilotAction, AutopilotView, MIN_REDUNDANT_VOTERS, voters_without};
 use crate::types::PeerInfo;
 
 /// A node's configured `upgrade_version` or, without one, its software version. A version that does not parse is `None`, which sorts lowest.
@@ -45,7 +45,7 @@ pub struct AutopilotUpgradeStatus {
 
 /// Groups the members by version, and reports the phase of the migration.
 pub(crate) fn upgrade_status(view: &AutopilotView) -> AutopilotUpgradeStatus {
-    let version = |id: u64| view.info(id).and_then(effective_version);
+    let version = |id: u64| view.peer_info(id).and_then(effective_version);
     let target = view
         .membership
         .nodes()
@@ -67,7 +67,7 @@ pub(crate) fn upgrade_status(view: &AutopilotView) -> AutopilotUpgradeStatus {
         list.push(*id);
     }
 
-    let is_awaiting_vote = |id: &u64| view.info(*id).is_some_and(|info| !info.non_voter);
+    let is_awaiting_vote = |id: &u64| view.peer_info(*id).is_some_and(|info| !info.non_voter);
     let leader_is_old = version(view.leader) != target;
     upgrade.status = if view.settings().disable_upgrade_migration {
         "disabled"
@@ -94,18 +94,18 @@ pub(super) fn must_defer_promotion(view: &AutopilotView, id: u64) -> bool {
     if view.settings().disable_upgrade_migration {
         return false;
     }
-    let Some(own_version) = view.info(id).map(effective_version) else {
+    let Some(learner_version) = view.peer_info(id).map(effective_version) else {
         return false;
     };
     let voters = view.voters();
     let voter_versions = || {
         voters
             .iter()
-            .filter_map(|id| view.info(*id))
+            .filter_map(|id| view.peer_info(*id))
             .map(effective_version)
     };
-    let is_newer = voter_versions().any(|version| version < own_version);
-    let is_older = voter_versions().any(|version| version > own_version);
+    let is_newer = voter_versions().any(|version| version < learner_version);
+    let is_older = voter_versions().any(|version| version > learner_version);
     let has_enough_voters = voters.len() >= view.min_voters();
     // A single voter is replaced by `plan_upgrade_migration`: with two voters, neither could be stopped.
     (is_newer && (has_enough_voters || voters.len() == 1)) || (is_older && has_enough_voters)
@@ -113,50 +113,53 @@ pub(super) fn must_defer_promotion(view: &AutopilotView, id: u64) -> bool {
 
 /// Plans the change that moves the votes to a new version, once enough of its nodes are ready.
 pub(super) fn plan_upgrade_migration(view: &AutopilotView) -> Option<AutopilotAction> {
-    let settings = view.autopilot.as_ref()?;
+    let settings = view.operator_settings.as_ref()?;
     if settings.disable_upgrade_migration {
         return None;
     }
 
     let voters = view.voters();
-    let version = |id: u64| view.info(id).and_then(effective_version);
-    let may_vote = |id: &u64| view.info(*id).is_some_and(|info| !info.non_voter);
+    let version = |id: u64| view.peer_info(id).and_then(effective_version);
+    let may_vote = |id: &u64| view.peer_info(*id).is_some_and(|info| !info.non_voter);
     let ready: Vec<u64> = view
         .learners()
         .filter(may_vote)
         .filter(|id| view.has_caught_up(*id))
         .filter(|id| view.has_been_healthy_for(*id, settings.server_stabilization_time))
         .collect();
-    let target = ready.iter().map(|id| version(*id)).max()?;
+    let target_version = ready.iter().map(|id| version(*id)).max()?;
 
-    let (current, old): (BTreeSet<u64>, BTreeSet<u64>) =
-        voters.iter().partition(|id| version(**id) >= target);
-    let promote = one_per_zone(view, &current, ready, |id| version(id) == target);
-    let new_voters: BTreeSet<u64> = current.iter().chain(&promote).copied().collect();
+    let (upgraded_voters, old_voters): (BTreeSet<u64>, BTreeSet<u64>) = voters
+        .iter()
+        .partition(|id| version(**id) >= target_version);
+    let promote = one_per_zone(view, &upgraded_voters, ready, |id| {
+        version(id) == target_version
+    });
+    let new_voters: BTreeSet<u64> = upgraded_voters.iter().chain(&promote).copied().collect();
 
-    let can_migrate = !old.is_empty()
+    let can_migrate = !old_voters.is_empty()
         && !promote.is_empty()
-        && new_voters.len() >= old.len()
+        && new_voters.len() >= old_voters.len()
         && new_voters.len() >= voters.len().min(MIN_REDUNDANT_VOTERS)
-        && view.is_quorate(&new_voters);
+        && view.has_responsive_majority(&new_voters);
     if !can_migrate {
         return None;
     }
     Some(AutopilotAction::Reshape {
         promote,
-        demote: without(&old, &[]).into_iter().collect(),
+        demote: voters_without(&old_voters, &[]).into_iter().collect(),
     })
 }
 
 /// Selects the candidates in `ready`: all that have no redundancy zone, and the first of each zone that has no node in `upgraded_voters`.
 fn one_per_zone(
     view: &AutopilotView,
-    current: &BTreeSet<u64>,
+    upgraded_voters: &BTreeSet<u64>,
     ready: Vec<u64>,
     is_candidate: impl Fn(u64) -> bool,
 ) -> Vec<u64> {
-    let zone = |id: u64| view.info(id).map_or("", |info| &info.redundancy_zone);
-    let mut occupied_zones: BTreeSet<&str> = current.iter().map(|id| zone(*id)).collect();
+    let zone = |id: u64| view.peer_info(id).map_or("", |info| &info.redundancy_zone);
+    let mut occupied_zones: BTreeSet<&str> = upgraded_voters.iter().map(|id| zone(*id)).collect();
     let mut chosen = Vec::new();
     for id in ready.into_iter().filter(|id| is_candidate(*id)) {
         if zone(id).is_empty() || occupied_zones.insert(zone(id)) {

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{AutopilotAction, AutopilotView, MIN_REDUNDANT_VOTERS, without};
+use super::{AutopilotAction, AutopilotView, MIN_REDUNDANT_VOTERS, voters_without};
 
 /// The zone of a member, if it has one.
 fn zone(view: &AutopilotView, id: u64) -> Option<&str> {
-    let zone = view.info(id)?.redundancy_zone.as_str();
+    let zone = view.peer_info(id)?.redundancy_zone.as_str();
     Some(zone).filter(|zone| !zone.is_empty())
 }
 
@@ -37,15 +37,15 @@ pub(super) fn plan_promotion(view: &AutopilotView, id: u64) -> Option<AutopilotA
     }
 
     let threshold = view.settings().last_contact_threshold;
-    let is_responsive = |voter: &u64| view.time_since_contact(*voter) <= threshold;
+    let was_recently_in_contact = |voter: &u64| view.time_since_contact(*voter) <= threshold;
     let voters = view.voters();
-    if zone_voters.iter().any(is_responsive) {
+    if zone_voters.iter().any(was_recently_in_contact) {
         return (voters.len() < MIN_REDUNDANT_VOTERS).then_some(plain_promotion);
     }
 
-    let mut new_voters = without(&voters, &zone_voters);
+    let mut new_voters = voters_without(&voters, &zone_voters);
     new_voters.insert(id);
-    if !view.is_quorate(&new_voters) {
+    if !view.has_responsive_majority(&new_voters) {
         return None;
     }
     Some(AutopilotAction::Reshape {
@@ -72,7 +72,7 @@ pub(super) fn demote_surplus_voter(view: &AutopilotView) -> Option<AutopilotActi
         .copied()
         .filter(|id| *id != view.leader)
         .filter(shares_zone)
-        .filter(|id| view.is_quorate(&without(&voters, &[*id])))
+        .filter(|id| view.has_responsive_majority(&voters_without(&voters, &[*id])))
         .collect();
 
     // Prefer an unresponsive voter, then the one that joined last.

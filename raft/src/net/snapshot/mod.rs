@@ -330,7 +330,7 @@ impl SnapshotConnection {
     }
 
     async fn send(&mut self, frame: Frame) -> io::Result<()> {
-        timeout(IDLE_TIMEOUT, peer::send(&mut self.0, frame)).await?
+        timeout(IDLE_TIMEOUT, peer::send_frame(&mut self.0, frame)).await?
     }
 
     /// Sends `frame` while reading from the peer. Returns early with any reply other than a keepalive.

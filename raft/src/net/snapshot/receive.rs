@@ -51,9 +51,9 @@ const MIN_FREE_BYTES: u64 = 64 << 20;
 /// The state that snapshot transfers to this node share.
 pub(crate) struct IncomingSnapshot {
     /// Has one permit, which grants the use of the receive directory.
-    slot: Arc<Semaphore>,
+    receive_lock: Arc<Semaphore>,
     /// The sender's vote and the cancellation token of the latest transfer.
-    current: Mutex<Option<(Vote, CancellationToken)>>,
+    current_transfer: Mutex<Option<(Vote, CancellationToken)>>,
     /// Files in the receive directory that were received completely, with their sizes.
     complete_files: Arc<Mutex<HashMap<String, u64>>>,
 }
@@ -61,8 +61,8 @@ pub(crate) struct IncomingSnapshot {
 impl Default for IncomingSnapshot {
     fn default() -> Self {
         Self {
-            slot: Arc::new(Semaphore::new(1)),
-            current: Mutex::default(),
+            receive_lock: Arc::new(Semaphore::new(1)),
+            current_transfer: Mutex::default(),
             complete_files: Arc::default(),
         }
     }
@@ -76,7 +76,7 @@ impl IncomingSnapshot {
     ) -> Option<(Arc<OwnedSemaphorePermit>, CancellationToken)> {
         let token = CancellationToken::new();
         {
-            let mut current = lock(&self.current);
+            let mut current = lock(&self.current_transfer);
             if let Some((current_vote, in_flight)) = &*current {
                 if *current_vote > vote && !in_flight.is_cancelled() {
                     return None;
@@ -85,7 +85,11 @@ impl IncomingSnapshot {
             }
             *current = Some((vote, token.clone()));
         }
-        let acquired = timeout(IDLE_TIMEOUT / 2, Arc::clone(&self.slot).acquire_owned()).await;
+        let acquired = timeout(
+            IDLE_TIMEOUT / 2,
+            Arc::clone(&self.receive_lock).acquire_owned(),
+        )
+        .await;
         let permit = acquired.ok()?.ok()?;
         Some((Arc::new(permit), token))
     }
@@ -216,7 +220,7 @@ impl SnapshotReceiver {
         offer: SnapshotOffer,
         permit: Arc<OwnedSemaphorePermit>,
     ) -> Result<Vote, SnapshotReceiveError> {
-        let received = self.fetch(stream, &offer, permit).await?;
+        let received = self.fetch_and_prepare(stream, &offer, permit).await?;
         let snapshot = OpenraftSnapshot {
             meta: offer.meta,
             snapshot: SnapshotDir::Received(Box::new(received)),
@@ -232,7 +236,7 @@ impl SnapshotReceiver {
     }
 
     /// Receives and verifies the files of `offer`, and opens them as a database that is ready to replace the live state.
-    pub(super) async fn fetch(
+    pub(super) async fn fetch_and_prepare(
         &self,
         stream: &mut SnapshotConnection,
         offer: &SnapshotOffer,
@@ -411,10 +415,10 @@ fn find_reusable_files(
     dir: &Path,
 ) -> io::Result<Vec<ExistingFile>> {
     fs::create_dir_all(dir)?;
-    let is_whole = |file: &OfferedFile| lock(complete_files).get(&file.name) == Some(&file.size);
+    let is_complete = |file: &OfferedFile| lock(complete_files).get(&file.name) == Some(&file.size);
     let retained: HashMap<&str, &OfferedFile> = files
         .iter()
-        .filter(|file| is_whole(file))
+        .filter(|file| is_complete(file))
         .map(|file| (file.name.as_str(), file))
         .collect();
     for entry in fs::read_dir(dir)? {

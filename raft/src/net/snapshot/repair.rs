@@ -13,7 +13,7 @@ use super::{
     push_frame,
     receive::{SnapshotReceiveError, decode_push},
     reply_frame,
-    send::send_on,
+    send::send_on_connection,
 };
 use crate::{
     disk::state::snapshot::{self, RaftSnapshotMeta, ReceivedSnapshot, run_blocking_io},
@@ -46,21 +46,24 @@ impl SnapshotReceiver {
     pub(crate) async fn repair_from(&self, source: u64) -> io::Result<()> {
         let links = self.cluster.links.as_ref();
         let links = links.ok_or_else(|| io::Error::other("this node has no cluster network"))?;
-        let opened = links.dialer.open(source, ConnectionPurpose::Repair).await;
+        let opened = links
+            .dialer
+            .open_raft_connection(source, ConnectionPurpose::Repair)
+            .await;
         let mut stream = SnapshotConnection(opened.map_err(io::Error::other)?);
 
-        let displaced = || io::Error::other("a snapshot is being received from the leader");
+        let preempted_error = || io::Error::other("a snapshot is being received from the leader");
         let (permit, cancelled) = self
             .incoming
             .acquire(repair_vote())
             .await
-            .ok_or_else(displaced)?;
+            .ok_or_else(preempted_error)?;
         let _cancel_on_drop = cancelled.clone().drop_guard();
         let _paused = self.state.pause_apply();
 
         let repairing = async {
             let offer = self.request_snapshot(&mut stream).await?;
-            let received = match self.fetch(&mut stream, &offer, permit).await {
+            let received = match self.fetch_and_prepare(&mut stream, &offer, permit).await {
                 Ok(received) => received,
                 Err(SnapshotReceiveError::Peer(error)) => return Err(error),
                 Err(SnapshotReceiveError::Local(error)) => {
@@ -76,14 +79,14 @@ impl SnapshotReceiver {
         };
 
         let repaired = cancelled.run_until_cancelled(Box::pin(repairing)).await;
-        repaired.ok_or_else(displaced)?
+        repaired.ok_or_else(preempted_error)?
     }
 
     async fn request_snapshot(&self, stream: &mut SnapshotConnection) -> io::Result<SnapshotOffer> {
         // Request an index past the local snapshot, which may be damaged too and is only replaced by a newer one.
         let local_snapshot = self.state.snapshots.newest();
         let min_index = local_snapshot.map_or(0, |local_snapshot| local_snapshot.index() + 1);
-        let index = self.state.delivered_index().await.max(min_index);
+        let index = self.state.durable_committed_index().await.max(min_index);
         stream
             .send(peer::message_frame(
                 FrameKind::Snapshot,
@@ -108,12 +111,12 @@ impl SnapshotReceiver {
         received: ReceivedSnapshot,
     ) -> io::Result<()> {
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        let delivered = async {
-            while self.state.delivered_index().await < index {
+        let log_committed = async {
+            while self.state.durable_committed_index().await < index {
                 sleep(self.cluster.timing.heartbeat / 5).await;
             }
         };
-        timeout(IDLE_TIMEOUT * LOG_WAIT_IDLE_TIMEOUTS, delivered)
+        timeout(IDLE_TIMEOUT * LOG_WAIT_IDLE_TIMEOUTS, log_committed)
             .await
             .map_err(|_| {
                 io::Error::other(format!(
@@ -186,7 +189,8 @@ impl SnapshotReceiver {
         // An error means that Raft has stopped, which `Raft::wait_for_fatal_error` reports.
         drop(cluster.raft_core.trigger().snapshot().await);
 
-        let sent = send_on(stream, repair_vote(), local_snapshot, &self.state.counters).await;
+        let sent =
+            send_on_connection(stream, repair_vote(), local_snapshot, &self.state.counters).await;
         sent.map(drop).map_err(io::Error::other)
     }
 }

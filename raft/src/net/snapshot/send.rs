@@ -55,9 +55,11 @@ pub(crate) async fn send(
     counters: &SnapshotCounters,
 ) -> Result<Vote, SnapshotSendError> {
     check_not_damaged(&snapshot)?;
-    let opened = dialer.open(id, ConnectionPurpose::Snapshot).await;
+    let opened = dialer
+        .open_raft_connection(id, ConnectionPurpose::Snapshot)
+        .await;
     let connection = opened.map_err(SnapshotSendObstacle::Dial)?;
-    send_on(SnapshotConnection(connection), vote, snapshot, counters).await
+    send_on_connection(SnapshotConnection(connection), vote, snapshot, counters).await
 }
 
 fn check_not_damaged(snapshot: &LocalSnapshot) -> Result<(), SnapshotSendError> {
@@ -68,7 +70,7 @@ fn check_not_damaged(snapshot: &LocalSnapshot) -> Result<(), SnapshotSendError> 
 }
 
 /// Verifies the checksums of `snapshot`, and marks it if it is damaged.
-async fn verify(snapshot: Arc<LocalSnapshot>) -> io::Result<()> {
+async fn verify_checksums(snapshot: Arc<LocalSnapshot>) -> io::Result<()> {
     let cancelled = CancellationToken::new();
     let _cancel = cancelled.clone().drop_guard();
     run_blocking_io(move || {
@@ -83,7 +85,7 @@ async fn verify(snapshot: Arc<LocalSnapshot>) -> io::Result<()> {
 }
 
 /// As [`send`], on an open connection.
-pub(super) async fn send_on(
+pub(super) async fn send_on_connection(
     mut stream: SnapshotConnection,
     vote: Vote,
     snapshot: Arc<LocalSnapshot>,
@@ -111,7 +113,7 @@ pub(super) async fn send_on(
     };
 
     if is_damage_detection_enabled() {
-        let verifying = verify(Arc::clone(&snapshot));
+        let verifying = verify_checksums(Arc::clone(&snapshot));
         let verified = stream
             .with_keepalive(|| push_frame(SnapshotPush::Working(true)), verifying)
             .await?;

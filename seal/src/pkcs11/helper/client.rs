@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::{
     supervisor::HelperLink,
-    wire::{HelperRequest, HelperResponse, PinnedKeys},
+    wire::{HelperRequest, HelperResponse, ModuleKeyRecords},
 };
 use crate::{
     blob::{SealCipher, SealKeyUse},
@@ -108,7 +108,7 @@ impl IsolatedModule {
         config: &SealConfig,
         search: KeySearch,
     ) -> Result<(), HsmError> {
-        let keys = PinnedKeys::from_config(config);
+        let keys = ModuleKeyRecords::from_config(config);
         self.send_request(
             KEYGEN_DEADLINE_FACTOR,
             HelperRequest::Open {
@@ -137,7 +137,7 @@ impl IsolatedModule {
                 link,
                 key,
                 key_use,
-                unpinned: None,
+                unpinned_records: None,
                 deadline,
             };
             work(&key).map_err(into_hsm_error)
@@ -164,7 +164,7 @@ impl IsolatedModule {
             mechanism: record.mechanism,
             has_hmac: record.hmac_label.is_some(),
         };
-        let keys = PinnedKeys::from_config(config);
+        let keys = ModuleKeyRecords::from_config(config);
 
         // Twice the usual deadline, for two requests: the search for the key, and the operation.
         self.call(2, move |link, deadline| {
@@ -174,7 +174,7 @@ impl IsolatedModule {
                 link,
                 key,
                 key_use,
-                unpinned,
+                unpinned_records: unpinned,
                 deadline,
             };
             work(&key).map_err(into_hsm_error)
@@ -192,7 +192,7 @@ impl IsolatedModule {
         Ok(attributes)
     }
 
-    pub(crate) async fn mark_stale(&self) -> Result<(), HsmError> {
+    pub(crate) async fn reinitialize_on_next_open(&self) -> Result<(), HsmError> {
         self.send_request(1, HelperRequest::MarkStale)
             .await
             .map(drop)
@@ -279,7 +279,7 @@ struct HelperCipher<'a> {
     key: SealKeyDescriptor,
     key_use: SealKeyUse,
     /// The records with which the helper finds and proves the key for each call, or `None` if it is pinned, that is, already open on the helper's connection.
-    unpinned: Option<PinnedKeys>,
+    unpinned_records: Option<ModuleKeyRecords>,
     deadline: Instant,
 }
 
@@ -298,7 +298,7 @@ impl SealCipher for HelperCipher<'_> {
 
     fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<SealCiphertext, HsmFault> {
         let request = HelperRequest::Encrypt {
-            unpinned: self.unpinned.clone(),
+            unpinned: self.unpinned_records.clone(),
             version: self.key.version,
             is_chunk: matches!(self.key_use, SealKeyUse::EncryptChunk(_)),
             aad: aad.to_vec(),
@@ -313,7 +313,7 @@ impl SealCipher for HelperCipher<'_> {
 
     fn decrypt(&self, aad: &[u8], sealed: SealCiphertextRef<'_>) -> Result<SecretBytes, HsmFault> {
         let request = HelperRequest::Decrypt {
-            unpinned: self.unpinned.clone(),
+            unpinned: self.unpinned_records.clone(),
             version: self.key.version,
             aad: aad.to_vec(),
             sealed: sealed.to_owned(),

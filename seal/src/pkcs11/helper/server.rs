@@ -11,7 +11,9 @@ use std::{
     time::Duration,
 };
 
-use super::wire::{self, HelperMessage, HelperRequest, HelperResponse, HelperStartup, PinnedKeys};
+use super::wire::{
+    self, HelperMessage, HelperRequest, HelperResponse, HelperStartup, ModuleKeyRecords,
+};
 use crate::{
     blob::{SealCipher, SealKeyUse},
     error::{HsmError, HsmFault, SealHealth},
@@ -22,7 +24,7 @@ use crate::{
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The helper is replaced if its module was connected and has then been down for this many call deadlines: it may have exhausted a resource that C_Finalize does not release.
-const WEDGED_DEADLINE_FACTOR: u32 = 30;
+const MAX_OUTAGE_DEADLINE_FACTOR: u32 = 30;
 
 /// Serves the node whose socket is standard input, until the node closes it. The process should then exit without running the module's exit handlers, because a call may still be running in the module.
 ///
@@ -30,13 +32,13 @@ const WEDGED_DEADLINE_FACTOR: u32 = 30;
 /// If standard input is not a node's socket, or a thread cannot be started.
 pub fn serve() -> io::Result<()> {
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let (start, pin) = wire::receive::<HelperStartup<HsmConfig>>(&socket)?;
+    let (startup, pin) = wire::receive::<HelperStartup<HsmConfig>>(&socket)?;
     let pin = std::str::from_utf8(&pin).map_err(io::Error::other)?.into();
     let node = Arc::new(NodeSocket(Mutex::new(socket.try_clone()?)));
-    let pinned = start.pinned.map(PinnedKeys::into_config);
+    let pinned = startup.pinned.map(ModuleKeyRecords::into_config);
     let seed_target = Arc::clone(&node);
     let seed_sink = Arc::new(move |seed: &[u8]| seed_target.send(|| HelperMessage::Seed, seed));
-    let module = InProcessModule::start(Arc::new(start.config), pin, pinned, seed_sink)
+    let module = InProcessModule::start(Arc::new(startup.config), pin, pinned, seed_sink)
         .map_err(io::Error::other)?;
 
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -46,7 +48,7 @@ pub fn serve() -> io::Result<()> {
     runtime.spawn(heartbeat(
         module.clone(),
         Arc::clone(&node),
-        start.max_memory,
+        startup.max_memory,
     ));
 
     let read_error = loop {
@@ -136,7 +138,7 @@ async fn handle_request(
             HelperResponse::Attributes(module.attributes(version).await?)
         }
         HelperRequest::MarkStale => {
-            module.mark_stale();
+            module.reinitialize_on_next_open();
             HelperResponse::Done
         }
         HelperRequest::Find { keys, version } => {
@@ -177,7 +179,7 @@ async fn handle_request(
 /// Runs `work` with a key of the `unpinned` records or, for `None`, with one that is pinned (open on the connection).
 async fn with_key<T, F>(
     module: &InProcessModule,
-    unpinned: Option<PinnedKeys>,
+    unpinned: Option<ModuleKeyRecords>,
     key_use: SealKeyUse,
     work: F,
 ) -> Result<T, HsmError>
@@ -216,19 +218,19 @@ fn restart_reason(
     max_memory_bytes: u64,
 ) -> Option<&'static str> {
     let shared = module.shared();
-    let wedged_after = shared
+    let max_outage = shared
         .config
         .call_deadline
-        .saturating_mul(WEDGED_DEADLINE_FACTOR);
-    let is_wedged =
-        matches!(shared.health(), SealHealth::Down { since, .. } if since.elapsed() > wedged_after);
+        .saturating_mul(MAX_OUTAGE_DEADLINE_FACTOR);
+    let is_outage_too_long =
+        matches!(shared.health(), SealHealth::Down { since, .. } if since.elapsed() > max_outage);
     if shared.is_login_pending() {
         None
     } else if shared.has_hung_call() {
         Some("hangs in a call")
     } else if anonymous_rss_bytes().is_some_and(|bytes| bytes > max_memory_bytes) {
         Some("exceeded helper_max_memory_mb")
-    } else if was_connected && is_wedged {
+    } else if was_connected && is_outage_too_long {
         Some("cannot reconnect to the HSM")
     } else {
         None

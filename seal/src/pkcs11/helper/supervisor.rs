@@ -20,7 +20,9 @@ use std::{
 
 use tokio::sync::watch;
 
-use super::wire::{self, HelperMessage, HelperRequest, HelperResponse, HelperStartup, PinnedKeys};
+use super::wire::{
+    self, HelperMessage, HelperRequest, HelperResponse, HelperStartup, ModuleKeyRecords,
+};
 use crate::{
     entropy,
     error::{HsmError, SealHealth, shutting_down, unavailable},
@@ -55,13 +57,13 @@ struct HelperLinkState {
     /// Sends frames to the current helper, which exits when this is dropped.
     frame_sender: Option<mpsc::SyncSender<SecretBytes>>,
     in_flight: HashMap<u64, mpsc::SyncSender<HelperCallResult>>,
-    last_id: u64,
+    last_request_id: u64,
     /// The keys in the helper's last status.
     keys: Vec<SealKeyDescriptor>,
     /// The records of the keys that were last opened, which a replacement helper must find and prove.
-    pinned: Option<PinnedKeys>,
+    pinned_records: Option<ModuleKeyRecords>,
     /// Whether the HSM responded with a key that is missing or not the cluster's, and has not been healthy since.
-    failed_proof: bool,
+    has_failed_proof: bool,
     is_stopping: bool,
 }
 
@@ -80,7 +82,7 @@ impl HelperLink {
     }
 
     pub(super) fn has_failed_proof(&self) -> bool {
-        lock(&self.state).failed_proof
+        lock(&self.state).has_failed_proof
     }
 
     /// Sends `request` and blocks until the helper responds or `deadline` passes.
@@ -98,8 +100,8 @@ impl HelperLink {
         let (reply, receiver) = mpsc::sync_channel(1);
         let id = {
             let mut state = lock(&self.state);
-            state.last_id += 1;
-            let id = state.last_id;
+            state.last_request_id += 1;
+            let id = state.last_request_id;
             // A request that exceeds the frame limit counts as invalid input: no genuine value or ciphertext is that long.
             let frame = wire::encode(&(id, request), secret).map_err(|_| HsmError::Rejected)?;
             match state
@@ -110,7 +112,9 @@ impl HelperLink {
                 Some(Ok(())) => state.in_flight.insert(id, reply),
                 Some(Err(mpsc::TrySendError::Full(_))) => return Err(HsmError::Overloaded),
                 None if state.is_stopping => return Err(shutting_down()),
-                Some(Err(mpsc::TrySendError::Disconnected(_))) | None => return Err(helper_lost()),
+                Some(Err(mpsc::TrySendError::Disconnected(_))) | None => {
+                    return Err(helper_lost_error());
+                }
             };
             id
         };
@@ -118,7 +122,7 @@ impl HelperLink {
         let outcome = match receiver.recv_timeout(remaining) {
             Ok(outcome) => outcome,
             Err(mpsc::RecvTimeoutError::Timeout) => Err(HsmError::Timeout),
-            Err(mpsc::RecvTimeoutError::Disconnected) => Err(helper_lost()),
+            Err(mpsc::RecvTimeoutError::Disconnected) => Err(helper_lost_error()),
         };
         lock(&self.state).in_flight.remove(&id);
         metrics::record_call(started.elapsed(), &outcome);
@@ -171,14 +175,14 @@ impl HelperLink {
             .max(MIN_READ_TIMEOUT);
         socket.set_read_timeout(Some(read_timeout))?;
 
-        let start = HelperStartup {
+        let startup = HelperStartup {
             config: &*self.config,
-            pinned: lock(&self.state).pinned.clone(),
+            pinned: lock(&self.state).pinned_records.clone(),
             max_memory: helper.max_memory,
         };
         let frame_sender = spawn_writer(
             socket.try_clone()?,
-            wire::encode(&start, pin.expose().as_bytes())?,
+            wire::encode(&startup, pin.expose().as_bytes())?,
         )?;
 
         let mut child = Command::new(&helper.program)
@@ -218,7 +222,7 @@ impl HelperLink {
                 )) => {
                     // A new helper does not know about its predecessor's failed proof.
                     if failed_proof || health == SealHealth::Ok {
-                        lock(&self.state).failed_proof = failed_proof;
+                        lock(&self.state).has_failed_proof = failed_proof;
                     }
                     if let Some(keys) = keys {
                         lock(&self.state).keys = keys;
@@ -231,7 +235,7 @@ impl HelperLink {
                 Ok((HelperMessage::Answer(id, response), secret)) => {
                     let mut state = lock(&self.state);
                     if let Ok(HelperResponse::Opened(keys)) = &response {
-                        state.pinned = Some(keys.clone());
+                        state.pinned_records = Some(keys.clone());
                     }
                     if let Some(caller) = state.in_flight.remove(&id) {
                         // The caller may have just timed out.
@@ -293,6 +297,6 @@ fn spawn_writer(
     Ok(sender)
 }
 
-fn helper_lost() -> HsmError {
+fn helper_lost_error() -> HsmError {
     unavailable("its helper process is being replaced; try again")
 }

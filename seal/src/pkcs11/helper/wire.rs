@@ -26,16 +26,16 @@ const MAX_FRAME_PART_BYTES: usize = 4 << 20;
 pub(super) struct HelperStartup<Config> {
     pub(super) config: Config,
     /// The keys that the previous helper had open. This one must find them and check their canaries before it serves requests.
-    pub(super) pinned: Option<PinnedKeys>,
+    pub(super) pinned: Option<ModuleKeyRecords>,
     /// See [`HsmHelperConfig::max_memory`](super::HsmHelperConfig::max_memory).
     pub(super) max_memory: u64,
 }
 
 /// The records of the seal keys in one module, which need not form a valid seal configuration.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct PinnedKeys(ShareConfig, Vec<SealKey>);
+pub(super) struct ModuleKeyRecords(ShareConfig, Vec<SealKey>);
 
-impl PinnedKeys {
+impl ModuleKeyRecords {
     pub(super) fn from_config(config: &SealConfig) -> Self {
         Self(config.recovery(), config.keys().to_vec())
     }
@@ -56,7 +56,7 @@ pub(super) enum HelperRequest {
     Establish(Box<SealKey>),
     /// Finds the keys, checks their canaries, and *pins* them: every later connection repeats that.
     Open {
-        keys: PinnedKeys,
+        keys: ModuleKeyRecords,
         /// Search for the keys even if they are already pinned.
         again: bool,
     },
@@ -66,20 +66,20 @@ pub(super) enum HelperRequest {
     Attributes(u32),
     /// Locates a key that is not pinned, and checks its canary.
     Find {
-        keys: PinnedKeys,
+        keys: ModuleKeyRecords,
         version: u32,
     },
     /// The frame's secret is the plaintext.
     Encrypt {
         /// The records that include the key, or `None` if the key is pinned.
-        unpinned: Option<PinnedKeys>,
+        unpinned: Option<ModuleKeyRecords>,
         version: u32,
         /// See [`SealKeyUse::EncryptChunk`](crate::blob::SealKeyUse::EncryptChunk).
         is_chunk: bool,
         aad: Vec<u8>,
     },
     Decrypt {
-        unpinned: Option<PinnedKeys>,
+        unpinned: Option<ModuleKeyRecords>,
         version: u32,
         aad: Vec<u8>,
         sealed: SealCiphertext,
@@ -90,7 +90,7 @@ pub(super) enum HelperRequest {
 pub(super) enum HelperResponse {
     Key(Box<SealKey>),
     /// The keys that are now pinned, which a replacement helper must also prove.
-    Opened(PinnedKeys),
+    Opened(ModuleKeyRecords),
     Done,
     Attributes(SealKeyAttributes),
     /// The result of `Encrypt`.

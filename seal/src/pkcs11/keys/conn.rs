@@ -15,7 +15,7 @@ pub(crate) struct HsmConnection {
     pub(crate) context_id: u64,
     pub(crate) pkcs11: Pkcs11,
     pub(crate) slot: Slot,
-    pub(crate) force_rw: bool,
+    pub(crate) force_rw_session: bool,
     /// See [`crate::pkcs11::config::HsmConfig::rsa_encrypt_local`].
     pub(crate) rsa_encrypt_local: Option<bool>,
     /// Held during each call if the module is not thread-safe, or the token has few sessions.
@@ -24,7 +24,7 @@ pub(crate) struct HsmConnection {
     pub(crate) has_few_sessions: bool,
     pub(crate) keys: Vec<ResolvedSealKey>,
     /// Held while a key's [encryption method is detected](super::trial), which uses the one session that no worker has.
-    pub(crate) trial_lock: Mutex<()>,
+    pub(crate) method_detection_lock: Mutex<()>,
 }
 
 /// What a session must be allowed to do.
@@ -39,7 +39,7 @@ pub(crate) enum SessionAccess {
 impl HsmConnection {
     /// Opens a session that closes itself when dropped. The context must not be finalized meanwhile, so only the connector thread and workers with a permit from the `ModuleCallGate` may call this.
     pub(crate) fn open_session(&self, access: SessionAccess) -> Result<Session, Pkcs11Error> {
-        if access == SessionAccess::ReadWrite || self.force_rw {
+        if access == SessionAccess::ReadWrite || self.force_rw_session {
             self.pkcs11.open_rw_session(self.slot)
         } else {
             self.pkcs11.open_ro_session(self.slot)
@@ -48,7 +48,7 @@ impl HsmConnection {
 
     /// Opens a session that must be closed explicitly, so that it can be discarded after its context is finalized.
     pub(crate) fn open_worker_session(&self) -> Result<Session, Pkcs11Error> {
-        if self.force_rw {
+        if self.force_rw_session {
             self.pkcs11.open_rw_session_no_drop(self.slot)
         } else {
             self.pkcs11.open_ro_session_no_drop(self.slot)
@@ -56,7 +56,7 @@ impl HsmConnection {
     }
 
     /// Takes [`HsmConnection::call_lock`], if there is one.
-    pub(crate) fn serialize_calls(&self) -> Option<MutexGuard<'_, ()>> {
+    pub(crate) fn acquire_call_lock(&self) -> Option<MutexGuard<'_, ()>> {
         let lock = self.call_lock.as_ref()?;
         Some(lock.lock().unwrap_or_else(PoisonError::into_inner))
     }

@@ -35,7 +35,7 @@ use crate::{
 
 const TAG_BITS: u64 = 128;
 /// Keys the IV generator in place of the seal key, which never leaves the HSM. It need not be secret: the random input makes an IV unpredictable.
-const IV_LABEL: &[u8] = b"strongroom-hsm-iv/1";
+const IV_GENERATOR_KEY: &[u8] = b"strongroom-hsm-iv/1";
 
 /// Handles of one seal key, and how it is used. They are valid until C_Finalize.
 #[derive(Clone, Debug)]
@@ -154,7 +154,7 @@ fn encrypt(
         Mechanism::AesGcm => encrypt_gcm(session, key, aad, plaintext),
         Mechanism::AesCbcPadHmac => {
             let iv: [u8; CBC_IV_LEN] =
-                NonceGenerator::for_key(IV_LABEL).generate(&[aad, plaintext]);
+                NonceGenerator::for_key(IV_GENERATOR_KEY).generate(&[aad, plaintext]);
             let ciphertext =
                 session.encrypt(&Pkcs11Mechanism::AesCbcPad(iv), key.encrypt, plaintext)?;
             let mac = compute_mac(session, key.hmac()?, &mac_input(aad, &iv, &ciphertext))?;
@@ -245,7 +245,7 @@ fn encrypt_gcm(
     let method = key.method.get().unwrap_or(&EncryptMethod::SingleCall);
     let mut iv_buffer = [0; LONG_GCM_IV_LEN];
     if *method == EncryptMethod::SingleCall {
-        iv_buffer = NonceGenerator::for_key(IV_LABEL).generate(&[aad, plaintext]);
+        iv_buffer = NonceGenerator::for_key(IV_GENERATOR_KEY).generate(&[aad, plaintext]);
     }
 
     // Even an empty IV points into a full-size buffer, in case the module writes there.
@@ -299,8 +299,8 @@ fn encrypt_message(
 }
 
 fn encrypt_locally(
-    n: &[u8],
-    e: &[u8],
+    modulus: &[u8],
+    exponent: &[u8],
     hash: OaepHash,
     plaintext: &[u8],
 ) -> Result<Vec<u8>, HsmFault> {
@@ -318,7 +318,11 @@ fn encrypt_locally(
         OaepHash::Sha384 => &rsa::OAEP_SHA384_MGF1SHA384,
         OaepHash::Sha512 => &rsa::OAEP_SHA512_MGF1SHA512,
     };
-    let key: Result<PublicEncryptingKey, _> = PublicKeyComponents { n, e }.try_into();
+    let key: Result<PublicEncryptingKey, _> = PublicKeyComponents {
+        n: modulus,
+        e: exponent,
+    }
+    .try_into();
     let key = key
         .and_then(OaepPublicEncryptingKey::new)
         .map_err(|_| unsupported_key())?;

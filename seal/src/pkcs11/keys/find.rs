@@ -146,7 +146,7 @@ pub(crate) fn missing_key(label: &str, hint: &'static str) -> HsmFault {
 }
 
 /// Whether all objects of a seal key were found.
-pub(crate) enum KeyLocation {
+pub(crate) enum KeySearchResult {
     Complete(KeyHandles),
     /// At least one object is missing. `has_hmac` is also true if no HMAC key is needed.
     Incomplete {
@@ -177,7 +177,7 @@ pub(crate) fn locate(
     key: &SealKey,
     by_id: SearchById,
     siblings: &[&SealKey],
-) -> Result<KeyLocation, HsmFault> {
+) -> Result<KeySearchResult, HsmFault> {
     let id = key.id_bytes()?;
     let kind = KeyObjectKind::for_mechanism(key.mechanism);
     let id_filter: &[u8] = if by_id.key { &id } else { &[] };
@@ -199,7 +199,7 @@ pub(crate) fn locate(
     let hmac = locate_hmac(session, key, by_id, siblings)?;
     let has_hmac = hmac.is_some() || key.hmac_label.is_none();
     Ok(match (encrypt, decrypt) {
-        (Some(encrypt), Some(decrypt)) if has_hmac => KeyLocation::Complete(KeyHandles {
+        (Some(encrypt), Some(decrypt)) if has_hmac => KeySearchResult::Complete(KeyHandles {
             version: key.version,
             mechanism: key.mechanism,
             oaep_hash: key.oaep_hash.unwrap_or_default(),
@@ -208,7 +208,7 @@ pub(crate) fn locate(
             hmac: hmac.map(|object| object.handle),
             method: OnceLock::new(),
         }),
-        (encrypt, decrypt) => KeyLocation::Incomplete {
+        (encrypt, decrypt) => KeySearchResult::Incomplete {
             has_key: encrypt.is_some() && decrypt.is_some(),
             has_hmac,
         },
@@ -294,15 +294,15 @@ pub(crate) fn resolve_key(
         SearchById::from_config(hsm_config),
         &siblings,
     )? {
-        KeyLocation::Complete(handles) => handles,
-        KeyLocation::Incomplete { has_key: true, .. } => {
+        KeySearchResult::Complete(handles) => handles,
+        KeySearchResult::Incomplete { has_key: true, .. } => {
             let label = key.hmac_label.as_deref().unwrap_or_default();
             return Err(missing_key(
                 label,
                 ", the HMAC key of this cluster's seal key",
             ));
         }
-        KeyLocation::Incomplete { .. } => {
+        KeySearchResult::Incomplete { .. } => {
             return Err(missing_key(
                 &key.label,
                 ", which is a current or former seal key of this cluster",

@@ -65,15 +65,19 @@ impl SealCipher for ProvingCipher<'_> {
     }
 
     fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<SealCiphertext, HsmFault> {
-        let sealed = self.key.encrypt(aad, plaintext)?;
+        let encrypted = self.key.encrypt(aad, plaintext)?;
         self.require_canary()?;
-        let decrypted = self.key.decrypt(aad, sealed.as_ref())?;
+        let decrypted = self.key.decrypt(aad, encrypted.as_ref())?;
         require_proved(constant_time_eq(&decrypted, plaintext))?;
-        Ok(sealed)
+        Ok(encrypted)
     }
 
-    fn decrypt(&self, aad: &[u8], sealed: SealCiphertextRef<'_>) -> Result<SecretBytes, HsmFault> {
-        let plaintext = self.key.decrypt(aad, sealed)?;
+    fn decrypt(
+        &self,
+        aad: &[u8],
+        encrypted: SealCiphertextRef<'_>,
+    ) -> Result<SecretBytes, HsmFault> {
+        let plaintext = self.key.decrypt(aad, encrypted)?;
         // A valid HMAC does not prove the AES key, and CBC under a different key may return garbage without an error.
         if self.record.mechanism == Mechanism::AesCbcPadHmac {
             self.require_canary()?;

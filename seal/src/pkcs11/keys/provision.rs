@@ -20,8 +20,8 @@ use super::{
     conn::{HsmConnection, SessionAccess},
     crypto::KeyHandles,
     find::{
-        KeyLocation, KeyObjectKind, SearchById, at_most_one, duplicate_key, find_objects, locate,
-        missing_key,
+        KeyObjectKind, KeySearchResult, SearchById, at_most_one, duplicate_key, find_objects,
+        locate, missing_key,
     },
     proof, trial,
 };
@@ -246,7 +246,7 @@ pub(crate) fn establish(
     let intent = &refresh_intent(session, conn, config, intent)?;
     let mut failures = Vec::new();
     for mechanism in candidate_mechanisms(config, intent) {
-        let intent = match with_mechanism(session, conn, config, intent, mechanism) {
+        let intent = match adapt_intent_to_mechanism(session, conn, config, intent, mechanism) {
             Ok(Some(intent)) => intent,
             Ok(None) => continue,
             Err(HsmFault::Final(error @ HsmError::KeyMissing { .. })) => {
@@ -294,7 +294,7 @@ fn candidate_mechanisms(config: &HsmConfig, intent: &SealKey) -> Vec<Mechanism> 
 }
 
 /// Returns `intent` adapted to `mechanism`, with the same label and ID, or `None` if the token does not offer the mechanism.
-fn with_mechanism(
+fn adapt_intent_to_mechanism(
     session: &Session,
     conn: &HsmConnection,
     config: &HsmConfig,
@@ -354,7 +354,7 @@ fn remediation_hint(config: &HsmConfig, intent: &SealKey) -> &'static str {
 }
 
 /// Rejects a key that cannot be the old or the new key of a rotation.
-pub(crate) fn check_replaceable(key: &SealKey) -> Result<(), HsmError> {
+pub(crate) fn require_rotatable_key(key: &SealKey) -> Result<(), HsmError> {
     if key.mechanism == Mechanism::RsaOaep && key.hmac_label.is_none() {
         return Err(misconfigured(
             "a seal key cannot be replaced if the old or the new one is an RSA key without an HMAC \
@@ -372,12 +372,12 @@ fn establish_with_mechanism(
     intent: &SealKey,
 ) -> Result<SealKey, HsmFault> {
     if intent.version != FIRST_KEY_VERSION {
-        check_replaceable(intent)?;
+        require_rotatable_key(intent)?;
     }
 
     let handles = match locate(session, intent, SearchById::from_config(config), &[])? {
-        KeyLocation::Complete(handles) => handles,
-        KeyLocation::Incomplete { has_key, has_hmac } => {
+        KeySearchResult::Complete(handles) => handles,
+        KeySearchResult::Incomplete { has_key, has_hmac } => {
             let may_generate = intent.origin == KeyOrigin::Generated;
             // The read/write session is closed as soon as the keys exist.
             let rw_session = conn.open_session(SessionAccess::ReadWrite)?;
@@ -411,8 +411,8 @@ fn establish_with_mechanism(
                 }
             }
             match locate(session, intent, SearchById::from_config(config), &[])? {
-                KeyLocation::Complete(handles) => handles,
-                KeyLocation::Incomplete { .. } => {
+                KeySearchResult::Complete(handles) => handles,
+                KeySearchResult::Incomplete { .. } => {
                     return Err(missing_key(
                         &intent.label,
                         " although it was just generated",
@@ -432,7 +432,7 @@ fn establish_with_mechanism(
 
     check_attributes(session, intent, &handles)?;
     check_hmac_attributes(session, intent, &handles)?;
-    trial::qualify_key(conn, &handles)?;
+    trial::check_suitable_as_seal_key(conn, &handles)?;
     blob::activate_with_canary(
         &handles.in_session(&conn.open_session(SessionAccess::ReadOnly)?),
         intent,
@@ -574,7 +574,7 @@ fn generate_key(session: &Session, intent: &SealKey) -> Result<(), HsmFault> {
         Attribute::Verify(false),
         Attribute::Derive(false),
     ];
-    generate_restricted(session, &Pkcs11Mechanism::AesKeyGen, &template, &denied)
+    generate_with_denied_uses(session, &Pkcs11Mechanism::AesKeyGen, &template, &denied)
 }
 
 fn generate_hmac(session: &Session, intent: &SealKey) -> Result<(), HsmFault> {
@@ -599,7 +599,7 @@ fn generate_hmac(session: &Session, intent: &SealKey) -> Result<(), HsmFault> {
         Attribute::Unwrap(false),
         Attribute::Derive(false),
     ];
-    generate_restricted(
+    generate_with_denied_uses(
         session,
         &Pkcs11Mechanism::GenericSecretKeyGen,
         &template,
@@ -608,7 +608,7 @@ fn generate_hmac(session: &Session, intent: &SealKey) -> Result<(), HsmFault> {
 }
 
 /// Generates a key with `denied` added to the template, and retries without it if the module rejects that.
-fn generate_restricted(
+fn generate_with_denied_uses(
     session: &Session,
     mechanism: &Pkcs11Mechanism<'_>,
     template: &[Attribute],
@@ -669,7 +669,7 @@ fn check_attributes(
         AttributeType::Extractable,
         AttributeType::Decrypt,
     ];
-    let mut is_protected = true;
+    let mut is_non_exportable = true;
     for attribute in session.get_attributes(handles.decrypt, &attribute_types)? {
         if let Attribute::Decrypt(false) = attribute {
             return Err(misconfigured_fault(format!(
@@ -681,11 +681,11 @@ fn check_attributes(
             attribute,
             Attribute::Sensitive(false) | Attribute::Extractable(true)
         ) {
-            is_protected = false;
+            is_non_exportable = false;
         }
     }
 
-    match (is_protected, key.origin) {
+    match (is_non_exportable, key.origin) {
         (true, _) => Ok(()),
         (false, KeyOrigin::Adopted) => {
             tracing::warn!(

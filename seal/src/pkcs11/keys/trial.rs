@@ -61,7 +61,7 @@ pub(crate) fn detect_encrypt_method(
     key: &KeyHandles,
 ) -> Result<(), HsmFault> {
     let _guard = conn
-        .trial_lock
+        .method_detection_lock
         .lock()
         .unwrap_or_else(PoisonError::into_inner);
     if key.method.get().is_some() {
@@ -159,13 +159,13 @@ fn round_trip(
     let session = conn.open_session(SessionAccess::ReadOnly)?;
     let key = key.in_session(&session);
     let value = SecretBytes::random(len)?;
-    let sealed = key.encrypt(AAD, &value)?;
-    if !constant_time_eq(&key.decrypt(AAD, sealed.as_ref())?, &value) {
+    let encrypted = key.encrypt(AAD, &value)?;
+    if !constant_time_eq(&key.decrypt(AAD, encrypted.as_ref())?, &value) {
         return Err(misconfigured_fault(
             "the HSM's decryption does not return the data that it encrypted".to_owned(),
         ));
     }
-    Ok(sealed)
+    Ok(encrypted)
 }
 
 fn local_public_key_method(
@@ -200,7 +200,10 @@ fn local_public_key_method(
 }
 
 /// Checks a key before a cluster depends on it: it must handle the longest value that it will ever get, and reject one with other associated data.
-pub(crate) fn qualify_key(conn: &HsmConnection, key: &KeyHandles) -> Result<(), HsmFault> {
+pub(crate) fn check_suitable_as_seal_key(
+    conn: &HsmConnection,
+    key: &KeyHandles,
+) -> Result<(), HsmFault> {
     detect_encrypt_method(conn, key)?;
     let is_rsa = key.mechanism == Mechanism::RsaOaep;
     let len = if is_rsa {
@@ -208,7 +211,7 @@ pub(crate) fn qualify_key(conn: &HsmConnection, key: &KeyHandles) -> Result<(), 
     } else {
         MAX_WHOLE_VALUE_BYTES
     };
-    let sealed = round_trip(conn, key, len)?;
+    let encrypted = round_trip(conn, key, len)?;
 
     // OAEP without an HMAC key authenticates nothing.
     if is_rsa && key.hmac.is_none() {
@@ -218,7 +221,7 @@ pub(crate) fn qualify_key(conn: &HsmConnection, key: &KeyHandles) -> Result<(), 
     // Any error counts as a rejection, because modules use many different codes.
     if key
         .in_session(&session)
-        .decrypt(b"elsewhere", sealed.as_ref())
+        .decrypt(b"elsewhere", encrypted.as_ref())
         .is_ok()
     {
         return Err(misconfigured_fault(

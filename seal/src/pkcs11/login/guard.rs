@@ -100,7 +100,7 @@ enum LoginBlockReason {
     /// The token reports that its user PIN is locked. Its security officer must unlock it.
     Locked,
     /// The token has counted a wrong PIN that this guard did not try. Cleared by a successful login with another tool, or by a reset.
-    WrongPinElsewhere,
+    UnexplainedWrongPin,
     /// One more wrong PIN would lock the token. Cleared by a successful login with another tool, but not by a reset.
     FinalTry,
     /// Two logins had an unknown outcome, or one did and the token has counted a wrong PIN. Cleared by a reset.
@@ -119,7 +119,7 @@ fn check_login_allowed(history: PinHistory, flags: PinFlags) -> Result<(), Login
         (PinHistory::OneUnknownOutcome, PinFlags::CountLow) => {
             Err(LoginBlockReason::UnknownOutcome)
         }
-        (PinHistory::Clean, PinFlags::CountLow) => Err(LoginBlockReason::WrongPinElsewhere),
+        (PinHistory::Clean, PinFlags::CountLow) => Err(LoginBlockReason::UnexplainedWrongPin),
         (PinHistory::OneUnknownOutcome | PinHistory::Clean, PinFlags::Good)
         | (
             PinHistory::OtherPinsRejected | PinHistory::Reset,
@@ -191,7 +191,7 @@ pub fn reset(path: &Path) -> io::Result<bool> {
 }
 
 /// Checks that a seal's guard at `path`, which belongs to another process, would allow a login. For a managed key that has the seal's token and PIN.
-pub(crate) fn check_other_guard(
+pub(crate) fn check_seal_guard(
     path: &Path,
     token: &str,
     pin: &SecretString,
@@ -206,7 +206,7 @@ pub(crate) fn check_other_guard(
 }
 
 /// If `result` is a PIN rejection, records it in a seal's guard at `path`, which belongs to another process.
-pub(crate) fn record_in_other_guard(
+pub(crate) fn record_in_seal_guard(
     path: &Path,
     token: &str,
     pin: &SecretString,
@@ -295,10 +295,10 @@ impl PinGuard {
     /// # Errors
     /// If the wait times out, or the guard's directory cannot be used.
     pub(crate) fn acquire_lock(&self, timeout: Duration) -> Result<LoginLock, HsmError> {
-        acquire_login_lock(&self.path, timeout).map_err(|error| self.lock_error(&error))
+        acquire_login_lock(&self.path, timeout).map_err(|error| self.map_lock_error(&error))
     }
 
-    pub(super) fn lock_error(&self, error: &io::Error) -> HsmError {
+    pub(super) fn map_lock_error(&self, error: &io::Error) -> HsmError {
         if error.kind() == io::ErrorKind::WouldBlock {
             unavailable(error.to_string())
         } else {
@@ -307,7 +307,7 @@ impl PinGuard {
     }
 
     /// Returns the error for a PIN that the token has already rejected under any guard. `is_client` is set for the PIN of a registered managed key.
-    pub(super) fn already_rejected(&mut self, is_client: bool) -> HsmError {
+    pub(super) fn already_rejected_error(&mut self, is_client: bool) -> HsmError {
         self.client_pin_is_new = is_client.then_some(false);
         self.blocked_error(LoginBlockReason::PinRejected)
     }
@@ -356,7 +356,7 @@ impl PinGuard {
     }
 
     /// Like [`PinGuard::begin`], for the PIN of a managed key. `is_new` is set if no token has accepted it yet.
-    pub(crate) fn begin_for_client<'a>(
+    pub(crate) fn begin_for_managed_key<'a>(
         &'a mut self,
         lock: LoginLock,
         token: &'a str,
@@ -430,7 +430,7 @@ impl PinGuard {
                  another tool"
                     .to_owned()
             }
-            LoginBlockReason::WrongPinElsewhere
+            LoginBlockReason::UnexplainedWrongPin
             | LoginBlockReason::UnknownOutcome
             | LoginBlockReason::PinRejected
                 if self.client_pin_is_new.is_some() =>
@@ -442,7 +442,7 @@ impl PinGuard {
                      leader)"
                 )
             }
-            LoginBlockReason::WrongPinElsewhere => format!(
+            LoginBlockReason::UnexplainedWrongPin => format!(
                 "a wrong PIN was entered on this token; check the PIN, then log in once with it \
                  using another tool, or {reset_hint}, or set ignore_pin_flags"
             ),
@@ -531,7 +531,7 @@ impl HsmLoginAttempt<'_> {
             outcome = HsmLoginOutcome::Unknown;
         }
 
-        let file_after = self.file_after(outcome);
+        let file_after = self.guard_file_after(outcome);
         let guard = self.guard;
         let saved = file_after.save(&guard.path);
         guard.is_saved = saved.is_ok();
@@ -587,7 +587,7 @@ impl HsmLoginAttempt<'_> {
     }
 
     /// Returns the contents of the guard file after `outcome`.
-    fn file_after(&self, outcome: HsmLoginOutcome) -> PinGuardFile {
+    fn guard_file_after(&self, outcome: HsmLoginOutcome) -> PinGuardFile {
         let mut file = self.file_before.clone();
         match outcome {
             HsmLoginOutcome::Accepted => {
@@ -709,7 +709,7 @@ mod tests {
         #[rustfmt::skip]
         let table = [
             // by flags:               good     count low                final try  locked
-            (PinHistory::Clean,          [ok,      Err(O::WrongPinElsewhere), last,      locked]),
+            (PinHistory::Clean,          [ok,      Err(O::UnexplainedWrongPin), last,      locked]),
             (PinHistory::OtherPinsRejected,  [ok,      ok,                     last,      locked]),
             (PinHistory::Reset,          [ok,      ok,                     last,      locked]),
             (PinHistory::OneUnknownOutcome,      [ok,      unclear,                last,      locked]),
@@ -788,7 +788,7 @@ mod tests {
                 file.save(&guard.path).unwrap();
                 let pin = SecretString::from("1");
                 let login = guard.begin_now("token", &pin, PinFlags::Good).unwrap();
-                let after = login.file_after(outcome);
+                let after = login.guard_file_after(outcome);
                 assert_eq!(
                     after.history("token", &pin).unwrap(),
                     want,

@@ -61,12 +61,12 @@ pub(crate) fn log_in(
         ),
     };
     let rejected = RejectedPins::lock(data_dir, &token, seal_guard, LOGIN_LOCK_TIMEOUT);
-    let rejected = rejected.map_err(|error| guard.lock_error(&error))?;
+    let rejected = rejected.map_err(|error| guard.map_lock_error(&error))?;
     let was_rejected = rejected.contains(pin);
-    let was_rejected = was_rejected.map_err(|error| guard.lock_error(&error))?;
+    let was_rejected = was_rejected.map_err(|error| guard.map_lock_error(&error))?;
     // A new PIN of a managed key is not rejected here but counted as an attempt below, so that a client cannot test for free whether it is a former PIN.
     if was_rejected && client_pin.is_none_or(|client_pin| !client_pin.is_new) {
-        return Err(guard.already_rejected(client_pin.is_some()));
+        return Err(guard.already_rejected_error(client_pin.is_some()));
     }
 
     let lock = guard.acquire_lock(LOGIN_LOCK_TIMEOUT)?;
@@ -90,13 +90,15 @@ pub(crate) fn log_in(
         } else {
             flags
         };
-        guard::check_other_guard(&seal.guard, &token, pin, flags)?;
+        guard::check_seal_guard(&seal.guard, &token, pin, flags)?;
     }
 
     let was_accepted_before = guard.has_logged_in;
     let login = match client_pin {
         None => guard.begin(lock, &token, pin, flags)?,
-        Some(client_pin) => guard.begin_for_client(lock, &token, pin, flags, client_pin.is_new)?,
+        Some(client_pin) => {
+            guard.begin_for_managed_key(lock, &token, pin, flags, client_pin.is_new)?
+        }
     };
 
     before_login();
@@ -122,7 +124,7 @@ pub(crate) fn log_in(
     };
 
     if let Some(seal) = seal
-        && let Err(error) = guard::record_in_other_guard(&seal.guard, &token, pin, &result)
+        && let Err(error) = guard::record_in_seal_guard(&seal.guard, &token, pin, &result)
     {
         tracing::error!(
             %error,

@@ -71,12 +71,12 @@ fn search_slots(
     config: &HsmConfig,
 ) -> Result<(Slot, TokenInfo), HsmError> {
     let mut matching = Vec::new();
-    let mut others = Vec::new();
+    let mut non_matching = Vec::new();
     for slot in slots {
         match token_info(pkcs11, lib, *slot) {
             Ok(info) if matches_config(config, &info) => matching.push((*slot, info)),
-            Ok(info) => others.push(describe_token(&info)),
-            Err(_) => others.push(format!("not readable in slot {}", slot.id())),
+            Ok(info) => non_matching.push(describe_token(&info)),
+            Err(_) => non_matching.push(format!("not readable in slot {}", slot.id())),
         }
     }
 
@@ -90,7 +90,7 @@ fn search_slots(
     // A missing token may be transient: SoftHSM hides a token while another process logs in.
     matching.pop().ok_or_else(|| {
         // Keep the other tokens out of the error, which anyone can read in the seal status.
-        tracing::debug!(?others, "tokens that do not match the configuration");
+        tracing::debug!(others = ?non_matching, "tokens that do not match the configuration");
         unavailable(format!(
             "no token {selector} was found; compare with `pkcs11-tool --list-token-slots`, and \
              select by slot if it is listed"

@@ -74,7 +74,7 @@ pub(crate) struct HsmConnector {
     /// The session that holds the context's login.
     login_session: Option<Session>,
     /// The keys that every new connection searches for. It must find and prove the active one. `None` until keys are opened.
-    pinned: Option<SealConfig>,
+    pinned_config: Option<SealConfig>,
     generation: u64,
     context_id: u64,
     locking: ModuleLocking,
@@ -108,7 +108,7 @@ enum Pkcs11ContextAge {
 /// Whether the connector continues after a wait, or must shut down.
 enum WaitOutcome {
     Continue,
-    Stop,
+    ShutDown,
 }
 
 impl HsmConnector {
@@ -127,7 +127,7 @@ impl HsmConnector {
             lib: PathBuf::new(),
             initialized: false,
             login_session: None,
-            pinned,
+            pinned_config: pinned,
             generation: 0,
             context_id: 0,
             locking: ModuleLocking::ByModule,
@@ -141,24 +141,27 @@ impl HsmConnector {
     }
 
     pub(crate) fn run(mut self) {
-        let mut stop = matches!(self.reconnect(None), WaitOutcome::Stop);
+        let mut stop = matches!(self.reconnect(None), WaitOutcome::ShutDown);
         while !stop {
             let inbox = self.shared.take_inbox(POLL_INTERVAL);
-            stop = match (inbox.stop || self.is_orphaned(), inbox.broken) {
+            stop = match (
+                inbox.is_stop_requested || self.are_all_handles_dropped(),
+                inbox.connection_failure,
+            ) {
                 (true, _) => {
                     self.shut_down(inbox);
                     return;
                 }
                 (false, Some(broken)) if broken.generation == self.generation => {
                     self.reject_commands(inbox.commands);
-                    matches!(self.reconnect(Some(broken)), WaitOutcome::Stop)
+                    matches!(self.reconnect(Some(broken)), WaitOutcome::ShutDown)
                 }
                 (false, _) => self
                     .handle_commands(inbox.commands)
-                    .is_some_and(|wait_outcome| matches!(wait_outcome, WaitOutcome::Stop)),
+                    .is_some_and(|wait_outcome| matches!(wait_outcome, WaitOutcome::ShutDown)),
             };
 
-            self.probe();
+            self.queue_probe_if_idle();
             if !stop {
                 self.find_missing_keys();
             }
@@ -170,16 +173,16 @@ impl HsmConnector {
     }
 
     /// Whether every handle to the module has been dropped.
-    fn is_orphaned(&self) -> bool {
+    fn are_all_handles_dropped(&self) -> bool {
         self.shared.jobs.is_closed()
     }
 
     /// Tries to connect until it succeeds or the connector must stop.
-    fn reconnect(&mut self, broken: Option<ConnectionFailure>) -> WaitOutcome {
+    fn reconnect(&mut self, failure: Option<ConnectionFailure>) -> WaitOutcome {
         let started = Instant::now();
         self.failures = 0;
-        let mut can_keep_context = broken.is_some_and(|broken| broken.can_keep_context);
-        if broken.is_some_and(|broken| broken.is_login_lost) {
+        let mut can_keep_context = failure.is_some_and(|failure| failure.can_keep_context);
+        if failure.is_some_and(|failure| failure.is_login_lost) {
             self.lost_logins.push_back(started);
         }
         loop {
@@ -188,8 +191,8 @@ impl HsmConnector {
                     since: started,
                     why: "the HSM drops the login repeatedly; waiting a minute".to_owned(),
                 });
-                if matches!(self.wait(wait), WaitOutcome::Stop) {
-                    return WaitOutcome::Stop;
+                if matches!(self.wait(wait), WaitOutcome::ShutDown) {
+                    return WaitOutcome::ShutDown;
                 }
             }
 
@@ -205,8 +208,8 @@ impl HsmConnector {
             }
 
             let backoff = self.next_backoff(started);
-            if matches!(self.wait(backoff), WaitOutcome::Stop) {
-                return WaitOutcome::Stop;
+            if matches!(self.wait(backoff), WaitOutcome::ShutDown) {
+                return WaitOutcome::ShutDown;
             }
         }
     }
@@ -241,11 +244,11 @@ impl HsmConnector {
             let remaining = deadline.saturating_duration_since(Instant::now());
             let inbox = self.shared.take_inbox(remaining.min(POLL_INTERVAL));
             self.reject_commands(inbox.commands);
-            if inbox.stop || self.is_orphaned() {
-                if let Some(done) = inbox.shutdown {
+            if inbox.is_stop_requested || self.are_all_handles_dropped() {
+                if let Some(done) = inbox.shutdown_reply {
                     self.shared.shut_down(done);
                 }
-                return WaitOutcome::Stop;
+                return WaitOutcome::ShutDown;
             }
             if remaining.is_zero() {
                 return WaitOutcome::Continue;
@@ -262,7 +265,7 @@ impl HsmConnector {
 
     /// Recovery level B. The old login session is discarded without closing it, because closing it could end the login.
     fn log_in_again(&mut self) -> Result<(), HsmError> {
-        self.mark_in_module();
+        self.restart_hang_timer();
         let module = self
             .module
             .clone()
@@ -274,7 +277,7 @@ impl HsmConnector {
             ModuleLocking::ByModule => None,
         };
         let token = self.log_in(&module)?;
-        self.publish(&module, token, Pkcs11ContextAge::Reused)
+        self.prove_and_install_connection(&module, token, Pkcs11ContextAge::Reused)
     }
 
     /// Recovery level C.
@@ -283,7 +286,7 @@ impl HsmConnector {
         let module = match &self.module {
             Some(module) => module.clone(),
             None => {
-                self.mark_in_module();
+                self.restart_hang_timer();
                 self.lib = library::checked_path(&self.shared.config.lib)?;
                 let module = library::load(&self.lib)?;
                 self.module = Some(module.clone());
@@ -291,21 +294,21 @@ impl HsmConnector {
             }
         };
 
-        self.mark_in_module();
+        self.restart_hang_timer();
         self.locking =
             library::initialize(&module, self.shared.config.module_parameters.as_deref())?;
         self.initialized = true;
         self.context_id += 1;
         let token = self.log_in(&module)?;
-        self.publish(&module, token, Pkcs11ContextAge::New)
+        self.prove_and_install_connection(&module, token, Pkcs11ContextAge::New)
     }
 
     /// Finds the token and logs in; the login lasts as long as its session.
     fn log_in(&mut self, module: &Pkcs11) -> Result<LoggedInToken, HsmError> {
-        self.mark_in_module();
+        self.restart_hang_timer();
         let (slot, info) = token::find(module, &self.lib, &self.shared.config)?;
 
-        self.mark_in_module();
+        self.restart_hang_timer();
         let session = {
             let pin = self
                 .shared
@@ -338,28 +341,28 @@ impl HsmConnector {
     }
 
     /// Proves the pinned keys, if any, and lets workers use the new connection.
-    fn publish(
+    fn prove_and_install_connection(
         &mut self,
         module: &Pkcs11,
         token: LoggedInToken,
         context: Pkcs11ContextAge,
     ) -> Result<(), HsmError> {
-        self.mark_in_module();
+        self.restart_hang_timer();
         let needs_call_lock = token.has_few_sessions || self.locking == ModuleLocking::ByCaller;
         let mut conn = HsmConnection {
             generation: self.generation + 1,
             context_id: self.context_id,
             pkcs11: module.clone(),
             slot: token.slot,
-            force_rw: self.shared.config.force_rw_session,
+            force_rw_session: self.shared.config.force_rw_session,
             rsa_encrypt_local: self.shared.config.rsa_encrypt_local,
             call_lock: needs_call_lock.then(|| Arc::clone(&self.call_lock)),
-            trial_lock: Mutex::default(),
+            method_detection_lock: Mutex::default(),
             has_few_sessions: token.has_few_sessions,
             keys: Vec::new(),
         };
 
-        match &self.pinned {
+        match &self.pinned_config {
             Some(config) => {
                 let proved = self.prove_keys(&mut conn, config);
                 // In an old context, an outage may look like a missing key.
@@ -411,7 +414,7 @@ impl HsmConnector {
         self.generation = conn.generation;
         self.shared.failed_proof.store(false, Ordering::Relaxed);
         *lock(&self.shared.last_probe) = Instant::now();
-        self.shared.gate.publish(Arc::new(conn));
+        self.shared.gate.open(Arc::new(conn));
         self.shared.record_success();
         self.shared.set_health(SealHealth::Ok);
     }
@@ -429,7 +432,7 @@ impl HsmConnector {
         if std::mem::take(&mut self.initialized)
             && let Some(module) = self.module.clone()
         {
-            self.mark_in_module();
+            self.restart_hang_timer();
             if let Err(error) = module.finalize() {
                 tracing::debug!(error = describe_pkcs11_error(&error), "C_Finalize failed");
                 // The context may still exist, and C_Initialize may fail until it is finalized.
@@ -440,7 +443,7 @@ impl HsmConnector {
     }
 
     /// Restarts the timer with which the watcher thread detects that a call of the connector hangs.
-    fn mark_in_module(&self) {
+    fn restart_hang_timer(&self) {
         self.shared.set_connector_in_module(true);
     }
 
@@ -458,7 +461,7 @@ impl HsmConnector {
             }
             let outcome = self.open(&config, search);
             self.shared.set_connector_in_module(false);
-            let is_connection_lost = self.shared.gate.current().is_none();
+            let is_connection_lost = self.shared.gate.current_connection().is_none();
             // The caller may have stopped waiting.
             let _ = reply.send(outcome);
             if is_connection_lost {
@@ -473,17 +476,20 @@ impl HsmConnector {
         let current = self
             .shared
             .gate
-            .current()
+            .current_connection()
             .ok_or_else(|| self.shared.call_error())?;
         if search == KeySearch::UnlessPinned
-            && self.pinned.as_ref() == Some(config)
+            && self.pinned_config.as_ref() == Some(config)
             && !current.keys.is_empty()
         {
             return Ok(());
         }
 
         // Check a generated first key in a new context: if it does not outlive its context, the cluster would be lost at the first restart.
-        let is_stale = self.shared.is_stale.swap(false, Ordering::Relaxed);
+        let is_stale = self
+            .shared
+            .needs_reinitialization
+            .swap(false, Ordering::Relaxed);
         if is_stale || self.shared.first_key_generated.load(Ordering::Relaxed) {
             self.restart_context()?;
             self.shared
@@ -493,7 +499,7 @@ impl HsmConnector {
 
         let mut searches = 0;
         loop {
-            let error = match self.resolve_connection(config) {
+            let error = match self.connection_with_keys(config) {
                 // As below, a new key may never become visible in this context.
                 Ok(conn) if searches == 0 && lacks_prepared_key(&conn, config) => {
                     searches = MAX_KEY_SEARCHES;
@@ -501,7 +507,7 @@ impl HsmConnector {
                     continue;
                 }
                 Ok(conn) => {
-                    self.pinned = Some(config.clone());
+                    self.pinned_config = Some(config.clone());
                     self.install_connection(conn);
                     return Ok(());
                 }
@@ -539,23 +545,23 @@ impl HsmConnector {
     }
 
     /// Returns a successor of the current connection that has the keys of `config`.
-    fn resolve_connection(&self, config: &SealConfig) -> Result<HsmConnection, HsmError> {
+    fn connection_with_keys(&self, config: &SealConfig) -> Result<HsmConnection, HsmError> {
         let current = self
             .shared
             .gate
-            .current()
+            .current_connection()
             .ok_or_else(|| self.shared.call_error())?;
-        self.mark_in_module();
-        let _guard = current.serialize_calls();
+        self.restart_hang_timer();
+        let _guard = current.acquire_call_lock();
         Ok(HsmConnection {
             generation: self.generation + 1,
             context_id: current.context_id,
             pkcs11: current.pkcs11.clone(),
             slot: current.slot,
-            force_rw: current.force_rw,
+            force_rw_session: current.force_rw_session,
             rsa_encrypt_local: current.rsa_encrypt_local,
             call_lock: current.call_lock.clone(),
-            trial_lock: Mutex::default(),
+            method_detection_lock: Mutex::default(),
             has_few_sessions: current.has_few_sessions,
             keys: find::resolve_keys(&current, config, &self.shared.config)
                 .map_err(into_hsm_error)?,
@@ -577,8 +583,9 @@ impl HsmConnector {
     }
 
     /// Queues a probe (a decryption of the canary) for an idle or stuck HSM. Busy workers run due probes themselves.
-    fn probe(&self) {
-        let is_idle = self.shared.gate.current().is_some() && self.shared.jobs.is_empty();
+    fn queue_probe_if_idle(&self) {
+        let is_idle =
+            self.shared.gate.current_connection().is_some() && self.shared.jobs.is_empty();
         if is_idle && (self.shared.claim_probe() || self.shared.health() == SealHealth::Stuck) {
             self.submit(ProbeTask);
         }
@@ -592,18 +599,20 @@ impl HsmConnector {
             return;
         }
         self.last_searched = Instant::now();
-        let (Some(conn), Some(config)) = (self.shared.gate.current(), &self.pinned) else {
+        let (Some(conn), Some(config)) =
+            (self.shared.gate.current_connection(), &self.pinned_config)
+        else {
             return;
         };
 
         let mut missing = (config.keys().iter()).filter(|key| conn.key(key.version).is_none());
-        let is_back = missing.any(|key| {
-            let _guard = conn.serialize_calls();
-            self.mark_in_module();
+        let has_reappeared = missing.any(|key| {
+            let _guard = conn.acquire_call_lock();
+            self.restart_hang_timer();
             find::resolve_key(&conn, config, key, &self.shared.config).is_ok()
         });
-        let refreshed = if is_back {
-            self.resolve_connection(config).ok()
+        let refreshed = if has_reappeared {
+            self.connection_with_keys(config).ok()
         } else {
             None
         };
@@ -611,7 +620,7 @@ impl HsmConnector {
 
         // A worker may have closed the gate meanwhile.
         if let Some(conn) = refreshed
-            && self.shared.gate.current().is_some()
+            && self.shared.gate.current_connection().is_some()
         {
             self.install_connection(conn);
         }
@@ -662,7 +671,7 @@ impl HsmConnector {
 
         // The library stays loaded: code of a call that has not returned may still run in it.
         std::mem::forget(self.module.take());
-        if let Some(done) = inbox.shutdown {
+        if let Some(done) = inbox.shutdown_reply {
             // The caller may have stopped waiting.
             let _ = done.send(());
         }

@@ -73,7 +73,7 @@ impl ModuleCallGate {
     }
 
     /// Opens the gate with `conn` as the current connection.
-    pub(crate) fn publish(&self, conn: Arc<HsmConnection>) {
+    pub(crate) fn open(&self, conn: Arc<HsmConnection>) {
         let mut state = self.lock();
         state.conn = Some(conn);
         state.is_reconnecting = false;
@@ -89,7 +89,7 @@ impl ModuleCallGate {
     }
 
     /// Returns the current connection without entering the gate. The result does not keep its context from being finalized.
-    pub(crate) fn current(&self) -> Option<Arc<HsmConnection>> {
+    pub(crate) fn current_connection(&self) -> Option<Arc<HsmConnection>> {
         self.lock().conn.clone()
     }
 

@@ -95,7 +95,7 @@ impl InProcessModule {
 
     /// Returns the keys that were found, or `None` while there is no connection.
     pub(crate) fn keys(&self) -> Option<Vec<SealKeyDescriptor>> {
-        let conn = self.shared.gate.current()?;
+        let conn = self.shared.gate.current_connection()?;
         Some(
             conn.keys
                 .iter()
@@ -145,8 +145,10 @@ impl InProcessModule {
     }
 
     /// Makes the next [`InProcessModule::open`] call C_Finalize and C_Initialize first.
-    pub(crate) fn mark_stale(&self) {
-        self.shared.is_stale.store(true, Ordering::Relaxed);
+    pub(crate) fn reinitialize_on_next_open(&self) {
+        self.shared
+            .needs_reinitialization
+            .store(true, Ordering::Relaxed);
     }
 
     /// Runs `work` on a worker with one of the cluster's keys.

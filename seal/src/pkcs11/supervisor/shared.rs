@@ -51,9 +51,9 @@ pub(crate) enum ConnectorCommand {
 pub(crate) struct ConnectorInbox {
     pub(crate) commands: Vec<ConnectorCommand>,
     /// A connection failure that a worker reported.
-    pub(crate) broken: Option<ConnectionFailure>,
-    pub(crate) shutdown: Option<oneshot::Sender<()>>,
-    pub(crate) stop: bool,
+    pub(crate) connection_failure: Option<ConnectionFailure>,
+    pub(crate) shutdown_reply: Option<oneshot::Sender<()>>,
+    pub(crate) is_stop_requested: bool,
 }
 
 /// A worker's report of a broken connection.
@@ -117,7 +117,7 @@ pub(crate) struct SupervisorState {
     /// A cluster's first key was generated, and the module has not been reinitialized since to check that the key persists.
     pub(crate) first_key_generated: AtomicBool,
     /// The next `Open` must reinitialize the module: another process has seen a key that this one does not show, or an unseal trial has failed.
-    pub(crate) is_stale: AtomicBool,
+    pub(crate) needs_reinitialization: AtomicBool,
     /// The HSM responded with a key that is missing or not the cluster's, and no connection has been installed since.
     pub(crate) failed_proof: AtomicBool,
     /// When the last probe started, or the last connection was installed.
@@ -149,7 +149,7 @@ impl SupervisorState {
             next_worker_id: AtomicU64::new(0),
             stopping: AtomicBool::new(false),
             first_key_generated: AtomicBool::new(false),
-            is_stale: AtomicBool::new(false),
+            needs_reinitialization: AtomicBool::new(false),
             failed_proof: AtomicBool::new(false),
             last_probe: Mutex::new(Instant::now()),
             started: Instant::now(),
@@ -201,7 +201,7 @@ impl SupervisorState {
     /// Handles a worker's report of a broken connection: rejects further calls and makes the connector reconnect.
     pub(crate) fn report_failure(&self, failure: ConnectionFailure, reason: &str) {
         let mut inbox = lock(&self.inbox);
-        let current = self.gate.current().map(|conn| conn.generation);
+        let current = self.gate.current_connection().map(|conn| conn.generation);
         if current != Some(failure.generation) {
             return;
         }
@@ -212,7 +212,7 @@ impl SupervisorState {
             since: Instant::now(),
             why: reason.to_owned(),
         });
-        inbox.broken = Some(failure);
+        inbox.connection_failure = Some(failure);
         self.inbox_changed.notify_all();
     }
 
@@ -220,7 +220,9 @@ impl SupervisorState {
     pub(crate) fn record_success(&self) {
         let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.last_success_ms.store(now, Ordering::Relaxed);
-        if self.gate.current().is_some() && matches!(*self.health.borrow(), SealHealth::Stuck) {
+        if self.gate.current_connection().is_some()
+            && matches!(*self.health.borrow(), SealHealth::Stuck)
+        {
             self.set_health(SealHealth::Ok);
         }
     }
@@ -254,8 +256,8 @@ impl SupervisorState {
     pub(crate) fn shut_down(&self, done: oneshot::Sender<()>) {
         self.stopping.store(true, Ordering::Relaxed);
         let mut inbox = lock(&self.inbox);
-        inbox.stop = true;
-        inbox.shutdown = Some(done);
+        inbox.is_stop_requested = true;
+        inbox.shutdown_reply = Some(done);
         self.inbox_changed.notify_all();
     }
 
@@ -265,7 +267,9 @@ impl SupervisorState {
         let (mut inbox, _) = self
             .inbox_changed
             .wait_timeout_while(inbox, timeout, |inbox| {
-                inbox.commands.is_empty() && inbox.broken.is_none() && !inbox.stop
+                inbox.commands.is_empty()
+                    && inbox.connection_failure.is_none()
+                    && !inbox.is_stop_requested
             })
             .unwrap_or_else(PoisonError::into_inner);
         std::mem::take(&mut *inbox)

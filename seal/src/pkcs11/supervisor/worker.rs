@@ -106,7 +106,7 @@ impl HsmWorker {
                 continue;
             };
             shared.record_call_start(self.id, job.hang_timeout);
-            let result = self.run_in_gate(&permit.conn, &mut job);
+            let result = self.run_with_permit(&permit.conn, &mut job);
             drop(permit);
             job.task.finish(result.outcome);
             if result.is_worker_abandoned {
@@ -127,8 +127,8 @@ impl HsmWorker {
     }
 
     /// Executes `job`. The caller must hold a permit from the gate.
-    fn run_in_gate(&mut self, conn: &HsmConnection, job: &mut HsmJob) -> JobResult {
-        let call_guard = conn.serialize_calls();
+    fn run_with_permit(&mut self, conn: &HsmConnection, job: &mut HsmJob) -> JobResult {
+        let call_guard = conn.acquire_call_lock();
         let outcome = if job.deadline <= Instant::now() {
             // The deadline passed while the job waited for the call lock.
             Err(HsmError::Timeout)
@@ -234,12 +234,12 @@ impl HsmWorker {
         error: &Pkcs11Error,
     ) -> Result<(), HsmFault> {
         // Use the job's own key only for errors that could mark a blob as damaged. An old key's other errors say nothing about the connection.
-        let may_be_damage = matches!(
+        let may_be_damaged_blob = matches!(
             classify(error),
             Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous
         );
         let key = match job.key_use {
-            Some(key_use) if may_be_damage => conn.key(key_use.version()),
+            Some(key_use) if may_be_damaged_blob => conn.key(key_use.version()),
             Some(_) | None => None,
         };
         check_key(conn, self.session(conn)?, key.or(conn.active_key()))

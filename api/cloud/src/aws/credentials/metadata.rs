@@ -60,7 +60,7 @@ pub(super) async fn instance_credentials(
     environment: Environment<'_>,
 ) -> Result<AwsCredentials, CredentialsError> {
     const ROLES: &str = "iam/security-credentials/";
-    let no_credentials = |error| match error {
+    let explain_no_credentials = |error| match error {
         Misconfigured(reason) => Misconfigured(format!(
             "no AWS credentials in the environment, a profile, a web identity or a container; \
              {reason}"
@@ -69,8 +69,8 @@ pub(super) async fn instance_credentials(
     };
     let session = ImdsSession::start(environment)
         .await
-        .map_err(no_credentials)?;
-    let roles = session.get(ROLES).await.map_err(no_credentials)?;
+        .map_err(explain_no_credentials)?;
+    let roles = session.get(ROLES).await.map_err(explain_no_credentials)?;
     let role_path = [ROLES, roles.lines().next().unwrap_or_default()].concat();
     parse_credentials("instance metadata", &session.get(&role_path).await?)
 }
@@ -86,7 +86,7 @@ pub async fn instance_region(environment: Environment<'_>) -> Result<String, Cre
 
 /// An IMDSv2 session with the instance metadata service.
 struct ImdsSession {
-    base: String,
+    base_url: String,
     token: Zeroizing<String>,
 }
 
@@ -130,13 +130,13 @@ impl ImdsSession {
         let unreachable =
             |error| Misconfigured(format!("instance metadata is unreachable: {error}"));
         Ok(Self {
-            base: base.to_owned(),
+            base_url: base.to_owned(),
             token: response_text("instance metadata token", &response.map_err(unreachable)?)?,
         })
     }
 
     async fn get(&self, path: &str) -> Result<Zeroizing<String>, CredentialsError> {
-        let url = format!("{}/latest/meta-data/{path}", self.base);
+        let url = format!("{}/latest/meta-data/{path}", self.base_url);
         let trust = ServerTrust::default();
         let request = OutboundRequest::get(&url, &trust)
             .header("accept", "*/*")
@@ -146,7 +146,7 @@ impl ImdsSession {
 }
 
 async fn fetch(
-    source: &str,
+    source_name: &str,
     request: OutboundRequest<'_>,
 ) -> Result<Zeroizing<String>, CredentialsError> {
     let response = request
@@ -156,13 +156,13 @@ async fn fetch(
         .send()
         .await;
     response_text(
-        source,
-        &response.map_err(|error| Unavailable(format!("{source}: {error}")))?,
+        source_name,
+        &response.map_err(|error| Unavailable(format!("{source_name}: {error}")))?,
     )
 }
 
 fn response_text(
-    source: &str,
+    source_name: &str,
     response: &OutboundResponse,
 ) -> Result<Zeroizing<String>, CredentialsError> {
     if response.is_success() {
@@ -171,7 +171,7 @@ fn response_text(
             .to_owned()
             .into());
     }
-    let reason = format!("{source}: status {}", response.status);
+    let reason = format!("{source_name}: status {}", response.status);
     Err(if response.is_transient() {
         Unavailable(reason)
     } else {
@@ -179,7 +179,7 @@ fn response_text(
     })
 }
 
-fn parse_credentials(source: &str, json: &str) -> Result<AwsCredentials, CredentialsError> {
+fn parse_credentials(source_name: &str, json: &str) -> Result<AwsCredentials, CredentialsError> {
     serde_json::from_str(json)
-        .map_err(|_| Misconfigured(format!("{source}: the response has no access key")))
+        .map_err(|_| Misconfigured(format!("{source_name}: the response has no access key")))
 }

@@ -37,7 +37,7 @@ async fn load_profile(environment: Environment<'_>) -> (String, Option<BTreeMap<
         if let Some(path) = path
             && let Ok(text) = read_file(&path).await
         {
-            add_section(&text, name, &mut profile);
+            merge_profile_section(&text, name, &mut profile);
         }
     }
     (name.to_owned(), profile)
@@ -96,7 +96,7 @@ pub(super) async fn load_credentials(
 }
 
 /// Adds the settings of `[name]` or `[profile name]`. `profile` stays `None` if there is no such section.
-fn add_section(text: &str, name: &str, profile: &mut Option<BTreeMap<String, Secret>>) {
+fn merge_profile_section(text: &str, name: &str, profile: &mut Option<BTreeMap<String, Secret>>) {
     let mut is_in_section = false;
     for line in text
         .trim_start_matches('\u{feff}')

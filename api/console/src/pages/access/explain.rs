@@ -15,7 +15,7 @@ use crate::{
     },
     request::{
         form::FormBody,
-        outcome::{EarlyResponse, PageResult},
+        page_result::{EarlyResponse, PageResult},
         params::{FormParams, QueryParams},
         user::ConsoleUser,
     },
@@ -162,13 +162,13 @@ fn render_capability_table(
     current_policy: &str,
 ) -> Markup {
     // The API treats create and update as one operation, so the same rule decides both.
-    let has_capability = |row: &Explanation, capability: &str| {
-        let mut granted = row.capabilities.iter();
+    let has_capability = |explanation: &Explanation, capability: &str| {
+        let mut granted = explanation.capabilities.iter();
         granted.any(|granted| granted == capability || granted == "root")
     };
     let allowed: Vec<&str> = rows
         .iter()
-        .filter(|(capability, _, row)| has_capability(row, capability))
+        .filter(|(capability, _, explanation)| has_capability(explanation, capability))
         .map(|(_, name, _)| *name)
         .collect();
     let heading = match allowed.as_slice() {
@@ -182,9 +182,9 @@ fn render_capability_table(
 
     // Capabilities with the same result for the same reason share a row.
     let mut grouped_rows: Vec<(Vec<&str>, bool, Markup)> = Vec::new();
-    for (capability, name, row) in rows {
-        let is_granted = has_capability(row, capability);
-        let reason = render_reason(row, is_granted, current_policy);
+    for (capability, name, explanation) in rows {
+        let is_granted = has_capability(explanation, capability);
+        let reason = render_reason(explanation, is_granted, current_policy);
         match grouped_rows
             .iter_mut()
             .find(|(_, _, existing_reason)| existing_reason.0 == reason.0)
@@ -222,9 +222,9 @@ fn render_capability_table(
     }
 }
 
-fn render_reason(row: &Explanation, is_granted: bool, current_policy: &str) -> Markup {
+fn render_reason(explanation: &Explanation, is_granted: bool, current_policy: &str) -> Markup {
     html! {
-        @match (row.decided_by.first(), is_granted) {
+        @match (explanation.decided_by.first(), is_granted) {
             (None, true) => "The root policy grants all capabilities.",
             (None, false) => "No rule matches this path.",
             (Some(rule), true) => { (render_rule_link(rule, current_policy)) " grants it." },
@@ -233,7 +233,7 @@ fn render_reason(row: &Explanation, is_granted: bool, current_policy: &str) -> M
                 " is the most specific matching rule and does not grant it."
             }
         }
-        @for rule in row.passed_over.iter().take(2) {
+        @for rule in explanation.passed_over.iter().take(2) {
             " "
             span.soft {
                 (render_rule_link(rule, current_policy)) " is ignored because it is less specific."

@@ -14,7 +14,7 @@ use crate::{
     },
     pages::endpoints,
     request::{
-        outcome::{EarlyResponse, PageResult},
+        page_result::{EarlyResponse, PageResult},
         params::QueryParams,
         user::ConsoleUser,
     },

@@ -13,7 +13,9 @@ use crate::{
     client::responses::access::{MountInfo, PluginCatalog},
     layout::page::{self, NavigationArea, Severity},
     pages::{endpoints, tasks},
-    request::{form::FormBody, frame, outcome::PageResult, params::FormParams, user::ConsoleUser},
+    request::{
+        form::FormBody, page_frame, page_result::PageResult, params::FormParams, user::ConsoleUser,
+    },
 };
 
 /// Lists the enabled auth methods.
@@ -24,7 +26,7 @@ pub(crate) async fn list_auth_methods(user: ConsoleUser) -> PageResult {
         (super::render_access_tabs(&user, "Auth methods"))
         div.head {
             h1 { "Auth methods" }
-            @if user.capabilities.allows_write("sys/auth/") {
+            @if user.common_capabilities.allows_write("sys/auth/") {
                 a.button.main href="/ui/enable/auth" { "Enable auth method" }
             }
         }
@@ -69,18 +71,18 @@ pub(crate) async fn list_auth_methods(user: ConsoleUser) -> PageResult {
 /// The form that enables an engine (`secret`) or auth method (`auth`).
 pub(crate) async fn show_enable_form(
     user: ConsoleUser,
-    Path(category): Path<String>,
+    Path(mount_class): Path<String>,
 ) -> PageResult {
-    render_enable_form(&user, &category, &FormParams::default(), None).await
+    render_enable_form(&user, &mount_class, &FormParams::default(), None).await
 }
 
 async fn render_enable_form(
     user: &ConsoleUser,
-    category: &str,
+    mount_class: &str,
     params: &FormParams,
     error: Option<&str>,
 ) -> PageResult {
-    let is_auth = category == "auth";
+    let is_auth = mount_class == "auth";
     let catalog = user.get("sys/plugins/catalog").await;
     let PluginCatalog { auth, secret } = catalog.parse_data()?;
     let mount_types = if is_auth { auth } else { secret };
@@ -166,7 +168,7 @@ fn render_engine_settings(user: &ConsoleUser, params: &FormParams) -> Markup {
                 input type="checkbox" name="seal_wrap" value="1" checked[params.has("seal_wrap")];
                 span {
                     "Seal wrap: also encrypt every value with the seal "
-                    (frame::render_encryption_badge(user, true))
+                    (page_frame::render_encryption_badge(user, true))
                 }
             }
             p.hint {
@@ -180,7 +182,7 @@ fn render_engine_settings(user: &ConsoleUser, params: &FormParams) -> Markup {
 /// Enables the secrets engine or auth method that the form describes.
 pub(crate) async fn enable_mount(
     user: ConsoleUser,
-    Path(category): Path<String>,
+    Path(mount_class): Path<String>,
     FormBody(form): FormBody,
 ) -> PageResult {
     let mount_type = form.get("type");
@@ -188,7 +190,7 @@ pub(crate) async fn enable_mount(
     let path = if path.is_empty() { mount_type } else { path };
     let description = form.get("description").trim();
 
-    let (api_prefix, redirect_url, body) = if category == "auth" {
+    let (api_prefix, redirect_url, body) = if mount_class == "auth" {
         let redirect_url = tasks::mount_landing_url(&format!("auth/{path}/"), mount_type);
         let body = json!({ "type": mount_type, "description": description });
         ("sys/auth", redirect_url, body)
@@ -210,7 +212,8 @@ pub(crate) async fn enable_mount(
 
     let response = user.post(&format!("{api_prefix}/{path}"), &body).await;
     if !response.is_ok() {
-        return render_enable_form(&user, &category, &form, Some(&response.error_message())).await;
+        return render_enable_form(&user, &mount_class, &form, Some(&response.error_message()))
+            .await;
     }
     Ok(Redirect::to(&redirect_url).into_response())
 }

@@ -13,7 +13,7 @@ pub(crate) use self::{
     methods::{enable_mount, list_auth_methods, show_enable_form},
 };
 use super::access_tabs::{render_access_tabs, visible_tabs};
-use crate::request::{outcome::PageResult, user::ConsoleUser};
+use crate::request::{page_result::PageResult, user::ConsoleUser};
 
 /// `/ui/access/`
 pub(crate) async fn redirect_to_first_tab(user: ConsoleUser) -> PageResult {

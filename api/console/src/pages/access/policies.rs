@@ -16,10 +16,10 @@ use crate::{
         text::{percent_encode_path, with_query},
     },
     request::{
-        baseline::{self, Baseline, FieldEdit, FormSaveError},
+        baseline::{self, FieldEdit, FormBaseline, FormSaveError},
         existence::{self, Existence},
         form::FormBody,
-        outcome::PageResult,
+        page_result::PageResult,
         params::{FormParams, QueryParams},
         user::ConsoleUser,
     },
@@ -74,7 +74,7 @@ pub(crate) async fn list_policies(
                     }
                 }
             }
-            @if user.capabilities.allows_write("sys/policies/acl/") {
+            @if user.common_capabilities.allows_write("sys/policies/acl/") {
                 section {
                     h2 { "New policy" }
                     form action="/ui/access/policies" {
@@ -99,7 +99,7 @@ struct PolicyDraft<'a> {
     text: &'a str,
     is_new: bool,
     /// The inputs that detect a concurrent change ([`baseline`]).
-    baseline: Markup,
+    baseline_inputs: Markup,
 }
 
 impl<'a> PolicyDraft<'a> {
@@ -107,7 +107,7 @@ impl<'a> PolicyDraft<'a> {
         Self {
             text: form.get("policy"),
             is_new: form.has("new"),
-            baseline: baseline::render_resubmitted_input(form),
+            baseline_inputs: baseline::render_resubmitted_input(form),
         }
     }
 }
@@ -137,7 +137,7 @@ pub(crate) async fn show_policy(
     let draft = PolicyDraft {
         text: &text,
         is_new,
-        baseline: baseline::render_input(&user, [("policy", &text)]),
+        baseline_inputs: baseline::render_hidden_input(&user, [("policy", &text)]),
     };
     render_policy_page(&user, &name, &draft, &query, line, notice).await
 }
@@ -211,12 +211,12 @@ async fn render_policy_page(
                 h2 { label for="policy" { "Policy" } }
                 (render_editor(text, line, has_error))
                 @if let Some(notice) = notice { div #checked { (notice) } }
-                (draft.baseline)
+                (draft.baseline_inputs)
                 div.actions.after {
                     @if capabilities.allows_write(&policy_path) {
                         button.button.main name="do" value="save" { "Save policy" }
                     }
-                    @if user.capabilities.allows_write(EXPLAIN_PATH) {
+                    @if user.common_capabilities.allows_write(EXPLAIN_PATH) {
                         button.button name="do" value="check" { "Validate" }
                     }
                     @if !is_new
@@ -273,7 +273,7 @@ pub(crate) async fn submit_policy(
     let Err(FormSaveError { reason, details }) = save_policy(&user, &path, &form).await else {
         return Ok(Redirect::to(&with_query(&policy_url(&name), &[("done", "")])).into_response());
     };
-    draft.baseline = html! { (draft.baseline) (details) };
+    draft.baseline_inputs = html! { (draft.baseline_inputs) (details) };
     let notice = page::alert(Severity::Error, &html! { b { "Not saved. " } (reason) });
     render_policy_page(
         &user,
@@ -318,7 +318,7 @@ async fn save_policy(
             current: current.policy,
             is_secret: false,
         };
-        let baseline = Baseline::from_form(user, form);
+        let baseline = FormBaseline::from_form(user, form);
         baseline.check_conflicts(user, std::slice::from_ref(&edit))?;
         let is_unchanged = edit.submitted == edit.current.replace("\r\n", "\n");
         if is_unchanged && stored.is_ok() {

@@ -10,7 +10,7 @@ use crate::{
     client::responses::cluster::AuditDevice,
     layout::page::{self, NavigationArea, Severity},
     pages::endpoints,
-    request::{form::FormBody, outcome::PageResult, params::FormParams, user::ConsoleUser},
+    request::{form::FormBody, page_result::PageResult, params::FormParams, user::ConsoleUser},
 };
 
 /// `/ui/cluster/audit`
@@ -58,7 +58,7 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
                                     td { (device.r#type) }
                                     td.path { (destination(device).unwrap_or_default()) }
                                     td.num {
-                                        @if user.capabilities.allows("delete", "sys/audit/") {
+                                        @if user.common_capabilities.allows("delete", "sys/audit/") {
                                             form method="post" action="/ui/cluster/audit" {
                                                 button.button.danger name="disable" value=(path) {
                                                     "Disable" span.unseen { " " (path) }
@@ -72,7 +72,7 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
                     }
                 }
             }
-            @if user.capabilities.allows_write("sys/audit/") {
+            @if user.common_capabilities.allows_write("sys/audit/") {
                 section {
                     h2 { "Enable a file device" }
                     form method="post" action="/ui/cluster/audit" {

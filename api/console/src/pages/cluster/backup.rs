@@ -33,10 +33,11 @@ pub(super) fn section(status: &ApiResponse, now_ms: u64) -> Markup {
 
 /// Renders the state, the age and the times of a configured backup.
 fn facts(status: &ApiResponse, now_ms: u64) -> Markup {
-    let word = |name: &str| status.field(name).as_str().unwrap_or_default();
-    let errors = status.field("consecutive_errors").as_u64();
+    let word = |name: &str| status.data_field(name).as_str().unwrap_or_default();
+    let errors = status.data_field("consecutive_errors").as_u64();
     let errors = usize::try_from(errors.unwrap_or_default()).unwrap_or(usize::MAX);
-    let is_started = status.field("config_applied") == true && !word("restorable_until").is_empty();
+    let is_started =
+        status.data_field("config_applied") == true && !word("restorable_until").is_empty();
     let times = [
         ("Restorable until", "restorable_until"),
         ("Restorable from", "restorable_from"),
@@ -51,7 +52,7 @@ fn facts(status: &ApiResponse, now_ms: u64) -> Markup {
                         "Failing: " (text::pluralize(errors, "failure", "failures")) " in a row."
                     }
                     " " (word("last_error"))
-                } @else if status.field("failing") == true {
+                } @else if status.data_field("failing") == true {
                     b.act { "Failing." } " The leader’s server log has the cause."
                 } @else if is_started {
                     "No errors"
@@ -61,7 +62,7 @@ fn facts(status: &ApiResponse, now_ms: u64) -> Markup {
             }
             dt { "Age" }
             dd {
-                @match status.field("age_seconds").as_u64() {
+                @match status.data_field("age_seconds").as_u64() {
                     Some(0) if is_started => "Up to date",
                     Some(0) | None => span.soft { "Unknown" },
                     Some(age) if age > FAR_BEHIND => {

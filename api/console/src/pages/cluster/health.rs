@@ -20,7 +20,7 @@ use crate::{
         page::{self, Severity},
         text::{self, percent_encode_path, render_unix_ms},
     },
-    request::{frame, outcome::EarlyResponse, user::ConsoleUser},
+    request::{page_frame, page_result::EarlyResponse, user::ConsoleUser},
 };
 
 /// A disk with less free space than this is highlighted.
@@ -112,7 +112,7 @@ impl ClusterHealthView {
         let (autopilot, key_status) = match has_leader {
             true => {
                 let get = async |path: &'static str| {
-                    timeout(LEADER_QUERY_TIMEOUT, user.get_fresh(path))
+                    timeout(LEADER_QUERY_TIMEOUT, user.get_never_stale(path))
                         .await
                         .ok()?
                         .ok()
@@ -176,7 +176,7 @@ impl ClusterHealthView {
     }
 
     /// The one-sentence summary of the cluster's health, and its severity.
-    fn heading(&self) -> (Severity, String) {
+    fn summary(&self) -> (Severity, String) {
         let unreachable_nodes = self.node_names_where(NodeHealthView::is_unreachable);
         let sealed = self.node_names_where(|node| node.has_responded && !node.vitals.unsealed);
         let without_auto_unseal = self.node_names_where(|node| self.would_stay_sealed(node));
@@ -234,7 +234,7 @@ impl ClusterHealthView {
 
     /// Renders the live region of the page.
     pub(super) fn render(&self, user: &ConsoleUser) -> Markup {
-        let (_, heading) = self.heading();
+        let (_, heading) = self.summary();
         html! {
             div.head {
                 div {
@@ -345,12 +345,12 @@ impl ClusterHealthView {
                     (row("Disk sync latency", "median, 99th percentile", &|node| html! {
                         @let DiskVitals { sync_ms, slow_sync_ms, .. } = node.vitals.disk;
                         (render_latency(node, sync_ms, slow_sync_ms))
-                        (render_trend(node, "/disk/slow_sync_ms", slow_sync_ms))
+                        (render_trend_chart(node, "/disk/slow_sync_ms", slow_sync_ms))
                     }))
                     (row("HSM call latency", "median, 99th percentile", &|node| html! {
                         @let HsmVitals { call_ms, slow_call_ms, .. } = node.vitals.hsm;
                         (render_latency(node, call_ms, slow_call_ms))
-                        (render_trend(node, "/hsm/slow_call_ms", slow_call_ms))
+                        (render_trend_chart(node, "/hsm/slow_call_ms", slow_call_ms))
                     }))
                     (row("Memory", "", &|node| html! {
                         @if let Some(bytes) = node.vitals.memory_bytes {
@@ -414,10 +414,10 @@ impl ClusterHealthView {
                     }
                     ol.steps.after {
                         @for (name, node) in &self.nodes {
-                            @let is_new = node.upgrade_version() == target;
-                            li class=[is_new.then_some("done")] {
+                            @let is_upgraded = node.upgrade_version() == target;
+                            li class=[is_upgraded.then_some("done")] {
                                 b { (name) }
-                                @if is_new {
+                                @if is_upgraded {
                                     "Upgraded"
                                 } @else {
                                     "Running " (node.upgrade_version())
@@ -490,12 +490,12 @@ impl ClusterHealthView {
                     tbody {
                         tr {
                             td { "Keys and root tokens" }
-                            td { (frame::render_encryption_badge(user, true)) }
+                            td { (page_frame::render_encryption_badge(user, true)) }
                         }
                         @for mount in mounts {
                             tr {
                                 td.path { (mount.path) }
-                                td { (frame::render_protection_badge(user, mount)) }
+                                td { (page_frame::render_protection_badge(user, mount)) }
                             }
                         }
                     }
@@ -529,12 +529,12 @@ fn render_requests(node: &NodeHealthView) -> Markup {
     html! {
         (number_or_unknown(requests))
         @if errors > 0 { " " span.look.small { (text::format_number(errors)) " failed" } }
-        (render_trend(node, "/requests", requests))
+        (render_trend_chart(node, "/requests", requests))
     }
 }
 
 /// An empty chart, in which the script plots the values of `metric` since the page was opened.
-fn render_trend(
+fn render_trend_chart(
     node: &NodeHealthView,
     metric: &str,
     value: Option<impl Render + Default>,
@@ -675,7 +675,7 @@ mod tests {
                 "The cluster has no leader. Writes are unavailable.",
             ),
         ] {
-            assert_eq!(health(&nodes).heading().1, want);
+            assert_eq!(health(&nodes).summary().1, want);
         }
     }
 
@@ -689,7 +689,7 @@ mod tests {
                 .contains("Do not restart")
         );
         health.seal_type = "shamir".to_owned();
-        assert_eq!(health.heading().1, "The node is serving requests.");
+        assert_eq!(health.summary().1, "The node is serving requests.");
         assert_eq!(health.render_alerts().into_string(), "");
     }
 

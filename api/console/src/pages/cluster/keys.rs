@@ -16,7 +16,7 @@ use crate::{
     pages::rotation::{ROTATE_SEAL_PATH, rotation_warning},
     request::{
         form::FormBody,
-        outcome::{EarlyResponse, PageResult},
+        page_result::{EarlyResponse, PageResult},
         user::ConsoleUser,
     },
 };
@@ -168,26 +168,30 @@ async fn render_page(user: &ConsoleUser, notice: &Markup) -> PageResult {
 
 /// Renders the live region of the page.
 pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
-    let (keys, seals) = tokio::join!(user.get(REWRAP_PATH), user.get("sys/seal-backend-status"));
-    let keys: RewrapStatus = user.require_success(keys)?.parse_data()?;
-    let heading = match (keys.fully_wrapped, keys.is_running) {
+    let (rewrap_status, seals) =
+        tokio::join!(user.get(REWRAP_PATH), user.get("sys/seal-backend-status"));
+    let rewrap_status: RewrapStatus = user.require_success(rewrap_status)?.parse_data()?;
+    let heading = match (rewrap_status.fully_wrapped, rewrap_status.is_running) {
         (true, _) => "All data is encrypted with the current keys.",
         (false, true) => "Values are being re-encrypted.",
         (false, false) => "A key rotation is in progress.",
     };
-    let is_prepared = keys.seal_keys.iter().any(|key| key.state == "prepared");
+    let is_prepared = rewrap_status
+        .seal_keys
+        .iter()
+        .any(|key| key.state == "prepared");
 
     Ok(html! {
         div.head {
             div {
                 h1 { (heading) }
-                @if !keys.fully_wrapped {
+                @if !rewrap_status.fully_wrapped {
                     p { "Do not remove a seal until it has finished." }
                 }
             }
         }
         (page::warnings(&seals.body))
-        @if let Some(reason) = &keys.waits_for {
+        @if let Some(reason) = &rewrap_status.waits_for {
             (page::alert(Severity::Warning, &html! {
                 b {
                     (if is_prepared { "The new key is not active yet. " } else { "Not finished. " })
@@ -195,23 +199,23 @@ pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, Earl
                 (page::inline_code(reason))
             }))
         }
-        @if !keys.nodes_behind.is_empty() {
+        @if !rewrap_status.nodes_behind.is_empty() {
             (page::alert(Severity::Warning, &html! {
                 b { "Nodes that still unseal with an old key: " }
-                (keys.nodes_behind.join(", "))
+                (rewrap_status.nodes_behind.join(", "))
             }))
         }
-        @if let Some(time) = &keys.break_glass_used {
+        @if let Some(time) = &rewrap_status.break_glass_used {
             (page::alert(Severity::Warning, &html! {
                 "The break-glass key was used on " (text::render_time(time)) "."
             }))
         }
-        (render_seal_keys(&keys, &seals.parse_body()?))
-        div.split.even { (render_rewrap_status(&keys)) (render_barrier_keys(&keys)) }
+        (render_seal_keys(&rewrap_status, &seals.parse_body()?))
+        div.split.even { (render_rewrap_status(&rewrap_status)) (render_barrier_keys(&rewrap_status)) }
     })
 }
 
-fn render_seal_keys(keys: &RewrapStatus, seals: &SealBackendStatus) -> Markup {
+fn render_seal_keys(rewrap_status: &RewrapStatus, seals: &SealBackendStatus) -> Markup {
     let is_unavailable = |name: &str| {
         let mut backends = seals.backends.iter();
         backends.any(|seal| seal.name == name && seal.healthy == Some(false))
@@ -230,12 +234,12 @@ fn render_seal_keys(keys: &RewrapStatus, seals: &SealBackendStatus) -> Markup {
                     }
                 }
                 tbody {
-                    @for key in keys.seal_keys.iter().rev() {
+                    @for key in rewrap_status.seal_keys.iter().rev() {
                         tr {
                             td { (key.version) }
                             td.path {
                                 (key.seal) " " span.soft { (key.label) }
-                                (render_destroy_verdict(key))
+                                (render_may_destroy(key))
                             }
                             td {
                                 @match key.state.as_str() {
@@ -269,7 +273,7 @@ fn render_seal_keys(keys: &RewrapStatus, seals: &SealBackendStatus) -> Markup {
 }
 
 /// Renders whether a key may be destroyed and, if not, why.
-fn render_destroy_verdict(key: &SealKeyStatus) -> Markup {
+fn render_may_destroy(key: &SealKeyStatus) -> Markup {
     html! {
         @if key.may_destroy {
             div { b.sound { "May be destroyed" } }
@@ -282,24 +286,24 @@ fn render_destroy_verdict(key: &SealKeyStatus) -> Markup {
     }
 }
 
-fn render_rewrap_status(keys: &RewrapStatus) -> Markup {
-    let entries = &keys.entries;
+fn render_rewrap_status(rewrap_status: &RewrapStatus) -> Markup {
+    let entries = &rewrap_status.entries;
     html! {
         section #rewrap {
             h2 { "Rewrap" }
             dl.facts {
                 dt { "Status" }
                 dd {
-                    @match (keys.is_running, &keys.ended) {
+                    @match (rewrap_status.is_running, &rewrap_status.ended) {
                         (true, _) => b.look { "Running" },
                         (false, Some(_)) => "Finished",
                         (false, None) => "Not running",
                     }
                 }
-                @if let Some(started) = &keys.started {
+                @if let Some(started) = &rewrap_status.started {
                     dt { "Started" } dd { (text::render_time(started)) }
                 }
-                @if let (false, Some(ended)) = (keys.is_running, &keys.ended) {
+                @if let (false, Some(ended)) = (rewrap_status.is_running, &rewrap_status.ended) {
                     dt { "Finished" } dd { (text::render_time(ended)) }
                 }
                 dt { "Values scanned" } dd { (text::format_number(entries.processed)) }
@@ -307,7 +311,7 @@ fn render_rewrap_status(keys: &RewrapStatus) -> Markup {
                 @if entries.failed != 0 {
                     dt { "Failed" } dd { b.act { (text::format_number(entries.failed)) } }
                 }
-                @for value in &keys.unreadable {
+                @for value in &rewrap_status.unreadable {
                     dt { "Unreadable" }
                     dd {
                         span.path { (value.mount) (value.path) } " "
@@ -319,7 +323,7 @@ fn render_rewrap_status(keys: &RewrapStatus) -> Markup {
     }
 }
 
-fn render_barrier_keys(keys: &RewrapStatus) -> Markup {
+fn render_barrier_keys(rewrap_status: &RewrapStatus) -> Markup {
     html! {
         section #barrier-keys {
             h2 { "Barrier keys" }
@@ -333,7 +337,7 @@ fn render_barrier_keys(keys: &RewrapStatus) -> Markup {
                     }
                 }
                 tbody {
-                    @for key in keys.barrier_keys.iter().rev() {
+                    @for key in rewrap_status.barrier_keys.iter().rev() {
                         tr {
                             td { (key.term) }
                             td { (text::render_time(&key.install_time)) }

@@ -10,7 +10,7 @@ use crate::{
         page::{self, NavigationArea, Severity},
         text::{self, pluralize, with_query},
     },
-    request::{form::FormBody, outcome::PageResult, params::QueryParams, user::ConsoleUser},
+    request::{form::FormBody, page_result::PageResult, params::QueryParams, user::ConsoleUser},
 };
 
 /// The maximum number of entries shown for one prefix.
@@ -172,7 +172,7 @@ pub(crate) async fn revoke_leases(user: ConsoleUser, FormBody(form): FormBody) -
     let ancestors = ancestor_links(lease_or_prefix);
     let redirect_url = ancestors
         .last()
-        .map_or("/ui/cluster/leases", |(_, address)| address);
+        .map_or("/ui/cluster/leases", |(_, url)| url);
     Ok(Redirect::to(redirect_url).into_response())
 }
 

@@ -30,8 +30,8 @@ pub(crate) use self::{
 use crate::{
     layout::page::{self, NavigationArea},
     request::{
-        outcome::PageResult,
-        user::{ConsoleUser, DISASTER_RECOVERY},
+        page_result::PageResult,
+        user::{ConsoleUser, DISASTER_RECOVERY_PATHS},
     },
 };
 
@@ -46,13 +46,13 @@ const TABS: [(&str, &str, &[&str]); 9] = [
     ("Leases",       "/ui/cluster/leases",    &["sys/leases/lookup/"]),
     ("Quotas",       "/ui/cluster/quotas",    &["sys/quotas/rate-limit/"]),
     ("Upgrade",      "/ui/cluster/upgrade",   &[upgrade::PATH]),
-    (replication::TITLE, replication::ADDRESS, &DISASTER_RECOVERY),
+    (replication::TITLE, replication::ADDRESS, &DISASTER_RECOVERY_PATHS),
 ];
 
 fn visible_tabs(user: &ConsoleUser) -> impl Iterator<Item = (&'static str, &'static str)> {
     let visible = TABS
         .into_iter()
-        .filter(|(_, _, paths)| user.capabilities.allows_any(paths));
+        .filter(|(_, _, paths)| user.common_capabilities.allows_any(paths));
     visible.map(|(name, url, _)| (name, url))
 }
 

@@ -13,7 +13,7 @@ use crate::{
         page::{self, NavigationArea, Severity},
         text::percent_encode_path,
     },
-    request::{form::FormBody, outcome::PageResult, user::ConsoleUser},
+    request::{form::FormBody, page_result::PageResult, user::ConsoleUser},
 };
 
 /// A button that changes a node's role.

@@ -10,7 +10,7 @@ use crate::{
         text::{format_number, format_rounded_duration},
     },
     pages::endpoints,
-    request::{outcome::PageResult, user::ConsoleUser},
+    request::{page_result::PageResult, user::ConsoleUser},
 };
 
 /// The path segment, title and text for an empty table of each type of quota.
@@ -22,8 +22,8 @@ const QUOTA_TYPES: [(&str, &str, &str); 2] = [
 /// `/ui/cluster/quotas`
 pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
     let mut tables = Vec::new();
-    for (kind, title, empty_message) in QUOTA_TYPES {
-        let response = user.list(&format!("sys/quotas/{kind}")).await;
+    for (quota_type, title, empty_message) in QUOTA_TYPES {
+        let response = user.list(&format!("sys/quotas/{quota_type}")).await;
         let names = match response.status {
             403 if !tables.is_empty() => continue,
             404 => Vec::new(),
@@ -31,16 +31,16 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
         };
         let reads = names
             .iter()
-            .map(async |name| user.get(&format!("sys/quotas/{kind}/{name}")).await);
+            .map(async |name| user.get(&format!("sys/quotas/{quota_type}/{name}")).await);
         let responses = join_all(reads).await;
         let quotas: Vec<Quota> = responses
             .iter()
             .map(ApiResponse::parse_data)
             .collect::<Result<_, _>>()?;
-        tables.push((kind, title, empty_message, names, quotas));
+        tables.push((quota_type, title, empty_message, names, quotas));
     }
 
-    let limit = |quota: &Quota| match quota.max_leases {
+    let format_limit = |quota: &Quota| match quota.max_leases {
         Some(max_leases) => format!("{} leases", format_number(max_leases)),
         None => {
             let interval = format_rounded_duration(quota.interval.unwrap_or(1));
@@ -55,7 +55,7 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
         (super::render_cluster_tabs(&user, "Quotas"))
         div.head { h1 { "Quotas" } }
         div.split.even {
-            @for (kind, title, empty_message, names, quotas) in &tables {
+            @for (quota_type, title, empty_message, names, quotas) in &tables {
                 section {
                     h2 { (title) }
                     @if names.is_empty() {
@@ -75,7 +75,7 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
                                     tr {
                                         td.path {
                                             a href=(endpoints::explorer_url(
-                                                &format!("sys/quotas/{kind}/{name}"),
+                                                &format!("sys/quotas/{quota_type}/{name}"),
                                             )) {
                                                 (name)
                                             }
@@ -84,17 +84,17 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
                                             @let path = &quota.path;
                                             @if path.is_empty() { "all paths" } @else { (path) }
                                         }
-                                        td { (limit(quota)) }
+                                        td { (format_limit(quota)) }
                                     }
                                 }
                             }
                         }
                     }
-                    @if capabilities.allows_write(&format!("sys/quotas/{kind}/")) {
+                    @if capabilities.allows_write(&format!("sys/quotas/{quota_type}/")) {
                         p.after {
                             a.button href=(endpoints::form::form_url(
                                 "sys/",
-                                &format!("quotas/{kind}/{{name}}"),
+                                &format!("quotas/{quota_type}/{{name}}"),
                                 "post",
                             )) {
                                 "New " (title.to_ascii_lowercase()) " quota"

@@ -13,7 +13,7 @@ use crate::{
         text,
     },
     request::{
-        outcome::{EarlyResponse, PageResult},
+        page_result::{EarlyResponse, PageResult},
         user::ConsoleUser,
     },
 };
@@ -23,8 +23,8 @@ pub(super) const TITLE: &str = "Seal report";
 /// Load balancers commonly end a request after a minute.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(50);
 const PROTECTION_COLUMNS: [&str; 4] = ["Values", "Layer", "Mechanism", "Key"];
-type ReadAttribute = fn(&KeyAttributes) -> Option<bool>;
-const KEY_ATTRIBUTES: [(&str, ReadAttribute); 5] = [
+type KeyAttributeGetter = fn(&KeyAttributes) -> Option<bool>;
+const KEY_ATTRIBUTES: [(&str, KeyAttributeGetter); 5] = [
     ("Sensitive", |key| key.sensitive),
     ("Always sensitive", |key| key.always_sensitive),
     ("Extractable", |key| key.extractable),

@@ -12,7 +12,7 @@ use crate::{
     },
     layout::{page::NavigationArea, text},
     pages::endpoints,
-    request::{outcome::PageResult, user::ConsoleUser},
+    request::{page_result::PageResult, user::ConsoleUser},
 };
 
 const AUTO_SNAPSHOT_PATH: &str = "sys/storage/raft/snapshot-auto";
@@ -60,7 +60,7 @@ pub(crate) async fn show_snapshots(user: ConsoleUser) -> PageResult {
                         }
                     }
                 }
-                @if user.capabilities.allows_write(&format!("{AUTO_SNAPSHOT_PATH}/config/")) {
+                @if user.common_capabilities.allows_write(&format!("{AUTO_SNAPSHOT_PATH}/config/")) {
                     p.after {
                         a.button href=(endpoints::form::form_url(
                             "sys/",
@@ -78,7 +78,7 @@ pub(crate) async fn show_snapshots(user: ConsoleUser) -> PageResult {
                     "Downloads all current data, encrypted as it is on disk. Restoring it requires \
                      the seal key or the unseal keys, so back those up separately."
                 }
-                @if user.capabilities.allows("read", "sys/storage/raft/snapshot") {
+                @if user.common_capabilities.allows("read", "sys/storage/raft/snapshot") {
                     form.after method="post" action="/ui/cluster/snapshot" {
                         button.button.main { "Download snapshot" }
                     }

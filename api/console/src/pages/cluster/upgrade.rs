@@ -5,7 +5,7 @@ use maud::html;
 use crate::{
     client::responses::cluster::FeatureLevelStatus,
     layout::page::{self, NavigationArea, Severity},
-    request::{outcome::PageResult, user::ConsoleUser},
+    request::{page_result::PageResult, user::ConsoleUser},
 };
 
 pub(super) const PATH: &str = "sys/storage/raft/feature-level";

@@ -28,9 +28,9 @@ use crate::{
         text::with_query,
     },
     request::{
-        baseline::{self, Baseline, FieldEdit, FormSaveError},
+        baseline::{self, FieldEdit, FormBaseline, FormSaveError},
         existence::Existence,
-        outcome::PageResult,
+        page_result::PageResult,
         params::FormParams,
         user::ConsoleUser,
     },
@@ -39,9 +39,10 @@ use crate::{
 /// Marks a form that was rendered while its entry did not exist.
 const NEW_ENTRY_INPUT: &str = "new";
 /// The name and label of each checkbox with which the user overrides a check.
-const OVERWRITE: (&str, &str) = ("overwrite", "Overwrite the entry if it exists");
-const UNKNOWN_POLICIES: (&str, &str) = ("unknown-policies", "Use policies that do not exist yet");
-const CLEAR_SECRETS: (&str, &str) = ("clear-secrets", "Save without the stored secret");
+const OVERWRITE_CHECKBOX: (&str, &str) = ("overwrite", "Overwrite the entry if it exists");
+const UNKNOWN_POLICIES_CHECKBOX: (&str, &str) =
+    ("unknown-policies", "Use policies that do not exist yet");
+const CLEAR_SECRETS_CHECKBOX: (&str, &str) = ("clear-secrets", "Save without the stored secret");
 /// In a long form, these fields come first and in this order. The others are collapsed.
 #[rustfmt::skip]
 const PRIMARY_FIELDS: [&str; 32] = [
@@ -153,11 +154,11 @@ impl FormRejection {
 }
 
 impl From<FormSaveError> for FormRejection {
-    fn from(refusal: FormSaveError) -> Self {
+    fn from(error: FormSaveError) -> Self {
         Self {
-            reason: html! { (refusal.reason) },
+            reason: html! { (error.reason) },
             override_checkbox: None,
-            details: refusal.details,
+            details: error.details,
         }
     }
 }
@@ -191,7 +192,7 @@ pub(super) async fn show_form(
     }
     let status = stored.as_ref().map(|stored| stored.response.status);
     // This endpoint only creates. Another one changes the settings.
-    if let (Some(200 | 403), Some(suffix)) = (status, spec.editor_suffix(path)) {
+    if let (Some(200 | 403), Some(suffix)) = (status, spec.update_endpoint_suffix(path)) {
         let editor_url = super::explorer_url(&format!("{}{suffix}", location.path()));
         return Ok(Redirect::to(&with_query(&editor_url, &[("do", "post")])).into_response());
     }
@@ -215,7 +216,7 @@ pub(super) async fn show_form(
     let baseline_inputs = match &stored {
         Some(stored) => {
             let fields = operation.fields.iter();
-            baseline::render_input(
+            baseline::render_hidden_input(
                 user,
                 fields.map(|field| (field.name.as_str(), stored.canonical_text(field))),
             )
@@ -299,7 +300,7 @@ fn render_form_header(
 fn render_override_checkboxes(rejection: Option<&FormRejection>, submitted: &FormParams) -> Markup {
     let offered_override = rejection.and_then(|rejection| rejection.override_checkbox);
     html! {
-        @for checkbox @ (name, text) in [OVERWRITE, UNKNOWN_POLICIES, CLEAR_SECRETS] {
+        @for checkbox @ (name, text) in [OVERWRITE_CHECKBOX, UNKNOWN_POLICIES_CHECKBOX, CLEAR_SECRETS_CHECKBOX] {
             @if offered_override == Some(checkbox) || submitted.has(name) {
                 div.field {
                     label.tick {
@@ -353,7 +354,7 @@ fn partition_fields<'o>(
     let is_hidden = |field: &FieldSpec| {
         // An ID would select an existing entry.
         let is_id = matches!(field.name.as_str(), "id" | "method_id");
-        purpose == FormPurpose::Select
+        purpose == FormPurpose::SelectEntry
             || (is_id && purpose::is_identity_collection(location, path))
             || path.parameters().any(|name| name == field.name)
     };
@@ -368,7 +369,7 @@ fn partition_fields<'o>(
 
 /// Where the values that are written to `target` can be read.
 fn read_path(path: &PathSpec, target: &str) -> String {
-    match path.edits_parent() {
+    match path.edits_parent_entry() {
         true => parent_folder(target).trim_end_matches('/').to_owned(),
         false => target.to_owned(),
     }
@@ -436,7 +437,7 @@ pub(super) async fn submit_form(
         params.has(NEW_ENTRY_INPUT),
     );
     let mut target = target_path(location, spec, path, needs_parameters, params);
-    if purpose == FormPurpose::Select {
+    if purpose == FormPurpose::SelectEntry {
         let editor_url = with_query(&super::explorer_url(&target), &[("do", "post")]);
         return Ok(Redirect::to(&editor_url).into_response());
     }
@@ -455,7 +456,7 @@ pub(super) async fn submit_form(
         params,
     };
     match submission.execute(method).await {
-        Ok((response, unchanged)) => submission.render_result(&response, &unchanged),
+        Ok((response, unchanged_fields)) => submission.render_result(&response, &unchanged_fields),
         Err(rejection) => show_form(user, location, spec, method, params, Some(rejection)).await,
     }
 }
@@ -483,7 +484,7 @@ impl ExplorerSubmission<'_> {
         }
 
         let body = match method {
-            ApiMethod::Post => Some(self.checked_body(&fields, stored.as_ref()).await?),
+            ApiMethod::Post => Some(self.build_and_check_body(&fields, stored.as_ref()).await?),
             ApiMethod::Get | ApiMethod::List | ApiMethod::Patch | ApiMethod::Delete => None,
         };
         let token = Some(self.user.session.token.as_str());
@@ -496,7 +497,7 @@ impl ExplorerSubmission<'_> {
         let (Some(before), Some(after)) = (stored, self.read_stored().await) else {
             return Ok((response, Vec::new()));
         };
-        let unchanged = fields.iter().filter(|field| {
+        let unchanged_fields = fields.iter().filter(|field| {
             let submitted = input::submitted_text(field, self.params);
             before.values.get(&field.name).is_some_and(|old| {
                 after.values.get(&field.name) == Some(old)
@@ -507,7 +508,9 @@ impl ExplorerSubmission<'_> {
         });
         Ok((
             response,
-            unchanged.map(|field| field_label(&field.name)).collect(),
+            unchanged_fields
+                .map(|field| field_label(&field.name))
+                .collect(),
         ))
     }
 
@@ -543,7 +546,7 @@ impl ExplorerSubmission<'_> {
             ));
         }
 
-        let baseline = Baseline::from_form(self.user, params);
+        let baseline = FormBaseline::from_form(self.user, params);
         let (primary_fields, advanced_fields) =
             partition_fields(self.location, self.path, self.operation, self.purpose);
         let mut edited = Vec::new();
@@ -567,7 +570,7 @@ impl ExplorerSubmission<'_> {
     }
 
     /// Builds the request body that writes `edited`, and runs the checks that the user has not overridden.
-    async fn checked_body(
+    async fn build_and_check_body(
         &self,
         edited: &[&FieldSpec],
         stored: Option<&StoredFormValues>,
@@ -599,14 +602,14 @@ impl ExplorerSubmission<'_> {
             .iter()
             .find(|field| is_set(&field.name) && !body.contains_key(&field.name));
         if let Some(field) = lost_secret
-            && !params.has(CLEAR_SECRETS.0)
+            && !params.has(CLEAR_SECRETS_CHECKBOX.0)
         {
             return Err(FormRejection::with_override(
                 html! {
                     "Saving would remove the stored value of “" (field_label(&field.name))
                     "”, which cannot be read back. Enter it again, or confirm below."
                 },
-                Some(CLEAR_SECRETS),
+                Some(CLEAR_SECRETS_CHECKBOX),
             ));
         }
 
@@ -615,7 +618,7 @@ impl ExplorerSubmission<'_> {
             self.check_name_is_free(&body).await?;
         }
 
-        if params.has(UNKNOWN_POLICIES.0) {
+        if params.has(UNKNOWN_POLICIES_CHECKBOX.0) {
             return Ok(body);
         }
         let names = NameSuggestions::load(self.user, &self.location.mount, fields).await;
@@ -628,7 +631,7 @@ impl ExplorerSubmission<'_> {
                 "These policies do not exist: " code { (unknown.join(", ")) }
                 ". Correct the names, or confirm them below."
             },
-            Some(UNKNOWN_POLICIES),
+            Some(UNKNOWN_POLICIES_CHECKBOX),
         ))
     }
 
@@ -640,13 +643,13 @@ impl ExplorerSubmission<'_> {
             .map_err(|response| FormRejection::new(&response.error_message()))?
         {
             Existence::Absent => Ok(()),
-            Existence::Unknown if self.params.has(OVERWRITE.0) => Ok(()),
+            Existence::Unknown if self.params.has(OVERWRITE_CHECKBOX.0) => Ok(()),
             Existence::Unknown => Err(FormRejection::with_override(
                 html! {
                     "Your policies do not allow checking whether this name is in use. To write it \
                      anyway, confirm below."
                 },
-                Some(OVERWRITE),
+                Some(OVERWRITE_CHECKBOX),
             )),
             Existence::Present => Err(FormRejection::with_override(
                 html! {
@@ -663,7 +666,7 @@ impl ExplorerSubmission<'_> {
     }
 
     /// The page after a successful request.
-    fn render_result(&self, response: &ApiResponse, unchanged: &[String]) -> PageResult {
+    fn render_result(&self, response: &ApiResponse, unchanged_fields: &[String]) -> PageResult {
         let Self {
             user,
             location,
@@ -671,10 +674,10 @@ impl ExplorerSubmission<'_> {
             target,
             ..
         } = self;
-        let is_readable = path.operation(ApiMethod::Get).is_some() || path.edits_parent();
+        let is_readable = path.operation(ApiMethod::Get).is_some() || path.edits_parent_entry();
         let has_secrets = response::has_secrets(response, target);
         // A response that only repeats the settings is replaced by a redirect to their page.
-        let is_echo = matches!(self.purpose, FormPurpose::Create | FormPurpose::Edit)
+        let only_repeats_settings = matches!(self.purpose, FormPurpose::Create | FormPurpose::Edit)
             && is_readable
             && !has_secrets
             && json_strings(json_field(&response.body, "warnings")).is_empty();
@@ -684,12 +687,12 @@ impl ExplorerSubmission<'_> {
             FormPurpose::Create | FormPurpose::Edit if is_readable => read_path(path, target),
             FormPurpose::Create
             | FormPurpose::Edit
-            | FormPurpose::Select
+            | FormPurpose::SelectEntry
             | FormPurpose::Read
             | FormPurpose::Execute => location.mount.clone(),
         };
 
-        if unchanged.is_empty() && (response.body.is_null() || is_echo) {
+        if unchanged_fields.is_empty() && (response.body.is_null() || only_repeats_settings) {
             let dedicated_page = DEDICATED_PAGES
                 .iter()
                 .find(|(path, _)| target.starts_with(path));
@@ -707,7 +710,7 @@ impl ExplorerSubmission<'_> {
             div.head {
                 div {
                     (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
-                    @if unchanged.is_empty() {
+                    @if unchanged_fields.is_empty() {
                         p {
                             "The request succeeded."
                             @if has_secrets {
@@ -718,11 +721,11 @@ impl ExplorerSubmission<'_> {
                     }
                 }
             }
-            @if !unchanged.is_empty() {
+            @if !unchanged_fields.is_empty() {
                 (page::alert(Severity::Warning, &html! {
                     b { "Some changes had no effect. " }
                     "The server accepted the request, but these fields kept their previous values: "
-                    (unchanged.join(", ")) "."
+                    (unchanged_fields.join(", ")) "."
                 }))
             }
             (response::render_response_for_path(user, response, target))

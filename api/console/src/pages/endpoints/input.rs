@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::spec::{ExplorerFieldKind, FieldSpec};
 use crate::{
-    layout::{page, text::has_password},
+    layout::{page, text::has_password_parameter},
     request::{params::FormParams, user::ConsoleUser},
 };
 
@@ -175,7 +175,7 @@ pub(super) fn render_field(
     let default = Some(field.default.as_str()).filter(|default| !default.is_empty() && !had_value);
     let unset_label = unset_label(default);
 
-    let kind = if field.name == "connection_url" && has_password(&text) {
+    let kind = if field.name == "connection_url" && has_password_parameter(&text) {
         ExplorerFieldKind::Secret
     } else if field.kind == ExplorerFieldKind::Text && text.contains(['\r', '\n']) {
         // An input would drop the line breaks.

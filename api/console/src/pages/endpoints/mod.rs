@@ -28,7 +28,7 @@ use crate::{
     },
     request::{
         form::FormBody,
-        outcome::{EarlyResponse, PageResult},
+        page_result::{EarlyResponse, PageResult},
         params::{FormParams, QueryParams},
         user::{ConsoleUser, VisibleMount, is_kv_mount},
     },
@@ -39,7 +39,7 @@ const MAX_ROWS: usize = 1_000;
 /// The maximum number of columns of a listing besides the name.
 const MAX_COLUMNS: usize = 4;
 /// The fields of `key_info` that come first in a listing, in this order.
-const FIRST_COLUMNS: [&str; 6] = [
+const PREFERRED_COLUMNS: [&str; 6] = [
     "name",
     "issuer_name",
     "key_name",
@@ -194,12 +194,12 @@ pub(crate) fn render_mount_actions(user: &ConsoleUser, mount: &str) -> Markup {
     };
     let url = explorer_url(&format!("{api_prefix}{}", name.trim_end_matches('/')));
     html! {
-        @if user.capabilities.allows_write(api_prefix)
+        @if user.common_capabilities.allows_write(api_prefix)
             && !matches!(mount, "sys/" | "identity/" | "auth/token/")
         {
             div.actions.after {
                 a.button href={ (url) "/tune?do=post" } { "Settings" }
-                @if user.capabilities.allows("delete", api_prefix) {
+                @if user.common_capabilities.allows("delete", api_prefix) {
                     a.button.danger href={ (url) "?do=delete" } { "Disable" }
                 }
             }
@@ -338,13 +338,13 @@ async fn show_overview(
         .filter(|path| path.operation(ApiMethod::Get).is_some())
         .collect();
     // An endpoint that needs a name is reached through the list of names, if there is one.
-    let is_listed = |path: &PathSpec| {
+    let is_below_list = |path: &PathSpec| {
         lists
             .iter()
             .any(|list| path.pattern.starts_with(&list.pattern))
     };
     let operations: Vec<_> = paths()
-        .filter(|path| !path.is_list() && !is_listed(path))
+        .filter(|path| !path.is_list() && !is_below_list(path))
         .filter(|path| !has_no_parameters(path) || path.operation(ApiMethod::Get).is_none())
         .filter_map(|path| {
             let post = path.operation(ApiMethod::Post);
@@ -422,8 +422,8 @@ fn listing_columns(info: &Value) -> Vec<&str> {
     let fields = fields
         .filter(|(_, value)| !value.is_object() && !value.is_array() && !response::is_empty(value));
     let mut names: Vec<&str> = fields.map(|(name, _)| name.as_str()).collect();
-    let rank = |name: &str| FIRST_COLUMNS.iter().position(|first| *first == name);
-    names.sort_by_key(|name| (rank(name).unwrap_or(FIRST_COLUMNS.len()), *name));
+    let rank = |name: &str| PREFERRED_COLUMNS.iter().position(|first| *first == name);
+    names.sort_by_key(|name| (rank(name).unwrap_or(PREFERRED_COLUMNS.len()), *name));
     names.dedup();
     names.truncate(MAX_COLUMNS);
     names
@@ -442,7 +442,7 @@ async fn show_listing(
         _ => user.require_success(response)?,
     };
     let names = response.keys();
-    let info = response.field("key_info");
+    let info = response.data_field("key_info");
     let columns = listing_columns(info);
 
     let create_path = find_create_path(location, spec, path);
@@ -582,7 +582,7 @@ async fn show_entry(
     let mut related_operations = supported_operations(location, spec, path, response.as_ref());
 
     let entry_path = location.path();
-    let editor_path = match spec.editor_suffix(path) {
+    let editor_path = match spec.update_endpoint_suffix(path) {
         Some(suffix) if exists => format!("{entry_path}{suffix}"),
         Some(_) | None => entry_path.clone(),
     };
@@ -596,7 +596,7 @@ async fn show_entry(
 
     let may_write = path.operation(ApiMethod::Post).is_some()
         && capabilities.allows_write(&editor_path)
-        && !(exists && purpose::is_immutable(location));
+        && !(exists && purpose::has_immutable_entries(location));
     let is_new = response.is_some() && !exists;
     let purpose = FormPurpose::classify(location, path, ApiMethod::Post, false, is_new);
     let write_label = if purpose == FormPurpose::Edit {
@@ -667,7 +667,7 @@ fn supported_operations<'s>(
             "sign" => "supports_signing",
             _ => return true,
         };
-        response.is_none_or(|response| response.field(flag) != false)
+        response.is_none_or(|response| response.data_field(flag) != false)
     };
     spec.related_operations(path)
         .filter(is_supported)

@@ -44,7 +44,7 @@ pub(super) enum FormPurpose {
     /// Starts from the stored values, and checks afterward that they changed.
     Edit,
     /// Prompts for the name of the entry to edit.
-    Select,
+    SelectEntry,
     Delete,
     Read,
     /// Runs an action, such as `encrypt` or `rotate`.
@@ -65,11 +65,11 @@ impl FormPurpose {
             ApiMethod::Get | ApiMethod::List => Self::Read,
             _ if is_identity_collection(location, path) => Self::Create,
             _ if path.creates_named_entry()
-                && (needs_parameters || is_new || is_immutable(location)) =>
+                && (needs_parameters || is_new || has_immutable_entries(location)) =>
             {
                 Self::Create
             }
-            _ if path.is_editable() && needs_parameters => Self::Select,
+            _ if path.is_editable() && needs_parameters => Self::SelectEntry,
             _ if path.is_editable() => Self::Edit,
             ApiMethod::Post | ApiMethod::Patch => Self::Execute,
         }
@@ -87,8 +87,8 @@ impl FormPurpose {
         match self {
             Self::Create => "Create",
             Self::Edit => "Save",
-            Self::Select => "Continue",
-            Self::Delete if path.is_mount() => "Disable",
+            Self::SelectEntry => "Continue",
+            Self::Delete if path.is_mount_endpoint() => "Disable",
             Self::Delete => "Delete",
             Self::Read => verb
                 .filter(|verb| matches!(*verb, "Generate credentials" | "Export" | "Rotate"))
@@ -111,7 +111,7 @@ impl FormPurpose {
     ) -> Option<&'static str> {
         let full_pattern = format!("{}{}", location.mount, path.pattern);
         match self {
-            Self::Delete if path.is_mount() => Some(
+            Self::Delete if path.is_mount_endpoint() => Some(
                 "Disabling deletes everything stored at this path and revokes its leases and \
                  tokens. This cannot be undone.",
             ),
@@ -128,7 +128,7 @@ impl FormPurpose {
                     "This generates a new key or credential. A rotation cannot be undone.",
                 ))
             }
-            Self::Create | Self::Edit | Self::Select | Self::Read | Self::Execute => None,
+            Self::Create | Self::Edit | Self::SelectEntry | Self::Read | Self::Execute => None,
         }
     }
 }
@@ -138,7 +138,7 @@ pub(super) fn is_identity_collection(location: &ExplorerLocation, path: &PathSpe
 }
 
 /// Whether the mount's entries must not be edited: a write to an existing TOTP key replaces its seed.
-pub(super) fn is_immutable(location: &ExplorerLocation) -> bool {
+pub(super) fn has_immutable_entries(location: &ExplorerLocation) -> bool {
     location.mount_type == "totp"
 }
 
@@ -164,7 +164,11 @@ pub(super) async fn check_existence(
         "mfa/method/totp" => {
             let response = user.list(target).await;
             let name = json_str(body, "method_name");
-            let mut methods = response.field("key_info").as_object().into_iter().flatten();
+            let mut methods = response
+                .data_field("key_info")
+                .as_object()
+                .into_iter()
+                .flatten();
             let is_present =
                 !name.is_empty() && methods.any(|(_, method)| json_field(method, "name") == name);
             (response, is_present)

@@ -52,7 +52,7 @@ fn is_secret(path: &str, name: &str, value: &Value) -> bool {
         // Such as `bind_secret_id`.
         Value::Null | Value::Bool(_) | Value::Number(_) => false,
         _ if has_secret_name => true,
-        Value::String(url) if name == "connection_url" && text::has_password(url) => true,
+        Value::String(url) if name == "connection_url" && text::has_password_parameter(url) => true,
         Value::String(text) => looks_secret(text),
         Value::Array(items) => items.iter().any(|item| is_secret(path, "", item)),
         Value::Object(fields) => has_secret_field(path, fields),

@@ -10,13 +10,13 @@ use serde_json::{Map, Value};
 use crate::{
     client::api::{ApiMethod, json_field, json_str},
     layout::text,
-    request::{outcome::EarlyResponse, user::ConsoleUser},
+    request::{page_result::EarlyResponse, user::ConsoleUser},
 };
 
 /// The maximum number of cached mount types. There are a few dozen.
 const MAX_CACHED_SPECS: usize = 200;
 /// Separates the items of an [`ExplorerFieldKind::MultilineList`].
-const BLOCK_SEPARATOR: &str = "\n---\n";
+const MULTILINE_ITEM_SEPARATOR: &str = "\n---\n";
 
 /// The endpoints of one mount type.
 #[derive(Debug, Default)]
@@ -68,7 +68,7 @@ pub(super) enum ExplorerFieldKind {
     Boolean,
     /// One item per line.
     List,
-    /// Texts with line breaks, with [`BLOCK_SEPARATOR`] between them.
+    /// Texts with line breaks, with [`MULTILINE_ITEM_SEPARATOR`] between them.
     MultilineList,
     /// Entered as JSON.
     Json,
@@ -159,7 +159,7 @@ impl EngineSpec {
     }
 
     /// The suffix of the endpoint that edits an entry, if a write to the entry's own path only creates it.
-    pub(super) fn editor_suffix(&self, path: &PathSpec) -> Option<&'static str> {
+    pub(super) fn update_endpoint_suffix(&self, path: &PathSpec) -> Option<&'static str> {
         let exists = |suffix: &&str| {
             let pattern = format!("{}{suffix}", path.pattern);
             self.paths.iter().any(|other| other.pattern == pattern)
@@ -268,7 +268,7 @@ impl PathSpec {
     }
 
     /// Whether it writes some settings of the entry above it, and cannot be read itself.
-    pub(super) fn edits_parent(&self) -> bool {
+    pub(super) fn edits_parent_entry(&self) -> bool {
         let ends = ["}/config", "}/policies"];
         self.operation(ApiMethod::Get).is_none()
             && ends.iter().any(|suffix| self.pattern.ends_with(suffix))
@@ -287,12 +287,12 @@ impl PathSpec {
             .find(|segment| !segment.starts_with('{'));
         let write = self.operation(ApiMethod::Post);
         write.is_some_and(|write| !write.fields.is_empty())
-            && (self.operation(ApiMethod::Get).is_some() || self.edits_parent())
+            && (self.operation(ApiMethod::Get).is_some() || self.edits_parent_entry())
             && !last_literal.is_some_and(|last_literal| ACTIONS.contains(&last_literal))
     }
 
     /// Whether it enables and disables a secrets engine or auth method.
-    pub(super) fn is_mount(&self) -> bool {
+    pub(super) fn is_mount_endpoint(&self) -> bool {
         matches!(self.pattern.as_str(), "mounts/{path}" | "auth/{path}")
     }
 
@@ -461,7 +461,7 @@ impl ExplorerFieldKind {
                 let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
                 Some(lines.collect::<Vec<_>>().into())
             }
-            Self::MultilineList => Some(text.split(BLOCK_SEPARATOR).collect()),
+            Self::MultilineList => Some(text.split(MULTILINE_ITEM_SEPARATOR).collect()),
             Self::Json => serde_json::from_str(text).ok(),
         }
     }
@@ -488,7 +488,7 @@ impl ExplorerFieldKind {
             }
             (Self::MultilineList, Value::Array(values)) => {
                 let blocks: Vec<_> = values.iter().map(text::format_value).collect();
-                blocks.join(BLOCK_SEPARATOR)
+                blocks.join(MULTILINE_ITEM_SEPARATOR)
             }
             (Self::Duration, Value::Number(number)) => number
                 .as_u64()

@@ -10,7 +10,7 @@ use crate::{client::api::ApiResponse, request::user::ConsoleUser};
 
 /// Mount types, and the path prefixes at which a write keeps the fields that it omits. Any other write is assumed to reset them.
 #[rustfmt::skip]
-const PARTIAL_WRITES: [(&str, &[&str]); 17] = [
+const PARTIAL_WRITE_PREFIXES: [(&str, &[&str]); 17] = [
     ("approle", &["role/"]),
     ("aws", &["config/client", "config/identity", "role/"]),
     ("azure", &["role/"]),
@@ -44,12 +44,12 @@ pub(super) struct StoredFormValues {
 }
 
 impl StoredFormValues {
-    pub(super) async fn read(user: &ConsoleUser, path: &PathSpec, source: &str) -> Self {
+    pub(super) async fn read(user: &ConsoleUser, path: &PathSpec, api_path: &str) -> Self {
         let query: &[_] = match path.pattern.as_str() {
             "config/ui/headers/{header}" => &[("multivalue", "true")],
             _ => &[],
         };
-        let response = user.get_with_query(source, query).await;
+        let response = user.get_with_query(api_path, query).await;
         let mut values = response.data().cloned().unwrap_or_default();
         // Some endpoints return a field at another place, or under another name, than they accept it.
         let nested = match path.pattern.as_str() {
@@ -61,7 +61,7 @@ impl StoredFormValues {
             values.entry(name).or_insert(value);
         }
         if path.pattern == "policy/{name}" && response.is_ok() {
-            values.insert("policy".to_owned(), response.field("rules").clone());
+            values.insert("policy".to_owned(), response.data_field("rules").clone());
         }
         Self { response, values }
     }
@@ -102,7 +102,7 @@ impl StoredFormValues {
 /// Whether a write keeps the fields that it omits.
 pub(super) fn is_partial_write(location: &ExplorerLocation, path: &PathSpec) -> bool {
     let mount_type = location.mount_type.trim_start_matches("ns_");
-    let entry = PARTIAL_WRITES
+    let entry = PARTIAL_WRITE_PREFIXES
         .iter()
         .filter(|(entry, _)| *entry == mount_type);
     let mut prefixes = entry.flat_map(|(_, prefixes)| prefixes.iter());

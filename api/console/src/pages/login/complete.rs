@@ -8,12 +8,13 @@ use super::{form::render_login_page, logout::REVOKE_SELF_PATH, mfa};
 use crate::{
     client::{
         api::{ApiMethod, ApiResponse, ConsoleApi, json_strings},
-        calls, lifecycle,
+        calls,
         responses::{access::TokenLookup, envelope::Envelope},
         session::{ConsoleSession, SessionKind},
+        session_lifecycle,
     },
     layout::text::{parse_unix_ms, percent_encode_path, with_query},
-    request::{outcome::PageResult, params::FormParams},
+    request::{page_result::PageResult, params::FormParams},
 };
 
 /// The maximum lifetime of a session: a working day.
@@ -26,7 +27,7 @@ pub(crate) enum LoginStep {
     /// The login is complete.
     LoggedIn(ConsoleSession),
     /// The browser must complete another step first: MFA, or the login at an identity provider.
-    Continue(Response),
+    NeedsAnotherStep(Response),
 }
 
 /// Responds to a login attempt. On success, it sets the session cookie and redirects to the parameter `to`.
@@ -42,7 +43,7 @@ pub(crate) async fn complete_login(
     };
     let session = match step {
         Ok(LoginStep::LoggedIn(session)) => session,
-        Ok(LoginStep::Continue(page)) => return Ok(page),
+        Ok(LoginStep::NeedsAnotherStep(page)) => return Ok(page),
         Err(reason) => return reject(&reason).await,
     };
     let Some(cookie) = session.set_cookie_header(api, headers) else {
@@ -51,8 +52,8 @@ pub(crate) async fn complete_login(
 
     // The new cookie replaces those of earlier sessions, so no logout could close them later.
     for replaced in ConsoleSession::all_from_headers(api, headers) {
-        if replaced.salt != session.salt {
-            lifecycle::close(api, &replaced).await;
+        if replaced.id != session.id {
+            session_lifecycle::close(api, &replaced).await;
         }
     }
 
@@ -94,7 +95,7 @@ pub(crate) async fn handle_login_response(
     if let Some(requirement) = &auth.mfa_requirement
         && let Some(page) = mfa::render_mfa_prompt(api, requirement, params)
     {
-        return Ok(LoginStep::Continue(page));
+        return Ok(LoginStep::NeedsAnotherStep(page));
     }
 
     let token = auth.client_token;
@@ -102,7 +103,11 @@ pub(crate) async fn handle_login_response(
         0 => MAX_SESSION_MS,
         ttl => MAX_SESSION_MS.min(ttl.saturating_mul(1_000)),
     };
-    let own_session = new_session(token, SessionKind::OwnToken, api.now_ms() + lifetime_ms)?;
+    let dedicated_session = new_session(
+        token,
+        SessionKind::DedicatedToken,
+        api.now_ms() + lifetime_ms,
+    )?;
 
     // A token that a logout could not revoke is treated like one that the user supplied.
     let body = json!({ "paths": [REVOKE_SELF_PATH] });
@@ -118,14 +123,14 @@ pub(crate) async fn handle_login_response(
         return Err(capabilities.error_message());
     }
     if auth.token_type == "batch"
-        || !json_strings(capabilities.field(REVOKE_SELF_PATH)).contains(&"update")
+        || !json_strings(capabilities.data_field(REVOKE_SELF_PATH)).contains(&"update")
     {
-        return session_for_borrowed_token(api, token)
+        return session_for_user_supplied_token(api, token)
             .await
             .map(LoginStep::LoggedIn);
     }
 
-    lifecycle::store(api, own_session)
+    session_lifecycle::store(api, dedicated_session)
         .await
         .map(LoginStep::LoggedIn)
 }
@@ -142,7 +147,7 @@ fn new_session(
 }
 
 /// Creates a session that a logout closes without revoking `token`, which the user may also use elsewhere.
-pub(super) async fn session_for_borrowed_token(
+pub(super) async fn session_for_user_supplied_token(
     api: &dyn ConsoleApi,
     token: &str,
 ) -> Result<ConsoleSession, String> {
@@ -174,11 +179,11 @@ pub(super) async fn session_for_borrowed_token(
     let token_expires_at_ms = parse_unix_ms(&lookup.expire_time).unwrap_or(u64::MAX);
     let mut session = new_session(
         token,
-        SessionKind::BorrowedToken,
+        SessionKind::UserSuppliedToken,
         token_expires_at_ms.min(now_ms + MAX_SESSION_MS),
     )?;
     if api.stores_sessions() {
-        return lifecycle::store(api, session).await;
+        return session_lifecycle::store(api, session).await;
     }
 
     let marker = json!({
@@ -188,7 +193,7 @@ pub(super) async fn session_for_borrowed_token(
         api,
         Some(token),
         ApiMethod::Post,
-        &session.marker_path(),
+        &session.cubbyhole_marker_path(),
         Some(&marker),
     )
     .await;
@@ -196,7 +201,7 @@ pub(super) async fn session_for_borrowed_token(
         return Err(marker_response.error_message());
     }
     if !marker_response.is_ok() {
-        session.kind = SessionKind::BorrowedTokenWithoutMarker;
+        session.kind = SessionKind::UserSuppliedTokenWithoutMarker;
         session.expires_at_ms = token_expires_at_ms.min(now_ms + MAX_SESSION_WITHOUT_MARKER_MS);
     }
     Ok(session)

@@ -233,10 +233,12 @@ async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Mark
         .collect();
 
     let find_listed_mount = |method: &LoginMethodForm| {
-        listed_mounts.iter().find(|(_, kind)| match *kind {
-            "kubernetes" | "gcp" | "azure" => method.method_type == "jwt",
-            kind => method.method_type == kind,
-        })
+        listed_mounts
+            .iter()
+            .find(|(_, mount_type)| match *mount_type {
+                "kubernetes" | "gcp" | "azure" => method.method_type == "jwt",
+                mount_type => method.method_type == mount_type,
+            })
     };
     // `way` is the type of the auth method, or `factor` after the MFA step.
     let selected_type = match params.get("way") {

@@ -6,11 +6,12 @@ use http::{HeaderMap, header::SET_COOKIE, request::Parts};
 use crate::{
     client::{
         api::{ApiMethod, ConsoleApi},
-        calls, lifecycle,
+        calls,
         session::{self, ConsoleSession, SessionKind},
+        session_lifecycle,
     },
     layout::page,
-    request::{namespace, outcome::PageResult},
+    request::{namespace, page_result::PageResult},
 };
 
 pub(super) const REVOKE_SELF_PATH: &str = "auth/token/revoke-self";
@@ -18,17 +19,17 @@ pub(super) const REVOKE_SELF_PATH: &str = "auth/token/revoke-self";
 /// Closes the session for every copy of its cookie. If that fails, this browser is still logged out, and the page says how long a copy works.
 pub(crate) async fn log_out(parts: Parts) -> PageResult {
     let api = namespace::root_namespace_api(&parts)?;
-    let mut left_open = Vec::new();
+    let mut unclosed_kinds = Vec::new();
     for session in ConsoleSession::all_from_headers(&*api, &parts.headers) {
         if !end_session(&*api, &session).await {
-            left_open.push(session.kind);
+            unclosed_kinds.push(session.kind);
         }
     }
     // A sealed node cannot decrypt cookies, so it has closed nothing.
     let is_sealed = api.cookie_key(&[0; 16]).is_none();
-    let text = match (left_open.as_slice(), is_sealed) {
+    let text = match (unclosed_kinds.as_slice(), is_sealed) {
         ([], false) => return Ok(redirect_to_login(&parts.headers)),
-        ([SessionKind::BorrowedTokenWithoutMarker], false) => {
+        ([SessionKind::UserSuppliedTokenWithoutMarker], false) => {
             "Sessions of this token cannot be closed on the server until the cluster’s upgrade is \
              finalized. A copy of the session cookie works for up to an hour, or until the token \
              expires."
@@ -45,16 +46,16 @@ pub(crate) async fn log_out(parts: Parts) -> PageResult {
 
 /// Closes the session, and revokes a token that was issued for it. Returns whether either succeeded.
 async fn end_session(api: &dyn ConsoleApi, session: &ConsoleSession) -> bool {
-    let is_closed = lifecycle::close(api, session).await;
+    let is_closed = session_lifecycle::close(api, session).await;
     let token = Some(session.token.as_str());
     let revoke = || calls::send_without_body(api, token, ApiMethod::Post, REVOKE_SELF_PATH);
     match session.kind {
-        SessionKind::BorrowedToken
-        | SessionKind::BorrowedTokenWithoutMarker
-        | SessionKind::StoredBorrowedToken => is_closed,
-        SessionKind::StoredOwnToken => revoke().await.is_ok() || is_closed,
+        SessionKind::UserSuppliedToken
+        | SessionKind::UserSuppliedTokenWithoutMarker
+        | SessionKind::StoredUserSuppliedToken => is_closed,
+        SessionKind::StoredDedicatedToken => revoke().await.is_ok() || is_closed,
         // An error may mean that the token was already revoked, or that a policy denies the request.
-        SessionKind::OwnToken => {
+        SessionKind::DedicatedToken => {
             revoke().await.is_ok() || {
                 let validation =
                     calls::send_without_body(api, token, ApiMethod::Get, "sys/internal/ui/mounts")

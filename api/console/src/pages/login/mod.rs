@@ -2,10 +2,10 @@
 
 mod complete;
 mod form;
+pub(crate) mod handlers;
 pub(crate) mod logout;
 mod mfa;
 pub(crate) mod oidc;
 mod sealed;
 pub(crate) mod setup;
 pub(crate) mod unseal;
-pub(crate) mod welcome;

@@ -39,10 +39,10 @@ use crate::{
         text::with_query,
     },
     request::{
-        frame,
         namespace::namespaced_api,
         oidc::{parse_authorize_url, return_url_after_login},
-        outcome::{EarlyResponse, PageResult},
+        page_frame,
+        page_result::{EarlyResponse, PageResult},
         params::{FormParams, QueryParams},
         user::ConsoleUser,
     },
@@ -78,15 +78,15 @@ pub(crate) async fn start_login(
             _ => response.error_message(),
         });
     }
-    let started: OidcAuthUrl<'_> = response.parse_data()?;
-    if started.state.is_some() {
+    let auth_url_response: OidcAuthUrl<'_> = response.parse_data()?;
+    if auth_url_response.state.is_some() {
         return Err(
             "This role uses the device flow. Log in with `strongroom login -method=oidc`."
                 .to_owned(),
         );
     }
 
-    let url = started.auth_url;
+    let url = auth_url_response.auth_url;
     let refresh = HeaderValue::from_str(&format!("0;url={url}"));
     let (true, Ok(refresh)) = (url.starts_with("http"), refresh) else {
         return Err(format!(
@@ -104,7 +104,7 @@ pub(crate) async fn start_login(
          HttpOnly; SameSite=Lax{secure_attribute}"
     );
     let page = render_redirect_page(url, refresh, "Redirecting to your identity provider");
-    Ok(LoginStep::Continue(
+    Ok(LoginStep::NeedsAnotherStep(
         (AppendHeaders([(SET_COOKIE, cookie)]), page).into_response(),
     ))
 }
@@ -170,7 +170,7 @@ async fn authorize(user: ConsoleUser, name: &str, query: &FormParams) -> PageRes
                 }
             }
         };
-        let page = frame::render(
+        let page = page_frame::render(
             &user,
             "Authorization failed",
             NavigationArea::Access,

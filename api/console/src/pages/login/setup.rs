@@ -17,18 +17,19 @@ use super::sealed::is_manual_unseal;
 use crate::{
     client::{
         api::{ApiMethod, ConsoleApi, json_field},
-        calls, lifecycle,
+        calls,
         responses::{
             envelope::Envelope,
             seal::{InitialKeys, SealStatus},
         },
         session::{self, ConsoleSession, SessionKind},
+        session_lifecycle,
     },
     layout::page::{self, Severity},
     request::{
         form::FormBody,
         namespace::root_namespace_api,
-        outcome::{EarlyResponse, PageResult},
+        page_result::{EarlyResponse, PageResult},
         params::FormParams,
     },
 };
@@ -42,7 +43,7 @@ const PROGRESS_PATH: &str = "cubbyhole/console/setup";
 /// The number of a share's last characters that its holder types to prove having a copy.
 const CONFIRMATION_CHARS: usize = 6;
 /// The lifetime of the first administrator's session.
-const FIRST_SESSION_MS: u64 = 12 * 3_600_000;
+const ADMINISTRATOR_SESSION_MS: u64 = 12 * 3_600_000;
 const ADMINISTRATOR_POLICY: &str = "# Grants all capabilities on all paths. Use this policy \
                                     instead of a root token.\n\
                                     path \"*\" {\n  capabilities = [\"create\", \"read\", \
@@ -160,7 +161,7 @@ pub(crate) async fn submit_step(parts: Parts, FormBody(form): FormBody) -> PageR
             "Start again from the first page. If the cluster is already initialized, log in.";
         return Ok(page::message_page("This step has expired", text).into_response());
     };
-    if !progress.is_current(&*api).await? {
+    if !progress.is_latest_step(&*api).await? {
         let text = "This key share cannot be shown again. Continue on the most recent page.";
         return Ok(page::message_page("This step has expired", text).into_response());
     }
@@ -351,7 +352,7 @@ impl SetupProgress {
     }
 
     /// Whether this is the latest step, and not an earlier page that was submitted again.
-    async fn is_current(&self, api: &dyn ConsoleApi) -> Result<bool, EarlyResponse> {
+    async fn is_latest_step(&self, api: &dyn ConsoleApi) -> Result<bool, EarlyResponse> {
         let response =
             calls::send_without_body(api, Some(&self.root_token), ApiMethod::Get, PROGRESS_PATH)
                 .await;
@@ -359,7 +360,7 @@ impl SetupProgress {
             return Err(EarlyResponse::new(page::unavailable_page(&response)));
         }
         let done = response
-            .field("done")
+            .data_field("done")
             .as_u64()
             .and_then(|done| usize::try_from(done).ok());
         Ok(done == Some(self.confirmed_shares))
@@ -564,9 +565,10 @@ async fn create_administrator(
     // An unreadable response counts as a failed login, so that the page keeps the setup's progress.
     let Envelope { auth, .. } = response.parse_body().unwrap_or_default();
     let admin_token = auth.client_token;
-    let expires_at_ms = api.now_ms() + FIRST_SESSION_MS;
-    let session = match ConsoleSession::new(admin_token, SessionKind::OwnToken, expires_at_ms) {
-        Some(session) if !admin_token.is_empty() => lifecycle::store(api, session).await,
+    let expires_at_ms = api.now_ms() + ADMINISTRATOR_SESSION_MS;
+    let session = match ConsoleSession::new(admin_token, SessionKind::DedicatedToken, expires_at_ms)
+    {
+        Some(session) if !admin_token.is_empty() => session_lifecycle::store(api, session).await,
         Some(_) | None => Err(response.error_message()),
     };
     let cookie = session.and_then(|session| {

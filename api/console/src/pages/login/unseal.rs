@@ -8,7 +8,7 @@ use super::form;
 use crate::{
     client::{api::ApiMethod, calls},
     request::{
-        form::FormBody, namespace::root_namespace_api, outcome::PageResult, params::FormParams,
+        form::FormBody, namespace::root_namespace_api, page_result::PageResult, params::FormParams,
     },
 };
 

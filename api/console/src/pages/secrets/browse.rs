@@ -21,8 +21,8 @@ use crate::{
     },
     pages::endpoints,
     request::{
-        frame,
-        outcome::{EarlyResponse, PageResult},
+        page_frame,
+        page_result::{EarlyResponse, PageResult},
         params::FormParams,
         user::{ConsoleUser, PathCapabilities},
     },
@@ -128,7 +128,7 @@ fn render_sidebar(
                 h2 { "Secrets engine" }
                 dl.facts {
                     dt { "Protection" }
-                    dd { (frame::render_protection_badge(user, location.mount)) }
+                    dd { (page_frame::render_protection_badge(user, location.mount)) }
                     dt { "Versioned" }
                     dd { @if location.mount.is_versioned { "Yes" } @else { "No" } }
                     @if !location.mount.description.is_empty() {

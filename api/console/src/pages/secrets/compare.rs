@@ -12,7 +12,7 @@ use crate::{
         text::with_query,
     },
     pages::wrapping::render_revealed_value,
-    request::{outcome::PageResult, params::FormParams, user::ConsoleUser},
+    request::{page_result::PageResult, params::FormParams, user::ConsoleUser},
 };
 
 pub(super) async fn compare_versions(

@@ -10,14 +10,14 @@ use serde_json::{Map, Value};
 
 use super::{
     location::SecretLocation,
-    read::{self, SecretPermissions},
+    read::{self, SecretCapabilities},
 };
 use crate::{
     layout::{
         page::{self, NavigationArea, Severity},
         text::with_query,
     },
-    request::{baseline, outcome::PageResult, params::FormParams, user::ConsoleUser},
+    request::{baseline, page_result::PageResult, params::FormParams, user::ConsoleUser},
 };
 
 /// The name of the JSON form's only value in its baseline.
@@ -79,13 +79,13 @@ pub(super) async fn show_create_form(
     draft: &SecretDraft,
     error: Option<&str>,
 ) -> PageResult {
-    let link = |form| with_query(&location.url(), &[("new", form)]);
+    let tab_url = |form| with_query(&location.url(), &[("new", form)]);
     let is_json = draft.json.is_some();
     let content = html! {
         div.head { (page::breadcrumb(&ancestor_links_for_new_secret(location), "New secret")) }
         (page::tabs(
             "Enter as",
-            &[("Keys and values", &link(""), !is_json), ("JSON", &link("json"), is_json)],
+            &[("Keys and values", &tab_url(""), !is_json), ("JSON", &tab_url("json"), is_json)],
         ))
         (render_save_error(error))
         form method="post" action=(location.url()) {
@@ -219,7 +219,7 @@ pub(super) async fn show_edit_form(
         .map_err(|response| user.error_page(&response))?;
     let (cas, created_time) = current.unzip();
     let created_time = created_time.unwrap_or_default();
-    let permissions = SecretPermissions::load(user, location).await;
+    let permissions = SecretCapabilities::load(user, location).await;
 
     // The secret may not exist yet, or may have been deleted.
     let values = async |version| match read::read_values(user, location, version).await {
@@ -238,7 +238,7 @@ pub(super) async fn show_edit_form(
         let baseline_inputs = html! {
             (read::render_created_time_input(&created_time))
             @if !location.mount.is_versioned {
-                (baseline::render_input(user, [(JSON_BASELINE_KEY, &text)]))
+                (baseline::render_hidden_input(user, [(JSON_BASELINE_KEY, &text)]))
             }
         };
         return show_json_form(user, location, &text, cas, &baseline_inputs, None).await;
@@ -255,7 +255,7 @@ pub(super) async fn show_edit_form(
     let baseline_inputs = html! {
         (read::render_created_time_input(&created_time))
         @if !location.mount.is_versioned {
-            (baseline::render_input(
+            (baseline::render_hidden_input(
                 user,
                 stored.iter().map(|(name, value)| (name.as_str(), value.to_string())),
             ))
@@ -274,7 +274,7 @@ pub(super) async fn show_fields_form(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
     draft: &SecretDraft,
-    baseline: &Markup,
+    hidden_inputs: &Markup,
     error: Option<&str>,
 ) -> PageResult {
     let content = html! {
@@ -282,7 +282,7 @@ pub(super) async fn show_fields_form(
         (render_save_error(error))
         form method="post" action=(location.url()) {
             (render_cas_input(draft.cas))
-            (baseline)
+            (hidden_inputs)
             (render_entry_table(draft, false))
             div.actions.after {
                 button.button.main name="do" value="fields" { (save_button_label(draft.cas)) }
@@ -300,7 +300,7 @@ pub(super) async fn show_json_form(
     location: &SecretLocation<'_>,
     text: &str,
     cas: Option<u64>,
-    baseline: &Markup,
+    hidden_inputs: &Markup,
     error: Option<&str>,
 ) -> PageResult {
     let content = html! {
@@ -308,7 +308,7 @@ pub(super) async fn show_json_form(
         (render_save_error(error))
         form method="post" action=(location.url()) {
             (render_cas_input(cas))
-            (baseline)
+            (hidden_inputs)
             div.field {
                 label for="json" { "Secret data (not masked)" }
                 textarea #json name="json" rows="14" spellcheck="false" wrap="off"
@@ -329,12 +329,12 @@ pub(super) async fn show_json_form(
 }
 
 fn render_header(location: &SecretLocation<'_>, is_json: bool) -> Markup {
-    let link = |form| with_query(&location.url(), &[("edit", form)]);
+    let tab_url = |form| with_query(&location.url(), &[("edit", form)]);
     html! {
         div.head { (page::breadcrumb(&location.ancestor_links(), location.last_segment())) }
         (page::tabs(
             "Edit as",
-            &[("Keys and values", &link("fields"), !is_json), ("JSON", &link("json"), is_json)],
+            &[("Keys and values", &tab_url("fields"), !is_json), ("JSON", &tab_url("json"), is_json)],
         ))
     }
 }

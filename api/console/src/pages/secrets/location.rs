@@ -136,7 +136,7 @@ mod tests {
             description: String::new(),
             is_versioned: has_versions,
             is_seal_wrapped: false,
-            is_rewrapping: false,
+            is_converting_seal_wrap: false,
         }
     }
 

@@ -12,8 +12,8 @@ use crate::{
     client::responses::engines::KvMetadata,
     layout::page::{self, NavigationArea},
     request::{
-        baseline::{self, Baseline, FieldEdit, FormSaveError},
-        outcome::PageResult,
+        baseline::{self, FieldEdit, FormBaseline, FormSaveError},
+        page_result::PageResult,
         params::FormParams,
         user::ConsoleUser,
     },
@@ -99,7 +99,7 @@ pub(super) async fn show_metadata_form(
     let stored = SecretMetadataForm::from_metadata(&metadata);
     let hidden_inputs = html! {
         (edit::render_cas_input(metadata.current_metadata_version))
-        (baseline::render_input(user, stored.canonical_texts()))
+        (baseline::render_hidden_input(user, stored.canonical_texts()))
     };
     render(user, location, &stored, &hidden_inputs, None)
 }
@@ -142,7 +142,7 @@ async fn write_changes(
 
     let metadata: KvMetadata = response.parse_data().map_err(String::from)?;
     let stored = SecretMetadataForm::from_metadata(&metadata);
-    let baseline = Baseline::from_form(user, form);
+    let baseline = FormBaseline::from_form(user, form);
     let mut edits = build_edits(submitted, &stored);
     edits.retain(|edit| baseline.is_edited(edit));
     baseline.check_conflicts(user, &edits)?;

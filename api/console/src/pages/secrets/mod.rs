@@ -21,8 +21,8 @@ use crate::{
     },
     request::{
         form::FormBody,
-        frame,
-        outcome::{EarlyResponse, PageResult},
+        page_frame,
+        page_result::{EarlyResponse, PageResult},
         params::QueryParams,
         user::{ConsoleUser, is_kv_mount},
     },
@@ -44,7 +44,7 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
                 h1 { "Secrets" }
                 p.soft { "The secrets engines that your policies give you access to." }
             }
-            @if user.capabilities.allows_write("sys/mounts/") {
+            @if user.common_capabilities.allows_write("sys/mounts/") {
                 a.button href="/ui/enable/secret" { "Enable secrets engine" }
             }
         }
@@ -73,7 +73,7 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
                                         }
                                     }
                                     td.wide { (mount.description) }
-                                    td { (frame::render_protection_badge(&user, mount)) }
+                                    td { (page_frame::render_protection_badge(&user, mount)) }
                                 }
                             }
                         }
@@ -115,7 +115,7 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
                 section {
                     h2 { "Response wrapping" }
                     p { "Share a secret with a link that can be opened only once." }
-                    @if user.capabilities.allows_write("sys/wrapping/wrap") {
+                    @if user.common_capabilities.allows_write("sys/wrapping/wrap") {
                         p.after { a href="/ui/wrap" { "Wrap a secret" } }
                     }
                     p.after { a href="/ui/once" { "Unwrap a secret" } }
@@ -195,7 +195,7 @@ mod tests {
 
     use crate::{
         client::api::ApiMethod,
-        testing::{MockConsoleApi, visit},
+        testing::{MockConsoleApi, send_as_browser},
     };
 
     /// A secret `a` with one field, whose name and value are markup.
@@ -225,7 +225,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_value_is_read_and_sent_only_when_it_is_asked_for() {
-        let (response, page, api) = visit(api(), "GET", "/ui/secrets/secret/a", "").await;
+        let (response, page, api) = send_as_browser(api(), "GET", "/ui/secrets/secret/a", "").await;
         assert_eq!(response.status(), StatusCode::OK);
         assert!(
             page.contains("&lt;b&gt;") && !page.contains("<b>&lt;") && !page.contains("secret&gt;")
@@ -234,7 +234,8 @@ mod tests {
             let asked = api.requests.lock().unwrap();
             assert!(!asked.iter().any(|(_, path, _)| path == "secret/data/a"));
         }
-        let (_, page, _) = visit(self::api(), "GET", "/ui/secrets/secret/a?show=%3Cb%3E", "").await;
+        let (_, page, _) =
+            send_as_browser(self::api(), "GET", "/ui/secrets/secret/a?show=%3Cb%3E", "").await;
         assert!(page.contains("&lt;i&gt;secret"));
     }
 
@@ -242,7 +243,7 @@ mod tests {
     async fn a_write_names_the_version_that_was_seen() {
         let api = api().with_response(ApiMethod::Patch, "secret/data/a", json!({}));
         let form = "do=fields&cas=3&old=%3Cb%3E&value=&name=new&text=x";
-        let (response, _, api) = visit(api, "POST", "/ui/secrets/secret/a", form).await;
+        let (response, _, api) = send_as_browser(api, "POST", "/ui/secrets/secret/a", form).await;
         assert_eq!(
             response.headers()[header::LOCATION],
             "/ui/secrets/secret/a?done=saved"
@@ -268,7 +269,7 @@ mod tests {
             "?ask=remove&version=3",
         ] {
             let address = format!("/ui/secrets/secret/a{query}");
-            let (_, page, _) = visit(api(), "GET", &address, "").await;
+            let (_, page, _) = send_as_browser(api(), "GET", &address, "").await;
             assert!(
                 page.contains(r#"name="created" value="2026-12-17T18:40:05Z""#),
                 "{query}"
@@ -307,7 +308,8 @@ mod tests {
                 ("2026-12-01T00:00:00Z", false),
             ] {
                 let form = format!("{form}&created={created}");
-                let (_, _, api) = visit(api(), "POST", "/ui/secrets/secret/a", &form).await;
+                let (_, _, api) =
+                    send_as_browser(api(), "POST", "/ui/secrets/secret/a", &form).await;
                 let asked = api.requests.lock().unwrap();
                 let was_sent = asked.iter().any(|it| it.0 == method && it.1 == path);
                 assert_eq!(was_sent, is_sent, "{form}");
@@ -319,7 +321,7 @@ mod tests {
     async fn who_is_not_known_is_asked_to_log_in() {
         // The API responds with 403 to every request.
         let (response, _, _) =
-            visit(MockConsoleApi::default(), "GET", "/ui/secrets/secret/a", "").await;
+            send_as_browser(MockConsoleApi::default(), "GET", "/ui/secrets/secret/a", "").await;
         assert_eq!(response.status(), StatusCode::SEE_OTHER);
         assert_eq!(
             response.headers()[header::LOCATION],

@@ -16,8 +16,8 @@ use crate::{
     },
     pages::wrapping::render_revealed_value,
     request::{
-        frame,
-        outcome::{EarlyResponse, PageResult},
+        page_frame,
+        page_result::{EarlyResponse, PageResult},
         params::FormParams,
         user::{ConsoleUser, PathCapabilities},
     },
@@ -155,7 +155,7 @@ pub(super) async fn read_values(
         return Err(response);
     }
     let data = if location.mount.is_versioned {
-        response.field("data").as_object()
+        response.data_field("data").as_object()
     } else {
         response.data()
     };
@@ -179,7 +179,7 @@ pub(super) async fn read_key_names(
         .ok()?;
     Some(
         response
-            .field("subkeys")
+            .data_field("subkeys")
             .as_object()?
             .keys()
             .cloned()
@@ -188,7 +188,7 @@ pub(super) async fn read_key_names(
 }
 
 /// The user's capabilities on a secret.
-pub(super) struct SecretPermissions {
+pub(super) struct SecretCapabilities {
     pub(super) read: bool,
     pub(super) write: bool,
     pub(super) patch: bool,
@@ -199,7 +199,7 @@ pub(super) struct SecretPermissions {
     pub(super) delete_all_versions: bool,
 }
 
-impl SecretPermissions {
+impl SecretCapabilities {
     pub(super) async fn load(user: &ConsoleUser, location: &SecretLocation<'_>) -> Self {
         let paths =
             ["data", "metadata", "undelete", "destroy"].map(|endpoint| location.api_path(endpoint));
@@ -231,10 +231,10 @@ pub(super) async fn show_secret(
     query: &FormParams,
 ) -> PageResult {
     let requested_version: u64 = query.get("version").parse().unwrap_or_default();
-    let (history, names, permissions) = join!(
+    let (history, names, capabilities) = join!(
         SecretVersionHistory::load(user, location),
         read_key_names(user, location, requested_version),
-        SecretPermissions::load(user, location)
+        SecretCapabilities::load(user, location)
     );
     let history = history?;
 
@@ -262,9 +262,9 @@ pub(super) async fn show_secret(
     let version = history.version(number);
     let is_deleted = version.is_some_and(|version| version.is_deleted || version.is_destroyed);
     if names.is_none()
-        && !permissions.read
-        && !permissions.write
-        && !permissions.patch
+        && !capabilities.read
+        && !capabilities.write
+        && !capabilities.patch
         && history.metadata.is_none()
     {
         return Err(user.error_page(&ApiResponse {
@@ -292,9 +292,9 @@ pub(super) async fn show_secret(
                 section {
                     h2 { "Values" }
                     @match (&names, is_deleted) {
-                        (_, true) => (render_deleted_notice(location, version, &permissions)),
+                        (_, true) => (render_deleted_notice(location, version, &capabilities)),
                         (None, false) => {
-                            (render_unread_notice(location, &permissions, requested_version))
+                            (render_keys_unavailable_notice(location, &capabilities, requested_version))
                         }
                         (Some(names), false) => {
                             (render_values(
@@ -304,18 +304,18 @@ pub(super) async fn show_secret(
                                 values.as_ref(),
                                 &revealed_keys,
                                 requested_version,
-                                permissions.read,
+                                capabilities.read,
                             ))
                         }
                     }
-                    (render_actions(location, &permissions, number, &history, is_deleted))
+                    (render_actions(location, &capabilities, number, &history, is_deleted))
                 }
             }
             div {
                 @if !history.versions.is_empty() {
-                    (render_versions(location, &history, number, &permissions))
+                    (render_versions(location, &history, number, &capabilities))
                 }
-                (render_metadata(user, location, &history, &permissions))
+                (render_metadata(user, location, &history, &capabilities))
             }
         }
     };
@@ -403,13 +403,13 @@ fn render_values(
 }
 
 /// Shown if the secret's keys cannot be listed without reading its values.
-fn render_unread_notice(
+fn render_keys_unavailable_notice(
     location: &SecretLocation<'_>,
-    permissions: &SecretPermissions,
+    capabilities: &SecretCapabilities,
     version: u64,
 ) -> Markup {
     html! {
-        @if permissions.read {
+        @if capabilities.read {
             p {
                 "Listing this secret’s keys requires reading it. If an audit device is enabled, it \
                  records the read."
@@ -431,7 +431,7 @@ fn render_unread_notice(
 fn render_deleted_notice(
     location: &SecretLocation<'_>,
     version: Option<&SecretVersionSummary>,
-    permissions: &SecretPermissions,
+    capabilities: &SecretCapabilities,
 ) -> Markup {
     let Some(version) = version else {
         return html! {};
@@ -441,7 +441,7 @@ fn render_deleted_notice(
             p { "This version was permanently destroyed." }
         } @else {
             p { "This version is deleted. Its data is still stored and can be undeleted." }
-            @if permissions.undelete {
+            @if capabilities.undelete {
                 div.after {
                     (render_version_button(
                         location,
@@ -480,7 +480,7 @@ fn render_version_button(
 
 fn render_actions(
     location: &SecretLocation<'_>,
-    permissions: &SecretPermissions,
+    capabilities: &SecretCapabilities,
     number: u64,
     history: &SecretVersionHistory,
     is_deleted: bool,
@@ -496,7 +496,7 @@ fn render_actions(
             ],
         )
     };
-    let editor = if permissions.read || permissions.patch {
+    let editor = if capabilities.read || capabilities.patch {
         "fields"
     } else {
         "json"
@@ -505,10 +505,10 @@ fn render_actions(
 
     html! {
         div.actions {
-            @if (permissions.write || permissions.patch) && is_newest {
+            @if (capabilities.write || capabilities.patch) && is_newest {
                 a.button.main href=(with_query(&location.url(), &[("edit", editor)])) { "Edit" }
             }
-            @if permissions.write && permissions.read && !is_newest && !is_deleted {
+            @if capabilities.write && capabilities.read && !is_newest && !is_deleted {
                 a.button href=(with_query(
                     &location.url(),
                     &[("edit", "json"), ("version", &number.to_string())],
@@ -516,10 +516,10 @@ fn render_actions(
                     "Roll back to this version"
                 }
             }
-            @if permissions.read && !is_deleted {
+            @if capabilities.read && !is_deleted {
                 a.button href=(confirmation_url("share")) { "Share with one-time link" }
             }
-            @if permissions.delete && location.mount.is_versioned && is_newest && !is_deleted {
+            @if capabilities.delete && location.mount.is_versioned && is_newest && !is_deleted {
                 (render_version_button(
                     location,
                     "delete",
@@ -529,7 +529,7 @@ fn render_actions(
                     "button",
                 ))
             }
-            @if permissions.delete_all_versions {
+            @if capabilities.delete_all_versions {
                 a.button.danger href=(confirmation_url("remove")) {
                     @if location.mount.is_versioned { "Destroy all versions" } @else { "Delete" }
                 }
@@ -542,7 +542,7 @@ fn render_versions(
     location: &SecretLocation<'_>,
     history: &SecretVersionHistory,
     shown_version: u64,
-    permissions: &SecretPermissions,
+    capabilities: &SecretCapabilities,
 ) -> Markup {
     let link = |query: &[(&str, &str)]| with_query(&location.url(), query);
     html! {
@@ -582,7 +582,7 @@ fn render_versions(
                                 } @else if version.number == shown_version {
                                     "shown"
                                 } @else if version.is_deleted {
-                                    @if permissions.undelete {
+                                    @if capabilities.undelete {
                                         (render_version_button(
                                             location,
                                             "undelete",
@@ -592,7 +592,7 @@ fn render_versions(
                                             "button slim",
                                         ))
                                     }
-                                } @else if permissions.read {
+                                } @else if capabilities.read {
                                     a href=(link(
                                         &[
                                             ("compare", &number),
@@ -607,7 +607,7 @@ fn render_versions(
                     }
                 }
             }
-            @if permissions.destroy {
+            @if capabilities.destroy {
                 p.after {
                     a href=(link(
                         &[
@@ -628,7 +628,7 @@ fn render_metadata(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
     history: &SecretVersionHistory,
-    permissions: &SecretPermissions,
+    capabilities: &SecretCapabilities,
 ) -> Markup {
     let custom_metadata = history
         .metadata
@@ -638,12 +638,12 @@ fn render_metadata(
         section {
             h2 { "Metadata" }
             dl.facts {
-                dt { "Protection" } dd { (frame::render_protection_badge(user, location.mount)) }
+                dt { "Protection" } dd { (page_frame::render_protection_badge(user, location.mount)) }
                 @for (name, value) in custom_metadata.into_iter().flatten() {
                     dt { (name) } dd { (value) }
                 }
             }
-            @if permissions.edit_metadata {
+            @if capabilities.edit_metadata {
                 p.after {
                     a href=(with_query(&location.url(), &[("edit", "about")])) { "Edit metadata" }
                 }

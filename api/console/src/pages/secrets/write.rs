@@ -15,9 +15,9 @@ use crate::{
     layout::page::{self, NavigationArea},
     pages::wrapping,
     request::{
-        baseline::{self, Baseline, FieldEdit, FormSaveError},
+        baseline::{self, FieldEdit, FormBaseline, FormSaveError},
         existence::{self, Existence},
-        outcome::{EarlyResponse, PageResult},
+        page_result::{EarlyResponse, PageResult},
         params::FormParams,
         user::ConsoleUser,
     },
@@ -203,7 +203,7 @@ async fn create_secret(
         "Enter a name. Its path segments cannot be empty, “.” or “..”.".to_owned()
     } else if values.is_empty() {
         "Add at least one key.".to_owned()
-    } else if let Some(reason) = overwrite_risk(user, &location).await {
+    } else if let Some(reason) = reason_to_refuse_create(user, &location).await {
         reason
     } else {
         let response = write_secret(user, &location, values, Some(0)).await;
@@ -223,7 +223,10 @@ async fn create_secret(
 }
 
 /// Why creating the secret could overwrite one. KV version 2 uses check-and-set instead.
-async fn overwrite_risk(user: &ConsoleUser, location: &SecretLocation<'_>) -> Option<String> {
+async fn reason_to_refuse_create(
+    user: &ConsoleUser,
+    location: &SecretLocation<'_>,
+) -> Option<String> {
     if location.mount.is_versioned {
         return None;
     }
@@ -250,7 +253,7 @@ async fn save_fields(
     let saved = if changes.is_empty() {
         Err("There are no changes to save.".to_owned().into())
     } else if location.mount.is_versioned {
-        match expected.check_is_current(user, location).await {
+        match expected.check_not_recreated(user, location).await {
             Ok(()) => {
                 let response = merge_versioned(user, location, changes, expected.cas).await;
                 check_write_response(user, location, &response, &mut expected).await
@@ -265,12 +268,12 @@ async fn save_fields(
         return Ok(location.redirect_with_notice("saved"));
     };
     draft.cas = expected.cas;
-    let baseline = html! {
+    let hidden_inputs = html! {
         (read::render_created_time_input(&expected.created_time))
         (baseline::render_resubmitted_input(form))
         (details)
     };
-    edit::show_fields_form(user, location, &draft, &baseline, Some(&reason)).await
+    edit::show_fields_form(user, location, &draft, &hidden_inputs, Some(&reason)).await
 }
 
 /// The values of a version; empty if there is none.
@@ -322,7 +325,7 @@ async fn merge_unversioned(
         is_secret: true,
     });
     let edits: Vec<_> = edits.collect();
-    Baseline::from_form(user, form).check_conflicts(user, &edits)?;
+    FormBaseline::from_form(user, form).check_conflicts(user, &edits)?;
 
     let response = write_secret(user, location, apply_changes(values, changes), None).await;
     check_write_response(
@@ -341,7 +344,7 @@ async fn merge_versioned(
     changes: Map<String, Value>,
     cas: Option<u64>,
 ) -> ApiResponse {
-    if read::SecretPermissions::load(user, location).await.patch {
+    if read::SecretCapabilities::load(user, location).await.patch {
         let response = user
             .patch(
                 &location.api_path("data"),
@@ -376,7 +379,7 @@ impl ExpectedSecretVersion {
     }
 
     /// Fails if the secret was deleted, and perhaps created again, since the form was loaded. Check-and-set misses that if the new secret has reached the same version number.
-    async fn check_is_current(
+    async fn check_not_recreated(
         &mut self,
         user: &ConsoleUser,
         location: &SecretLocation<'_>,
@@ -465,7 +468,7 @@ async fn save_json(
     else {
         return Ok(location.redirect_with_notice("saved"));
     };
-    let baseline = html! {
+    let hidden_inputs = html! {
         (read::render_created_time_input(&expected.created_time))
         (baseline::render_resubmitted_input(form))
         (details)
@@ -475,7 +478,7 @@ async fn save_json(
         location,
         form.get("json"),
         expected.cas,
-        &baseline,
+        &hidden_inputs,
         Some(&reason),
     )
     .await
@@ -503,10 +506,10 @@ async fn replace_data(
             current: format!("{:#}", Value::Object(current)),
             is_secret: true,
         };
-        Baseline::from_form(user, form).check_conflicts(user, &[edit])?;
+        FormBaseline::from_form(user, form).check_conflicts(user, &[edit])?;
     }
 
-    expected.check_is_current(user, location).await?;
+    expected.check_not_recreated(user, location).await?;
     let response = write_secret(user, location, values, expected.cas).await;
     check_write_response(user, location, &response, expected).await
 }

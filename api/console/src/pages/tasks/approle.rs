@@ -12,7 +12,7 @@ use super::{
     listing, output,
     resource::{self, ActionButton, ResourceUpdateMethod, TaskResource},
     task::{MAX_CONCURRENT_REQUESTS, TaskRequest},
-    tokens,
+    token_settings,
 };
 use crate::{
     client::{
@@ -23,7 +23,7 @@ use crate::{
         page::{self, Severity},
         text::{self, with_query},
     },
-    request::outcome::{EarlyResponse, PageResult},
+    request::page_result::{EarlyResponse, PageResult},
 };
 
 const ROLES: TaskResource = TaskResource {
@@ -35,8 +35,8 @@ const ROLES: TaskResource = TaskResource {
                        already issued stay valid until they expire or are revoked.",
     fields: role_fields,
     columns: &["token_policies", "token_ttl", "secret_id_ttl"],
-    variants: None,
-    update_method: ResourceUpdateMethod::Merge,
+    type_selector: None,
+    update_method: ResourceUpdateMethod::PartialPost,
 };
 
 const SECRET_ID_SETTINGS: [TaskField; 4] = [
@@ -78,11 +78,15 @@ const SECRET_ID_FIELDS: [TaskField; 3] = [
 ];
 
 fn role_fields(_: &Value) -> Vec<TaskField> {
-    [&tokens::FIELDS[..], &SECRET_ID_SETTINGS].concat()
+    [&token_settings::FIELDS[..], &SECRET_ID_SETTINGS].concat()
 }
 
 pub(super) async fn serve(task: &TaskRequest) -> PageResult {
-    match (task.section.as_str(), task.name.is_empty(), task.action()) {
+    match (
+        task.section.as_str(),
+        task.item_name.is_empty(),
+        task.action(),
+    ) {
         ("roles", false, "") => show_role(task).await,
         ("roles", false, "role-id") => show_role_id(task).await,
         ("roles", false, "secret-id") => generate_secret_id(task).await,
@@ -119,13 +123,13 @@ async fn show_role(task: &TaskRequest) -> PageResult {
 
 /// The role's secret IDs by their accessors, if the user can list them.
 async fn render_secret_ids(task: &TaskRequest) -> Result<Markup, EarlyResponse> {
-    let Some(listed) =
-        task.unless_denied(task.list(&role_subpath(task, "secret-id"), &[]).await)?
+    let Some(list_response) =
+        task.none_if_denied(task.list(&role_subpath(task, "secret-id"), &[]).await)?
     else {
         return Ok(html! {});
     };
 
-    let accessors = listed.keys();
+    let accessors = list_response.keys();
     let (accessors, pagination) = listing::paginate(task, &accessors);
     let mut details = Vec::new();
     for chunk in accessors.chunks(MAX_CONCURRENT_REQUESTS) {
@@ -211,14 +215,14 @@ async fn show_role_id(task: &TaskRequest) -> PageResult {
         }
     };
     task.render_page(
-        &format!("Role ID of {}", task.name),
+        &format!("Role ID of {}", task.item_name),
         &render_back_link(task),
         &content,
     )
 }
 
 async fn generate_secret_id(task: &TaskRequest) -> PageResult {
-    let title = format!("Generate a secret ID for {}", task.name);
+    let title = format!("Generate a secret ID for {}", task.item_name);
     let form = TaskForm::new(task, &title, "Generate", &SECRET_ID_FIELDS);
     let response = form
         .post(
@@ -248,7 +252,7 @@ async fn generate_secret_id(task: &TaskRequest) -> PageResult {
         }
     };
     task.render_page(
-        &format!("Secret ID for {}", task.name),
+        &format!("Secret ID for {}", task.item_name),
         &render_back_link(task),
         &content,
     )

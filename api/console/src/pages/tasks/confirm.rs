@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::task::TaskRequest;
 use crate::{
     layout::page::{self, Severity},
-    request::outcome::PageResult,
+    request::page_result::PageResult,
 };
 
 /// An action that runs only after the user has confirmed it.

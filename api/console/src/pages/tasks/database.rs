@@ -20,7 +20,7 @@ use crate::{
         page::{self, Severity},
         text,
     },
-    request::outcome::PageResult,
+    request::page_result::PageResult,
 };
 
 const PLUGINS: SelectOptions = &[
@@ -40,8 +40,8 @@ const CONNECTIONS: TaskResource = TaskResource {
                        be revoked. The stored password is lost.",
     fields: connection_fields,
     columns: &["plugin_name", "allowed_roles"],
-    variants: Some(("plugin_name", PLUGINS)),
-    update_method: ResourceUpdateMethod::Merge,
+    type_selector: Some(("plugin_name", PLUGINS)),
+    update_method: ResourceUpdateMethod::PartialPost,
 };
 
 const ROLES: TaskResource = TaskResource {
@@ -54,8 +54,8 @@ const ROLES: TaskResource = TaskResource {
                        their leases expire or are revoked.",
     fields: |_| ROLE_FIELDS.to_vec(),
     columns: &["db_name", "default_ttl", "max_ttl"],
-    variants: None,
-    update_method: ResourceUpdateMethod::Merge,
+    type_selector: None,
+    update_method: ResourceUpdateMethod::PartialPost,
 };
 
 const STATIC_ROLES: TaskResource = TaskResource {
@@ -67,8 +67,8 @@ const STATIC_ROLES: TaskResource = TaskResource {
                        database user keeps its current password.",
     fields: |_| STATIC_ROLE_FIELDS.to_vec(),
     columns: &["db_name", "username"],
-    variants: None,
-    update_method: ResourceUpdateMethod::Merge,
+    type_selector: None,
+    update_method: ResourceUpdateMethod::PartialPost,
 };
 
 const CONNECTION_URL_FIELD: TaskField =
@@ -79,7 +79,7 @@ const CA_FIELD: TaskField = TaskField::new("tls_ca", "CA certificate", InputKind
 const CONNECTION_FIELD: TaskField = TaskField::new(
     "db_name",
     "Connection",
-    InputKind::ServerChoice(ChoiceSource::MountListing("config")),
+    InputKind::ServerChoice(ChoiceSource::FolderInMount("config")),
 )
 .hint("The connection’s allowed roles must include the name of this role.")
 .required();
@@ -236,8 +236,12 @@ fn connection_fields(data: &Value) -> Vec<TaskField> {
 }
 
 pub(super) async fn serve(task: &TaskRequest) -> PageResult {
-    let item_path = |folder: &str| format!("{folder}/{}", task.name);
-    match (task.section.as_str(), task.name.is_empty(), task.action()) {
+    let item_path = |folder: &str| format!("{folder}/{}", task.item_name);
+    match (
+        task.section.as_str(),
+        task.item_name.is_empty(),
+        task.action(),
+    ) {
         ("connections", false, "") => {
             let rotate = ActionButton::link(
                 "Rotate root credentials",
@@ -294,7 +298,7 @@ pub(super) async fn serve(task: &TaskRequest) -> PageResult {
 
 async fn rotate_password(task: &TaskRequest, path: String, consequence: &str) -> PageResult {
     let confirmation = ConfirmationPage {
-        question: format!("Rotate the password of {}?", task.name),
+        question: format!("Rotate the password of {}?", task.item_name),
         consequence,
         button_label: "Rotate",
         path,
@@ -343,5 +347,9 @@ async fn show_credentials(task: &TaskRequest, path: &str) -> PageResult {
         }
     };
     let back = html! { a.button href=(task.current_url()) { "Back to the role" } };
-    task.render_page(&format!("Credentials of {}", task.name), &back, &content)
+    task.render_page(
+        &format!("Credentials of {}", task.item_name),
+        &back,
+        &content,
+    )
 }

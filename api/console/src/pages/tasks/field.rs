@@ -40,11 +40,11 @@ pub(super) enum InputKind {
     List,
     Multiline,
     /// Several lines that are masked, and never sent back to the browser.
-    SecretLines,
+    SecretMultiline,
     /// Text in which leading and trailing white space counts.
-    Message,
-    /// A [`InputKind::Message`] that is masked, and never sent back to the browser.
-    SecretMessage,
+    ExactText,
+    /// A [`InputKind::ExactText`] that is masked, and never sent back to the browser.
+    SecretExactText,
     /// Database statements. Several stored ones are shown as a JSON array, which the API also accepts.
     Statements,
     Select(SelectOptions),
@@ -61,7 +61,7 @@ pub(super) enum InputKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ChoiceSource {
     /// A listing below the mount.
-    MountListing(&'static str),
+    FolderInMount(&'static str),
     Issuers,
     OtherPkiMounts,
     PasswordPolicies,
@@ -80,7 +80,7 @@ pub(super) enum FieldScope {
 pub(super) struct TaskField {
     pub(super) name: &'static str,
     pub(super) label: &'static str,
-    pub(super) input: InputKind,
+    pub(super) kind: InputKind,
     /// Names in backticks are shown as code.
     pub(super) hint: &'static str,
     /// Preformatted text below the hint.
@@ -100,7 +100,7 @@ impl TaskField {
         Self {
             name,
             label,
-            input,
+            kind: input,
             hint: "",
             example: "",
             initial: "",
@@ -147,8 +147,8 @@ impl TaskField {
 
     pub(super) fn is_secret(&self) -> bool {
         matches!(
-            self.input,
-            InputKind::Password | InputKind::SecretLines | InputKind::SecretMessage
+            self.kind,
+            InputKind::Password | InputKind::SecretMultiline | InputKind::SecretExactText
         )
     }
 
@@ -161,7 +161,7 @@ impl TaskField {
                 .map(text::to_single_line)
                 .collect()
         };
-        match (self.input, value) {
+        match (self.kind, value) {
             (_, Value::Null) => String::new(),
             (InputKind::KeyTypeAndBits(_), _) => format!(
                 "{}:{}",
@@ -194,7 +194,7 @@ impl TaskField {
         let stored: BTreeSet<&str> = self.original_text(form).lines().collect();
         let mut items = Vec::new();
         for line in form.get_all(self.name).flat_map(str::lines).map(str::trim) {
-            if uses_checkboxes || stored.contains(line) || is_one_url(line) {
+            if uses_checkboxes || stored.contains(line) || is_url_with_commas(line) {
                 items.push(line);
             } else {
                 items.extend(line.split(',').map(str::trim));
@@ -207,8 +207,8 @@ impl TaskField {
     /// The canonical text of this field in a submitted form, or why it is invalid.
     pub(super) fn submitted_text(&self, form: &FormParams) -> Result<String, String> {
         let raw = form.get(self.name);
-        Ok(match (self.input, raw.trim()) {
-            (InputKind::Password | InputKind::Message | InputKind::SecretMessage, _) => {
+        Ok(match (self.kind, raw.trim()) {
+            (InputKind::Password | InputKind::ExactText | InputKind::SecretExactText, _) => {
                 raw.to_owned()
             }
             (InputKind::List, _) => self.submitted_items(form).join("\n"),
@@ -236,7 +236,7 @@ impl TaskField {
         body: &mut Map<String, Value>,
     ) -> Result<(), String> {
         let or_zero = if text.is_empty() { "0" } else { text };
-        let value = match self.input {
+        let value = match self.kind {
             InputKind::Checkbox => json!(!text.is_empty()),
             InputKind::Duration => json!(format!("{or_zero}s")),
             InputKind::Number => {
@@ -253,7 +253,7 @@ impl TaskField {
                 json!(key_type)
             }
             // These become one segment of a path. With a slash they would address another endpoint.
-            InputKind::Name | InputKind::ServerChoice(ChoiceSource::MountListing(_))
+            InputKind::Name | InputKind::ServerChoice(ChoiceSource::FolderInMount(_))
                 if text.contains('/') =>
             {
                 return Err(self.error_message("a name cannot contain a slash"));
@@ -269,9 +269,9 @@ impl TaskField {
             | InputKind::ConnectionUrl
             | InputKind::Password
             | InputKind::Multiline
-            | InputKind::SecretLines
-            | InputKind::Message
-            | InputKind::SecretMessage
+            | InputKind::SecretMultiline
+            | InputKind::ExactText
+            | InputKind::SecretExactText
             | InputKind::Statements
             | InputKind::Select(_)
             | InputKind::ServerChoice(_)
@@ -288,7 +288,7 @@ impl TaskField {
 }
 
 /// Whether the commas of a line belong to one URL, as in `ldap://host/CN=a,DC=b`.
-fn is_one_url(line: &str) -> bool {
+fn is_url_with_commas(line: &str) -> bool {
     let mut parts = line.split(',').filter(|part| !part.trim().is_empty());
     parts.next().is_some_and(|first| first.contains("://"))
         && parts.any(|part| !part.contains("://"))

@@ -12,8 +12,8 @@ use crate::{
     client::api::{ApiResponse, json_field},
     layout::page::{self, Severity},
     request::{
-        baseline::{Baseline, FieldEdit},
-        outcome::EarlyResponse,
+        baseline::{FieldEdit, FormBaseline},
+        page_result::EarlyResponse,
         params::FormParams,
     },
 };
@@ -65,11 +65,11 @@ impl<'a> TaskForm<'a> {
     /// The submitted fields as a request body. The error is the form's page: if nothing was submitted, a value is invalid, or someone else has changed an edited field.
     pub(super) async fn submitted_body(&self) -> Result<Value, EarlyResponse> {
         let Some(form) = &self.task.form else {
-            return Err(self.show(None).await);
+            return Err(self.to_early_response(None).await);
         };
         let body = match parse_submission(self.fields, form, self.is_edit) {
             Ok(body) => body,
-            Err(reason) => return Err(self.show(Some(&reason)).await),
+            Err(reason) => return Err(self.to_early_response(Some(&reason)).await),
         };
 
         if self.is_edit {
@@ -89,7 +89,8 @@ impl<'a> TaskForm<'a> {
                 .fields
                 .iter()
                 .map(|field| (field.name, field.original_text(form)));
-            let baseline = Baseline::from_form(&self.task.user, form).loaded_with(originals);
+            let baseline =
+                FormBaseline::from_form(&self.task.user, form).with_loaded_texts(originals);
             if let Err(conflict) = baseline.check_conflicts(&self.task.user, &edits) {
                 return Err(self.render(Some(&conflict.reason), &conflict.details).await);
             }
@@ -105,7 +106,9 @@ impl<'a> TaskForm<'a> {
         if response.is_ok() {
             return Ok(response);
         }
-        Err(self.show(Some(&response.error_message())).await)
+        Err(self
+            .to_early_response(Some(&response.error_message()))
+            .await)
     }
 
     /// Posts `body` below the mount, and checks the response with [`TaskForm::require_success`].
@@ -119,11 +122,11 @@ impl<'a> TaskForm<'a> {
     }
 
     /// The form's page, as the response that ends the handler. With an `error`, the fields hold what was submitted, except for secret ones.
-    pub(super) async fn show(&self, error: Option<&str>) -> EarlyResponse {
+    pub(super) async fn to_early_response(&self, error: Option<&str>) -> EarlyResponse {
         self.render(error, &html! {}).await
     }
 
-    async fn render(&self, error: Option<&str>, conflict: &Markup) -> EarlyResponse {
+    async fn render(&self, error: Option<&str>, conflict_details: &Markup) -> EarlyResponse {
         let submitted = error.and(self.task.form.as_ref());
         let mut main_controls = Vec::new();
         let mut advanced_controls = Vec::new();
@@ -157,28 +160,28 @@ impl<'a> TaskForm<'a> {
             });
         }
 
-        let is_dropped = |field: &TaskField| {
+        let needs_retyping = |field: &TaskField| {
             field.is_secret() && submitted.is_some_and(|form| !form.get(field.name).is_empty())
         };
-        let dropped: Vec<_> = self
+        let fields_to_retype: Vec<_> = self
             .fields
             .iter()
-            .filter(|field| is_dropped(field))
+            .filter(|field| needs_retyping(field))
             .collect();
 
         let content = html! {
             @if let Some(reason) = error {
                 (page::alert(Severity::Error, &html! {
                     (reason)
-                    @for field in &dropped { br; "Enter “" (field.label) "” again." }
+                    @for field in &fields_to_retype { br; "Enter “" (field.label) "” again." }
                 }))
             }
             (self.intro)
             form.narrow-form.typed method="post" action=(self.action_url) {
-                (conflict)
+                (conflict_details)
                 @for control in &main_controls { (control) }
                 @if !advanced_controls.is_empty() {
-                    details.field open[is_expanded || dropped.iter().any(|field| field.advanced)] {
+                    details.field open[is_expanded || fields_to_retype.iter().any(|field| field.advanced)] {
                         summary { "More options" }
                         @for control in &advanced_controls { (control) }
                     }
@@ -224,11 +227,11 @@ fn parse_submission(
         let is_sent = if is_edit {
             let original = field.original_text(form);
             // Even untouched, a list loses empty items, and a one-line input loses line breaks.
-            let is_untouched = (field.input == InputKind::List && form.get(field.name) == original)
-                || (field.input == InputKind::Text && text == original.replace('\n', ""));
+            let is_untouched = (field.kind == InputKind::List && form.get(field.name) == original)
+                || (field.kind == InputKind::Text && text == original.replace('\n', ""));
             text != original && !is_untouched
         } else {
-            !text.is_empty() || field.input == InputKind::Checkbox
+            !text.is_empty() || field.kind == InputKind::Checkbox
         };
         if is_sent {
             field.write_to_body(&text, &mut body)?;

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     client::{api::ApiResponse, responses::engines::IssuerList},
-    layout::{page, text::has_password},
+    layout::{page, text::has_password_parameter},
 };
 
 /// The maximum number of options of a picker. With more, or without permission to list them, the user types the name.
@@ -22,7 +22,7 @@ type PickerChoices = Vec<(String, String)>;
 
 /// A field with its label and hint, filled with the canonical `text`.
 pub(super) async fn render(task: &TaskRequest, field: &TaskField, text: &str) -> Markup {
-    let choices = match field.input {
+    let choices = match field.kind {
         InputKind::Select(options) | InputKind::KeyTypeAndBits(options) => {
             Some(static_choices(options))
         }
@@ -39,9 +39,9 @@ pub(super) async fn render(task: &TaskRequest, field: &TaskField, text: &str) ->
         | InputKind::Duration
         | InputKind::List
         | InputKind::Multiline
-        | InputKind::SecretLines
-        | InputKind::Message
-        | InputKind::SecretMessage
+        | InputKind::SecretMultiline
+        | InputKind::ExactText
+        | InputKind::SecretExactText
         | InputKind::Statements => None,
     };
     let choices = choices.filter(|choices| choices.len() <= MAX_OPTIONS);
@@ -49,7 +49,7 @@ pub(super) async fn render(task: &TaskRequest, field: &TaskField, text: &str) ->
     let explains_empty = !field.when_empty.is_empty() && choices.is_none();
     let id = format!("{}-hint", field.name);
     let hint_id = (explains_empty || !field.hint.is_empty()).then_some(id.as_str());
-    let control = match (field.input, choices) {
+    let control = match (field.kind, choices) {
         (InputKind::Checkbox, _) => html! {
             label.tick {
                 input type="checkbox" name=(field.name) value="true" checked[!text.is_empty()]
@@ -103,16 +103,16 @@ fn choices_from_listing(listing: &ApiResponse) -> Option<PickerChoices> {
 
 async fn load_choices(task: &TaskRequest, source: ChoiceSource) -> Option<PickerChoices> {
     match source {
-        ChoiceSource::MountListing(folder) => choices_from_listing(&task.list(folder, &[]).await),
+        ChoiceSource::FolderInMount(folder) => choices_from_listing(&task.list(folder, &[]).await),
         ChoiceSource::PasswordPolicies => {
             choices_from_listing(&task.user.list("sys/policies/password/").await)
         }
         ChoiceSource::Issuers => {
             let response = task.list("issuers", &[]).await.ok()?;
-            let listed: IssuerList = response.parse_data().ok()?;
+            let issuers: IssuerList = response.parse_data().ok()?;
             let mut choices = static_choices(&[("default", "The mount’s default issuer")]);
-            for id in listed.keys {
-                let name = listed
+            for id in issuers.keys {
+                let name = issuers
                     .key_info
                     .get(&id)
                     .map_or("", |info| &info.issuer_name);
@@ -226,16 +226,18 @@ fn render_text_control(field: &TaskField, text: &str, hint_id: Option<&str>) -> 
         }
     };
 
-    match field.input {
+    match field.kind {
         InputKind::Duration => duration::render_picker(name, field.label, text, required, hint_id),
         InputKind::Password => single_line("password", "new-password"),
-        InputKind::ConnectionUrl if has_password(text) => single_line("password", "new-password"),
+        InputKind::ConnectionUrl if has_password_parameter(text) => {
+            single_line("password", "new-password")
+        }
         InputKind::Number => single_line("number", "off"),
         InputKind::List | InputKind::Policies => multiline(2),
         InputKind::Multiline
-        | InputKind::SecretLines
-        | InputKind::Message
-        | InputKind::SecretMessage
+        | InputKind::SecretMultiline
+        | InputKind::ExactText
+        | InputKind::SecretExactText
         | InputKind::Statements => multiline(5),
         InputKind::Text
         | InputKind::Name

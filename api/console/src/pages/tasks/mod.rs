@@ -19,7 +19,7 @@ mod output;
 mod pki;
 mod resource;
 mod task;
-mod tokens;
+mod token_settings;
 mod transit;
 mod userpass;
 
@@ -27,7 +27,9 @@ use axum::extract::Path;
 
 use self::task::{TaskEngine, TaskRequest};
 use super::endpoints;
-use crate::request::{form::FormBody, outcome::PageResult, params::QueryParams, user::ConsoleUser};
+use crate::request::{
+    form::FormBody, page_result::PageResult, params::QueryParams, user::ConsoleUser,
+};
 
 /// The page on which a mount opens: its task page if its type has one, else the API explorer. An auth method's path begins with `auth/`.
 pub(crate) fn mount_landing_url(mount: &str, mount_type: &str) -> String {

@@ -12,8 +12,8 @@ use super::{
     task::TaskRequest,
 };
 use crate::{
-    layout::{page::masked_value, text::has_password},
-    request::outcome::PageResult,
+    layout::{page::masked_value, text::has_password_parameter},
+    request::page_result::PageResult,
 };
 
 /// The section that returns a posted text as a file.
@@ -27,12 +27,14 @@ pub(super) fn render_copyable(value: &str) -> Markup {
 /// The stored value of a field.
 pub(super) fn render_setting(field: &TaskField, data: &Value) -> Markup {
     let text = field.stored_text(data);
-    match (field.input, text.as_str()) {
+    match (field.kind, text.as_str()) {
         (InputKind::Checkbox, "") => html! { "No" },
         (InputKind::Checkbox, _) => html! { "Yes" },
         (_, "") if field.when_empty.is_empty() => html! { span.soft { "None" } },
         (_, "") => html! { span.soft { (capitalized(field.when_empty)) } },
-        (InputKind::ConnectionUrl, _) if has_password(&text) => masked_value(field.label, &text),
+        (InputKind::ConnectionUrl, _) if has_password_parameter(&text) => {
+            masked_value(field.label, &text)
+        }
         (InputKind::Duration, _) => {
             html! { (text.parse().map_or_else(|_| text.clone(), duration::format_exact)) }
         }

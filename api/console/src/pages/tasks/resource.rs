@@ -22,7 +22,7 @@ use crate::{
     layout::{page, text::with_query},
     request::{
         baseline,
-        outcome::{EarlyResponse, PageResult},
+        page_result::{EarlyResponse, PageResult},
     },
 };
 
@@ -30,9 +30,9 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ResourceUpdateMethod {
     /// A POST changes the fields that it has.
-    Merge,
+    PartialPost,
     /// A POST to `NAME/config` changes the fields that it has.
-    MergeAtConfigPath,
+    PartialPostToConfig,
     /// A PATCH changes the fields that it has. A POST resets all others.
     Patch,
 }
@@ -51,7 +51,7 @@ pub(super) struct TaskResource {
     /// The fields that the listing shows.
     pub(super) columns: &'static [&'static str],
     /// The name and options of a field that determines the other fields, and so is chosen first.
-    pub(super) variants: Option<(&'static str, SelectOptions)>,
+    pub(super) type_selector: Option<(&'static str, SelectOptions)>,
     pub(super) update_method: ResourceUpdateMethod,
 }
 
@@ -59,11 +59,11 @@ pub(super) struct TaskResource {
 pub(super) struct ActionButton {
     label: &'static str,
     /// The API path below the mount that the user must have access to.
-    path: String,
+    capability_path: String,
     capability: &'static str,
     url: String,
     /// Whether the button acts at once, instead of leading to a form.
-    is_form: bool,
+    posts_immediately: bool,
     /// Whether it is highlighted if it is the first button.
     is_primary: bool,
 }
@@ -73,10 +73,10 @@ impl ActionButton {
     pub(super) fn link(label: &'static str, url: String, path: String) -> Self {
         Self {
             label,
-            path,
+            capability_path: path,
             capability: "update",
             url,
-            is_form: false,
+            posts_immediately: false,
             is_primary: true,
         }
     }
@@ -93,7 +93,7 @@ impl ActionButton {
     pub(super) fn read_secret(label: &'static str, url: String, path: String) -> Self {
         Self {
             capability: "read",
-            is_form: true,
+            posts_immediately: true,
             ..Self::link(label, url, path)
         }
     }
@@ -103,7 +103,7 @@ impl ActionButton {
 pub(super) async fn render_buttons(task: &TaskRequest, actions: &[ActionButton]) -> Markup {
     let paths: Vec<_> = actions
         .iter()
-        .map(|action| task.api_path(&action.path))
+        .map(|action| task.api_path(&action.capability_path))
         .collect();
     let path_refs: Vec<_> = paths.iter().map(String::as_str).collect();
     let capabilities = task.user.capabilities_at(&path_refs).await;
@@ -115,7 +115,7 @@ pub(super) async fn render_buttons(task: &TaskRequest, actions: &[ActionButton])
         @for (index, (action, _)) in allowed.enumerate() {
             @let is_delete = action.capability == "delete";
             @let is_main = index == 0 && action.is_primary && !is_delete;
-            @if action.is_form {
+            @if action.posts_immediately {
                 form method="post" action=(action.url) {
                     button.button.main[is_main] { (action.label) }
                 }
@@ -137,7 +137,7 @@ pub(super) fn require_form(task: &TaskRequest) -> Result<(), EarlyResponse> {
 impl TaskResource {
     /// Serves the pages that all resources have.
     pub(super) async fn serve(&self, task: &TaskRequest) -> PageResult {
-        match (task.name.as_str(), task.action()) {
+        match (task.item_name.as_str(), task.action()) {
             ("", "") => self.list(task).await,
             ("", "create") => self.create(task).await,
             ("", _) => Err(task.not_found()),
@@ -150,13 +150,13 @@ impl TaskResource {
 
     /// The API path of the addressed item, below the mount.
     pub(super) fn item_path(&self, task: &TaskRequest) -> String {
-        format!("{}/{}", self.folder, task.name)
+        format!("{}/{}", self.folder, task.item_name)
     }
 
     /// The data of the addressed item; `None` if the user cannot read it, but may still be able to use it.
     pub(super) async fn load(&self, task: &TaskRequest) -> Result<Option<Value>, EarlyResponse> {
         let response = task.get(&self.item_path(task)).await;
-        Ok(task.unless_denied(response)?.as_ref().map(flattened_data))
+        Ok(task.none_if_denied(response)?.as_ref().map(flattened_data))
     }
 
     /// The item's page, with `actions` before the common ones.
@@ -177,8 +177,8 @@ impl TaskResource {
         let path = self.item_path(task);
         if data.is_some() {
             let (capability, path) = match self.update_method {
-                ResourceUpdateMethod::Merge => ("update", path.clone()),
-                ResourceUpdateMethod::MergeAtConfigPath => ("update", format!("{path}/config")),
+                ResourceUpdateMethod::PartialPost => ("update", path.clone()),
+                ResourceUpdateMethod::PartialPostToConfig => ("update", format!("{path}/config")),
                 ResourceUpdateMethod::Patch => ("patch", path.clone()),
             };
             let edit = ActionButton::link("Edit", task.action_url("edit"), path);
@@ -198,14 +198,18 @@ impl TaskResource {
             }
             (extra_content)
         };
-        task.render_page(&task.name, &render_buttons(task, &actions).await, &content)
+        task.render_page(
+            &task.item_name,
+            &render_buttons(task, &actions).await,
+            &content,
+        )
     }
 
     async fn list(&self, task: &TaskRequest) -> PageResult {
         if let Some(name) = task.query.get_non_empty("open") {
             return Ok(Redirect::to(&task.section_url(&task.section, name)).into_response());
         }
-        let listed = match task.unless_denied(task.list(self.folder, &[]).await)? {
+        let table = match task.none_if_denied(task.list(self.folder, &[]).await)? {
             Some(listing) => self.render_table(task, listing.keys()).await,
             None => listing::render_list_denied(task, self.folder, "Name"),
         };
@@ -215,7 +219,7 @@ impl TaskResource {
                 a.button.main href=(task.action_url("create")) { "Create " (self.noun) }
             }
         };
-        let content = html! { p.about { (page::inline_code(self.description)) } (listed) };
+        let content = html! { p.about { (page::inline_code(self.description)) } (table) };
         task.render_page(self.title, &actions, &content)
     }
 
@@ -226,7 +230,7 @@ impl TaskResource {
         let (names, pagination) = listing::paginate(task, &names);
         let path = |name: &String| format!("{}/{name}", self.folder);
         let paths: Vec<_> = names.iter().map(path).collect();
-        let items = task.get_all(&paths).await;
+        let items = task.get_concurrently(&paths).await;
 
         let mut columns = (self.fields)(&Value::Null);
         columns.retain(|field| self.columns.contains(&field.name));
@@ -260,10 +264,10 @@ impl TaskResource {
     async fn create(&self, task: &TaskRequest) -> PageResult {
         let title = format!("Create {}", self.noun);
         let mut values = json!({});
-        if let Some((name, options)) = self.variants {
+        if let Some((name, options)) = self.type_selector {
             let chosen = task.query.get("type");
             if !options.iter().any(|(value, _)| *value == chosen) {
-                return choose_variant(task, &title, options);
+                return render_type_selector(task, &title, options);
             }
             form::set_field(&mut values, name, chosen);
         }
@@ -280,7 +284,7 @@ impl TaskResource {
         let name = form::take_field(&mut body, "name");
         let name = name.as_str().unwrap_or_default();
         if let Err(reason) = self.check_name_is_free(task, name).await {
-            return Err(form.show(Some(&reason)).await);
+            return Err(form.to_early_response(Some(&reason)).await);
         }
         let response = form.post(&format!("{}/{name}", self.folder), &body).await?;
         task.redirect_with_notice(&response, &task.section_url(&task.section, name), "created")
@@ -326,7 +330,7 @@ impl TaskResource {
         let stored = flattened_data(&read_response);
         let mut fields = (self.fields)(&stored);
         fields.retain(|field| field.scope != FieldScope::Create);
-        let title = format!("Edit {} {}", self.noun, task.name);
+        let title = format!("Edit {} {}", self.noun, task.item_name);
         let form = TaskForm {
             values: stored,
             is_edit: true,
@@ -334,7 +338,9 @@ impl TaskResource {
         };
 
         if read_response.status == 404 {
-            return Err(form.show(Some(baseline::DELETED_MESSAGE)).await);
+            return Err(form
+                .to_early_response(Some(baseline::DELETED_MESSAGE))
+                .await);
         }
         form.require_success(read_response).await?;
         let changes = form.submitted_body().await?;
@@ -347,8 +353,8 @@ impl TaskResource {
         }
 
         let response = match self.update_method {
-            ResourceUpdateMethod::Merge => task.post(&path, &changes).await,
-            ResourceUpdateMethod::MergeAtConfigPath => {
+            ResourceUpdateMethod::PartialPost => task.post(&path, &changes).await,
+            ResourceUpdateMethod::PartialPostToConfig => {
                 task.post(&format!("{path}/config"), &changes).await
             }
             ResourceUpdateMethod::Patch => {
@@ -364,7 +370,7 @@ impl TaskResource {
 
     async fn delete(&self, task: &TaskRequest) -> PageResult {
         let confirmation = ConfirmationPage {
-            question: format!("Delete {} {}?", self.noun, task.name),
+            question: format!("Delete {} {}?", self.noun, task.item_name),
             consequence: self.deletion_warning,
             button_label: "Delete",
             path: self.item_path(task),
@@ -412,7 +418,7 @@ async fn patch_or_rewrite(
     task.user.post(&path, &Value::Object(merged)).await
 }
 
-fn choose_variant(task: &TaskRequest, title: &str, options: SelectOptions) -> PageResult {
+fn render_type_selector(task: &TaskRequest, title: &str, options: SelectOptions) -> PageResult {
     let content = html! {
         p.about { "Choose the type." }
         div.actions {

@@ -16,7 +16,7 @@ use crate::{
     },
     pages::endpoints,
     request::{
-        outcome::{EarlyResponse, PageResult},
+        page_result::{EarlyResponse, PageResult},
         params::FormParams,
         user::ConsoleUser,
     },
@@ -116,7 +116,7 @@ pub(super) struct TaskRequest {
     /// The tab of the mount, such as `roles`.
     pub(super) section: String,
     /// The item in the section, without a slash; empty for the section itself.
-    pub(super) name: String,
+    pub(super) item_name: String,
     pub(super) query: FormParams,
     /// The submitted form; `None` for a link.
     pub(super) form: Option<FormParams>,
@@ -151,7 +151,7 @@ impl TaskRequest {
         let mut segments = rest.split_terminator('/');
         let task = Self {
             section: segments.next().unwrap_or(engine.first_section()).to_owned(),
-            name: segments.next().unwrap_or_default().to_owned(),
+            item_name: segments.next().unwrap_or_default().to_owned(),
             user,
             engine,
             mount,
@@ -189,7 +189,7 @@ impl TaskRequest {
 
     /// The URL of this section or item, without parameters.
     pub(super) fn current_url(&self) -> String {
-        self.section_url(&self.section, &self.name)
+        self.section_url(&self.section, &self.item_name)
     }
 
     /// The URL of an action on this section or item.
@@ -211,7 +211,7 @@ impl TaskRequest {
     }
 
     /// Reads several paths. The responses are in the same order.
-    pub(super) async fn get_all(&self, paths: &[String]) -> Vec<ApiResponse> {
+    pub(super) async fn get_concurrently(&self, paths: &[String]) -> Vec<ApiResponse> {
         let mut responses = Vec::with_capacity(paths.len());
         for chunk in paths.chunks(MAX_CONCURRENT_REQUESTS) {
             let requests: Vec<_> = chunk.iter().map(|path| self.get(path)).collect();
@@ -243,7 +243,7 @@ impl TaskRequest {
     }
 
     /// The response if it is a success, `None` if the user's policies deny the request, and an error page otherwise.
-    pub(super) fn unless_denied(
+    pub(super) fn none_if_denied(
         &self,
         response: ApiResponse,
     ) -> Result<Option<ApiResponse>, EarlyResponse> {
@@ -290,7 +290,7 @@ impl TaskRequest {
         content: &Markup,
     ) -> PageResult {
         let is_landing = self.section == self.engine.first_section()
-            && self.name.is_empty()
+            && self.item_name.is_empty()
             && self.action().is_empty();
         let content = html! {
             div.mount {

@@ -23,7 +23,7 @@ use crate::{
         page::{self, Severity},
         text,
     },
-    request::outcome::PageResult,
+    request::page_result::PageResult,
 };
 
 const KEYS: TaskResource = TaskResource {
@@ -36,8 +36,8 @@ const KEYS: TaskResource = TaskResource {
                        be decrypted. The key’s settings must allow deletion.",
     fields: |_| KEY_FIELDS.to_vec(),
     columns: &["type", "auto_rotate_period"],
-    variants: None,
-    update_method: ResourceUpdateMethod::MergeAtConfigPath,
+    type_selector: None,
+    update_method: ResourceUpdateMethod::PartialPostToConfig,
 };
 
 const KEY_TYPES: SelectOptions = &[
@@ -103,7 +103,7 @@ const KEY_FIELDS: [TaskField; 7] = [
         .only_in(FieldScope::Create),
 ];
 
-const MESSAGE: TaskField = TaskField::new("input", "Message", InputKind::Message)
+const MESSAGE: TaskField = TaskField::new("input", "Message", InputKind::ExactText)
     .hint("Text, encoded as UTF-8 with LF line breaks. White space counts.")
     .required();
 const CONTEXT: TaskField = TaskField::new("context", "Context", InputKind::Text)
@@ -131,7 +131,7 @@ const OPERATIONS: [TransitTaskOperation; 4] = [
         fields: &[TaskField {
             name: "plaintext",
             label: "Plaintext",
-            input: InputKind::SecretMessage,
+            kind: InputKind::SecretExactText,
             ..MESSAGE
         }],
     },
@@ -168,7 +168,11 @@ const OPERATIONS: [TransitTaskOperation; 4] = [
 ];
 
 pub(super) async fn serve(task: &TaskRequest) -> PageResult {
-    match (task.section.as_str(), task.name.is_empty(), task.action()) {
+    match (
+        task.section.as_str(),
+        task.item_name.is_empty(),
+        task.action(),
+    ) {
         ("keys", false, "") => show_key(task).await,
         ("keys", false, "rotate") => rotate_key(task).await,
         ("keys", false, action) => {
@@ -188,7 +192,7 @@ async fn show_key(task: &TaskRequest) -> PageResult {
     let mut actions = Vec::new();
     for operation in &OPERATIONS {
         if key.as_ref().is_none_or(operation.is_supported) {
-            let path = format!("{}/{}", operation.name, task.name);
+            let path = format!("{}/{}", operation.name, task.item_name);
             actions.push(ActionButton::link(
                 operation.label,
                 task.action_url(operation.name),
@@ -262,7 +266,7 @@ fn render_versions(task: &TaskRequest, key: &TransitKey) -> Markup {
 
 async fn rotate_key(task: &TaskRequest) -> PageResult {
     let confirmation = ConfirmationPage {
-        question: format!("Rotate key {}?", task.name),
+        question: format!("Rotate key {}?", task.item_name),
         consequence: "Rotation adds a key version, which is then used to encrypt and sign. Older \
                       versions can still decrypt and verify. It cannot be undone.",
         button_label: "Rotate",
@@ -285,7 +289,7 @@ async fn run_operation(task: &TaskRequest, operation: &TransitTaskOperation) -> 
         None => fields.push(CONTEXT.advanced()),
     }
 
-    let title = format!("{} with {}", operation.label, task.name);
+    let title = format!("{} with {}", operation.label, task.item_name);
     let form = TaskForm::new(task, &title, operation.label, &fields);
     let mut body = form.submitted_body().await?;
     for name in BASE64_FIELDS {
@@ -294,7 +298,7 @@ async fn run_operation(task: &TaskRequest, operation: &TransitTaskOperation) -> 
         }
     }
 
-    let path = format!("{}/{}", operation.name, task.name);
+    let path = format!("{}/{}", operation.name, task.item_name);
     let response = form.post(&path, &body).await?;
     let actions = html! {
         a.button href=(task.action_url(operation.name)) { (operation.label) " another" }

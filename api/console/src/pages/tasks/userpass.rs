@@ -7,9 +7,9 @@ use super::{
     form::TaskForm,
     resource::{ActionButton, ResourceUpdateMethod, TaskResource},
     task::TaskRequest,
-    tokens,
+    token_settings,
 };
-use crate::request::outcome::PageResult;
+use crate::request::page_result::PageResult;
 
 const USERS: TaskResource = TaskResource {
     folder: "users",
@@ -20,25 +20,33 @@ const USERS: TaskResource = TaskResource {
                        until they expire or are revoked.",
     fields: user_fields,
     columns: &["token_policies", "token_ttl"],
-    variants: None,
-    update_method: ResourceUpdateMethod::Merge,
+    type_selector: None,
+    update_method: ResourceUpdateMethod::PartialPost,
 };
 
 const PASSWORD: TaskField = TaskField::new("password", "Password", InputKind::Password).required();
 
 fn user_fields(_: &Value) -> Vec<TaskField> {
-    [&[PASSWORD.only_in(FieldScope::Create)][..], &tokens::FIELDS].concat()
+    [
+        &[PASSWORD.only_in(FieldScope::Create)][..],
+        &token_settings::FIELDS,
+    ]
+    .concat()
 }
 
 pub(super) async fn serve(task: &TaskRequest) -> PageResult {
     let path = format!("{}/password", USERS.item_path(task));
-    match (task.section.as_str(), task.name.is_empty(), task.action()) {
+    match (
+        task.section.as_str(),
+        task.item_name.is_empty(),
+        task.action(),
+    ) {
         ("users", false, "") => {
             let change = ActionButton::link("Change password", task.action_url("password"), path);
             USERS.show(task, vec![change]).await
         }
         ("users", false, "password") => {
-            let title = format!("Change the password of {}", task.name);
+            let title = format!("Change the password of {}", task.item_name);
             let form = TaskForm::new(task, &title, "Change password", &[PASSWORD]);
             let response = form.post(&path, &form.submitted_body().await?).await?;
             task.redirect_with_notice(&response, &task.current_url(), "saved")

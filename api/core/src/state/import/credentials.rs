@@ -7,7 +7,7 @@ use strongroom_kit::{Failure, Secret};
 use crate::{
     state::{
         leases::{self, LeaseEntry},
-        mount_rows::MountRows,
+        mount_storage::MountStorage,
         mounts::{Mount, MountTable},
         token::{self, TokenEntry},
     },
@@ -105,7 +105,7 @@ fn require_mount<'t>(mounts: &'t MountTable, uuid: &str) -> Result<&'t Mount, Fa
 }
 
 /// The salted ID under which `token` is stored, or an empty string for `None`.
-fn stored_id(storage: &Storage, token: Option<&Secret>) -> String {
+fn salted_id_or_empty(storage: &Storage, token: Option<&Secret>) -> String {
     let id = token.map(|token| token::salted_id(storage.barrier(), token.reveal()));
     id.unwrap_or_default()
 }
@@ -119,8 +119,8 @@ impl ImportedToken {
             ));
         }
         entry.version = token::ENTRY_VERSION;
-        entry.parent = stored_id(storage, self.parent.as_ref());
-        let id = stored_id(storage, Some(&self.token));
+        entry.parent = salted_id_or_empty(storage, self.parent.as_ref());
+        let id = salted_id_or_empty(storage, Some(&self.token));
         if self.has_children {
             token::put_parent_marker(&id, batch);
         }
@@ -141,11 +141,11 @@ impl CubbyholeSecret {
                 "a cubbyhole secret names another mount",
             ));
         }
-        let rows = MountRows::new(storage, mount);
+        let mount_storage = MountStorage::new(storage, mount);
         let owner = token::salted_accessor(storage.barrier(), &self.accessor);
-        let path = rows.full_path(&format!("{owner}/{}", self.path));
+        let path = mount_storage.full_path(&format!("{owner}/{}", self.path));
         let value = self.value.reveal().as_bytes().to_vec();
-        batch.put(path, value, rows.layer(true));
+        batch.put(path, value, mount_storage.layer(true));
         Ok(())
     }
 }
@@ -177,7 +177,7 @@ impl ImportedLease {
             version: leases::ENTRY_VERSION,
             mount: self.mount,
             system: self.system,
-            token: stored_id(storage, self.token.as_ref()),
+            token: salted_id_or_empty(storage, self.token.as_ref()),
             issued_ms: self.issued_ms,
             expires_ms: self.expires_ms,
             renewed_ms: self.renewed_ms,

@@ -119,7 +119,7 @@ pub(crate) async fn discard(
         }
 
         let mut batch = Batch::default();
-        table.rewrite(&[], &removed, &mut batch)?;
+        table.write_changes(&[], &removed, &mut batch)?;
         fence.commit_maintenance(batch).await?;
         if Instant::now() >= round_deadline {
             return Ok(false);
@@ -236,6 +236,6 @@ async fn final_batch(
     effective_policies::bump_version(&mut batch);
     let new_mounts = mounts::built_in_mounts(&namespaces::ROOT);
     let old_mounts: Vec<&Mount> = table.mounts.values().map(|mount| &**mount).collect();
-    table.rewrite(&new_mounts.each_ref(), &old_mounts, &mut batch)?;
+    table.write_changes(&new_mounts.each_ref(), &old_mounts, &mut batch)?;
     Ok(batch)
 }

@@ -15,7 +15,8 @@ use super::{
 use crate::{
     ports::RequestId,
     state::{
-        core::Core, mount_rows::MountRows, mounts::MountTable, quotas::Quotas, web::WebSettings,
+        core::Core, mount_storage::MountStorage, mounts::MountTable, quotas::Quotas,
+        web::WebSettings,
     },
     storage::{Batch, Layer},
 };
@@ -79,7 +80,7 @@ pub(crate) async fn load(
         }
     }
 
-    let stored_items = usize::try_from(progress.offset).unwrap_or(usize::MAX);
+    let stored_item_count = usize::try_from(progress.offset).unwrap_or(usize::MAX);
     let mut loader = ImportLoader {
         core,
         table: core.mounts().current(storage).await?,
@@ -90,7 +91,7 @@ pub(crate) async fn load(
         last_item_description: String::new(),
     };
 
-    for item in items.into_iter().skip(stored_items) {
+    for item in items.into_iter().skip(stored_item_count) {
         loader.add(item).await?;
     }
     loader.progress.batches += 1;
@@ -112,8 +113,8 @@ impl ImportLoader<'_> {
                 self.table = self.core.mounts().current(storage).await?;
                 return Ok(());
             }
-            ImportItem::Row(row) => {
-                let (description, change) = self.row_to_change(row)?;
+            ImportItem::Row(entry) => {
+                let (description, change) = self.entry_to_change(entry)?;
                 self.queue(description, vec![change]).await?;
             }
             ImportItem::Credential(credential) => {
@@ -153,24 +154,24 @@ impl ImportLoader<'_> {
     }
 
     /// Returns a description of the entry for error messages, and its storage path and change.
-    fn row_to_change(
+    fn entry_to_change(
         &self,
-        row: ImportedRow,
+        entry: ImportedRow,
     ) -> Result<(String, (String, ImportedChange)), Failure> {
-        let mount = self.table.find_by_uuid(&row.mount);
+        let mount = self.table.find_by_uuid(&entry.mount);
         let mount =
             mount.ok_or_else(|| Failure::bad_request("a row names a mount that does not exist"))?;
         let description = format!("a record of the mount {:?}", mount.path);
         let is_system = matches!(mount.kind.as_str(), "system" | "token");
-        if is_system && !is_system_row(&row) {
+        if is_system && !is_allowed_system_entry(&entry) {
             return Err(Failure::BadRequest(format!(
                 "{description} is malformed, or is of a kind that cannot be imported"
             )));
         }
-        let rows = MountRows::new(self.core.storage(), mount);
-        let layer = rows.layer(row.wrapped && !is_system);
-        let change = row.value.map(|value| (value, layer));
-        Ok((description, (rows.full_path(&row.path), change)))
+        let mount_storage = MountStorage::new(self.core.storage(), mount);
+        let layer = mount_storage.layer(entry.wrapped && !is_system);
+        let change = entry.value.map(|value| (value, layer));
+        Ok((description, (mount_storage.full_path(&entry.path), change)))
     }
 
     /// Adds an item's changes to the next command. A large item gets a command of its own.
@@ -230,15 +231,15 @@ fn estimated_size(path: &str, change: &ImportedChange) -> usize {
 }
 
 /// Whether the entry may be written in `sys/` or `auth/token/`.
-fn is_system_row(row: &ImportedRow) -> bool {
+fn is_allowed_system_entry(entry: &ImportedRow) -> bool {
     let is_allowed = SYSTEM_FOLDERS.iter().any(|folder| {
-        let rest = row.path.strip_prefix(*folder);
+        let rest = entry.path.strip_prefix(*folder);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     });
     // These are read with the mount table: a malformed one would fail every request, even the one that discards the import.
-    let is_readable = row.value.as_ref().is_none_or(|value| {
-        (row.path != Quotas::FOLDER || record::decode::<Quotas>(value).is_ok())
-            && (row.path != WebSettings::FOLDER || record::decode::<WebSettings>(value).is_ok())
+    let is_readable = entry.value.as_ref().is_none_or(|value| {
+        (entry.path != Quotas::FOLDER || record::decode::<Quotas>(value).is_ok())
+            && (entry.path != WebSettings::FOLDER || record::decode::<WebSettings>(value).is_ok())
     });
     is_allowed && is_readable
 }

@@ -26,7 +26,7 @@ impl ImportState {
     /// Adds the write of this state to `batch`, on the precondition that `table` is unchanged.
     pub(crate) fn store(&self, table: &MountTable, batch: &mut Batch) -> Result<(), Failure> {
         put_setting(self, batch)?;
-        Ok(table.rewrite(&[], &[], batch)?)
+        Ok(table.write_changes(&[], &[], batch)?)
     }
 }
 

@@ -54,7 +54,7 @@ pub(super) async fn add(
         .into_iter()
         .collect();
     let mut batch = Batch::default();
-    table.rewrite(&[&mount], &removed, &mut batch)?;
+    table.write_changes(&[&mount], &removed, &mut batch)?;
     Ok(batch)
 }
 

@@ -14,7 +14,7 @@ use std::{
     time::Instant,
 };
 
-use strongroom_kit::{Failure, Lease, Response, TtlCalculation, lease::PENDING_LEASE_TIMEOUT};
+use strongroom_kit::{Failure, Lease, Response, TtlCalculation, lease::PROVISIONAL_LEASE_TIMEOUT};
 
 use super::{
     ENTRY_VERSION, LeaseEntry, StoredLease, delete, new_id, parse_internal_data, put, revoke, token,
@@ -109,12 +109,12 @@ impl<'a> EarlyCommit<'a> {
             let mut entry = owner.new_entry(self.storage, lease, &mut batch).await?;
             entry.announced = true;
             // Add the time that the request has already taken.
-            let waited_ms =
+            let elapsed_ms =
                 u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or_default();
-            entry.start_period(
+            entry.start_ttl(
                 lease,
-                PENDING_LEASE_TIMEOUT.as_secs(),
-                owner.now_ms + waited_ms,
+                PROVISIONAL_LEASE_TIMEOUT.as_secs(),
+                owner.now_ms + elapsed_ms,
             )?;
             put(&id, None, &entry, &mut batch)?;
             provisional_lease = Some((id, entry));
@@ -128,9 +128,11 @@ impl<'a> EarlyCommit<'a> {
         }
         // Otherwise a concurrent deletion of the namespace would miss these writes.
         if let Some(owner) = &self.owner
-            && let Some(system) = owner.mounts.system_mount(&owner.mount.namespace)
+            && let Some(system_mount) = owner.mounts.system_mount(&owner.mount.namespace)
         {
-            system.require_same_state(self.storage, &mut batch).await?;
+            system_mount
+                .require_same_namespace_state(self.storage, &mut batch)
+                .await?;
         }
 
         // A random ID does not mark the request as having changed state, so it can still be retried.
@@ -276,7 +278,7 @@ impl LeaseOwner<'_> {
         let lifetime = TtlCalculation {
             ttl: lease.ttl,
             max_ttl: lease.max_ttl,
-            ..self.mount.lifetime()
+            ..self.mount.ttl_limits()
         };
         let (mut ttl, warning) = lifetime.ttl()?;
         let batch_token = self.caller.map(|caller| &caller.cached_token.entry);
@@ -307,7 +309,7 @@ impl LeaseOwner<'_> {
         };
 
         entry.announced = false;
-        entry.start_period(lease, ttl, self.now_ms)?;
+        entry.start_ttl(lease, ttl, self.now_ms)?;
         put(&id, old_expires_ms, &entry, batch)?;
         Ok(IssuedLease {
             id,

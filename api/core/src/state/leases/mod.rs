@@ -159,7 +159,7 @@ impl LeaseEntry {
     }
 
     /// Takes the TTL settings and internal data from `lease`, and sets the expiry to `ttl` seconds after `now_ms`.
-    pub(crate) fn start_period(
+    pub(crate) fn start_ttl(
         &mut self,
         lease: &Lease,
         ttl: u64,

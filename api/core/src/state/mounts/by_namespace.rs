@@ -18,7 +18,7 @@ impl MountTable {
     /// The innermost namespace that contains a full path.
     pub(crate) fn namespace_of(&self, path: &str) -> &Namespace {
         let innermost = self.enclosing_system_mounts(path).last();
-        innermost.map_or(&ROOT, |system| &system.namespace)
+        innermost.map_or(&ROOT, |system_mount| &system_mount.namespace)
     }
 
     /// The identity stores of the namespaces above `namespace`, the nearest first.
@@ -28,7 +28,7 @@ impl MountTable {
         }
         let enclosing = self
             .enclosing_system_mounts(namespace.path())
-            .map(|system| &system.namespace);
+            .map(|system_mount| &system_mount.namespace);
         let ancestors = [&ROOT]
             .into_iter()
             .chain(enclosing)
@@ -41,17 +41,17 @@ impl MountTable {
     }
 
     /// Whether `namespace` exists and is not being deleted.
-    pub(crate) fn is_alive(&self, namespace: &Namespace) -> bool {
+    pub(crate) fn exists_and_not_deleting(&self, namespace: &Namespace) -> bool {
         namespace.is_root()
             || self
                 .system_mount(namespace)
-                .is_some_and(|system| !system.state.tainted)
+                .is_some_and(|system_mount| !system_mount.state.tainted)
     }
 
     /// Whether `namespace` or one of its ancestors is locked.
     pub(crate) fn is_locked(&self, namespace: &Namespace) -> bool {
         self.enclosing_system_mounts(namespace.path())
-            .any(|system| system.state.lock.is_some())
+            .any(|system_mount| system_mount.state.lock.is_some())
     }
 
     /// The `sys/` mounts of the namespaces directly below `parent`.
@@ -60,8 +60,8 @@ impl MountTable {
         parent: &'t Namespace,
     ) -> impl Iterator<Item = &'t Arc<Mount>> {
         let first_from = move |start: String| {
-            let (path, system) = self.namespaces.range(start..).next()?;
-            path.starts_with(parent.path()).then_some(system)
+            let (path, system_mount) = self.namespaces.range(start..).next()?;
+            path.starts_with(parent.path()).then_some(system_mount)
         };
         // `0` sorts right after `/`, so this skips a child's descendants.
         let next = move |child: &&'t Arc<Mount>| {

@@ -260,7 +260,7 @@ impl Mount {
     }
 
     /// Makes `batch` conditional on this mount's `state` being unchanged. For a `sys/` mount, that is the state of its namespace.
-    pub(crate) async fn require_same_state(
+    pub(crate) async fn require_same_namespace_state(
         &self,
         storage: &Storage,
         batch: &mut Batch,
@@ -323,7 +323,7 @@ impl Mount {
     }
 
     /// The mount's effective default and maximum TTLs.
-    pub(crate) fn lifetime(&self) -> TtlCalculation {
+    pub(crate) fn ttl_limits(&self) -> TtlCalculation {
         let or_default = |configured, default| if configured == 0 { default } else { configured };
         let max_ttl = or_default(self.config.max_lease_ttl, self.system.longest);
         TtlCalculation {
@@ -334,7 +334,7 @@ impl Mount {
     }
 
     /// Whether this is a KV version 2 mount.
-    pub(crate) fn is_versioned(&self) -> bool {
+    pub(crate) fn is_kv_v2(&self) -> bool {
         let version = self
             .options
             .as_ref()
@@ -344,13 +344,13 @@ impl Mount {
 
     /// The description of the mount that its engine gets with a request.
     pub(crate) fn to_engine_view(&self) -> strongroom_kit::RequestMount<'_> {
-        let lifetime = self.lifetime();
+        let ttl_limits = self.ttl_limits();
         strongroom_kit::RequestMount {
             path: &self.path,
             accessor: &self.accessor,
             options: self.options.as_ref(),
-            default_lease_ttl: lifetime.default,
-            max_lease_ttl: lifetime.longest,
+            default_lease_ttl: ttl_limits.default,
+            max_lease_ttl: ttl_limits.longest,
             seal_wrap: self.seal_wrap,
             lockout: self.lockout(),
         }
@@ -407,7 +407,7 @@ impl Mount {
     }
 
     /// Whether the mount does not use seal wrap, and never has.
-    pub(crate) fn was_never_wrapped(&self) -> bool {
+    pub(crate) fn was_never_seal_wrapped(&self) -> bool {
         self.data_layer() == Layer::Barrier && self.seal_wrap_changed.is_none()
     }
 
@@ -539,7 +539,7 @@ mod tests {
             ((50, 500), (50, 500)),
         ] {
             (mount.config.default_lease_ttl, mount.config.max_lease_ttl) = own;
-            let got = mount.lifetime();
+            let got = mount.ttl_limits();
             assert_eq!((got.default, got.longest), wanted, "{own:?}");
         }
     }

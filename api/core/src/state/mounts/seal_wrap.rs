@@ -151,19 +151,19 @@ impl Mount {
 
     /// Compares the mount's settings with those of `before`, and starts the conversion that the difference requires.
     pub(crate) fn record_seal_wrap_changes_since(&mut self, before: &Self) {
-        let old = before.data_layer();
-        let new = self.data_layer();
+        let old_layer = before.data_layer();
+        let new_layer = self.data_layer();
         let previous_change = before.seal_wrap_changed.unwrap_or_default();
-        if !new.has_same_form_as(old) {
+        if !new_layer.has_same_form_as(old_layer) {
             self.record_seal_wrap_change(false);
         }
         let Some(changed) = &mut self.seal_wrap_changed else {
             return;
         };
-        if !new.has_same_form_as(old) {
-            let was_wrapped =
-                old != Layer::Barrier && (!previous_change.converting || previous_change.only_mode);
-            changed.only_mode = was_wrapped && new != Layer::Barrier;
+        if !new_layer.has_same_form_as(old_layer) {
+            let was_seal_wrapped = old_layer != Layer::Barrier
+                && (!previous_change.converting || previous_change.only_mode);
+            changed.only_mode = was_seal_wrapped && new_layer != Layer::Barrier;
             changed.always_wrapped = changed.only_mode
                 && before
                     .seal_wrap_changed

@@ -136,13 +136,15 @@ impl MountTable {
 
     /// The namespace with this ID, unless it is the root.
     pub(crate) fn namespace_with_id(&self, id: &str) -> Option<&Namespace> {
-        self.namespace_ids.get(id).map(|system| &system.namespace)
+        self.namespace_ids
+            .get(id)
+            .map(|system_mount| &system_mount.namespace)
     }
 
     /// The `sys/` mount of a namespace other than the root, if the namespace still exists.
     pub(crate) fn system_mount(&self, namespace: &Namespace) -> Option<&Arc<Mount>> {
         let candidate = self.namespaces.get(namespace.path());
-        candidate.filter(|system| system.namespace == *namespace)
+        candidate.filter(|system_mount| system_mount.namespace == *namespace)
     }
 
     /// Builds a table from `mounts` instead of storage. Their UUIDs must be distinct.
@@ -212,12 +214,12 @@ impl MountTable {
     }
 
     /// Marks all mounts except `sys/` in namespaces that are being deleted as tainted, in memory only, which takes them out of routing. Only the namespaces of the `reloaded` mounts can still have untainted mounts.
-    fn taint_deleted(&mut self, reloaded: &BTreeSet<String>) {
+    fn taint_mounts_of_deleted_namespaces(&mut self, reloaded: &BTreeSet<String>) {
         let deleted: BTreeSet<_> = reloaded
             .iter()
             .filter_map(|uuid| self.system_mount(&self.find_by_uuid(uuid)?.namespace))
-            .filter(|system| system.state.tainted)
-            .map(|system| system.namespace.path())
+            .filter(|system_mount| system_mount.state.tainted)
+            .map(|system_mount| system_mount.namespace.path())
             .collect();
 
         let contained_mounts: Vec<_> = deleted
@@ -245,7 +247,7 @@ impl MountTable {
     }
 
     /// Adds the writes and removals of mounts to `batch`, on the precondition that the table is unchanged. Bumps the table version even if both lists are empty.
-    pub(crate) fn rewrite(
+    pub(crate) fn write_changes(
         &self,
         written: &[&Mount],
         removed: &[&Mount],
@@ -366,8 +368,8 @@ impl MountTableCache {
         let mut reloaded = BTreeSet::new();
         for _ in 0..MAX_ATTEMPTS {
             // Change records that came through DR replication refer to the log indexes of another cluster, so the whole table is reloaded.
-            let is_continued = table.dr_role == role && !role.is_secondary();
-            let known_version = if is_continued { table.version } else { 0 };
+            let can_use_change_log = table.dr_role == role && !role.is_secondary();
+            let known_version = if can_use_change_log { table.version } else { 0 };
             let missed = changes::changes_since(storage, known_version).await?;
             let uuids = match missed.uuids {
                 Some(uuids) => uuids,
@@ -390,10 +392,10 @@ impl MountTableCache {
             // The table is consistent only if the version did not change while it was read.
             version = self.version(storage).await?;
             if version == table.version {
-                let may_number = storage.feature_level() >= Feature::VaultSettings.level();
+                let can_number_changes = storage.feature_level() >= Feature::VaultSettings.level();
                 let next_number = missed.last_number.and_then(|last| last.checked_add(1));
-                table.next_change_number = next_number.or(may_number.then_some(1));
-                table.taint_deleted(&reloaded);
+                table.next_change_number = next_number.or(can_number_changes.then_some(1));
+                table.taint_mounts_of_deleted_namespaces(&reloaded);
                 let table = Arc::new(table);
                 self.table.store(Arc::clone(&table));
                 return Ok(table);
@@ -423,7 +425,7 @@ impl MountTableCache {
             let mut mount = parse(&entry, self.limits)?;
             if let Some(previous) = cached.find_by_uuid(uuid) {
                 mount.inherit_timers(previous);
-                if previous.data_layer().is_cached() && !mount.data_layer().is_cached() {
+                if previous.data_layer().may_be_cached() && !mount.data_layer().may_be_cached() {
                     storage.clear_unwrapped_cache();
                 }
             }
@@ -550,7 +552,7 @@ pub(crate) fn bump_version_if_settings_change(
     if !SETTINGS_PATHS.iter().any(|path| batch.writes(path)) {
         return Ok(());
     }
-    Ok(table.rewrite(&[], &[], batch)?)
+    Ok(table.write_changes(&[], &[], batch)?)
 }
 
 #[cfg(test)]
@@ -636,7 +638,9 @@ mod tests {
         }
         let children = |table: &MountTable, parent: &Namespace| -> Vec<Namespace> {
             let systems = table.child_namespaces(parent);
-            systems.map(|system| system.namespace.clone()).collect()
+            systems
+                .map(|system_mount| system_mount.namespace.clone())
+                .collect()
         };
         let counts = |table: &MountTable| {
             let own =
@@ -648,9 +652,9 @@ mod tests {
         assert_eq!(table.namespace_with_id("id-inner"), Some(&inner));
         assert_eq!(counts(&table), ([1, 4, 5], 9, 1));
 
-        let system = table.system_mount(&inner).unwrap().uuid.clone();
+        let system_mount = table.system_mount(&inner).unwrap().uuid.clone();
         table.remove(&pki.uuid);
-        table.remove(&system);
+        table.remove(&system_mount);
         assert!(children(&table, &a).is_empty());
         assert_eq!(table.namespace_with_id("id-inner"), None);
         assert_eq!(counts(&table), ([1, 4, 3], 7, 0));

@@ -59,7 +59,7 @@ impl Acl {
                 })
         });
 
-        let mut filled = Vec::new();
+        let mut expanded_rules = Vec::new();
         let mut skipped_rules = Vec::new();
         let mut differs_from_vault = false;
         for (rule, source) in rules.clone() {
@@ -67,9 +67,9 @@ impl Acl {
             // A name with a slash must not let an entity escape a deny rule.
             let our_pattern = rule
                 .template
-                .fill(subject, source.policy.allows_slashes_in_templates || denies);
+                .expand(subject, source.policy.allows_slashes_in_templates || denies);
             if rule.template.is_templated() {
-                let vault_pattern = rule.template.fill_as_vault(subject);
+                let vault_pattern = rule.template.expand_as_vault(subject);
                 differs_from_vault |= our_pattern.as_ref().ok() != vault_pattern.as_ref().ok();
                 let reason = match (&our_pattern, vault_pattern) {
                     (Err(reason), _) => Some(reason.clone()),
@@ -78,15 +78,15 @@ impl Acl {
                 };
                 skipped_rules.extend(reason.map(|reason| (source.clone(), reason)));
             }
-            filled.extend(our_pattern.ok().map(|pattern| (pattern, rule, source)));
+            expanded_rules.extend(our_pattern.ok().map(|pattern| (pattern, rule, source)));
         }
 
         let vault_rules = rules.filter_map(|(rule, source)| {
-            Some((rule.template.fill_as_vault(subject).ok()?, rule, source))
+            Some((rule.template.expand_as_vault(subject).ok()?, rule, source))
         });
         Self {
             is_root: false,
-            rules: AclIndex::new(filled),
+            rules: AclIndex::new(expanded_rules),
             vault_rules: differs_from_vault.then(|| AclIndex::new(vault_rules)),
             skipped_rules,
         }
@@ -127,14 +127,14 @@ impl Acl {
         fields: &RequestFields,
         wrap_ttl: Option<u64>,
     ) -> Option<Capabilities> {
-        let mut conditions_hold = true;
+        let mut constraints_hold = true;
         let capabilities = self.decide(&path.into(), operation, |grant| {
-            if let Some(conditions) = &grant.conditions {
-                conditions_hold =
-                    conditions_hold && conditions.are_met(operation, fields, wrap_ttl);
+            if let Some(constraints) = &grant.constraints {
+                constraints_hold =
+                    constraints_hold && constraints.are_met(operation, fields, wrap_ttl);
             }
         })?;
-        (conditions_hold && permits(capabilities, operation)).then_some(capabilities)
+        (constraints_hold && permits(capabilities, operation)).then_some(capabilities)
     }
 
     /// The sorted names of the token's capabilities on `path`, as `sys/capabilities` reports them.
@@ -161,8 +161,8 @@ impl Acl {
                 "capabilities".to_owned(),
                 json!(capability_names(grant.capabilities)),
             );
-            if let Some(conditions) = &grant.conditions {
-                conditions.write_json(&mut rule);
+            if let Some(constraints) = &grant.constraints {
+                constraints.write_json(&mut rule);
             }
             (grant.pattern.head.clone(), Value::Object(rule))
         };

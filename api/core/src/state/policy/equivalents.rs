@@ -44,7 +44,7 @@ impl Acl {
             return self.capability_names(path);
         }
         let capabilities = self.capabilities_for(path, Operation::List);
-        capability_names(self.without_withheld(capabilities, path, added_endpoint))
+        capability_names(self.without_unmet_equivalents(capabilities, path, added_endpoint))
     }
 
     /// Like [`Acl::explain`], but reports the rules for an equivalent if those deny the operation.
@@ -61,7 +61,7 @@ impl Acl {
 
         let capabilities = self.capabilities_for(path, operation);
         explanation.capabilities =
-            capability_names(self.without_withheld(capabilities, path, &added_endpoint));
+            capability_names(self.without_unmet_equivalents(capabilities, path, &added_endpoint));
 
         if explanation.allowed
             && let Some(endpoint) = added_endpoint(operation)
@@ -82,7 +82,7 @@ impl Acl {
         explanation
     }
 
-    fn without_withheld(
+    fn without_unmet_equivalents(
         &self,
         mut capabilities: Capabilities,
         path: &RequestPath<'_>,
@@ -111,10 +111,10 @@ impl Acl {
         added_endpoint: &AddedEndpointRequest,
         parameters: Option<AclRequestParameters<'_>>,
     ) -> Option<UnmetEquivalent> {
-        let mount = path.text().strip_suffix(added_endpoint.path.as_str());
-        let mount = mount.unwrap_or_default();
+        let mount_path = path.text().strip_suffix(added_endpoint.path.as_str());
+        let mount_path = mount_path.unwrap_or_default();
         // A variant of the path with `UNNAMED`, a character that only a wildcard matches. A rule that matches it too does not name the endpoint.
-        let unnamed_path = format!("{mount}{}", added_endpoint.unnamed_path);
+        let unnamed_path = format!("{mount_path}{}", added_endpoint.unnamed_path);
 
         let is_named_in = |index: &AclIndex| {
             let by_wildcard: Vec<&AclGrant> =
@@ -131,9 +131,9 @@ impl Acl {
         }
 
         added_endpoint.equivalents.iter().find_map(|equivalent| {
-            let text = format!("{mount}{}", equivalent.path);
+            let text = format!("{mount_path}{}", equivalent.path);
             let paths = if equivalent.for_each_entry {
-                self.distinct_entries(&text)
+                self.representative_paths(&text)
             } else {
                 vec![text]
             };
@@ -168,9 +168,9 @@ impl Acl {
     }
 
     /// Representative paths for all entries of `folder`: one that no rule singles out, and one for each rule that matches some entries.
-    fn distinct_entries(&self, folder: &str) -> Vec<String> {
+    fn representative_paths(&self, folder: &str) -> Vec<String> {
         let grants = self.indexes().flat_map(AclIndex::grants);
-        let singled_out = grants.filter_map(|grant| grant.pattern.entry_in(folder));
+        let singled_out = grants.filter_map(|grant| grant.pattern.matching_path_in(folder));
         std::iter::once(format!("{folder}{UNNAMED}"))
             .chain(singled_out)
             .collect()

@@ -67,8 +67,8 @@ impl ExplainedRule {
 
     fn from_grant(grant: &AclGrant) -> impl Iterator<Item = Self> {
         grant.sources.iter().map(|source| {
-            let conditions = source.rule().and_then(|rule| rule.conditions.as_ref());
-            let note = conditions.map_or("", |_| "has parameter or wrapping constraints");
+            let constraints = source.rule().and_then(|rule| rule.constraints.as_ref());
+            let note = constraints.map_or("", |_| "has parameter or wrapping constraints");
             Self::new(source, note.to_owned())
         })
     }
@@ -92,7 +92,7 @@ impl Acl {
             (
                 grant.capabilities != Capabilities::DENY,
                 allows,
-                grant.conditions.is_none(),
+                grant.constraints.is_none(),
             )
         });
         let deciding_grant = if capabilities.is_some() {
@@ -132,7 +132,7 @@ impl Acl {
             Some(_) if !allowed => {
                 format!("the most specific matching path does not grant {required}")
             }
-            Some(grant) if grant.conditions.is_some() => {
+            Some(grant) if grant.constraints.is_some() => {
                 "allowed if the request meets the parameter and wrapping constraints".to_owned()
             }
             Some(_) => "allowed by the most specific matching path".to_owned(),

@@ -8,7 +8,7 @@ use strongroom_kit::{Capabilities, Operation};
 
 use super::{
     AclPolicy,
-    conditions::RuleConstraints,
+    constraints::RuleConstraints,
     pattern::AclPathPattern,
     rules::PolicyRule,
     spelling::{CaseFoldedPath, RequestPath},
@@ -18,11 +18,11 @@ use super::{
 #[derive(Debug, Default)]
 pub(super) struct AclIndex {
     /// Sorted by text.
-    heads: Vec<AclPrefixEntry>,
+    heads: Vec<AclHeadEntry>,
 }
 
 #[derive(Debug)]
-struct AclPrefixEntry {
+struct AclHeadEntry {
     text: String,
     /// The position of the longest other head that is a prefix of this one.
     parent: Option<usize>,
@@ -37,7 +37,7 @@ struct AclPrefixEntry {
 pub(super) struct AclGrant {
     pub(super) pattern: AclPathPattern,
     pub(super) capabilities: Capabilities,
-    pub(super) conditions: Option<Box<RuleConstraints>>,
+    pub(super) constraints: Option<Box<RuleConstraints>>,
     pub(super) sources: Vec<RuleSource>,
 }
 
@@ -60,10 +60,10 @@ impl AclGrant {
         self.capabilities = self.capabilities.union(rule.capabilities);
         if self.denies() {
             self.capabilities = Capabilities::DENY;
-            self.conditions = None;
+            self.constraints = None;
             return;
         }
-        match (&mut self.conditions, &rule.conditions) {
+        match (&mut self.constraints, &rule.constraints) {
             (_, None) => {}
             (Some(existing), Some(additional)) => existing.merge(additional),
             (existing @ None, Some(additional)) => *existing = Some(additional.clone()),
@@ -90,7 +90,7 @@ impl AclIndex {
                 .or_insert_with_key(|pattern| AclGrant {
                     pattern: pattern.clone(),
                     capabilities: Capabilities::default(),
-                    conditions: None,
+                    constraints: None,
                     sources: Vec::new(),
                 });
             grant.add(rule, source);
@@ -112,7 +112,7 @@ impl AclIndex {
                 }
                 parent = head.parent;
             }
-            heads.push(AclPrefixEntry {
+            heads.push(AclHeadEntry {
                 text: text.clone(),
                 parent,
                 exact: None,

@@ -16,7 +16,7 @@
 //! Source: Vault's documentation ("Policies"), and the responses of Vault 2.0.1.
 
 mod acl;
-mod conditions;
+mod constraints;
 mod equivalents;
 mod explain;
 mod index;

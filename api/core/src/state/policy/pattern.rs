@@ -112,12 +112,12 @@ impl PathTemplate {
     }
 
     /// Expands the template for `subject`. A `*` or `+` in a value is a literal character.
-    pub(super) fn fill(
+    pub(super) fn expand(
         &self,
         subject: &PolicySubject,
         allow_slashes: bool,
     ) -> Result<AclPathPattern, RuleSkipReason> {
-        self.fill_with(|selector| match subject.value(selector) {
+        self.expand_with(|selector| match subject.value(selector) {
             None => Err(RuleSkipReason::MissingValue(selector.to_owned())),
             Some(value) if value.contains('/') && !allow_slashes => {
                 Err(RuleSkipReason::ContainsSlash(selector.to_owned()))
@@ -127,11 +127,11 @@ impl PathTemplate {
     }
 
     /// Expands the template for `subject` as Vault does: a value may be empty or contain slashes, but not `*` or `+`.
-    pub(super) fn fill_as_vault(
+    pub(super) fn expand_as_vault(
         &self,
         subject: &PolicySubject,
     ) -> Result<AclPathPattern, RuleSkipReason> {
-        self.fill_with(|selector| match subject.value_or_empty(selector) {
+        self.expand_with(|selector| match subject.value_or_empty(selector) {
             None => Err(RuleSkipReason::MissingValue(selector.to_owned())),
             Some(value) if value.contains(['*', '+']) => {
                 Err(RuleSkipReason::ContainsWildcard(selector.to_owned()))
@@ -140,7 +140,7 @@ impl PathTemplate {
         })
     }
 
-    fn fill_with<'v>(
+    fn expand_with<'v>(
         &self,
         resolve: impl Fn(&str) -> Result<&'v str, RuleSkipReason>,
     ) -> Result<AclPathPattern, RuleSkipReason> {
@@ -254,7 +254,7 @@ impl AclPathPattern {
     }
 
     /// The path of an entry of `folder` that the pattern matches, if there is one. If the pattern ends with `*`, the name ends with [`UNNAMED`], so that no longer pattern matches it.
-    pub(super) fn entry_in(&self, folder: &str) -> Option<String> {
+    pub(super) fn matching_path_in(&self, folder: &str) -> Option<String> {
         let Reverse((_, text)) = &self.text;
         let name = text.rsplit('/').next().filter(|name| !name.is_empty())?;
         let mut path = format!("{folder}{name}");

@@ -12,7 +12,7 @@ use strongroom_kit::{
 
 use super::{
     PolicyError,
-    conditions::{self, ParameterConstraints, RuleConstraints},
+    constraints::{self, ParameterConstraints, RuleConstraints},
     pattern::PathTemplate,
 };
 
@@ -27,7 +27,7 @@ pub(super) struct PolicyRule {
     pub(super) path: String,
     pub(super) template: PathTemplate,
     pub(super) capabilities: Capabilities,
-    pub(super) conditions: Option<Box<RuleConstraints>>,
+    pub(super) constraints: Option<Box<RuleConstraints>>,
 }
 
 pub(super) fn parse(text: &str) -> Result<Vec<PolicyRule>, PolicyError> {
@@ -62,7 +62,7 @@ fn parse_rule(
 ) -> Result<PolicyRule, PolicyError> {
     let template = PathTemplate::parse(&path.name).map_err(|message| path.error(message))?;
     let mut capabilities = Capabilities::default();
-    let mut conditions = RuleConstraints::default();
+    let mut constraints = RuleConstraints::default();
     for setting in settings {
         match setting.name.as_str() {
             "capabilities" => {
@@ -75,20 +75,20 @@ fn parse_rule(
             "policy" => capabilities = capabilities.union(parse_policy_shorthand(setting)?),
             "allowed_parameters" => {
                 let normalize = if is_json { allowed_in_json } else { identity };
-                parse_parameters(setting, normalize, &mut conditions.allowed)?;
+                parse_parameters(setting, normalize, &mut constraints.allowed)?;
             }
             "denied_parameters" => {
                 let normalize = if is_json { denied_in_json } else { identity };
-                parse_parameters(setting, normalize, &mut conditions.denied)?;
+                parse_parameters(setting, normalize, &mut constraints.denied)?;
             }
             "required_parameters" => {
                 let names = setting.strings()?;
-                conditions
+                constraints
                     .required
                     .extend(names.iter().map(|name| name.fold_case()));
             }
-            "min_wrapping_ttl" => conditions.min_wrapping_ttl = parse_seconds_rounded_up(setting)?,
-            "max_wrapping_ttl" => conditions.max_wrapping_ttl = parse_seconds(setting)?,
+            "min_wrapping_ttl" => constraints.min_wrapping_ttl = parse_seconds_rounded_up(setting)?,
+            "max_wrapping_ttl" => constraints.max_wrapping_ttl = parse_seconds(setting)?,
             // `subscribe_event_types` restricts `subscribe`, which grants nothing here.
             "comment" | "subscribe_event_types" => {}
             name @ ("control_group"
@@ -108,21 +108,21 @@ fn parse_rule(
         min_wrapping_ttl: min_wrapping,
         max_wrapping_ttl: max_wrapping,
         ..
-    } = conditions;
+    } = constraints;
     if max_wrapping > 0 && max_wrapping < min_wrapping {
         return Err(path.error("max_wrapping_ttl cannot be less than min_wrapping_ttl"));
     }
 
     if capabilities.contains(Capabilities::DENY) {
         capabilities = Capabilities::DENY;
-        conditions = RuleConstraints::default();
+        constraints = RuleConstraints::default();
     }
     Ok(PolicyRule {
         line: path.line,
         path: path.name.clone(),
         template,
         capabilities,
-        conditions: (conditions != RuleConstraints::default()).then(|| Box::new(conditions)),
+        constraints: (constraints != RuleConstraints::default()).then(|| Box::new(constraints)),
     })
 }
 
@@ -172,7 +172,7 @@ fn parse_parameters(
     constraints: &mut ParameterConstraints,
 ) -> Result<(), PolicyError> {
     for parameter in setting.blocks()?.into_iter().flatten() {
-        conditions::add_values(
+        constraints::add_values(
             constraints,
             &parameter.name.fold_case(),
             &normalize(parameter.list()?),

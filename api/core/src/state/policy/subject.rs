@@ -24,15 +24,15 @@ impl From<ResolvedIdentity> for PolicySubject {
 
 impl PolicySubject {
     /// Expands every `{{…}}` in `template`. Returns `None` if one has no value.
-    pub(crate) fn fill(&self, template: &str) -> Option<String> {
+    pub(crate) fn expand(&self, template: &str) -> Option<String> {
         let mut parts = template.split("{{");
-        let mut filled = parts.next()?.to_owned();
+        let mut expanded = parts.next()?.to_owned();
         for part in parts {
             let (selector, text) = part.split_once("}}")?;
-            filled.push_str(self.value(selector.trim())?);
-            filled.push_str(text);
+            expanded.push_str(self.value(selector.trim())?);
+            expanded.push_str(text);
         }
-        Some(filled)
+        Some(expanded)
     }
 
     /// The value of `selector`, the text between the braces. An empty value counts as missing, because it would make a path shorter than its author intended.

@@ -89,7 +89,7 @@ impl RewrapProgress {
     }
 
     /// Whether this rewrap targets `keys`.
-    pub(crate) fn is_for(&self, keys: &KeysInUse) -> bool {
+    pub(crate) fn targets(&self, keys: &KeysInUse) -> bool {
         (self.term, self.seal_key, self.restores) == (keys.term, keys.seal_key, keys.restores)
     }
 
@@ -102,9 +102,9 @@ impl RewrapProgress {
         }
     }
 
-    pub(crate) fn count_value(&mut self, inspected: &ReencryptOutcome) {
-        self.succeeded += u64::from(inspected.is_written || inspected.reencrypted.is_some());
-        if let Some(version) = inspected.seal_key_version {
+    pub(crate) fn count_value(&mut self, outcome: &ReencryptOutcome) {
+        self.succeeded += u64::from(outcome.is_committed || outcome.reencrypted.is_some());
+        if let Some(version) = outcome.seal_key_version {
             *self.wrapped.entry(version).or_default() += 1;
         }
     }
@@ -117,13 +117,13 @@ impl RewrapProgress {
         error: StorageError,
         deadline: Instant,
     ) -> Result<(), StorageError> {
-        let Some(value) = RewrapFailure::diagnose(storage, key, error).await? else {
+        let Some(failure) = RewrapFailure::diagnose(storage, key, error).await? else {
             return Ok(());
         };
-        if let Some(version) = value.seal_key {
+        if let Some(version) = failure.seal_key {
             *self.wrapped.entry(version).or_default() += 1;
         }
-        value.record(storage, self, deadline).await?;
+        failure.record(storage, self, deadline).await?;
         self.failed += 1;
         if storage.feature_level() >= Feature::SealKeyTracking.level() {
             *self.failed_counted.get_or_insert(0) += 1;
@@ -169,7 +169,7 @@ pub async fn status(storage: &Storage) -> Result<RewrapStatus, StorageError> {
             keys.term > 1 || keys.seal_key > 1 || partial_wrap_index > 0,
             keys.term <= 1 && keys.seal_key <= 1 && partial_wrap_index == 0,
         ),
-        Some(progress) if progress.is_for(&keys) && progress.partial == partial_wrap_index => {
+        Some(progress) if progress.targets(&keys) && progress.partial == partial_wrap_index => {
             (!progress.done, progress.done && progress.failed == 0)
         }
         Some(_) => (true, false),
@@ -215,7 +215,7 @@ pub async fn value_counts(storage: &Storage) -> Result<ValueCounts, StorageError
     let keys = storage.barrier().keys_in_use();
     let (progress, _) = RewrapProgress::load(storage).await?;
     let since_index = storage.mod_index(&storage.stored_key(PATH)?).await?;
-    let finished = progress.filter(|progress| progress.done && progress.is_for(&keys));
+    let finished = progress.filter(|progress| progress.done && progress.targets(&keys));
     let unreadable = finished.as_ref().map_or(0, |progress| progress.failed);
     let exact = finished.filter(|progress| progress.failed_counted.unwrap_or(0) == progress.failed);
     Ok(ValueCounts {

@@ -58,12 +58,12 @@ impl RewrapFailure {
             return Err(error);
         }
 
-        let Some(header) = storage.value_info(key).await? else {
+        let Some(value_info) = storage.value_info(key).await? else {
             return Ok(None);
         };
-        let error = match header.seal_key_version {
+        let error = match value_info.seal_key_version {
             _ if is_permanent => error.to_string(),
-            Some(version) if header.lacks_key => {
+            Some(version) if value_info.lacks_seal_key => {
                 format!("the leader does not have version {version} of the seal key")
             }
             Some(_) | None => return Err(error),
@@ -71,10 +71,10 @@ impl RewrapFailure {
         Ok(Some(Self {
             began_ms: 0,
             key: BASE64.encode(key),
-            mod_index: header.mod_index,
+            mod_index: value_info.mod_index,
             path: storage.barrier().path(key).ok().flatten(),
-            seal_key: header.seal_key_version,
-            lacks_key: header.lacks_key,
+            seal_key: value_info.seal_key_version,
+            lacks_key: value_info.lacks_seal_key,
             error,
         }))
     }
@@ -121,9 +121,9 @@ impl RewrapFailure {
 
     /// Whether the value has since been deleted or overwritten, or its missing seal key has become available.
     async fn has_changed(&self, storage: &Storage) -> Result<bool, StorageError> {
-        let header = storage.value_info(&self.stored_key()?).await?;
-        Ok(header.is_none_or(|header| {
-            header.mod_index != self.mod_index || (self.lacks_key && !header.lacks_key)
+        let value_info = storage.value_info(&self.stored_key()?).await?;
+        Ok(value_info.is_none_or(|value_info| {
+            value_info.mod_index != self.mod_index || (self.lacks_key && !value_info.lacks_seal_key)
         }))
     }
 }

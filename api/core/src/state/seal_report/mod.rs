@@ -184,17 +184,17 @@ impl SealReportPage {
         if counts.is_last() {
             page.add_core_keys(&mut checker, seals);
             page.keys.clone_from(&seals.keys);
-            page.algorithms = algorithms_outside_module(table, &seals.keys);
+            page.algorithms = algorithms_outside_fips_module(table, &seals.keys);
             page.notes = notes(seals);
         }
 
-        for (mount, tally) in counts.finished {
+        for (mount, folder_counts) in counts.finished {
             let required = mount.map(|mount| required_layer(mount, counts.default_mode));
             page.add_folder(
                 &mut checker,
                 mount,
                 required.unwrap_or(Layer::Barrier),
-                tally,
+                folder_counts,
             );
         }
 
@@ -237,11 +237,11 @@ impl SealReportPage {
         checker: &mut ProtectionChecker<'_>,
         mount: Option<&Mount>,
         required: Layer,
-        tally: HeaderCounts,
+        counts: HeaderCounts,
     ) {
         let secrets = MountSecretPaths::for_mount_type(mount.map_or("", |mount| &mount.kind));
         let mut groups = Vec::new();
-        for ((class, header), values) in merge_equivalent_headers(tally) {
+        for ((class, header), values) in merge_equivalent_headers(counts) {
             let (class, contents, required) = match class {
                 StoredValueClass::RootToken => {
                     (Some("root_tokens"), "root tokens", Layer::HsmSealed)
@@ -303,9 +303,9 @@ impl SealReportPage {
 }
 
 /// Removes the distinctions that do not matter for a class.
-fn merge_equivalent_headers(tally: HeaderCounts) -> HeaderCounts {
+fn merge_equivalent_headers(counts: HeaderCounts) -> HeaderCounts {
     let mut merged = HeaderCounts::new();
-    for ((class, mut header), values) in tally {
+    for ((class, mut header), values) in counts {
         if class == StoredValueClass::UndecryptableName {
             header.outer = OuterEncryption::Unrecognized;
         } else if class != StoredValueClass::RootToken
@@ -352,7 +352,10 @@ fn mount_finding(mount: &Mount, required: Layer) -> Option<SealReportFinding> {
     })
 }
 
-fn algorithms_outside_module(table: &MountTable, keys: &[ReportedKey]) -> Vec<AlgorithmReport> {
+fn algorithms_outside_fips_module(
+    table: &MountTable,
+    keys: &[ReportedKey],
+) -> Vec<AlgorithmReport> {
     let mut types: BTreeSet<_> = keys.iter().map(|key| key.seal_type).collect();
     for mount in table.mounts.values() {
         types.insert(&mount.kind);

@@ -10,7 +10,7 @@ use crate::{
     ports::{OuterEncryption, ValueHeader},
     state::{
         mounts::{Mount, MountTable},
-        token, wrapped,
+        response_wrapping, token,
     },
     storage::{Layer, Storage, StorageError},
 };
@@ -242,10 +242,10 @@ async fn cubbyhole_class(
     path: &str,
     stored: &[u8],
 ) -> Result<StoredValueClass, StorageError> {
-    let token = wrapped::wrapping_token_at(storage, cubbyhole, path).await?;
+    let token = response_wrapping::wrapping_token_at(storage, cubbyhole, path).await?;
     let producer = token
         .as_ref()
-        .and_then(|entry| wrapped::origin_mount(table, entry));
+        .and_then(|entry| response_wrapping::origin_mount(table, entry));
     let required = producer.map_or_else(|| storage.layer_of(stored), Mount::data_layer);
     Ok(match required {
         Layer::Barrier if token.is_none() => StoredValueClass::Secret,

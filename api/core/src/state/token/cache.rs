@@ -13,7 +13,7 @@ use std::{
 use arc_swap::ArcSwapOption;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL};
 
-use super::{BATCH_PREFIX, ENTRY_VERSION, TokenEntry, long_form::inner_id, read};
+use super::{BATCH_PREFIX, ENTRY_VERSION, TokenEntry, long_form::id_from_long_form, read};
 use crate::{
     message::error::ApiError,
     state::effective_policies::EffectivePolicies,
@@ -68,7 +68,7 @@ impl TokenCache {
     /// The cached entry of `token`, without checking storage, so it may be stale. Good enough to tell a known client from an unauthenticated one, but never to authorize a request.
     pub(crate) fn peek_cached(&self, storage: &Storage, token: &str) -> Option<CachedToken> {
         let peek = |id: &str| self.get_cached(&storage.barrier().hmac("token", id.as_bytes()));
-        let imported = inner_id(token).and_then(|id| peek(id.as_str()));
+        let imported = id_from_long_form(token).and_then(|id| peek(id.as_str()));
         imported.or_else(|| peek(token))
     }
 
@@ -94,7 +94,7 @@ impl TokenCache {
         token: &str,
     ) -> Result<Option<CachedToken>, ApiError> {
         // A token with a client-chosen ID may merely look like one of Vault's long forms (`long_form.rs`), so fall back to the whole token.
-        if let Some(id) = inner_id(token)
+        if let Some(id) = id_from_long_form(token)
             && let Some(cached_token) = Box::pin(self.lookup_id(storage, &id)).await?
         {
             return Ok(Some(cached_token));

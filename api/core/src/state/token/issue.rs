@@ -160,7 +160,7 @@ pub(crate) fn normalize_names(names: &[String]) -> Vec<String> {
 }
 
 /// The first of the two lowercase forms of `name`, Vault's and the legacy one ([`strongroom_kit::case`]), that passes `is_allowed`. Lists that were stored at another feature level have the other form.
-pub(crate) fn allowed_form(
+pub(crate) fn allowed_case_form(
     name: &str,
     level: u32,
     is_allowed: impl Fn(&str) -> bool,
@@ -224,7 +224,7 @@ pub(crate) fn issue_for_login(
         max_ttl: settings.max_ttl.0,
         explicit_max_ttl: settings.explicit_max_ttl.0,
         period: if is_batch { 0 } else { settings.period.0 },
-        ..mount.lifetime()
+        ..mount.ttl_limits()
     }
     .ttl()?;
     // A batch token is never renewed, so a period only limits its one TTL.

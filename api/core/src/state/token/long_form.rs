@@ -26,7 +26,7 @@ struct WrappingTokenClaims {
 }
 
 /// The token ID in a wrapping token in JWT format, given what follows its header.
-fn wrapping_id(rest: &str) -> Option<Zeroizing<String>> {
+fn id_from_wrapping_jwt(rest: &str) -> Option<Zeroizing<String>> {
     let (claims, _signature) = rest.split_once('.')?;
     let claims = Zeroizing::new(BASE64_URL.decode(claims).ok()?);
     let claims: WrappingTokenClaims = serde_json::from_slice(&claims).ok()?;
@@ -37,11 +37,11 @@ fn wrapping_id(rest: &str) -> Option<Zeroizing<String>> {
 }
 
 /// The token ID inside `token`, or `None` if `token` is not in a long form.
-pub(super) fn inner_id(token: &str) -> Option<Zeroizing<String>> {
+pub(super) fn id_from_long_form(token: &str) -> Option<Zeroizing<String>> {
     if let Some(rest) = token.strip_prefix(JWT_HEADER)
         && token.len() <= MAX_JWT_LEN
     {
-        return wrapping_id(rest);
+        return id_from_wrapping_jwt(rest);
     }
 
     if token.len() <= TOKEN_LEN || token.len() > MAX_LONG_FORM_LEN {
@@ -75,20 +75,23 @@ mod tests {
     #[test]
     fn only_a_wrapping_jwt_has_an_inner_id() {
         let jwt = |claims: &str| format!("{JWT_HEADER}{}.c2ln", BASE64_URL.encode(claims));
-        let id = inner_id(&jwt(r#"{"addr":"","jti":"hvs.a","type":"wrapping"}"#));
+        let id = id_from_long_form(&jwt(r#"{"addr":"","jti":"hvs.a","type":"wrapping"}"#));
         assert_eq!(id.unwrap().as_str(), "hvs.a");
-        assert_eq!(inner_id(&jwt(r#"{"jti":"hvs.a","type":"other"}"#)), None);
-        assert_eq!(inner_id(&jwt("[")), None);
+        assert_eq!(
+            id_from_long_form(&jwt(r#"{"jti":"hvs.a","type":"other"}"#)),
+            None
+        );
+        assert_eq!(id_from_long_form(&jwt("[")), None);
     }
 
     #[test]
     fn only_a_whole_long_form_has_an_inner_id() {
-        let id = inner_id(LONG).unwrap();
+        let id = id_from_long_form(LONG).unwrap();
         assert_eq!(id.as_str(), "hvs.ehc2atVYPXqqBaCCtbhnYWZl");
-        assert_eq!(inner_id(&id), None);
-        assert_eq!(inner_id(&format!("{LONG}A")), None);
+        assert_eq!(id_from_long_form(&id), None);
+        assert_eq!(id_from_long_form(&format!("{LONG}A")), None);
         for end in 0..LONG.len() {
-            assert_eq!(inner_id(&LONG[..end]), None, "{end}");
+            assert_eq!(id_from_long_form(&LONG[..end]), None, "{end}");
         }
     }
 }

@@ -304,7 +304,7 @@ pub(crate) async fn revoke_other_root_tokens(
 }
 
 /// Revokes the root tokens whose lease ID passes `filter`, whatever their TTL, except those from `init` and `generate-root`. This completes a revocation by prefix: version 0.1.0 stores no lease for a token without a TTL, which only a root token can be. `deadline` gives the deadline of each command.
-pub(crate) async fn revoke_without_ttl(
+pub(crate) async fn revoke_matching_root_tokens(
     storage: &Storage,
     filter: impl Fn(&str) -> bool + Send + Sync,
     deadline: impl Fn() -> Instant + Send + Sync,
@@ -440,8 +440,8 @@ pub(crate) async fn list_accessors(
     page: &strongroom_kit::Page,
 ) -> Result<Vec<String>, StorageError> {
     let folder = namespace.storage_path(ACCESSORS_FOLDER.to_owned());
-    let accessor = |salted: String| {
-        let path = format!("{folder}/{salted}");
+    let accessor = |salted_name: String| {
+        let path = format!("{folder}/{salted_name}");
         futures_util::FutureExt::boxed(async move {
             // A token may be revoked in between.
             let Some(id) = read_id(storage, &path).await? else {

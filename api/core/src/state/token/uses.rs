@@ -10,14 +10,14 @@ use crate::{
 };
 
 /// The expiry time of a token whose last use is reserved. Every software version treats it as expired, whatever its clock says.
-const USED_UP_MS: u64 = 1;
+const USED_UP_EXPIRES_MS: u64 = 1;
 /// After this time the expiry sweep removes such a token, if its last request has not.
-const GRACE_MS: u64 = 300_000;
+const USED_UP_GRACE_MS: u64 = 300_000;
 
 impl TokenEntry {
     /// Whether the token's last use is reserved by a request that has not finished.
     pub(crate) fn is_used_up(&self) -> bool {
-        self.expires_ms == USED_UP_MS
+        self.expires_ms == USED_UP_EXPIRES_MS
     }
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn reserve(
 
     // Index the token for the sweep at the end of the grace period, but store it as expired.
     let mut entry = TokenEntry::clone(&cached_token.entry);
-    entry.expires_ms = now_ms.saturating_add(GRACE_MS);
+    entry.expires_ms = now_ms.saturating_add(USED_UP_GRACE_MS);
     let old_expiry_path = expiry_index_path(&cached_token.entry, &cached_token.id);
     let expiry_path = expiry_index_path(&entry, &cached_token.id);
     batch.deletes(
@@ -84,7 +84,7 @@ pub(crate) fn reserve(
         batch.put(expiry_path, Vec::new(), Layer::Barrier);
     }
 
-    entry.expires_ms = USED_UP_MS;
+    entry.expires_ms = USED_UP_EXPIRES_MS;
     let json = serde_json::to_vec(&entry);
     let json =
         json.map_err(|_| ApiError::Internal("failed to encode a token entry as JSON".to_owned()))?;

@@ -54,7 +54,7 @@ pub(super) async fn count(
                 Ok(None) | Err(StorageError::Barrier(BarrierError::Damaged)) => continue,
                 Err(error) => return Err(error),
             };
-            if entry.is_expired(now_ms) || !table.is_alive(&entry.namespace) {
+            if entry.is_expired(now_ms) || !table.exists_and_not_deleting(&entry.namespace) {
                 continue;
             }
 

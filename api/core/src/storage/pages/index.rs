@@ -31,9 +31,9 @@ pub(super) enum CatchUpOutcome {
 pub(super) struct FolderIndex {
     watch: Box<dyn KeyWatch>,
     /// Changes that the watch has reported and that are not applied yet, oldest first.
-    changes: VecDeque<KeyChange>,
+    pending_changes: VecDeque<KeyChange>,
     /// Subfolders in which a key was deleted, and which may therefore no longer exist.
-    maybe_empty: BTreeSet<String>,
+    maybe_empty_subfolders: BTreeSet<String>,
     /// The listed names or labels, each with the number of records that have it. Two records have the same label, for example, after a rename that the index has seen only for one of them.
     sorted: BTreeMap<Arc<str>, u32>,
     /// `None` if pages list names instead of labels.
@@ -67,8 +67,8 @@ impl FolderIndex {
 
         let mut index = Self {
             watch,
-            changes: VecDeque::new(),
-            maybe_empty: BTreeSet::new(),
+            pending_changes: VecDeque::new(),
+            maybe_empty_subfolders: BTreeSet::new(),
             sorted: BTreeMap::new(),
             labels: None,
             bytes: 0,
@@ -97,29 +97,29 @@ impl FolderIndex {
         let Some(changes) = self.watch.changes()? else {
             return Ok(CatchUpOutcome::WatchLost);
         };
-        self.changes = changes.into();
+        self.pending_changes = changes.into();
         self.apply_changes(storage, folder).await?;
 
-        while let Some(name) = self.maybe_empty.first().cloned() {
+        while let Some(name) = self.maybe_empty_subfolders.first().cloned() {
             let path = [folder, &name].join("/");
             let keys = storage.stored_keys(path.trim_matches('/'), 1).await?;
-            self.maybe_empty.remove(&name);
-            self.set(name + "/", !keys.is_empty());
+            self.maybe_empty_subfolders.remove(&name);
+            self.record_change(name + "/", !keys.is_empty());
         }
         Ok(CatchUpOutcome::UpToDate)
     }
 
     async fn apply_changes(&mut self, storage: &Storage, folder: &str) -> Result<(), StorageError> {
-        while let Some((key, exists)) = self.changes.front() {
+        while let Some((key, exists)) = self.pending_changes.front() {
             let child = storage.barrier.child(folder, key)?;
             let exists = *exists;
-            self.changes.pop_front();
+            self.pending_changes.pop_front();
             if !child.is_folder {
-                self.set(child.name, exists);
+                self.record_change(child.name, exists);
             } else if exists {
-                self.set(child.name + "/", true);
+                self.record_change(child.name + "/", true);
             } else {
-                self.maybe_empty.insert(child.name);
+                self.maybe_empty_subfolders.insert(child.name);
             }
             consume_budget().await;
         }
@@ -127,7 +127,7 @@ impl FolderIndex {
     }
 
     /// Records that `name` was written or deleted.
-    fn set(&mut self, name: String, exists: bool) {
+    fn record_change(&mut self, name: String, exists: bool) {
         let Some(labels) = &mut self.labels else {
             if !exists {
                 self.remove_sorted(&name);

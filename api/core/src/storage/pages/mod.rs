@@ -8,7 +8,7 @@
 //! - A folder that is too large for an index is scanned for each page.
 
 mod index;
-mod slots;
+mod index_cache;
 
 use std::collections::BTreeSet;
 
@@ -16,10 +16,10 @@ use futures_util::future::BoxFuture;
 use strongroom_kit::Page;
 use tokio::time::Instant;
 
-pub(super) use self::slots::FolderIndexCache;
+pub(super) use self::index_cache::FolderIndexCache;
 use self::{
     index::{CatchUpOutcome, FolderIndex},
-    slots::{FolderIndexKey, FolderIndexSlot},
+    index_cache::{FolderIndexKey, FolderIndexSlot},
 };
 use super::{MAX_LISTED, Storage, StorageError};
 
@@ -58,16 +58,17 @@ impl Storage {
         &self,
         folder: &str,
         page: &Page,
-        label: &ReadLabel<'_, E>,
+        read_label: &ReadLabel<'_, E>,
     ) -> Result<Vec<String>, E> {
         if !page.is_unbounded()
-            && let Some(labels) = Box::pin(self.page_from_index(folder, page, Some(label))).await?
+            && let Some(labels) =
+                Box::pin(self.page_from_index(folder, page, Some(read_label))).await?
         {
             return Ok(labels);
         }
         let mut labels = Vec::new();
         for name in self.list(folder).await? {
-            labels.extend(label(name).await?);
+            labels.extend(read_label(name).await?);
         }
         Ok(page.select_unsorted(labels))
     }
@@ -77,14 +78,14 @@ impl Storage {
         &self,
         folder: &str,
         page: &Page,
-        label: Option<&ReadLabel<'_, E>>,
+        read_label: Option<&ReadLabel<'_, E>>,
     ) -> Result<Option<Vec<String>>, E> {
-        let slots = &self.caches.pages;
+        let cache = &self.caches.pages;
         let key = FolderIndexKey {
             folder: folder.to_owned(),
-            has_labels: label.is_some(),
+            has_labels: read_label.is_some(),
         };
-        let shared_slot = slots.get_or_create(&key);
+        let shared_slot = cache.get_or_create(&key);
         let mut slot = shared_slot.lock().await;
 
         if let FolderIndexSlot::Indexed(index) = &mut *slot
@@ -93,33 +94,33 @@ impl Storage {
             *slot = FolderIndexSlot::Empty;
         }
         if slot.needs_index() {
-            *slot = match FolderIndex::build(self, folder, label.is_some()).await {
+            *slot = match FolderIndex::build(self, folder, read_label.is_some()).await {
                 Ok(index) => FolderIndexSlot::Indexed(Box::new(index)),
                 Err(StorageError::TooManyNames) => FolderIndexSlot::TooLarge(Instant::now()),
                 Err(error) => return Err(error.into()),
             };
         }
         let FolderIndexSlot::Indexed(index) = &mut *slot else {
-            slots.retain_slot(&key, &shared_slot, 0, true);
+            cache.retain_slot(&key, &shared_slot, 0, true);
             return Ok(None);
         };
 
         let should_retain = index.len() > SMALL_FOLDER_NAMES || !page.after.is_empty();
-        if let Some(label) = label {
+        if let Some(read_label) = read_label {
             // Retain the index before reading labels, so that the next request continues if this one times out.
             if should_retain {
-                slots.retain_slot(&key, &shared_slot, index.bytes(), true);
+                cache.retain_slot(&key, &shared_slot, index.bytes(), true);
             }
-            index.read_labels(label).await?;
+            index.read_labels(read_label).await?;
         }
 
         let names = index.page(page);
         let bytes = index.bytes();
-        if bytes > slots::MAX_BYTES {
+        if bytes > index_cache::MAX_BYTES {
             *slot = FolderIndexSlot::TooLarge(Instant::now());
-            slots.retain_slot(&key, &shared_slot, 0, true);
+            cache.retain_slot(&key, &shared_slot, 0, true);
         } else if should_retain {
-            slots.retain_slot(&key, &shared_slot, bytes, page.is_full(names.len()));
+            cache.retain_slot(&key, &shared_slot, bytes, page.is_full(names.len()));
         }
         Ok(Some(names))
     }

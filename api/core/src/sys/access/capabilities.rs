@@ -179,12 +179,14 @@ async fn policies_of_token(
 ) -> Result<Arc<EffectivePolicies>, Failure> {
     let core = cx.engine.core()?;
     let caller_namespace = &cx.engine.caller()?.cached_token.entry.namespace;
-    let holder = core
+    let authenticated = core
         .authenticate_token(token.reveal(), cx.request.now_ms)
         .await?
-        .filter(|holder| caller_namespace.contains(&holder.cached_token.entry.namespace))
+        .filter(|authenticated| {
+            caller_namespace.contains(&authenticated.cached_token.entry.namespace)
+        })
         .ok_or_else(|| Failure::bad_request_multierror("invalid token"))?;
-    Ok(holder.effective_policies)
+    Ok(authenticated.effective_policies)
 }
 
 async fn capabilities_of_accessor(
@@ -223,7 +225,7 @@ async fn explain(
 
     let mounts = cx.engine.mounts().await?;
     if !request.policies.is_empty() {
-        let acl = compile_trial_acl(&request.policies)?;
+        let acl = compile_acl_from_documents(&request.policies)?;
         let explain = |path: &String| {
             let request = to_request_path(path, operation);
             let equivalents_of = |operation| vault_equivalents(cx, &mounts, &request, operation);
@@ -262,7 +264,7 @@ fn to_request_path(path: &str, operation: Operation) -> String {
 }
 
 /// Compiles the ACL that a token with these policy documents would have.
-fn compile_trial_acl(documents: &StringMap) -> Result<Acl, Failure> {
+fn compile_acl_from_documents(documents: &StringMap) -> Result<Acl, Failure> {
     let parse = |(name, text): (&String, &String)| match AclPolicy::parse(name, text) {
         Ok(policy) => Ok(Arc::new(policy)),
         Err(error) => Err(Failure::BadRequest(format!(

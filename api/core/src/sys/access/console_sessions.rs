@@ -55,7 +55,7 @@ struct ConsoleSessionRecord {
 /// The sessions whose IDs begin with the same two base64 characters, oldest first. They are stored as one value.
 struct ConsoleSessionBucket {
     path: String,
-    expected_version: Precondition,
+    precondition: Precondition,
     sessions: Vec<ConsoleSessionRecord>,
 }
 
@@ -70,7 +70,7 @@ impl ConsoleSessionBucket {
 
         let path = format!("{FOLDER}/{name}");
         let storage = cx.engine.core()?.storage();
-        let (expected_version, mut sessions) = match storage.get(&path, Layer::Barrier).await? {
+        let (precondition, mut sessions) = match storage.get(&path, Layer::Barrier).await? {
             Some(stored) => (
                 Precondition::ModIndex(stored.mod_index),
                 record::decode::<Vec<ConsoleSessionRecord>>(&stored.value)
@@ -81,7 +81,7 @@ impl ConsoleSessionBucket {
         sessions.retain(|session| session.expires_ms > cx.request.now_ms);
         Ok(Self {
             path,
-            expected_version,
+            precondition,
             sessions,
         })
     }
@@ -93,7 +93,7 @@ impl ConsoleSessionBucket {
     /// Commits with the request, unless another request has changed the bucket meanwhile.
     fn save(self, cx: SysContext<'_>) -> Result<(), Failure> {
         let mut batch = Batch::default();
-        batch.check(&self.path, self.expected_version);
+        batch.check(&self.path, self.precondition);
         if self.sessions.is_empty() {
             batch.delete(self.path);
         } else {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Data, Endpoint, Failure, Transaction, lockout, read, write};
 
 use crate::{
-    state::mount_rows::{MountRows, to_batch},
+    state::mount_storage::{MountStorage, to_batch},
     sys::{Sys, SysContext},
 };
 
@@ -68,8 +68,8 @@ async fn list_locked_users(
         if !mount.is_auth() || mount.tainted || !is_selected(&mount.accessor) {
             continue;
         }
-        let rows = MountRows::new(core.storage(), mount);
-        let store = Transaction::new(&rows);
+        let mount_storage = MountStorage::new(core.storage(), mount);
+        let store = Transaction::new(&mount_storage);
         let users =
             lockout::locked_users(&store, mount.to_engine_view().lockout, cx.request.now_ms)
                 .await?;
@@ -111,10 +111,10 @@ async fn unlock_user(cx: SysContext<'_>, params: UnlockUserPath) -> Result<(), F
     let Some(mount) = mounts.find_by_accessor(&params.mount_accessor) else {
         return Ok(());
     };
-    let rows = MountRows::new(core.storage(), mount);
-    let store = Transaction::new(&rows);
+    let mount_storage = MountStorage::new(core.storage(), mount);
+    let store = Transaction::new(&mount_storage);
     lockout::unlock(&store, &params.alias_identifier);
     cx.engine
-        .commit_with_response(to_batch(&rows, store.finish()));
+        .commit_with_response(to_batch(&mount_storage, store.finish()));
     Ok(())
 }

@@ -11,7 +11,7 @@ use strongroom_kit::{
 
 use crate::{
     state::{
-        mount_rows::{MountRows, to_batch},
+        mount_storage::{MountStorage, to_batch},
         mounts::{Mount, MountTable},
         token::{self, GrantedLogin},
     },
@@ -80,24 +80,24 @@ pub(crate) async fn collect_mfa_constraints(
     (storage, mounts): (&Storage, &MountTable),
     mount: &Mount,
     store: &Transaction<'_>,
-    entity_state: &identity::ResolvedIdentity,
+    resolved_identity: &identity::ResolvedIdentity,
     batch: &mut Batch,
 ) -> Result<MfaConstraints, Failure> {
     let mut constraints =
-        identity::required_mfa(store, entity_state, &mount.accessor, &mount.kind).await?;
-    for ancestor_store in mounts.identity_stores_above(&mount.namespace) {
-        let rows = MountRows::new(storage, ancestor_store).for_write();
-        let store = Transaction::new(&rows);
+        identity::required_mfa(store, resolved_identity, &mount.accessor, &mount.kind).await?;
+    for ancestor_mount in mounts.identity_stores_above(&mount.namespace) {
+        let mount_storage = MountStorage::new(storage, ancestor_mount).for_write();
+        let store = Transaction::new(&mount_storage);
         for (mut name, methods) in
-            identity::required_mfa(&store, entity_state, &mount.accessor, &mount.kind).await?
+            identity::required_mfa(&store, resolved_identity, &mount.accessor, &mount.kind).await?
         {
             // A namespace must not replace an enforcement of its parent by one of the same name.
             if constraints.contains_key(&name) {
-                name = format!("/{}{name}", ancestor_store.namespace.path());
+                name = format!("/{}{name}", ancestor_mount.namespace.path());
             }
             constraints.insert(name, methods);
         }
-        batch.append(to_batch(&rows, store.finish()));
+        batch.append(to_batch(&mount_storage, store.finish()));
     }
     Ok(constraints)
 }
@@ -125,12 +125,12 @@ async fn validate_mfa(
     let storage = core.storage();
     let now = cx.now();
     let mounts = core.mounts().current(storage).await?;
-    let identities = mounts.in_namespace(&cx.engine.namespace).get("identity/");
-    let identities = identities.ok_or(Failure::Internal(
+    let identity_mount = mounts.in_namespace(&cx.engine.namespace).get("identity/");
+    let identity_mount = identity_mount.ok_or(Failure::Internal(
         "the identity mount is missing".to_owned(),
     ))?;
-    let rows = MountRows::new(storage, identities);
-    let store = Transaction::new(&rows);
+    let mount_storage = MountStorage::new(storage, identity_mount);
+    let store = Transaction::new(&mount_storage);
 
     let invalid = || Failure::bad_request("invalid request ID");
     let pending = identity::find_pending_login(&store, &params.mfa_request_id, now).await?;
@@ -141,9 +141,9 @@ async fn validate_mfa(
         .map(|(mount, _)| mount)
         .filter(|mount| mount.accessor == login.accessor && !mount.tainted)
         .ok_or_else(invalid)?;
-    let entity_state = identity::effective_policies(&store, &login.entity_id).await?;
-    let entity_state = entity_state
-        .filter(|entity_state| !entity_state.entity.disabled)
+    let resolved_identity = identity::effective_policies(&store, &login.entity_id).await?;
+    let resolved_identity = resolved_identity
+        .filter(|resolved_identity| !resolved_identity.entity.disabled)
         .ok_or_else(invalid)?;
 
     let mut batch = Batch::default();
@@ -151,7 +151,7 @@ async fn validate_mfa(
         (storage, &mounts),
         auth_mount,
         &store,
-        &entity_state,
+        &resolved_identity,
         &mut batch,
     )
     .await?;
@@ -162,33 +162,33 @@ async fn validate_mfa(
         ));
     }
 
-    let verdict = identity::validate_mfa(
+    let outcome = identity::validate_mfa(
         &store,
         &constraints,
-        &entity_state.entity.id,
+        &resolved_identity.entity.id,
         &params.mfa_payload,
         now,
     )
     .await?;
-    if let MfaOutcome::Wrong(reason) = verdict {
-        let batch = core.login_batch(&rows, store.finish()).await?;
+    if let MfaOutcome::Wrong(reason) = outcome {
+        let batch = core.login_batch(&mount_storage, store.finish()).await?;
         cx.engine.commit_with_response(batch);
         return Ok(Err(Failure::DeniedBecause(reason)));
     }
 
     store.remove::<PendingMfaLogin>(&pending_key);
-    batch.append(core.login_batch(&rows, store.finish()).await?);
+    batch.append(core.login_batch(&mount_storage, store.finish()).await?);
     mounts.require_unchanged(&mut batch);
     let token_params = GrantedLogin {
         grant: &login.grant,
         mount: auth_mount,
         path: &login.path,
-        entity_id: entity_state.entity.id,
+        entity_id: resolved_identity.entity.id,
         now_ms: cx.request.now_ms,
     };
     let issued = token::issue_for_login(storage, token_params, &mut batch)?;
 
-    let mut policies = entity_state.policies;
+    let mut policies = resolved_identity.policies;
     policies.retain(|name| name != token::ROOT_POLICY);
     let response = Response {
         auth: Some(token::encode_auth(&issued.entry, &issued.token, &policies)?),

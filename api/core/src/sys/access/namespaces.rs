@@ -87,14 +87,14 @@ struct NamespaceResponse {
 }
 
 impl NamespaceResponse {
-    fn from_system_mount(system: &Mount) -> Self {
+    fn from_system_mount(system_mount: &Mount) -> Self {
         Self {
-            custom_metadata: system.state.custom_metadata.clone(),
-            id: system.namespace.id().to_owned(),
-            locked: system.state.lock.is_some(),
-            path: system.namespace.path().to_owned(),
-            tainted: system.state.tainted,
-            uuid: system.uuid.clone(),
+            custom_metadata: system_mount.state.custom_metadata.clone(),
+            id: system_mount.namespace.id().to_owned(),
+            locked: system_mount.state.lock.is_some(),
+            path: system_mount.namespace.path().to_owned(),
+            tainted: system_mount.state.tainted,
+            uuid: system_mount.uuid.clone(),
         }
     }
 }
@@ -113,10 +113,10 @@ async fn list_namespaces(
 ) -> Result<Data<ListNamespacesResponse>, Failure> {
     let table = cx.engine.mounts().await?;
     let parent = &cx.engine.namespace;
-    let to_entry = |system: &Arc<Mount>| {
+    let to_entry = |system_mount: &Arc<Mount>| {
         (
-            parent.local_path(system.namespace.path()).to_owned(),
-            NamespaceResponse::from_system_mount(system),
+            parent.local_path(system_mount.namespace.path()).to_owned(),
+            NamespaceResponse::from_system_mount(system_mount),
         )
     };
     let key_info: BTreeMap<_, _> = table.child_namespaces(parent).map(to_entry).collect();
@@ -128,10 +128,10 @@ async fn list_visible_namespaces(cx: SysContext<'_>, (): ()) -> Result<Data<KeyL
     let table = cx.engine.mounts().await?;
     let parent = &cx.engine.namespace;
     let effective_policies = &cx.engine.caller()?.effective_policies;
-    let alive = table
+    let not_deleting = table
         .child_namespaces(parent)
-        .filter(|system| !system.state.tainted);
-    let paths = alive.map(|system| system.namespace.path());
+        .filter(|system_mount| !system_mount.state.tainted);
+    let paths = not_deleting.map(|system_mount| system_mount.namespace.path());
     let visible_paths = paths.filter(|path| effective_policies.can_see_mount(path));
     KeyList::or_not_found(
         visible_paths
@@ -160,7 +160,7 @@ fn child_system_mount(
     Ok(table
         .namespaces
         .get(&path)
-        .map(|system| Mount::clone(system)))
+        .map(|system_mount| Mount::clone(system_mount)))
 }
 
 async fn read_namespace(
@@ -177,17 +177,17 @@ async fn read_namespace(
 fn save_namespace(
     cx: SysContext<'_>,
     table: &MountTable,
-    system: &Mount,
+    system_mount: &Mount,
     other_mounts: &[Mount],
 ) -> Result<Data<NamespaceResponse>, Failure> {
-    let existing = table.system_mount(&system.namespace);
+    let existing = table.system_mount(&system_mount.namespace);
     if existing.is_some_and(|existing| existing.state.tainted) {
         return Err(Failure::bad_request(
             "the namespace is being deleted; wait until the deletion has finished",
         ));
     }
 
-    let metadata = system.state.custom_metadata.iter();
+    let metadata = system_mount.state.custom_metadata.iter();
     let metadata_bytes: usize = metadata.map(|(name, value)| name.len() + value.len()).sum();
     if metadata_bytes > MAX_METADATA_BYTES {
         return Err(Failure::BadRequest(format!(
@@ -195,11 +195,11 @@ fn save_namespace(
         )));
     }
 
-    let written: Vec<_> = other_mounts.iter().chain([system]).collect();
+    let written: Vec<_> = other_mounts.iter().chain([system_mount]).collect();
     let mut batch = Batch::default();
-    table.rewrite(&written, &[], &mut batch)?;
+    table.write_changes(&written, &[], &mut batch)?;
     cx.engine.commit_with_response(batch);
-    Ok(Data(NamespaceResponse::from_system_mount(system)))
+    Ok(Data(NamespaceResponse::from_system_mount(system_mount)))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -216,15 +216,15 @@ async fn write_namespace(
     params: WriteNamespaceRequest,
 ) -> Result<Data<NamespaceResponse>, Failure> {
     let table = cx.engine.mounts().await?;
-    let (mut system, other_mounts) = match child_system_mount(cx, &table, &params.path)? {
-        Some(system) => (system, Vec::new()),
+    let (mut system_mount, other_mounts) = match child_system_mount(cx, &table, &params.path)? {
+        Some(system_mount) => (system_mount, Vec::new()),
         None => {
-            let [system, other_mounts @ ..] = initial_mounts(cx, &table, &params.path)?;
-            (system, other_mounts.into())
+            let [system_mount, other_mounts @ ..] = initial_mounts(cx, &table, &params.path)?;
+            (system_mount, other_mounts.into())
         }
     };
-    system.state.custom_metadata = params.custom_metadata;
-    save_namespace(cx, &table, &system, &other_mounts)
+    system_mount.state.custom_metadata = params.custom_metadata;
+    save_namespace(cx, &table, &system_mount, &other_mounts)
 }
 
 /// Validates `name` and returns the child of `parent` with that name.
@@ -324,24 +324,28 @@ async fn delete_namespace(
     NamespacePath { path }: NamespacePath,
 ) -> Result<Response, Failure> {
     let table = cx.engine.mounts().await?;
-    let Some(mut system) = child_system_mount(cx, &table, &path)? else {
+    let Some(mut system_mount) = child_system_mount(cx, &table, &path)? else {
         return warning("requested namespace does not exist");
     };
-    if table.child_namespaces(&system.namespace).next().is_some() {
+    if table
+        .child_namespaces(&system_mount.namespace)
+        .next()
+        .is_some()
+    {
         return Err(Failure::bad_request(
             "unable to delete namespace containing child namespaces",
         ));
     }
-    if !system.state.tainted {
-        system.state.tainted = true;
-        save_namespace(cx, &table, &system, &[])?;
+    if !system_mount.state.tainted {
+        system_mount.state.tainted = true;
+        save_namespace(cx, &table, &system_mount, &[])?;
         cx.engine.mark_policies_changed();
     }
     Response::from_data(&serde_json::json!({ "status": "in-progress" }))
 }
 
 /// The `sys/` mount of the namespace to lock or unlock. Only the request path names it, because a field would bypass the policies.
-fn lock_target(cx: SysContext<'_>, table: &MountTable) -> Result<Mount, Failure> {
+fn system_mount_to_lock(cx: SysContext<'_>, table: &MountTable) -> Result<Mount, Failure> {
     let descendant = cx.request.path.splitn(4, '/').nth(3);
     let descendant = descendant.map_or_else(String::new, |descendant| [descendant, "/"].concat());
     let path = cx.engine.namespace.full_path(&descendant);
@@ -385,18 +389,18 @@ fn can_override_lock(cx: SysContext<'_>, table: &MountTable) -> Result<bool, Fai
 
 async fn lock_namespace(cx: SysContext<'_>, (): ()) -> Result<Data<NamespaceUnlockKey>, Failure> {
     let table = cx.engine.mounts().await?;
-    let mut system = lock_target(cx, &table)?;
-    if system.state.lock.is_some() && !can_override_lock(cx, &table)? {
+    let mut system_mount = system_mount_to_lock(cx, &table)?;
+    if system_mount.state.lock.is_some() && !can_override_lock(cx, &table)? {
         return Err(Failure::BadRequest(format!(
             "cannot lock namespace {:?}: is already locked",
-            system.namespace.path()
+            system_mount.namespace.path()
         )));
     }
     let key = NamespaceUnlockKey {
         unlock_key: random::base62(UNLOCK_KEY_LEN)?.into(),
     };
-    system.state.lock = Some(key.digest());
-    save_namespace(cx, &table, &system, &[])?;
+    system_mount.state.lock = Some(key.digest());
+    save_namespace(cx, &table, &system_mount, &[])?;
     Ok(Data(key))
 }
 
@@ -405,11 +409,11 @@ async fn unlock_namespace(
     key: NamespaceUnlockKey,
 ) -> Result<Response, Failure> {
     let table = cx.engine.mounts().await?;
-    let mut system = lock_target(cx, &table)?;
-    let Some(digest) = system.state.lock.take() else {
+    let mut system_mount = system_mount_to_lock(cx, &table)?;
+    let Some(digest) = system_mount.state.lock.take() else {
         return Err(Failure::BadRequest(format!(
             "namespace {:?} is not locked",
-            system.namespace.path()
+            system_mount.namespace.path()
         )));
     };
 
@@ -420,7 +424,7 @@ async fn unlock_namespace(
         return Err(Failure::bad_request("incorrect unlock key"));
     }
 
-    save_namespace(cx, &table, &system, &[])?;
+    save_namespace(cx, &table, &system_mount, &[])?;
     if by_sudo {
         return warning("Namespace unlocked using sudo capabilities");
     }

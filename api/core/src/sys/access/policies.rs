@@ -13,7 +13,7 @@ use crate::{
         password_policy::PasswordPolicy,
         policy::{StoredPolicy, clean_name},
     },
-    sys::level,
+    sys::vault_settings,
 };
 
 /// Paths are relative to `sys/`.
@@ -211,9 +211,9 @@ async fn list_policies(
     let page = cx.page()?;
     let mut names = policy_names(cx.store, &folder, &page).await?;
     // Version 0.2.0 converted a few letters to lower case differently, and names in that form remain in storage.
-    let legacy = name.trim_end_matches('/').legacy_case();
-    if legacy != folder {
-        names.extend(policy_names(cx.store, &legacy, &page).await?);
+    let legacy_case_folder = name.trim_end_matches('/').legacy_case();
+    if legacy_case_folder != folder {
+        names.extend(policy_names(cx.store, &legacy_case_folder, &page).await?);
         names = page.select_unsorted(names);
     }
     KeyList::or_not_found(names)
@@ -294,9 +294,9 @@ async fn write_password_policy(
             )));
         }
     };
-    if !entropy_source.is_empty() && !level::can_store_vault_settings(cx) {
+    if !entropy_source.is_empty() && !vault_settings::can_store_vault_settings(cx) {
         entropy_source.clear();
-        response = level::warn_of_dropped(response, &["entropy_source"]);
+        response = vault_settings::warn_of_dropped(response, &["entropy_source"]);
     }
 
     cx.store.put(

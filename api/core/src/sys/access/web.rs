@@ -42,12 +42,12 @@ pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
     ]
 }
 
-async fn load_web_config(cx: Cx<'_, impl Sync>) -> Result<WebSettings, Failure> {
+async fn load_web_settings(cx: Cx<'_, impl Sync>) -> Result<WebSettings, Failure> {
     Ok(cx.store.get("").await?.unwrap_or_default())
 }
 
 async fn read_cors(cx: Cx<'_, impl Sync>, (): ()) -> Result<TopLevelData<CorsConfig>, Failure> {
-    Ok(TopLevelData(load_web_config(cx).await?.cors))
+    Ok(TopLevelData(load_web_settings(cx).await?.cors))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -85,7 +85,7 @@ impl WriteCorsConfigRequest {
 async fn enable_cors(cx: Cx<'_, impl Sync>, params: WriteCorsConfigRequest) -> Result<(), Failure> {
     params.validate().map_err(Failure::bad_request_multierror)?;
 
-    let mut web = load_web_config(cx).await?;
+    let mut web = load_web_settings(cx).await?;
     let allowed = ALWAYS_ALLOWED.into_iter().map(str::to_owned);
     web.cors = CorsConfig {
         enabled: true,
@@ -101,7 +101,7 @@ fn is_header_name(name: &str) -> bool {
 }
 
 async fn disable_cors(cx: Cx<'_, impl Sync>, (): ()) -> Result<(), Failure> {
-    let mut web = load_web_config(cx).await?;
+    let mut web = load_web_settings(cx).await?;
     web.cors = CorsConfig::default();
     cx.store.put("", &web)
 }
@@ -122,7 +122,7 @@ fn canonical_header_name(name: &str) -> String {
 }
 
 async fn list_headers(cx: Cx<'_, impl Sync>, (): ()) -> Result<Data<KeyList>, Failure> {
-    let web = load_web_config(cx).await?;
+    let web = load_web_settings(cx).await?;
     KeyList::or_not_found(
         web.headers
             .keys()
@@ -156,7 +156,7 @@ async fn read_header(
     cx: Cx<'_, impl Sync>,
     params: UiHeaderRequest,
 ) -> Result<Data<UiHeaderResponse>, Failure> {
-    let mut web = load_web_config(cx).await?;
+    let mut web = load_web_settings(cx).await?;
     let values = web.headers.remove(&params.header.to_ascii_lowercase());
     let values = values.ok_or(Failure::NotFound)?;
     Ok(Data(if params.multivalue {
@@ -185,7 +185,7 @@ async fn write_header(cx: Cx<'_, impl Sync>, params: UiHeaderRequest) -> Result<
         ));
     }
 
-    let mut web = load_web_config(cx).await?;
+    let mut web = load_web_settings(cx).await?;
     web.headers.insert(name.clone(), params.values);
     if web.headers.len() > MAX_HEADERS {
         return Err(Failure::BadRequest(format!(
@@ -206,7 +206,7 @@ async fn write_header(cx: Cx<'_, impl Sync>, params: UiHeaderRequest) -> Result<
 }
 
 async fn delete_header(cx: Cx<'_, impl Sync>, params: UiHeaderRequest) -> Result<(), Failure> {
-    let mut web = load_web_config(cx).await?;
+    let mut web = load_web_settings(cx).await?;
     if web
         .headers
         .remove(&params.header.to_ascii_lowercase())

@@ -13,8 +13,8 @@ use zeroize::Zeroizing;
 use crate::{
     ports::Precondition,
     state::{
+        response_wrapping::{self, ResponseOrigin},
         token::{self, AuthenticatedCaller},
-        wrapped::{self, ResponseOrigin},
     },
     storage::Batch,
     sys::{Sys, SysContext},
@@ -78,10 +78,11 @@ async fn resolve_wrapping_token(
         "" => own_token,
         token => token,
     };
-    let holder = cx.engine.caller_for_token(token, cx.request.now_ms).await?;
-    let is_wrapping =
-        |holder: &AuthenticatedCaller| wrapped::is_wrapping_token(&holder.cached_token.entry);
-    holder
+    let wrapping_token = cx.engine.caller_for_token(token, cx.request.now_ms).await?;
+    let is_wrapping = |wrapping_token: &AuthenticatedCaller| {
+        response_wrapping::is_wrapping_token(&wrapping_token.cached_token.entry)
+    };
+    wrapping_token
         .filter(is_wrapping)
         .ok_or_else(invalid_wrapping_token)
 }
@@ -89,7 +90,7 @@ async fn resolve_wrapping_token(
 /// Returns the response in the token's cubbyhole. The request's command deletes it and revokes the token.
 async fn take_wrapped_response(
     cx: SysContext<'_>,
-    holder: &AuthenticatedCaller,
+    wrapping_token: &AuthenticatedCaller,
 ) -> Result<ZeroizingVec, Failure> {
     let core = cx.engine.core()?;
     let storage = core.storage();
@@ -99,8 +100,8 @@ async fn take_wrapped_response(
         .get("cubbyhole/")
         .ok_or_else(invalid_wrapping_token)?;
 
-    let cached_token = &holder.cached_token;
-    let path = wrapped::response_path(storage, cubbyhole, &cached_token.entry);
+    let cached_token = &wrapping_token.cached_token;
+    let path = response_wrapping::response_path(storage, cubbyhole, &cached_token.entry);
     let origin =
         ResponseOrigin::for_wrapped_response(storage, &mounts, &cached_token.entry, &path).await?;
     let key = storage.stored_key(&path)?;
@@ -144,18 +145,18 @@ async fn unwrap(cx: SysContext<'_>, params: WrappingTokenRequest) -> Result<Resp
     if !params.token.reveal().is_empty() && !is_allowed {
         return Err(Failure::permission_denied());
     }
-    let holder = resolve_wrapping_token(cx, &params).await?;
+    let wrapping_token = resolve_wrapping_token(cx, &params).await?;
     Ok(Response {
-        data: Some(take_wrapped_response(cx, &holder).await?),
+        data: Some(take_wrapped_response(cx, &wrapping_token).await?),
         envelope: Envelope::None,
         ..Response::default()
     })
 }
 
 async fn rewrap(cx: SysContext<'_>, params: WrappingTokenRequest) -> Result<Response, Failure> {
-    let holder = resolve_wrapping_token(cx, &params).await?;
-    let entry = &holder.cached_token.entry;
-    let response_body = take_wrapped_response(cx, &holder).await?;
+    let wrapping_token = resolve_wrapping_token(cx, &params).await?;
+    let entry = &wrapping_token.cached_token.entry;
+    let response_body = take_wrapped_response(cx, &wrapping_token).await?;
     cx.engine
         .set_rewrapped(response_body, entry.path.clone(), entry.creation_ttl);
     Ok(Response::default())
@@ -176,8 +177,8 @@ async fn lookup(
     cx: SysContext<'_>,
     params: WrappingTokenRequest,
 ) -> Result<Data<WrappingLookupResponse>, Failure> {
-    let holder = resolve_wrapping_token(cx, &params).await?;
-    let entry = &holder.cached_token.entry;
+    let wrapping_token = resolve_wrapping_token(cx, &params).await?;
+    let entry = &wrapping_token.cached_token.entry;
     Ok(Data(WrappingLookupResponse {
         creation_path: cx.engine.original_namespace.display_path(&entry.path),
         creation_time: token::format_timestamp(entry.issued_ms),

@@ -119,13 +119,13 @@ fn require_root_token(sys: &Sys) -> Result<&str, Failure> {
 }
 
 /// Fails unless the caller has a root token and no import has been activated.
-async fn require_root_and_open_import(sys: &Sys) -> Result<(), Failure> {
+async fn require_root_and_not_activated(sys: &Sys) -> Result<(), Failure> {
     require_root_token(sys)?;
     sys.mounts().await?.import.1.require_not_activated()
 }
 
 /// Commits immediately instead of with the response, because retries are recognized by the import state, not by the request ID.
-async fn commit(sys: &Sys, batch: Batch) -> Result<(), Failure> {
+async fn commit_now(sys: &Sys, batch: Batch) -> Result<(), Failure> {
     let storage = sys.core()?.storage();
     let id = sys.request_id.derive_unique();
     storage.commit_maintenance(batch, &id, sys.deadline).await?;
@@ -164,7 +164,7 @@ async fn begin_import(
     params: BeginImportRequest,
 ) -> Result<Data<ImportStatusResponse>, Failure> {
     let sys = cx.engine;
-    require_root_and_open_import(sys).await?;
+    require_root_and_not_activated(sys).await?;
     if params.version != VERSION {
         return Err(Failure::BadRequest(format!(
             "the importing command must have the server's version, {VERSION}"
@@ -206,7 +206,7 @@ async fn begin_import(
     };
     let status = ImportStatusResponse::new(&new_import, &table);
     let batch = import::begin::begin(sys.core()?.storage(), &table, new_import).await?;
-    commit(sys, batch).await?;
+    commit_now(sys, batch).await?;
     tracing::info!(
         id = status.id.as_str(),
         "an import has started; the cluster serves no clients until it is finished"
@@ -227,7 +227,7 @@ async fn load_batch(
     ImportBatchPath { id, sequence }: ImportBatchPath,
 ) -> Result<(), Failure> {
     let sys = cx.engine;
-    require_root_and_open_import(sys).await?;
+    require_root_and_not_activated(sys).await?;
     let items: Vec<ImportItem> = record::decode(cx.request.body)
         .map_err(|_| Failure::bad_request("the body is not a batch in this version's format"))?;
     let core = sys.core()?;
@@ -248,7 +248,7 @@ async fn test_audit_devices(
     (): (),
 ) -> Result<Data<ImportAuditTestResponse>, Failure> {
     let sys = cx.engine;
-    require_root_and_open_import(sys).await?;
+    require_root_and_not_activated(sys).await?;
     let storage = sys.core()?.storage();
     let table = sys.mounts().await?;
     let failures = Box::pin(import::finish::test_devices(storage, &table)).await?;
@@ -256,7 +256,9 @@ async fn test_audit_devices(
 }
 
 /// Asks all other nodes to test the import's audit devices, if it has any.
-async fn test_on_members(cx: SysContext<'_>) -> Result<PeerDeviceTestResults, Failure> {
+async fn test_audit_devices_on_members(
+    cx: SysContext<'_>,
+) -> Result<PeerDeviceTestResults, Failure> {
     let sys = cx.engine;
     let mut tests = PeerDeviceTestResults::default();
     let progress = ImportProgress::read(sys.core()?.storage()).await?;
@@ -306,7 +308,7 @@ async fn finish_import(
     FinishImportRequest { id, items }: FinishImportRequest,
 ) -> Result<Data<ImportStatusResponse>, Failure> {
     let sys = cx.engine;
-    require_root_and_open_import(sys).await?;
+    require_root_and_not_activated(sys).await?;
     let table = sys.mounts().await?;
     let mut state = ImportState::clone(&table.import.1);
     if state.phase == ImportPhase::Loaded && state.id == id && state.items == items {
@@ -314,20 +316,20 @@ async fn finish_import(
     }
 
     state.loaded_ms = cx.request.now_ms;
-    let wants_hsm = table
+    let has_seal_wrapped_mounts = table
         .mounts
         .values()
         .any(|mount| mount.seal_wrap && mount.may_change_seal_wrap());
     state
         .warnings
-        .extend(warn_if_seal_wrap_inactive(sys, wants_hsm).warnings);
+        .extend(warn_if_seal_wrap_inactive(sys, has_seal_wrapped_mounts).warnings);
 
     let storage = sys.core()?.storage();
-    let member_tests = Box::pin(test_on_members(cx)).await?;
+    let member_tests = Box::pin(test_audit_devices_on_members(cx)).await?;
     let expected = (id.as_str(), items);
     let batch =
         import::finish::finish(storage, &table, &mut state, expected, &member_tests).await?;
-    commit(sys, batch).await?;
+    commit_now(sys, batch).await?;
     tracing::info!(id = id.as_str(), items, "an import was loaded");
     let table = sys.mounts().await?;
     Ok(Data(ImportStatusResponse::new(&state, &table)))
@@ -345,7 +347,7 @@ async fn activate_import(
     ActivateImportRequest { id }: ActivateImportRequest,
 ) -> Result<Data<ImportStatusResponse>, Failure> {
     let sys = cx.engine;
-    require_root_and_open_import(sys).await?;
+    require_root_and_not_activated(sys).await?;
     let table = sys.mounts().await?;
     let mut state = ImportState::clone(&table.import.1);
     if state.phase != ImportPhase::Loaded {
@@ -384,15 +386,21 @@ async fn discard_import(cx: SysContext<'_>, (): ()) -> Result<Data<ImportStatusR
 /// Deletes as much of the import as one request can, and returns whether the cluster is now empty. `expected_version` is the version of the mount table on which the decision to discard was based; another one is a write conflict.
 async fn discard_round(cx: SysContext<'_>, expected_version: Option<u64>) -> Result<bool, Failure> {
     let sys = cx.engine;
-    let caller = require_root_token(sys)?;
+    let caller_token_id = require_root_token(sys)?;
     let table = sys.mounts().await?;
     if expected_version.is_some_and(|version| version != table.version) {
         return Err(Failure::Overtaken);
     }
     let core = sys.core()?;
     let now_ms = cx.request.now_ms;
-    let round =
-        import::discard::discard(core, &table, caller, now_ms, &sys.request_id, sys.deadline);
+    let round = import::discard::discard(
+        core,
+        &table,
+        caller_token_id,
+        now_ms,
+        &sys.request_id,
+        sys.deadline,
+    );
     let is_empty = Box::pin(round).await?;
     if is_empty && table.import.1.phase != ImportPhase::None {
         tracing::info!(id = table.import.1.id.as_str(), "an import was discarded");

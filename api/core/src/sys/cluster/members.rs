@@ -204,10 +204,10 @@ async fn update_autopilot_config(
 ) -> Result<(), Failure> {
     let sys = cx.engine;
     let storage = sys.core()?.storage();
-    let (current, expect) = AutopilotConfig::load(storage).await?;
+    let (current, precondition) = AutopilotConfig::load(storage).await?;
     let config = apply_autopilot_fields(current, cx.request.fields).map_err(Failure::BadRequest)?;
     storage
-        .commit(config.to_batch(expect), &sys.request_id, sys.deadline)
+        .commit(config.to_batch(precondition), &sys.request_id, sys.deadline)
         .await?;
     // Read the stored configuration back: this request may be a retry, and later requests may have changed it.
     let (config, _) = AutopilotConfig::load(storage).await?;
@@ -315,10 +315,13 @@ fn autopilot_state_json(state: &AutopilotState) -> Map<String, Value> {
     let healthy = !state.servers.is_empty() && state.servers.iter().all(|server| server.healthy);
     put("healthy", healthy.into());
     put("failure_tolerance", state.failure_tolerance.into());
-    let standby = state.servers.iter().filter(|s| s.healthy && is_standby(s));
+    let zone_standbys = state
+        .servers
+        .iter()
+        .filter(|s| s.healthy && is_zone_standby(s));
     put(
         "optimistic_failure_tolerance",
-        (state.failure_tolerance + standby.count()).into(),
+        (state.failure_tolerance + zone_standbys.count()).into(),
     );
     let leader = state.servers.iter().find(|server| server.leader);
     put("leader", leader.map_or("", |server| &server.name).into());
@@ -348,13 +351,13 @@ fn autopilot_state_json(state: &AutopilotState) -> Map<String, Value> {
 }
 
 /// Whether the server is a learner that is promoted when the voter of its redundancy zone fails: it has no vote now (`voter`), and is not a permanent non-voter (`non_voter`).
-fn is_standby(server: &AutopilotServer) -> bool {
+fn is_zone_standby(server: &AutopilotServer) -> bool {
     !server.voter && !server.non_voter && !server.redundancy_zone.is_empty()
 }
 
 fn autopilot_server_json(server: &AutopilotServer) -> Value {
-    let zoned = !server.redundancy_zone.is_empty();
-    let node_type = match (server.non_voter, zoned, server.voter) {
+    let has_zone = !server.redundancy_zone.is_empty();
+    let node_type = match (server.non_voter, has_zone, server.voter) {
         (true, _, _) => "read-replica",
         (false, false, _) => "voter",
         (false, true, true) => "zone-voter",
@@ -382,7 +385,7 @@ fn autopilot_server_json(server: &AutopilotServer) -> Value {
         "node_type": node_type,
         "read_replica": server.non_voter,
     });
-    if zoned && let Some(object) = server_json.as_object_mut() {
+    if has_zone && let Some(object) = server_json.as_object_mut() {
         object.insert(
             "redundancy_zone".to_owned(),
             server.redundancy_zone.clone().into(),

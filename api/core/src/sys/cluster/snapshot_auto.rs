@@ -248,11 +248,11 @@ async fn is_same_directory(left: &str, right: &str) -> bool {
 pub async fn record(
     core: &Core,
     name: &str,
-    outcome: &SnapshotScheduleStatus,
+    status: &SnapshotScheduleStatus,
     deadline: Instant,
 ) -> Result<(), StorageError> {
     let json =
-        serde_json::to_vec(outcome).map_err(|_| StorageError::Malformed("snapshot outcome"))?;
+        serde_json::to_vec(status).map_err(|_| StorageError::Malformed("snapshot outcome"))?;
     let mut batch = Batch::default();
     batch.put(format!("{STATUS_FOLDER}/{name}"), json, Layer::Barrier);
     let id = RequestId::random();
@@ -336,7 +336,7 @@ async fn write_schedule(
         )));
     }
 
-    let deletes_earlier = params.own.delete_earlier_timelines;
+    let deletes_earlier_timelines = params.own.delete_earlier_timelines;
     let (mut schedule, destination) = validate_schedule(params, cx.request.fields)?;
     let is_bucket = destination.storage_type != StorageType::Local;
     Feature::VaultSettings.require_for("storage_type", is_bucket, storage.feature_level())?;
@@ -371,7 +371,7 @@ async fn write_schedule(
     }
     let previous: SnapshotScheduleStatus = previous.unwrap_or_default();
     let mut status = status_after_write(previous.clone(), &schedule, timeline);
-    if !deletes_earlier {
+    if !deletes_earlier_timelines {
         keep_earlier_timelines(&mut status, &previous, cx.request.now_ms);
     }
 

@@ -11,7 +11,7 @@ use crate::{
     ports::RequestId,
     state::{
         core::Core,
-        mount_rows::{MountRows, to_batch},
+        mount_storage::{MountStorage, to_batch},
         token::format_timestamp,
     },
     sys::{Sys, SysContext},
@@ -47,8 +47,8 @@ pub(crate) async fn record_leader_version(
         return Ok(());
     };
 
-    let rows = MountRows::new(core.storage(), mount);
-    let store = Transaction::new(&rows);
+    let mount_storage = MountStorage::new(core.storage(), mount);
+    let store = Transaction::new(&mount_storage);
     if store.get::<LeaderVersionRecord>(VERSION).await?.is_some() {
         return Ok(());
     }
@@ -59,7 +59,7 @@ pub(crate) async fn record_leader_version(
         previous,
     };
     store.put(VERSION, &record)?;
-    let batch = to_batch(&rows, store.finish());
+    let batch = to_batch(&mount_storage, store.finish());
     let id = RequestId::random();
     core.storage().commit(batch, &id, deadline).await?;
     Ok(())

@@ -76,10 +76,10 @@ async fn reset_level(cx: SysContext<'_>, NamePath { name }: NamePath) -> Result<
 }
 
 fn apply_level(cx: SysContext<'_>, name: &str, level: Option<Level>) -> Result<(), Failure> {
-    let node = cx.engine.node.diagnostics();
+    let diagnostics = cx.engine.node.diagnostics();
     let logger = Some(name).filter(|name| !name.is_empty());
     if let Some(logger) = logger
-        && !node
+        && !diagnostics
             .log_levels()
             .iter()
             .any(|(existing, _)| *existing == logger)
@@ -88,5 +88,5 @@ fn apply_level(cx: SysContext<'_>, name: &str, level: Option<Level>) -> Result<(
             "logger \"{logger}\" not found"
         )));
     }
-    Ok(node.set_log_level(logger, level)?)
+    Ok(diagnostics.set_log_level(logger, level)?)
 }

@@ -33,7 +33,7 @@ use crate::{
         },
     },
     storage::{Batch, FolderCursor, Storage},
-    sys::{Sys, SysContext, bulk, level, seal::wrap_config::check_mode},
+    sys::{Sys, SysContext, bulk, seal::wrap_config::check_seal_wrap_mode, vault_settings},
 };
 
 /// The number of stored keys that one command deletes when a mount's data is removed.
@@ -373,11 +373,11 @@ async fn add_mount(cx: SysContext<'_>, mount: Mount) -> Result<Response, Failure
         .hmac("mount", &sys.request_id.bytes());
     mount.assign_identifiers(&digest);
 
-    let dropped = drop_unstorable(cx, &mut mount);
+    let dropped_settings = drop_settings_above_feature_level(cx, &mut mount);
     let default_mode = SealWrapConfig::load(core.storage()).await?.default_mode;
     mount.inherit_mode(default_mode);
     if let Some(mode) = mount.seal_wrap_mode {
-        check_mode(core.storage(), mode)?;
+        check_seal_wrap_mode(core.storage(), mode)?;
     }
 
     // `system` holds the server-wide lease TTLs, and `longest` is the maximum.
@@ -401,7 +401,7 @@ async fn add_mount(cx: SysContext<'_>, mount: Mount) -> Result<Response, Failure
         return Err(Failure::bad_request(WEAKER_MODE_MESSAGE));
     }
 
-    let decide = |table: &MountTable| {
+    let plan_change = |table: &MountTable| {
         check_path_in_namespace(sys, table, mount.local_path())?;
         match table.conflict(&mount.path) {
             None if table.has_accessor_collision(&mount) => Err(MountError::Refused(
@@ -422,12 +422,12 @@ async fn add_mount(cx: SysContext<'_>, mount: Mount) -> Result<Response, Failure
     };
 
     core.mounts()
-        .change(core.storage(), &sys.request_id, sys.deadline, decide)
+        .change(core.storage(), &sys.request_id, sys.deadline, plan_change)
         .await?;
     tracing::info!(kind = %mount.kind, seal_wrap = mount.seal_wrap, "enabled a mount");
-    Ok(level::warn_of_dropped(
+    Ok(vault_settings::warn_of_dropped(
         warn_if_seal_wrap_inactive(sys, mount.seal_wrap),
-        &dropped,
+        &dropped_settings,
     ))
 }
 
@@ -441,11 +441,11 @@ fn has_sudo(cx: SysContext<'_>) -> bool {
 }
 
 /// Removes the settings that the cluster's feature level cannot store yet, and returns the names of those that were set.
-fn drop_unstorable(cx: SysContext<'_>, mount: &mut Mount) -> Vec<&'static str> {
-    if level::can_store_vault_settings(cx) {
+fn drop_settings_above_feature_level(cx: SysContext<'_>, mount: &mut Mount) -> Vec<&'static str> {
+    if vault_settings::can_store_vault_settings(cx) {
         return Vec::new();
     }
-    mount_fields::remove_level_2_settings(&mut mount.config)
+    mount_fields::remove_vault_settings(&mut mount.config)
 }
 
 /// Returns a response with a warning if seal wrap was requested but the cluster has no HSM seal.
@@ -466,13 +466,13 @@ pub(super) fn check_path_in_namespace(
     table: &MountTable,
     local_path: &str,
 ) -> Result<(), MountError> {
-    if !table.is_alive(&sys.namespace) {
+    if !table.exists_and_not_deleting(&sys.namespace) {
         return Err(MountError::Refused("namespace not found".to_owned()));
     }
-    let claimed = table
+    let full_path = table
         .in_namespace(&sys.namespace)
         .checked_full_path(local_path);
-    claimed.map(drop).map_err(MountError::Refused)
+    full_path.map(drop).map_err(MountError::Refused)
 }
 
 async fn disable_secrets_engine(
@@ -539,11 +539,11 @@ async fn remove_mount(cx: SysContext<'_>, path: &str) -> Result<(), Failure> {
     let mount = Mount::clone(mount);
     let id = sys.request_id.clone();
     let clock = RevocationClock::new(sys.node.now_ms(), None);
-    let work = async move { remove_tainted(&owned_core, &mount, &id, clock).await };
+    let work = async move { remove_tainted_mount(&owned_core, &mount, &id, clock).await };
     bulk::run_to_completion(core, target, work).await
 }
 
-async fn remove_tainted(
+async fn remove_tainted_mount(
     core: &Core,
     mount: &Mount,
     request_id: &RequestId,
@@ -562,13 +562,13 @@ async fn remove_tainted(
         revoke_prefix(storage, &mount.path, request_id, clock).await?;
     }
     // The step above has queued the secrets for revocation. Only the engine can revoke them, and it needs its stored data to do so.
-    leases::revoke_mount_leases(core, mount, clock).await?;
+    leases::execute_pending_revocations(core, mount, clock).await?;
     remove_folder(storage, &mount.folder(), request_id, clock).await?;
 
     let remove_entry = |table: &MountTable| {
         let current = table.in_namespace(&mount.namespace).get(mount.local_path());
-        let same = current.filter(|current| current.uuid == mount.uuid);
-        Ok(same.map(|mount| (Mount::clone(mount), MountChange::Remove)))
+        let same_mount = current.filter(|current| current.uuid == mount.uuid);
+        Ok(same_mount.map(|mount| (Mount::clone(mount), MountChange::Remove)))
     };
     let id = request_id.derive_step(&format!("remove {}", mount.uuid));
     let mounts = core.mounts();
@@ -627,17 +627,23 @@ async fn read_tuning(
     // Vault returns this field only with the mount, not with its tuning.
     data.remove("delegated_auth_accessors");
 
-    let or_system = |own, system| if own == 0 { system } else { own };
-    let own = &mount.config;
+    let or_system = |mount_config, system| {
+        if mount_config == 0 {
+            system
+        } else {
+            mount_config
+        }
+    };
+    let mount_config = &mount.config;
     let system = mount.system;
     for (name, seconds) in [
         (
             "default_lease_ttl",
-            or_system(own.default_lease_ttl, system.default),
+            or_system(mount_config.default_lease_ttl, system.default),
         ),
         (
             "max_lease_ttl",
-            or_system(own.max_lease_ttl, system.longest),
+            or_system(mount_config.max_lease_ttl, system.longest),
         ),
     ] {
         data.insert(name.to_owned(), seconds.into());
@@ -679,10 +685,10 @@ async fn apply_tuning(cx: SysContext<'_>, path: &str) -> Result<Response, Failur
     let sys = cx.engine;
     let core = sys.core()?;
     let fields = cx.request.fields;
-    let dropped = OnceLock::new();
+    let dropped_settings = OnceLock::new();
     let default_mode = SealWrapConfig::load(core.storage()).await?.default_mode;
 
-    let decide = |table: &MountTable| {
+    let plan_change = |table: &MountTable| {
         let Some(mount) = find_tunable_mount(cx, table, path) else {
             return Err(MountError::Refused(format!(
                 "tune of path \"{path}\" failed: no mount entry found"
@@ -695,7 +701,7 @@ async fn apply_tuning(cx: SysContext<'_>, path: &str) -> Result<Response, Failur
         if let Some(mode) = tuned.seal_wrap_mode
             && Some(mode) != mount.seal_wrap_mode
         {
-            check_mode(core.storage(), mode)
+            check_seal_wrap_mode(core.storage(), mode)
                 .map_err(|reason| MountError::Refused(reason.to_string()))?;
         }
 
@@ -704,23 +710,23 @@ async fn apply_tuning(cx: SysContext<'_>, path: &str) -> Result<Response, Failur
         untuned.inherit_mode(default_mode);
         tuned.inherit_mode(default_mode);
         tuned.record_seal_wrap_changes_since(mount);
-        let names = drop_unstorable(cx, &mut tuned);
-        dropped.get_or_init(|| names);
+        let names = drop_settings_above_feature_level(cx, &mut tuned);
+        dropped_settings.get_or_init(|| names);
 
-        let is_sudo = has_sudo(cx);
-        if mount.seal_wrap && !tuned.seal_wrap && !is_sudo {
+        let caller_has_sudo = has_sudo(cx);
+        if mount.seal_wrap && !tuned.seal_wrap && !caller_has_sudo {
             let reason = "disabling seal_wrap requires the sudo capability on this path";
             return Err(MountError::Refused(reason.to_owned()));
         }
         if tuned
             .effective_seal_wrap_mode()
             .is_weaker_than(untuned.effective_seal_wrap_mode())
-            && !is_sudo
+            && !caller_has_sudo
         {
             return Err(MountError::Refused(WEAKER_MODE_MESSAGE.to_owned()));
         }
 
-        let change = if tuned.is_versioned() && !mount.is_versioned() {
+        let change = if tuned.is_kv_v2() && !mount.is_kv_v2() {
             MountChange::Upgrade {
                 now_ms: cx.request.now_ms,
             }
@@ -731,16 +737,16 @@ async fn apply_tuning(cx: SysContext<'_>, path: &str) -> Result<Response, Failur
     };
 
     core.mounts()
-        .change(core.storage(), &sys.request_id, sys.deadline, decide)
+        .change(core.storage(), &sys.request_id, sys.deadline, plan_change)
         .await?;
 
     let response = warn_if_seal_wrap_inactive(
         sys,
         mount_fields::bool_field(fields, "seal_wrap")? == Some(true),
     );
-    Ok(level::warn_of_dropped(
+    Ok(vault_settings::warn_of_dropped(
         response,
-        &dropped.into_inner().unwrap_or_default(),
+        &dropped_settings.into_inner().unwrap_or_default(),
     ))
 }
 

@@ -108,12 +108,12 @@ async fn to_stored_id(sys: &Sys, id: &str) -> Result<String, Failure> {
 
 /// The full path of a lease or a folder of leases. Fails if the path belongs to another namespace than the request's.
 async fn full_lease_path(sys: &Sys, local_path: &str) -> Result<String, Failure> {
-    let claimed = sys
+    let full_path = sys
         .mounts()
         .await?
         .in_namespace(&sys.namespace)
         .checked_full_path(local_path);
-    claimed.map_err(Failure::BadRequest)
+    full_path.map_err(Failure::BadRequest)
 }
 
 /// The pending revocations of a namespace.
@@ -122,11 +122,11 @@ async fn pending_revocations(
     namespace: &Namespace,
 ) -> Result<PendingRevocationScan, Failure> {
     let mounts = core.mounts().current(core.storage()).await?;
-    let is_own = |uuid: &str| {
+    let is_in_namespace = |uuid: &str| {
         let mount = mounts.find_by_uuid(uuid);
         mount.is_some_and(|mount| mount.namespace == *namespace)
     };
-    Ok(PendingRevocationScan::for_mounts(core.storage(), is_own).await?)
+    Ok(PendingRevocationScan::for_mounts(core.storage(), is_in_namespace).await?)
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -142,17 +142,18 @@ struct LeasePrefixRequest {
 /// The ID and entry of the token that `lease` belongs to, if that token is valid.
 async fn token_for_lease(
     core: &Core,
-    lease: &str,
+    lease_id: &str,
     now_ms: u64,
 ) -> Result<Option<(String, StoredToken)>, Failure> {
-    let id = lease.rsplit_once("/h").map(|(_, id)| id.to_owned());
+    let id = lease_id.rsplit_once("/h").map(|(_, id)| id.to_owned());
     let is_hex = |id: &String| !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_hexdigit());
     let Some(id) = id.filter(is_hex) else {
         return Ok(None);
     };
     let stored_token = token::read(core.storage(), &id).await?;
     let is_match = |stored_token: &StoredToken| {
-        !stored_token.entry.is_expired(now_ms) && token::lease_id(&stored_token.entry, &id) == lease
+        !stored_token.entry.is_expired(now_ms)
+            && token::lease_id(&stored_token.entry, &id) == lease_id
     };
     Ok(stored_token
         .filter(is_match)
@@ -297,8 +298,8 @@ async fn renew_secret_lease(
         increment,
         age: now_ms.saturating_sub(entry.issued_ms) / 1000,
     };
-    let internal = entry.internal.clone().into();
-    let call = EngineCall::Renew(&internal, renewal);
+    let engine_data = entry.internal.clone().into();
+    let call = EngineCall::Renew(&engine_data, renewal);
     let execution = engine_call::run(core, (&*mounts, &**mount), call, now_ms, cx.engine.deadline);
     let (lease, mut batch) = execution.await?;
     let lease = match lease {
@@ -311,13 +312,13 @@ async fn renew_secret_lease(
         max_ttl: lease.max_ttl,
         increment,
         age: renewal.age,
-        ..mount.lifetime()
+        ..mount.ttl_limits()
     };
     let (ttl, warning) = lifetime.ttl()?;
 
     let previous_expiry_ms = entry.expires_ms;
     entry.renewed_ms = now_ms;
-    entry.start_period(&lease, ttl, now_ms)?;
+    entry.start_ttl(&lease, ttl, now_ms)?;
     batch.check(
         format!("{LEASES_FOLDER}/{id}"),
         Precondition::ModIndex(stored_lease.mod_index),
@@ -430,7 +431,7 @@ async fn revoke_under_prefix(
         // Version 0.1.0 stored no lease for a root token without a TTL, so root tokens are searched too. Only these prefixes can match them, and reading them needs the HSM.
         if folder == "auth/" || folder.starts_with("auth/token/") {
             let is_under = |id: &str| id.starts_with(&folder);
-            token::revoke_without_ttl(storage, is_under, || clock.deadline()).await?;
+            token::revoke_matching_root_tokens(storage, is_under, || clock.deadline()).await?;
         }
         if !is_sync {
             core.request_sweep();
@@ -456,7 +457,7 @@ pub(super) async fn end_all_leases_under(sys: &Sys, prefix: &str) -> Result<(), 
 }
 
 /// Executes the pending revocations of `mount`, which is about to be removed.
-pub(super) async fn revoke_mount_leases(
+pub(super) async fn execute_pending_revocations(
     core: &Core,
     mount: &Mount,
     clock: RevocationClock,

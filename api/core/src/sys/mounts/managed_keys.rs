@@ -21,7 +21,7 @@ use crate::{
         MAX_PLAINTEXT_BYTES, ManagedKeyNameRecord, ManagedKeyRecord, ManagedKeySettings,
         is_allowed_by_mount,
     },
-    sys::{Sys, SysContext, level},
+    sys::{Sys, SysContext, vault_settings},
 };
 
 const UNSUPPORTED_FIELDS: &[UnsupportedField] = &[
@@ -44,9 +44,9 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     ]
 }
 
-fn managed_key_id(name: &str, public: &KmsPublicKey) -> String {
+fn managed_key_id(name: &str, public_key: &KmsPublicKey) -> String {
     let hash = Sha256::new()
-        .chain_update(&public.der)
+        .chain_update(&public_key.der)
         .chain_update(name)
         .finalize();
     random::uuid_from_bytes(hash.first_chunk().copied().unwrap_or_default())
@@ -80,25 +80,25 @@ async fn register_key(
         ));
     }
 
-    let public = settings
+    let public_key = settings
         .register_and_verify(&**cx.engine.core()?.kms()?, existing.is_none())
         .await?;
-    if existing.is_some_and(|existing| existing.public != public) {
+    if existing.is_some_and(|existing| existing.public != public_key) {
         return Err(Failure::bad_request(
             "this name is already registered for a different key; register the new key under \
              another name",
         ));
     }
 
-    let id = managed_key_id(name, &public);
+    let id = managed_key_id(name, &public_key);
     cx.store.put(&id, &ManagedKeyNameRecord(name.clone()))?;
     cx.store.put(
         name,
         &ManagedKeyRecord {
             id,
             settings,
-            public,
-            has_force_rw_session: level::can_store_vault_settings(cx)
+            public: public_key,
+            has_force_rw_session: vault_settings::can_store_vault_settings(cx)
                 .then(|| change.has_field("force_rw_session")),
         },
     )

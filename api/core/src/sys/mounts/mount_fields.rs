@@ -75,7 +75,7 @@ pub(super) fn is_reserved(path: &str) -> bool {
 }
 
 /// Returns `path` without trailing slashes. Fails if requests could not reach a mount there.
-fn bare_path(path: &str) -> Result<&str, ApiError> {
+fn validated_trimmed_path(path: &str) -> Result<&str, ApiError> {
     let bare = path.trim_end_matches('/');
     if bare.is_empty() || bare.len() > MAX_PATH_BYTES {
         return bad_request(format!(
@@ -91,7 +91,7 @@ fn bare_path(path: &str) -> Result<&str, ApiError> {
 
 /// Validates the path of a secrets engine, and returns it with exactly one trailing slash.
 pub(crate) fn validate_mount_path(path: &str) -> Result<String, ApiError> {
-    let bare = bare_path(path)?;
+    let bare = validated_trimmed_path(path)?;
     if is_reserved(bare) {
         return bad_request(format!("cannot mount \"{bare}/\""));
     }
@@ -100,7 +100,7 @@ pub(crate) fn validate_mount_path(path: &str) -> Result<String, ApiError> {
 
 /// Validates the path of an auth method, given without `auth/`. Returns it with that prefix and exactly one trailing slash.
 pub(crate) fn validate_auth_path(path: &str) -> Result<String, ApiError> {
-    Ok([AUTH_PREFIX, bare_path(path)?, "/"].concat())
+    Ok([AUTH_PREFIX, validated_trimmed_path(path)?, "/"].concat())
 }
 
 /// Builds the mount from a request to enable a secrets engine.
@@ -255,7 +255,7 @@ fn parse_option_pairs(pairs: &Value) -> Result<StringMap, ApiError> {
 
 /// Applies the `config` object of an enable request.
 fn apply_enable_config(config: &mut MountConfig, fields: &RawMountFields) -> Result<(), ApiError> {
-    for (name, title, slot) in [
+    for (name, ttl_kind, setting) in [
         (
             "default_lease_ttl",
             "default",
@@ -265,10 +265,10 @@ fn apply_enable_config(config: &mut MountConfig, fields: &RawMountFields) -> Res
     ] {
         if let Some(ttl) = ttl_field(fields, name).map_err(|invalid| {
             ApiError::BadRequest(format!(
-                "unable to parse {title} TTL of {invalid}: time: invalid duration \"{invalid}\""
+                "unable to parse {ttl_kind} TTL of {invalid}: time: invalid duration \"{invalid}\""
             ))
         })? {
-            *slot = ttl;
+            *setting = ttl;
         }
     }
     if config.max_lease_ttl != 0 && config.default_lease_ttl > config.max_lease_ttl {
@@ -297,14 +297,14 @@ pub(super) fn apply_tuning(mount: &mut Mount, fields: &RawMountFields) -> Result
     apply_seal_wrap_mode(mount, fields)?;
 
     let config = &mut mount.config;
-    for (name, slot) in [
+    for (name, setting) in [
         ("default_lease_ttl", &mut config.default_lease_ttl),
         ("max_lease_ttl", &mut config.max_lease_ttl),
     ] {
         if let Some(ttl) = ttl_field(fields, name).map_err(|provided| {
             ApiError::BadRequest(format!("time: invalid duration \"{provided}\""))
         })? {
-            *slot = ttl;
+            *setting = ttl;
         }
     }
     if config.max_lease_ttl != 0 && config.default_lease_ttl > config.max_lease_ttl {
@@ -319,12 +319,12 @@ pub(super) fn apply_tuning(mount: &mut Mount, fields: &RawMountFields) -> Result
         text_field(fields, "description")?.clone_into(&mut mount.description);
     }
     if let Some(provided) = parse_options(fields)?.filter(|provided| !provided.is_empty()) {
-        let was_versioned = mount.is_versioned();
+        let was_versioned = mount.is_kv_v2();
         let mut merged = mount.options.take().unwrap_or_default();
         merged.extend(provided);
         check_options(&mount.kind, Some(&merged))?;
         mount.options = Some(merged);
-        if was_versioned && !mount.is_versioned() {
+        if was_versioned && !mount.is_kv_v2() {
             return bad_request("cannot downgrade mount from version 2");
         }
     }
@@ -379,7 +379,7 @@ fn check_plugin_version(kind: &str, fields: &RawMountFields) -> Result<(), ApiEr
 }
 
 /// Removes the settings that need `Feature::VaultSettings`, which version 0.1.0 cannot read, and returns the names of those that were set.
-pub(super) fn remove_level_2_settings(config: &mut MountConfig) -> Vec<&'static str> {
+pub(super) fn remove_vault_settings(config: &mut MountConfig) -> Vec<&'static str> {
     let settings = [
         (
             "delegated_auth_accessors",
@@ -431,7 +431,7 @@ fn apply_common_config(config: &mut MountConfig, fields: &RawMountFields) -> Res
         Some(_) => return wrong_type("user_lockout_config", "an object"),
     }
 
-    for (name, slot) in [
+    for (name, setting) in [
         (
             "passthrough_request_headers",
             &mut config.passthrough_request_headers,
@@ -455,7 +455,7 @@ fn apply_common_config(config: &mut MountConfig, fields: &RawMountFields) -> Res
         ),
     ] {
         if let Some(list) = list_field(fields, name)? {
-            *slot = list;
+            *setting = list;
         }
     }
     Ok(())
@@ -466,7 +466,7 @@ fn apply_lockout_config(
     lockout: &mut UserLockout,
     fields: &RawMountFields,
 ) -> Result<(), ApiError> {
-    for (name, slot) in [
+    for (name, setting) in [
         ("lockout_threshold", &mut lockout.lockout_threshold),
         ("lockout_duration", &mut lockout.lockout_duration),
         (
@@ -477,7 +477,7 @@ fn apply_lockout_config(
         if let Some(value) = ttl_field(fields, name).map_err(|invalid| {
             ApiError::BadRequest(format!("time: invalid duration \"{invalid}\""))
         })? {
-            *slot = value;
+            *setting = value;
         }
     }
     if let Some(flag) = bool_field(fields, "lockout_disable")? {
@@ -663,7 +663,7 @@ mod tests {
         apply_tuning(&mut mount, &fields(r#"{"default_lease_ttl":"system"}"#)).unwrap();
         assert_eq!(mount.config.default_lease_ttl, 0);
         apply_tuning(&mut mount, &fields(r#"{"options":{"version":"2"}}"#)).unwrap();
-        assert!(mount.is_versioned());
+        assert!(mount.is_kv_v2());
         for (body, want) in [
             (
                 r#"{"default_lease_ttl":"2h"}"#,

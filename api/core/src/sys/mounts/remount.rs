@@ -87,7 +87,7 @@ async fn remount(
 
     let sys = cx.engine;
     let core = sys.core()?;
-    let decide = |table: &MountTable| {
+    let plan_change = |table: &MountTable| {
         check_path_in_namespace(sys, table, &source)?;
         check_path_in_namespace(sys, table, &target)?;
         let target = sys.namespace.full_path(&target);
@@ -114,7 +114,9 @@ async fn remount(
     // The move is a command of its own, with an ID that a retry derives again. The request's final commit records the status.
     let id = sys.request_id.derive_step("move");
     let storage = core.storage();
-    let moved = core.mounts().change(storage, &id, sys.deadline, decide);
+    let moved = core
+        .mounts()
+        .change(storage, &id, sys.deadline, plan_change);
     if let Err(error) = moved.await {
         // A retry fails here because the mount has already moved.
         if !was_applied(storage, id).await? {

@@ -39,8 +39,8 @@ async fn read_seal_report(
     cx: SysContext<'_>,
     params: SealReportRequest,
 ) -> Result<Data<SealReportPage>, Failure> {
-    let values = params.limit.unwrap_or(MAX_VALUES);
-    if !(1..=MAX_VALUES).contains(&values) {
+    let max_values = params.limit.unwrap_or(MAX_VALUES);
+    if !(1..=MAX_VALUES).contains(&max_values) {
         return Err(Failure::bad_request("limit must be from 1 to 100000"));
     }
 
@@ -48,7 +48,7 @@ async fn read_seal_report(
     let storage = sys.core()?.storage();
     // Wait for a read index even if the client accepts stale reads.
     storage.linearize(sys.deadline).await?;
-    let from = match params.cursor.as_str() {
+    let start_position = match params.cursor.as_str() {
         "" => SealReportPosition::default(),
         cursor => SealReportPosition::from_cursor(storage, cursor)?,
     };
@@ -56,22 +56,22 @@ async fn read_seal_report(
     let table = sys.mounts().await?;
     let now = Instant::now();
     let remaining = sys.deadline.saturating_duration_since(now);
-    let until = now + MAX_COUNT_DURATION.min(remaining / 4);
-    let header = |stored: &[u8]| sys.node.key_management().value_header(stored);
+    let count_deadline = now + MAX_COUNT_DURATION.min(remaining / 4);
+    let parse_header = |stored: &[u8]| sys.node.key_management().value_header(stored);
     let counting = seal_report::count_page(
         storage,
         &table,
-        &header,
-        from,
+        &parse_header,
+        start_position,
         SealReportBudget {
-            remaining_values: values,
-            deadline: until,
+            remaining_values: max_values,
+            deadline: count_deadline,
         },
     );
     let counted = counting.await?;
 
     // An HSM that hangs makes the attributes unknown instead of failing the request.
-    let attributes_until = counted.is_last().then(|| until + remaining / 4);
+    let attributes_until = counted.is_last().then(|| count_deadline + remaining / 4);
     let seals = sys
         .node
         .key_management()

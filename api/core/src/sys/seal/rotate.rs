@@ -106,14 +106,14 @@ async fn rotate_cluster_ca(cx: SysContext<'_>, _: UntypedParams) -> Result<(), F
 
 async fn rotate_seal_key(cx: SysContext<'_>, _: UntypedParams) -> Result<Response, Failure> {
     let sys = cx.engine;
-    let blocker = sys
+    let not_active_reason = sys
         .node
         .key_management()
         .rotate_seal_key(&sys.request_id, sys.deadline)
         .await?;
     sys.mark_changed();
     Ok(Response {
-        warnings: blocker.into_iter().collect(),
+        warnings: not_active_reason.into_iter().collect(),
         ..Response::default()
     })
 }
@@ -254,17 +254,19 @@ async fn unreadable_values(
 
     let table = sys.mounts().await?;
     let values = unreadable.into_iter().map(|value| {
-        let stored = value.path.unwrap_or_else(|| value.key.clone());
+        let storage_path = value.path.unwrap_or_else(|| value.key.clone());
         // The `sys/` and `auth/token/` mounts share a storage folder, whose paths are not those of their API, so their values are listed without a mount.
         let mut mounts = table
             .mounts
             .values()
             .filter(|mount| !matches!(mount.kind.as_str(), "system" | "token"));
         let in_mount = mounts.find_map(|mount| {
-            let path = stored.strip_prefix(&mount.folder())?.strip_prefix('/')?;
+            let path = storage_path
+                .strip_prefix(&mount.folder())?
+                .strip_prefix('/')?;
             Some((Some(mount.path.clone()), path.to_owned()))
         });
-        let (mount, path) = in_mount.unwrap_or((None, stored));
+        let (mount, path) = in_mount.unwrap_or((None, storage_path));
         UnreadableValue {
             id: value.key,
             mount,

@@ -10,7 +10,7 @@ use strongroom_kit::{
 };
 use zeroize::Zeroizing;
 
-use super::shares::{decode_share, rekey::encrypt_shares_with_pgp, validate_sharing};
+use super::shares::{decode_share, rekey::encrypt_shares_with_pgp, validate_shamir_config};
 use crate::{
     message::{VERSION, fields::parse_bool, pgp::PgpKey, response::to_json_object},
     ports::{
@@ -96,8 +96,8 @@ async fn read_backend_status(
     let status = node.seal_status();
     // The last check of whether this node could auto-unseal. Its `why` is the error, if it could not.
     let trial = node.health().unseal_trial();
-    let failed = trial.as_ref().filter(|trial| trial.why.is_some());
-    let failed_ms = failed.map(|failed| failed.since_ms);
+    let failed_trial = trial.as_ref().filter(|trial| trial.why.is_some());
+    let failed_ms = failed_trial.map(|failed_trial| failed_trial.since_ms);
 
     // A sealed node is already trying to unseal, and its seal status says what prevents that.
     let (could_unseal, mut warnings) = match &trial {
@@ -164,15 +164,15 @@ async fn read_backend_status(
 
 /// `sys/init` status. The `initializing` field is for other nodes, and is present only while a cluster is being initialized.
 async fn read_init_status(cx: SysContext<'_>, (): ()) -> Result<PlainJson<Value>, Failure> {
-    let node = cx.engine.node.lifecycle();
-    let Some(initialized) = node.is_initialized().await else {
+    let lifecycle = cx.engine.node.lifecycle();
+    let Some(initialized) = lifecycle.is_initialized().await else {
         let reason = "the node is starting and does not know yet whether it is initialized";
         return Err(Failure::Unavailable(reason.to_owned()));
     };
     // Read the attempt's ID after `initialized`. It stays set after a success, so an attempt that succeeds in between is still reported.
-    let body = match node.initializing() {
-        Some(attempt) if !initialized => {
-            json!({ "initialized": initialized, "initializing": attempt })
+    let body = match lifecycle.initializing() {
+        Some(attempt_id) if !initialized => {
+            json!({ "initialized": initialized, "initializing": attempt_id })
         }
         Some(_) | None => json!({ "initialized": initialized }),
     };
@@ -366,7 +366,7 @@ impl InitRequest {
             (_, _, 1..) if u32::try_from(pgp_key_count) != Ok(shares) => {
                 Err("the number of PGP keys must equal the number of shares")
             }
-            _ => validate_sharing(shares, threshold).map(Some),
+            _ => validate_shamir_config(shares, threshold).map(Some),
         };
         checked.map_err(|reason| format!("invalid break-glass configuration: {reason}"))
     }
@@ -433,7 +433,7 @@ fn validate_init(
     let wants_no_shares = !is_manual_unseal && shares == Some(0) && threshold == 0;
     let shares = shares.unwrap_or_default();
     if !wants_no_shares {
-        validate_sharing(shares, threshold).map_err(invalid_config)?;
+        validate_shamir_config(shares, threshold).map_err(invalid_config)?;
     }
 
     let pgp_keys = pgp_keys.as_ref().map_or(0, Vec::len);
@@ -561,14 +561,14 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
     let standby = !matches!(node.role(), NodeRole::Leader) || status.sealed || !status.initialized;
     let codes = HealthCodes::parse(&params)?;
 
-    let seal_fails = || {
+    let has_failed_unseal_trial = || {
         health
             .unseal_trial()
             .is_some_and(|trial| trial.why.is_some())
     };
     let has_failed_proof = health.has_failed_seal_proof();
     let seal_unhealthy = match codes.seal_unhealthy {
-        Some(code) if has_failed_proof || seal_fails() => Some(code),
+        Some(code) if has_failed_proof || has_failed_unseal_trial() => Some(code),
         None if has_failed_proof => Some(codes.sealed),
         Some(_) | None => None,
     };

@@ -19,7 +19,10 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 }
 
 /// Fails with the reason if the cluster cannot use `mode`.
-pub(in crate::sys) fn check_mode(storage: &Storage, mode: SealWrapMode) -> Result<(), Failure> {
+pub(in crate::sys) fn check_seal_wrap_mode(
+    storage: &Storage,
+    mode: SealWrapMode,
+) -> Result<(), Failure> {
     Feature::DirectSealWrap.require(storage.feature_level())?;
     if let Some(reason) = storage.direct_unsupported_reason()
         && !mode.is_envelope()
@@ -44,6 +47,6 @@ async fn update_config(
     if config == current {
         return Ok(());
     }
-    check_mode(cx.engine.core()?.storage(), config.default_mode)?;
+    check_seal_wrap_mode(cx.engine.core()?.storage(), config.default_mode)?;
     cx.store.put("", &config)
 }

@@ -20,11 +20,11 @@ use super::roles::{TokenRole, lesser_limit};
 use crate::{
     ports::Precondition,
     state::{
-        mount_rows::MountRows,
+        mount_storage::MountStorage,
         token::{
             AuthenticatedCaller, CachedToken, DEFAULT_POLICY, ROOT_POLICY, TokenEntry, encode_auth,
             ensure_parent_marker, is_id_available,
-            issue::{allowed_form, issue, normalize_names, normalize_policies, parse_cidrs},
+            issue::{allowed_case_form, issue, normalize_names, normalize_policies, parse_cidrs},
             salted_id,
         },
     },
@@ -123,7 +123,7 @@ pub(super) async fn create_token(
         params: params.with_vault_parsing(cx.request.fields)?,
         parent,
         role,
-        is_sudo: parent.has_capabilities(
+        has_sudo: parent.has_capabilities(
             &sys.namespace,
             &path,
             Operation::Write,
@@ -186,7 +186,7 @@ struct TokenBuilder<'a> {
     params: CreateTokenRequest,
     parent: &'a AuthenticatedCaller,
     role: Option<TokenRole>,
-    is_sudo: bool,
+    has_sudo: bool,
     /// Whether the token is created in a namespace below the parent's. There, the parent's policy names and entity mean something else, or nothing.
     is_in_child_namespace: bool,
 }
@@ -219,7 +219,7 @@ impl TokenBuilder<'_> {
             ),
         ];
         match needs_sudo.iter().find(|(applies, _)| *applies) {
-            Some((_, action)) if !self.is_sudo => Err(Failure::BadRequest(format!(
+            Some((_, action)) if !self.has_sudo => Err(Failure::BadRequest(format!(
                 "root or sudo privileges required to {action}"
             ))),
             Some(_) | None => Ok(()),
@@ -329,16 +329,16 @@ impl TokenBuilder<'_> {
                 role.resolve_policies(&params.policies, inherited, with_default, feature_level)?
             }
             _ if params.policies.is_empty() && !self.is_in_child_namespace => inherited.to_vec(),
-            _ if self.is_sudo => normalize_policies(&params.policies, with_default),
+            _ if self.has_sudo => normalize_policies(&params.policies, with_default),
             _ => {
                 let granted = normalize_policies(
                     &params.policies,
-                    with_default && has_default(parent_policies),
+                    with_default && has_default_policy(parent_policies),
                 );
                 let is_held = |name: &str| parent_policies.iter().any(|held| held == name);
                 let forms = granted
                     .iter()
-                    .map(|name| allowed_form(name, feature_level, is_held));
+                    .map(|name| allowed_case_form(name, feature_level, is_held));
                 let Some(granted) = forms.collect::<Option<Vec<_>>>() else {
                     return Err(Failure::bad_request(
                         "child policies must be subset of parent",
@@ -350,7 +350,7 @@ impl TokenBuilder<'_> {
 
         // The request's flag always removes `default`. The role's flag removes it unless the request or the role names it.
         let allowed = role.map_or(&[][..], |role| &role.allowed_policies);
-        let is_named = has_default(&params.policies) || has_default(allowed);
+        let is_named = has_default_policy(&params.policies) || has_default_policy(allowed);
         if params.no_default_policy || !(with_default || is_named) {
             granted.retain(|name| name != DEFAULT_POLICY);
         }
@@ -457,22 +457,22 @@ async fn identity_policies(sys: &Sys, entity_id: &str) -> Result<Vec<String>, Fa
     let mount = mounts.in_namespace(&sys.namespace).get("identity/");
     let mount =
         mount.ok_or_else(|| Failure::Internal("the identity mount is missing".to_owned()))?;
-    let rows = MountRows::new(sys.core()?.storage(), mount);
-    let store = Transaction::new(&rows);
-    let Some(entity_state) = identity::effective_policies(&store, entity_id).await? else {
+    let mount_storage = MountStorage::new(sys.core()?.storage(), mount);
+    let store = Transaction::new(&mount_storage);
+    let Some(resolved_identity) = identity::effective_policies(&store, entity_id).await? else {
         return Ok(Vec::new());
     };
-    if entity_state.entity.disabled {
+    if resolved_identity.entity.disabled {
         return Err(Failure::DeniedBecause(
             "entity from given entity alias is disabled".to_owned(),
         ));
     }
-    let mut names = entity_state.policies;
+    let mut names = resolved_identity.policies;
     names.retain(|name| name != ROOT_POLICY);
     Ok(names)
 }
 
-fn has_default(names: &[String]) -> bool {
+fn has_default_policy(names: &[String]) -> bool {
     normalize_names(names)
         .iter()
         .any(|name| name == DEFAULT_POLICY)

@@ -53,7 +53,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         write ("revoke-self",        revoke_self,                "Revokes the calling token and all its child tokens").runs_on(Leader).atomic(),
         list  ("roles",              list_records::<TokenRole>,  "Lists the token roles"),
         read  ("roles/{name}",       roles::read_role,           "Reads a token role"),
-        write ("roles/{name}",       roles::write_role,          "Creates or updates a token role").existence_check(exists::<TokenRole>).field_aliases(roles::ALIASES),
+        write ("roles/{name}",       roles::write_role,          "Creates or updates a token role").existence_check(exists::<TokenRole>).field_aliases(roles::FIELD_ALIASES),
         delete("roles/{name}",       delete_record::<TokenRole>, "Deletes a token role, after which its tokens cannot be renewed"),
         write ("tidy",               tidy,                       "Starts a cleanup of expired and revoked tokens, which also runs automatically").runs_on(Leader),
     ])
@@ -217,10 +217,10 @@ async fn lookup(
         .caller_for_token(token.reveal(), cx.request.now_ms)
         .await?
     {
-        Some(holder) => {
-            let policies = &holder.effective_policies.identity_policies;
+        Some(authenticated) => {
+            let policies = &authenticated.effective_policies.identity_policies;
             Ok(Data(describe_token(
-                &holder.cached_token.entry,
+                &authenticated.cached_token.entry,
                 encoding::trimmed(token.reveal()),
                 policies,
                 cx.request.now_ms,
@@ -292,7 +292,7 @@ async fn renew_self(
     let sys = cx.engine;
     let caller = sys.caller()?;
     let token = sys.token.as_ref().map_or("", |token| token.as_str());
-    renew_for_holder(cx, caller, token, increment).await
+    renew_authenticated_token(cx, caller, token, increment).await
 }
 
 async fn renew(
@@ -302,12 +302,18 @@ async fn renew(
     if token.reveal().is_empty() {
         return Err(Failure::bad_request("missing token ID"));
     }
-    let holder = cx
+    let authenticated = cx
         .engine
         .caller_for_token(token.reveal(), cx.request.now_ms)
         .await?;
-    let holder = holder.ok_or_else(|| Failure::bad_request("token not found"))?;
-    renew_for_holder(cx, &holder, encoding::trimmed(token.reveal()), increment).await
+    let authenticated = authenticated.ok_or_else(|| Failure::bad_request("token not found"))?;
+    renew_authenticated_token(
+        cx,
+        &authenticated,
+        encoding::trimmed(token.reveal()),
+        increment,
+    )
+    .await
 }
 
 async fn renew_accessor(
@@ -323,13 +329,13 @@ async fn renew_accessor(
     commit_renewal(cx, (&id, &stored_token.entry), "", params.increment, batch).await
 }
 
-async fn renew_for_holder(
+async fn renew_authenticated_token(
     cx: Cx<'_, Sys>,
-    holder: &AuthenticatedCaller,
+    authenticated: &AuthenticatedCaller,
     token: &str,
     increment: Seconds,
 ) -> Result<Response, Failure> {
-    let cached_token = &holder.cached_token;
+    let cached_token = &authenticated.cached_token;
     let mut batch = Batch::default();
     require_token_unchanged(cached_token, &mut batch);
     let id_and_entry = (&*cached_token.id, &*cached_token.entry);
@@ -390,7 +396,7 @@ impl Sys {
 
         let mut entry = entry.clone();
         let core = self.core()?;
-        let mut requested = TtlCalculation {
+        let mut ttl_calculation = TtlCalculation {
             increment: increment.0,
             ttl: entry.ttl,
             max_ttl: entry.max_ttl,
@@ -409,9 +415,9 @@ impl Sys {
                 )));
             };
             // The role can tighten the limit that the token was issued with, but not lift it.
-            requested.explicit_max_ttl =
+            ttl_calculation.explicit_max_ttl =
                 lesser_limit(entry.explicit_max_ttl, role.token_explicit_max_ttl.0);
-            requested.period = role.token_period.0;
+            ttl_calculation.period = role.token_period.0;
             entry.period = role.token_period.0;
         }
 
@@ -421,19 +427,19 @@ impl Sys {
             if let Some(batch) = writes {
                 cx.engine.commit_with_response(batch);
             }
-            requested = TtlCalculation {
+            ttl_calculation = TtlCalculation {
                 ttl: settings.ttl.0,
                 max_ttl: settings.max_ttl.0,
                 period: settings.period.0,
                 default: lifetime.default,
                 longest: lifetime.longest,
-                ..requested
+                ..ttl_calculation
             };
             entry.max_ttl = settings.max_ttl.0;
             entry.period = settings.period.0;
         }
 
-        let (ttl, warning) = requested.ttl()?;
+        let (ttl, warning) = ttl_calculation.ttl()?;
         entry.set_ttl(ttl, now_ms);
         entry.renewed_ms = now_ms;
         Ok((entry, warning))

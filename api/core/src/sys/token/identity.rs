@@ -11,7 +11,7 @@ use crate::{
     state::{
         core::Core,
         effective_policies,
-        mount_rows::{MountRows, to_batch},
+        mount_storage::{MountStorage, to_batch},
         mounts::{Mount, MountTable},
         namespaces::Namespace,
         token::TokenEntry,
@@ -44,8 +44,8 @@ impl Core {
             Some(_) | None => return Ok(None),
         };
 
-        let rows = MountRows::new(self.storage(), mount);
-        let store = Transaction::new(&rows);
+        let mount_storage = MountStorage::new(self.storage(), mount);
+        let store = Transaction::new(&mount_storage);
         // The private data that the auth method has stored with the token at login.
         let internal_fields = entry
             .internal
@@ -82,9 +82,9 @@ impl Core {
         let writes = if changes.writes.is_empty() {
             None
         } else {
-            Some(to_batch(&rows, changes))
+            Some(to_batch(&mount_storage, changes))
         };
-        Ok(Some((settings, mount.lifetime(), writes)))
+        Ok(Some((settings, mount.ttl_limits(), writes)))
     }
 
     /// Updates the external groups of the token's entity. Commits separately, because the update applies even if the renewal is rejected.
@@ -98,16 +98,16 @@ impl Core {
         if entry.entity_id.is_empty() {
             return Ok(());
         }
-        let Some(identities) = mounts.in_namespace(&mount.namespace).get("identity/") else {
+        let Some(identity_mount) = mounts.in_namespace(&mount.namespace).get("identity/") else {
             return Ok(());
         };
 
-        let rows = MountRows::new(self.storage(), identities);
-        let store = Transaction::new(&rows);
-        let at_login = entry.group_aliases.as_slice();
-        let login = (mount.accessor.as_str(), entry.issued_ms, at_login);
+        let mount_storage = MountStorage::new(self.storage(), identity_mount);
+        let store = Transaction::new(&mount_storage);
+        let groups_at_login = entry.group_aliases.as_slice();
+        let login = (mount.accessor.as_str(), entry.issued_ms, groups_at_login);
         if identity::refresh_groups(&store, &entry.entity_id, login, group_aliases).await? {
-            let mut batch = self.login_batch(&rows, store.finish()).await?;
+            let mut batch = self.login_batch(&mount_storage, store.finish()).await?;
             effective_policies::bump_version(&mut batch);
             let deadline = Instant::now() + REFRESH_TIMEOUT;
             self.storage()
@@ -126,12 +126,12 @@ impl Core {
         now_ms: u64,
     ) -> Result<(String, Batch), ApiError> {
         let mounts = self.mounts().current(self.storage()).await?;
-        let identities = mounts.in_namespace(namespace).get("identity/");
-        let identities = identities.ok_or(ApiError::Internal(
+        let identity_mount = mounts.in_namespace(namespace).get("identity/");
+        let identity_mount = identity_mount.ok_or(ApiError::Internal(
             "the identity mount is missing".to_owned(),
         ))?;
-        let rows = MountRows::new(self.storage(), identities);
-        let store = Transaction::new(&rows);
+        let mount_storage = MountStorage::new(self.storage(), identity_mount);
+        let store = Transaction::new(&mount_storage);
 
         let alias = strongroom_kit::LoginAlias {
             name: alias.to_owned(),
@@ -139,7 +139,7 @@ impl Core {
         };
         let resolved =
             identity::resolve_login_entity(&store, now_ms, accessor, &alias, &[]).await?;
-        let mut batch = self.login_batch(&rows, store.finish()).await?;
+        let mut batch = self.login_batch(&mount_storage, store.finish()).await?;
         if resolved.changed_rights {
             effective_policies::bump_version(&mut batch);
         }

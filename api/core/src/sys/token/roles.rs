@@ -10,13 +10,13 @@ use strongroom_kit::{
 use crate::{
     state::token::{
         DEFAULT_POLICY,
-        issue::{allowed_form, normalize_names, normalize_policies, parse_cidrs},
+        issue::{allowed_case_form, normalize_names, normalize_policies, parse_cidrs},
     },
     sys::Sys,
 };
 
 /// Deprecated field names that Vault still accepts, each with its current name.
-pub(super) const ALIASES: &[(&str, &str)] = &[
+pub(super) const FIELD_ALIASES: &[(&str, &str)] = &[
     ("bound_cidrs", "token_bound_cidrs"),
     ("explicit_max_ttl", "token_explicit_max_ttl"),
     ("period", "token_period"),
@@ -136,7 +136,7 @@ impl TokenRole {
             |name: &str| !self.has_allow_list() || matches(name, &allowed_forms, &glob_forms);
         let forms = granted
             .iter()
-            .map(|name| allowed_form(name, feature_level, is_allowed));
+            .map(|name| allowed_case_form(name, feature_level, is_allowed));
         let Some(granted) = forms.collect::<Option<Vec<_>>>() else {
             let format_list = |names: &[String]| {
                 let quoted: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
@@ -187,9 +187,9 @@ impl TokenRole {
     /// Refuses invalid settings, except those that the `stored` role has already: version 0.1.0 accepted more, and its roles must stay
     /// writable.
     pub(super) fn validate(&self, stored: Option<&Self>) -> Result<(), Failure> {
-        let accepted = stored.map(Self::problems).unwrap_or_default();
+        let existing_problems = stored.map(Self::problems).unwrap_or_default();
         let mut problems = self.problems().into_iter();
-        match problems.find(|problem| !accepted.contains(problem)) {
+        match problems.find(|problem| !existing_problems.contains(problem)) {
             Some(problem) => Err(Failure::BadRequest(problem)),
             None => parse_cidrs(&self.token_bound_cidrs).map(drop),
         }
@@ -346,7 +346,7 @@ pub(super) async fn write_role(
     role.validate(old.as_ref())?;
     addresses::normalize(&mut role.token_bound_cidrs);
     cx.store.put(&change.name, &role)?;
-    let duplicated = ALIASES.iter().filter(|(old, current_name)| {
+    let duplicated = FIELD_ALIASES.iter().filter(|(old, current_name)| {
         cx.request.fields.contains_key(*old) && cx.request.fields.contains_key(*current_name)
     });
     Ok(

@@ -12,9 +12,9 @@ use strongroom_kit::{Failure, Feature, Secret, pem, tls::system_roots};
 
 use super::dsn::{Dsn, TlsMode};
 use crate::{
+    driver_api::{root_namespace_only, unavailable},
     drivers::tls::{PemSetting, certified_key},
     records::connection::DatabaseConnection,
-    server::{root_namespace_only, unavailable},
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ Jj+j54ICAw==
 
 /// How a new session treats a setting of `connection_url` that the server does not have.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum InvalidSettings {
+pub(super) enum InvalidSessionSettingPolicy {
     /// Connecting fails.
     Reject,
     /// The setting is skipped: version 0.1.0 stored any setting, and its leases must still be revoked.
@@ -52,12 +52,12 @@ pub(super) struct MySqlConnector {
     options_per_password: Vec<Opts>,
     /// Whether a server without TLS is accepted.
     allows_plaintext: bool,
-    timeout: Duration,
+    connect_timeout: Duration,
     /// Session settings, each with its alternatives: the first statement that succeeds counts.
     session_statements: Vec<Vec<String>>,
     unsupported_parameter: Option<&'static str>,
     /// See [`Dsn::needs_vault_settings_feature`].
-    needs_vault_settings: bool,
+    needs_vault_settings_feature: bool,
     /// Whether `tls_ca` is set although verification is off.
     ignores_ca: bool,
 }
@@ -113,10 +113,10 @@ impl MySqlConnector {
             options_per_password: options.collect(),
             allows_plaintext: !has_certificates
                 && (dsn.allows_plaintext || dsn.tls == TlsMode::Preferred),
-            timeout: dsn.timeout.unwrap_or(CONNECT_TIMEOUT).min(CONNECT_TIMEOUT),
+            connect_timeout: dsn.timeout.unwrap_or(CONNECT_TIMEOUT).min(CONNECT_TIMEOUT),
             session_statements: session_statements(&dsn),
             unsupported_parameter: dsn.unsupported_parameter,
-            needs_vault_settings: dsn.needs_vault_settings,
+            needs_vault_settings_feature: dsn.needs_vault_settings_feature,
             ignores_ca: ca.is_some() && skips_verification,
         })
     }
@@ -130,7 +130,7 @@ impl MySqlConnector {
         }
         Feature::VaultSettings.require_for(
             "tls in connection_url",
-            self.needs_vault_settings,
+            self.needs_vault_settings_feature,
             feature_level,
         )?;
         let warning = "tls_ca is not used: tls_skip_verify, or tls in connection_url, turns \
@@ -139,11 +139,17 @@ impl MySqlConnector {
     }
 
     /// Opens a session with the first candidate password that the server accepts.
-    pub(super) async fn connect(&self, invalid_settings: InvalidSettings) -> Result<Conn, Failure> {
+    pub(super) async fn connect(
+        &self,
+        invalid_settings: InvalidSessionSettingPolicy,
+    ) -> Result<Conn, Failure> {
         let mut last_error = "no password".to_owned();
         for options in &self.options_per_password {
-            match tokio::time::timeout(self.timeout, self.open_session(options, invalid_settings))
-                .await
+            match tokio::time::timeout(
+                self.connect_timeout,
+                self.open_session(options, invalid_settings),
+            )
+            .await
             {
                 Ok(Ok(conn)) => return Ok(conn),
                 Ok(Err(error)) => {
@@ -166,7 +172,7 @@ impl MySqlConnector {
     async fn open_session(
         &self,
         options: &Opts,
-        invalid_settings: InvalidSettings,
+        invalid_settings: InvalidSessionSettingPolicy,
     ) -> Result<Conn, Error> {
         let mut conn = match Conn::new(options.clone()).await {
             Err(Error::Driver(DriverError::NoClientSslFlagFromServer)) if self.allows_plaintext => {
@@ -186,7 +192,7 @@ impl MySqlConnector {
 
             match outcome.as_ref().err().and_then(error_code) {
                 Some(code)
-                    if invalid_settings == InvalidSettings::Skip
+                    if invalid_settings == InvalidSessionSettingPolicy::Skip
                         && INVALID_SETTING_CODES.contains(&code) =>
                 {
                     tracing::warn!(

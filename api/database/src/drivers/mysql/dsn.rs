@@ -47,7 +47,7 @@ pub(super) struct Dsn {
     /// A parameter that requests a restriction which cannot be enforced.
     pub(super) unsupported_parameter: Option<&'static str>,
     /// Whether a parameter has a value that version 0.1.0 rejects. Storing it needs `Feature::VaultSettings`.
-    pub(super) needs_vault_settings: bool,
+    pub(super) needs_vault_settings_feature: bool,
 }
 
 fn malformed_dsn() -> Failure {
@@ -106,7 +106,7 @@ impl Dsn {
         match name {
             "tls" => {
                 let legacy_values = ["", "true", "false", "skip-verify", "preferred"];
-                self.needs_vault_settings |= !legacy_values.contains(&value.as_str());
+                self.needs_vault_settings_feature |= !legacy_values.contains(&value.as_str());
                 self.tls = self.tls.max(parse_tls_mode(&value)?);
             }
             "allowFallbackToPlaintext" => self.allows_plaintext = flag == Some(true),

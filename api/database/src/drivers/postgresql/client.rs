@@ -3,7 +3,7 @@
 use strongroom_kit::Failure;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-use crate::server::{rejected, unavailable};
+use crate::driver_api::{rejected, unavailable};
 
 /// The first column of every row that `query` returns.
 pub(super) async fn query_column(

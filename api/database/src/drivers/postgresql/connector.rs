@@ -22,8 +22,8 @@ use super::{
     url::{ConnectionStringParameters, invalid_url, split_keyword_value, unescape},
 };
 use crate::{
+    driver_api::{root_namespace_only, unavailable},
     records::connection::DatabaseConnection,
-    server::{root_namespace_only, unavailable},
 };
 
 /// The time limit for connecting to one host.
@@ -33,7 +33,7 @@ const DEFAULT_SESSION_TIMEOUTS: [(&str, &str); 2] =
     [("statement_timeout", "25s"), ("lock_timeout", "20s")];
 /// Parameters that `tokio_postgres` implements.
 #[rustfmt::skip]
-const DRIVER_PARAMETERS: [&str; 12] = [
+const TOKIO_POSTGRES_PARAMETERS: [&str; 12] = [
     "user", "dbname", "options", "application_name", "sslnegotiation", "channel_binding",
     "connect_timeout", "tcp_user_timeout", "keepalives", "keepalives_idle", "keepalives_interval",
     "keepalives_retries",
@@ -104,13 +104,13 @@ pub(super) struct PostgresqlConnector {
     hosts: Vec<Config>,
     /// The candidate passwords, in the order in which they are tried. `None` if the connection string has no password.
     passwords: Vec<Option<Secret>>,
-    ssl: PostgresqlTls,
-    target: TargetSessionAttrs,
+    tls: PostgresqlTls,
+    target_session_attrs: TargetSessionAttrs,
     shuffles_hosts: bool,
     /// The first statements of every session.
     setup_sql: String,
     /// Whether the connection string has a parameter that version 0.1.0 rejects. Storing it needs `Feature::VaultSettings`.
-    needs_vault_settings: bool,
+    needs_vault_settings_feature: bool,
 }
 
 impl PostgresqlConnector {
@@ -130,14 +130,15 @@ impl PostgresqlConnector {
         let passwords = candidate_passwords(&mut parameters, connection, is_escaped);
 
         let database = parameters.take("database");
-        let mut base = driver_config(&mut parameters)?;
+        let mut base_config = take_base_config(&mut parameters)?;
         if let Some(database) = &database {
-            base.dbname(database.as_str());
+            base_config.dbname(database.as_str());
         }
-        let is_direct = base.get_ssl_negotiation() == SslNegotiation::Direct;
-        let ssl = PostgresqlTls::take_from(&mut parameters, connection, is_direct, may_use_host)?;
-        base.ssl_mode(ssl.mode);
-        let hosts = host_configs(&mut parameters, &base, may_use_host)?;
+        let is_direct_tls = base_config.get_ssl_negotiation() == SslNegotiation::Direct;
+        let ssl =
+            PostgresqlTls::take_from(&mut parameters, connection, is_direct_tls, may_use_host)?;
+        base_config.ssl_mode(ssl.mode);
+        let hosts = take_host_configs(&mut parameters, &base_config, may_use_host)?;
 
         let target = TargetSessionAttrs::parse(
             &parameters.take("target_session_attrs").unwrap_or_default(),
@@ -154,16 +155,19 @@ impl PostgresqlConnector {
 
         // `sslpassword` is dropped: an encrypted key is rejected when it is read.
         parameters.take("sslpassword");
-        let settings: Vec<_> = parameters.into_remaining().collect();
+        let session_settings: Vec<_> = parameters.into_remaining().collect();
         Ok(Self {
             hosts,
             passwords,
-            ssl,
-            target,
+            tls: ssl,
+            target_session_attrs: target,
             shuffles_hosts,
-            setup_sql: session_setup_sql(&settings, base.get_options().unwrap_or_default())?,
-            needs_vault_settings: database.is_some()
-                || !settings.is_empty()
+            setup_sql: session_setup_sql(
+                &session_settings,
+                base_config.get_options().unwrap_or_default(),
+            )?,
+            needs_vault_settings_feature: database.is_some()
+                || !session_settings.is_empty()
                 || matches!(
                     target,
                     TargetSessionAttrs::Primary
@@ -177,10 +181,10 @@ impl PostgresqlConnector {
     pub(super) fn validate_config(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
         Feature::VaultSettings.require_for(
             "a parameter of connection_url",
-            self.needs_vault_settings,
+            self.needs_vault_settings_feature,
             feature_level,
         )?;
-        Ok(self.ssl.warnings.clone())
+        Ok(self.tls.warnings.clone())
     }
 
     pub(super) async fn connect(&self) -> Result<Client, Failure> {
@@ -195,7 +199,9 @@ impl PostgresqlConnector {
         for (_, host) in hosts {
             match tokio::time::timeout(CONNECT_TIMEOUT, self.open_session(host)).await {
                 Ok(Ok(session)) if session.matches_target => return Ok(session.client),
-                Ok(Ok(session)) if self.target == TargetSessionAttrs::PreferStandby => {
+                Ok(Ok(session))
+                    if self.target_session_attrs == TargetSessionAttrs::PreferStandby =>
+                {
                     fallback.get_or_insert(session.client);
                 }
                 Ok(Ok(_)) => {
@@ -221,11 +227,11 @@ impl PostgresqlConnector {
     async fn open_session(&self, host: &Config) -> Result<HostSession, String> {
         let mut outcome = self.log_in(host.clone()).await;
         // The error of a server whose `pg_hba.conf` has no entry for this kind of connection.
-        let has_no_hba_entry = Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION);
-        if self.ssl.allows_plaintext_fallback
+        let no_hba_entry_code = Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION);
+        if self.tls.allows_plaintext_fallback
             && outcome
                 .as_ref()
-                .is_err_and(|error| error.code() == has_no_hba_entry)
+                .is_err_and(|error| error.code() == no_hba_entry_code)
         {
             let mut plaintext_config = host.clone();
             plaintext_config.ssl_mode(SslMode::Disable);
@@ -237,7 +243,7 @@ impl PostgresqlConnector {
             .batch_execute(&self.setup_sql)
             .await
             .map_err(|error| error_message(&error))?;
-        let matches_target = self.target.accepts(&client).await?;
+        let matches_target = self.target_session_attrs.accepts(&client).await?;
         Ok(HostSession {
             client,
             matches_target,
@@ -250,7 +256,7 @@ impl PostgresqlConnector {
             if let Some(Some(password)) = passwords.next() {
                 config.password(password.reveal());
             }
-            match Box::pin(config.connect(self.ssl.connector.clone())).await {
+            match Box::pin(config.connect(self.tls.connector.clone())).await {
                 Ok((client, connection)) => {
                     // The task exits when the client is dropped.
                     tokio::spawn(connection);
@@ -303,9 +309,9 @@ fn candidate_passwords(
 }
 
 /// The configuration that all hosts share.
-fn driver_config(parameters: &mut ConnectionStringParameters) -> Result<Config, Failure> {
+fn take_base_config(parameters: &mut ConnectionStringParameters) -> Result<Config, Failure> {
     let mut pairs = "application_name=strongroom".to_owned();
-    for name in DRIVER_PARAMETERS {
+    for name in TOKIO_POSTGRES_PARAMETERS {
         if let Some(value) = parameters.take(name) {
             let value = value.replace('\\', r"\\").replace('\'', r"\'");
             let _ = write!(pairs, " {name}='{value}'");
@@ -316,9 +322,9 @@ fn driver_config(parameters: &mut ConnectionStringParameters) -> Result<Config, 
         .map_err(|error| invalid_url(&error_message(&error)))
 }
 
-fn host_configs(
+fn take_host_configs(
     parameters: &mut ConnectionStringParameters,
-    base: &Config,
+    base_config: &Config,
     may_use_host: bool,
 ) -> Result<Vec<Config>, Failure> {
     let [names, addresses, ports] = ["host", "hostaddr", "port"].map(|name| {
@@ -334,7 +340,7 @@ fn host_configs(
     }
 
     let config = |(index, name): (usize, &String)| {
-        let mut config = base.clone();
+        let mut config = base_config.clone();
         config.host(name);
         if let Some(port) = ports
             .get(index)

@@ -12,9 +12,9 @@ use zeroize::Zeroizing;
 
 use super::url::{ConnectionStringParameters, invalid_url};
 use crate::{
+    driver_api::root_namespace_only,
     drivers::tls::{self, PemSetting},
     records::connection::DatabaseConnection,
-    server::root_namespace_only,
 };
 
 /// The size limit of a certificate or key file.
@@ -33,27 +33,34 @@ impl PostgresqlTls {
     pub(super) fn take_from(
         parameters: &mut ConnectionStringParameters,
         connection: &DatabaseConnection,
-        is_direct: bool,
+        is_direct_tls: bool,
         may_use_host: bool,
     ) -> Result<Self, Failure> {
-        let mut root = parameters.take("sslrootcert");
-        let is_system = root.take_if(|root| root.as_str() == "system").is_some();
-        let paths = [root, parameters.take("sslcert"), parameters.take("sslkey")];
+        let mut root_certificate = parameters.take("sslrootcert");
+        let uses_system_roots = root_certificate
+            .take_if(|root_certificate| root_certificate.as_str() == "system")
+            .is_some();
+        let paths = [
+            root_certificate,
+            parameters.take("sslcert"),
+            parameters.take("sslkey"),
+        ];
         if !may_use_host && paths.iter().any(Option::is_some) {
             return Err(root_namespace_only());
         }
 
-        let [root, certificate, key] = paths;
+        let [root_certificate, certificate, key] = paths;
         let read =
             |name, path: Option<Zeroizing<String>>| path.map(|path| read_pem_file(name, &path));
-        let root = read("sslrootcert", root).transpose()?;
+        let root_certificate = read("sslrootcert", root_certificate).transpose()?;
         let certificate = read("sslcert", certificate).transpose()?;
         let key = read("sslkey", key).transpose()?;
 
         // A field of the connection takes precedence over the corresponding file.
-        let ca = PemSetting::from_field("tls_ca", connection.tls_ca.as_deref()).or(root
-            .as_ref()
-            .map(|text| PemSetting::from_file("sslrootcert", text)));
+        let ca =
+            PemSetting::from_field("tls_ca", connection.tls_ca.as_deref()).or(root_certificate
+                .as_ref()
+                .map(|text| PemSetting::from_file("sslrootcert", text)));
         let certificate =
             PemSetting::from_field("tls_certificate", connection.tls_certificate.as_deref()).or(
                 certificate
@@ -69,12 +76,12 @@ impl PostgresqlTls {
             .map(|text| PemSetting::from_file("sslkey", text)));
 
         let sslmode = parameters.take("sslmode").unwrap_or_default();
-        let mut security = parse_sslmode(&sslmode, ca.is_some())?;
-        if is_system {
+        let mut mode_and_verification = parse_sslmode(&sslmode, ca.is_some())?;
+        if uses_system_roots {
             // Anyone can get a certificate from a public CA, so the host name must be verified too.
-            security = (SslMode::Require, ServerVerificationMode::Full);
+            mode_and_verification = (SslMode::Require, ServerVerificationMode::Full);
         }
-        let (mode, verification) = security;
+        let (mode, verification) = mode_and_verification;
 
         let identity = certificate
             .zip(key)
@@ -83,7 +90,7 @@ impl PostgresqlTls {
         config.enable_sni = parameters
             .take("sslsni")
             .is_none_or(|sni| sni.as_str() != "0");
-        if is_direct {
+        if is_direct_tls {
             config.alpn_protocols = vec![b"postgresql".to_vec()];
         }
 

@@ -66,14 +66,14 @@ impl ConnectionStringParameters {
 
     /// A repeated parameter extends a list, and replaces any other value.
     fn add(&mut self, name: &str, value: Zeroizing<String>) {
-        let rank = |mode: &str| SSL_MODES.iter().position(|candidate| *candidate == mode);
+        let strictness = |mode: &str| SSL_MODES.iter().position(|candidate| *candidate == mode);
         match (name, self.values.get_mut(name)) {
             ("host" | "hostaddr" | "port", Some(list)) => {
                 list.push(',');
                 list.push_str(&value);
             }
             // For a URL, Vault uses the first `sslmode` and libpq the last. Keep the stricter one.
-            ("sslmode", Some(mode)) if self.is_url && rank(mode) > rank(&value) => {}
+            ("sslmode", Some(mode)) if self.is_url && strictness(mode) > strictness(&value) => {}
             _ => {
                 self.values.insert(name.to_owned(), value);
             }

@@ -62,7 +62,7 @@ impl AccessListEntry {
     fn check_reauthentication(
         &self,
         attempt: &Ec2LoginAttempt<'_>,
-        started: Timestamp,
+        started_at: Timestamp,
     ) -> Result<(), Failure> {
         let stored_nonce = self.nonce.reveal();
         let presented_nonce = attempt.nonce.map(Secret::reveal);
@@ -71,7 +71,7 @@ impl AccessListEntry {
             "reauthentication is disabled",
         )?;
 
-        let previous_start = parse_pending_time(&self.pending_time)?;
+        let previous_started_at = parse_pending_time(&self.pending_time)?;
         let presented_nonce = presented_nonce.unwrap_or_default();
         let stored_nonce = if attempt.role.allow_instance_migration {
             stored_nonce
@@ -85,13 +85,13 @@ impl AccessListEntry {
                 "client nonce mismatch",
             )?;
             require(
-                started > previous_start,
+                started_at > previous_started_at,
                 "client nonce mismatch and instance meta-data incorrect",
             )?;
         }
 
         require(
-            started >= previous_start,
+            started_at >= previous_started_at,
             "the identity document is older than that of this instance's last login",
         )
     }
@@ -104,13 +104,13 @@ pub(super) async fn check_and_record_login(
 ) -> Result<Option<String>, Failure> {
     let document = attempt.document;
     let now_ms = cx.request.now_ms;
-    let started = parse_pending_time(&document.pending_time)?;
+    let started_at = parse_pending_time(&document.pending_time)?;
     let existing: Option<AccessListEntry> = cx.store.get(&document.instance_id).await?;
     if let Some(existing) = &existing {
-        existing.check_reauthentication(attempt, started)?;
+        existing.check_reauthentication(attempt, started_at)?;
     }
 
-    let (nonce, generated) = match attempt.nonce {
+    let (nonce, generated_nonce) = match attempt.nonce {
         _ if attempt.disallows_reauthentication => (Secret::default(), None),
         Some(nonce) => (nonce.clone(), None),
         None => {
@@ -137,7 +137,7 @@ pub(super) async fn check_and_record_login(
         expires_ms: expiration::expiration_ms(cx, attempt.role),
     };
     cx.store.put(&document.instance_id, &entry)?;
-    Ok(generated)
+    Ok(generated_nonce)
 }
 
 /// Extends the expiry of an instance's entry when its token is renewed.

@@ -76,12 +76,13 @@ async fn describe_instance(
     account: &AwsAccount,
     target: &InstanceRef<'_>,
 ) -> Result<Ec2Instance, AwsLookupError> {
-    let regional = partition::endpoint("ec2", target.region).map_err(AwsLookupError::NotFound)?;
+    let regional_endpoint =
+        partition::endpoint("ec2", target.region).map_err(AwsLookupError::NotFound)?;
     let api = AwsQueryApi {
         service: "ec2",
         version: "2016-11-15",
         region: target.region,
-        url: account.config.endpoint.clone().unwrap_or(regional),
+        url: account.config.endpoint.clone().unwrap_or(regional_endpoint),
         max_response_bytes: MAX_RESPONSE_BYTES,
     };
     let parameters = [("InstanceId.1", target.id)];
@@ -113,14 +114,18 @@ async fn describe_instance(
     Ok(instance)
 }
 
-fn check_instance_bound(field: &str, bound: &[String], value: &str) -> Result<(), Failure> {
+fn check_instance_bound(
+    field: &str,
+    allowed_values: &[String],
+    value: &str,
+) -> Result<(), Failure> {
     // `*` is a wildcard only at the end: elsewhere it is a valid character of an ARN's path.
     let is_match = |pattern: &String| match pattern.strip_suffix('*') {
         Some(prefix) if field.ends_with("_arn") => value.starts_with(prefix),
         _ => pattern == value,
     };
     require(
-        bound.is_empty() || (!value.is_empty() && bound.iter().any(is_match)),
+        allowed_values.is_empty() || (!value.is_empty() && allowed_values.iter().any(is_match)),
         &format!("Error validating instance: {value:?} does not satisfy the role's {field}"),
     )
 }

@@ -32,12 +32,12 @@ pub(super) mod tidy;
 
 pub(super) async fn login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginGrant, Failure> {
     let document = document::verify_document(cx, params).await?;
-    let name = if params.role.is_empty() {
+    let role_name = if params.role.is_empty() {
         &document.image_id
     } else {
         &params.role
     };
-    let role: AwsAuthRole = cloud::require_role(cx, name).await?;
+    let role: AwsAuthRole = cloud::require_role(cx, role_name).await?;
     if !addresses::allows(&role.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
@@ -49,9 +49,9 @@ pub(super) async fn login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginG
     };
     let (token, tag) = authorize_instance(cx, &role, &instance).await?;
 
-    let name = name.fold_case();
+    let role_name = role_name.fold_case();
     let attempt = access_list::Ec2LoginAttempt {
-        role_name: &name,
+        role_name: &role_name,
         role: &role,
         document: &document,
         nonce: params.nonce.as_ref(),
@@ -79,13 +79,13 @@ pub(super) async fn login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginG
 
     let tag_max_ttl = duration::format_go(Duration::from_secs(tag.max_ttl));
     metadata.extend(string_map([
-        ("role", &name),
+        ("role", &role_name),
         ("role_tag_max_ttl", &tag_max_ttl),
     ]));
     metadata.extend(generated_nonce.map(|nonce| ("nonce".to_owned(), nonce)));
 
     let policies = policies_as_text(&token.policies);
-    let mut internal = string_map([("role", &name), ("policies", &policies)]);
+    let mut internal = string_map([("role", &role_name), ("policies", &policies)]);
     internal.extend(instance.renewal_fields());
     Ok(LoginGrant {
         alias: Some(alias),
@@ -113,12 +113,12 @@ async fn authorize_instance(
     instance: &InstanceRef<'_>,
 ) -> Result<(TokenSettings, RoleTag), Failure> {
     require(role.is_ec2(), "auth method ec2 not allowed for the role")?;
-    let described = verify_instance(cx, role, instance).await?;
+    let description = verify_instance(cx, role, instance).await?;
     if role.role_tag.is_empty() {
         return Ok((role.token_settings(), RoleTag::default()));
     }
 
-    let value = described.tags.get(&role.role_tag).ok_or_else(|| {
+    let value = description.tags.get(&role.role_tag).ok_or_else(|| {
         Failure::BadRequest(format!(
             "missing tag with key {:?} on the instance",
             role.role_tag

@@ -51,7 +51,7 @@ impl StoredRecord for ImportedTagKey {
     const WRAPPED: bool = true;
 }
 
-pub(in crate::aws) fn import_key(
+pub(in crate::aws) fn import_tag_key(
     cx: Cx<'_>,
     role: &AwsAuthRole,
     key: Secret,

@@ -14,7 +14,7 @@ pub(in crate::aws) const TIDY_INTERVAL: Duration = Duration::from_secs(3600);
 /// Maximum number of entries that one transaction removes.
 const BATCH_SIZE: usize = 256;
 /// The default `safety_buffer` of a tidy request, for both lists.
-const MANUAL_SAFETY_BUFFER: Seconds = Seconds(72 * 3600);
+const DEFAULT_REQUEST_SAFETY_BUFFER: Seconds = Seconds(72 * 3600);
 
 /// Settings of the hourly removal of a list's expired entries.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
@@ -82,8 +82,10 @@ pub(in crate::aws) async fn tidy_now<T: ExpiringListEntry>(
     cx: Cx<'_>,
     request: Ec2TidyRequest,
 ) -> Result<Response, Failure> {
-    let buffer = request.safety_buffer.unwrap_or(MANUAL_SAFETY_BUFFER);
-    let removed = remove_expired::<T>(cx, buffer).await?;
+    let safety_buffer = request
+        .safety_buffer
+        .unwrap_or(DEFAULT_REQUEST_SAFETY_BUFFER);
+    let removed = remove_expired::<T>(cx, safety_buffer).await?;
     Ok(Response {
         status: Some(202),
         ..warning(format!(

@@ -36,7 +36,7 @@ pub(super) enum ReadSharesError {
     #[error("unseal key {number} {mistake}")]
     Mistyped { number: u8, mistake: ShareMistake },
     #[error("the unseal keys do not open the snapshot: they are not shares of one key")]
-    NotOneKey,
+    SharesOfDifferentKeys,
 }
 
 /// What is wrong with one share. At a prompt, the operator may type it again.
@@ -126,7 +126,7 @@ fn collect_shares(
         shares.push(share);
     }
 
-    combine(&shares, threshold).map_err(|_| ReadSharesError::NotOneKey)
+    combine(&shares, threshold).map_err(|_| ReadSharesError::SharesOfDifferentKeys)
 }
 
 fn decode_share(text: &[u8], len: usize) -> Option<ShareBytes> {

@@ -51,10 +51,10 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let mut skipped_connections = BTreeSet::new();
     for name in job.source.names("config/") {
         let path = format!("config/{name}");
-        let stored = job.convert_record(&path, |json| {
+        let imported = job.convert_record(&path, |json| {
             convert_connection(job, name, json, &mut rotations)
         })?;
-        if stored.is_none() {
+        if imported.is_none() {
             skipped_connections.insert(name);
         }
     }
@@ -134,7 +134,7 @@ fn convert_connection(
 
     let fields = config.finish()?;
     let pending_password = rotations.take_root_password(name);
-    let stored = job.run_in_engine_uncached(async |cx| {
+    let imported = job.run_in_engine_uncached(async |cx| {
         import::connection(cx, name, &fields, pending_password)
     })?;
 
@@ -143,12 +143,12 @@ fn convert_connection(
                       rotate-root";
         job.add_finding(FindingEffect::NotImported, &subject, reason);
     }
-    if !stored.ignored.is_empty() {
-        let names = stored.ignored.join(", ");
+    if !imported.ignored.is_empty() {
+        let names = imported.ignored.join(", ");
         job.report_change(&subject, format!("these fields are ignored: {names}"));
     }
     // `obstacle`: why the connection, which is stored regardless, does not work as it did in the source.
-    if let Some(problem) = stored.obstacle {
+    if let Some(problem) = imported.obstacle {
         job.add_finding(FindingEffect::Disabled, &subject, describe_problem(problem));
     }
     Ok(())
@@ -229,25 +229,25 @@ fn convert_static_role(
     role.set("rotation_statements", statements);
     role.ignore(&["default_ttl", "max_ttl"]);
 
-    let mut stored = role.take_object("static_account")?;
+    let mut stored_account = role.take_object("static_account")?;
     for field in ["username", "rotation_schedule"] {
-        role.set(field, stored.take::<String>(field)?);
+        role.set(field, stored_account.take::<String>(field)?);
     }
     for field in ["rotation_period", "rotation_window"] {
-        role.set(field, stored.take_seconds(field)?);
+        role.set(field, stored_account.take_seconds(field)?);
     }
 
-    let rotated_ms = stored.take_unix_ms("last_vault_rotation")?;
+    let rotated_ms = stored_account.take_unix_ms("last_vault_rotation")?;
     let account = StaticAccount {
-        password: stored.take("password")?,
+        password: stored_account.take("password")?,
         pending: rotations.static_role_password(name, rotated_ms),
         rotated_ms,
-        due_ms: stored.take_unix_ms("next_vault_rotation")?,
+        due_ms: stored_account.take_unix_ms("next_vault_rotation")?,
     };
 
     // The parsed form of `rotation_schedule`.
-    stored.ignore(&["schedule"]);
-    stored.finish()?;
+    stored_account.ignore(&["schedule"]);
+    stored_account.finish()?;
     let fields = role.finish()?;
     job.run_in_engine_uncached(async |cx| import::static_role(cx, name, &fields, account))
 }

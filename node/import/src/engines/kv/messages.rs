@@ -8,7 +8,7 @@ use strongroom_engines::import::{KvActor, KvHistory, KvVersion};
 use crate::{error::ConversionError, source::time::Timestamp};
 
 /// The limit on missing versions between a secret's stored versions. Each one takes space in the imported metadata.
-const MAX_GAPS: u64 = 10_000;
+const MAX_MISSING_VERSIONS: u64 = 10_000;
 
 #[derive(Message)]
 pub(super) struct KvConfigProto {
@@ -127,7 +127,9 @@ impl KvMetadataProto {
         let numbers = self.first_version()..=self.current_version;
         let is_valid = |number: &u64| *number > 0 && numbers.contains(number);
         let span = self.current_version.saturating_sub(self.first_version());
-        if !self.versions.keys().all(is_valid) || span > self.versions.len() as u64 + MAX_GAPS {
+        if !self.versions.keys().all(is_valid)
+            || span > self.versions.len() as u64 + MAX_MISSING_VERSIONS
+        {
             return Err(ConversionError::skipped("its version numbers are invalid"));
         }
 

@@ -28,7 +28,7 @@ struct Kv2Converter<'c, 'j, 'a> {
     folder: String,
     salt: ZeroizingVec,
     /// Secrets of version 1 that an unfinished upgrade has not moved yet.
-    not_upgraded: BTreeSet<&'a str>,
+    unmoved_v1_names: BTreeSet<&'a str>,
     /// Whether any imported secret records who wrote it. It becomes `record_attribution`.
     has_attribution: bool,
 }
@@ -40,12 +40,12 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let upgrade = upgrade.and_then(|stored| KvUpgradeProto::decode(stored.as_slice()).ok());
     let is_upgraded = upgrade.is_some_and(|upgrade| upgrade.done);
     let names = job.source.names("");
-    let not_upgraded = names.filter(|name| !is_upgraded && !name.starts_with(&folder));
+    let unmoved_v1_names = names.filter(|name| !is_upgraded && !name.starts_with(&folder));
     let mut converter = Kv2Converter {
         job,
         folder: folder.clone(),
         salt: records.get("salt")?.unwrap_or_default(),
-        not_upgraded: not_upgraded.collect(),
+        unmoved_v1_names: unmoved_v1_names.collect(),
         has_attribution: false,
     };
 
@@ -53,7 +53,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     for encrypted_name in records.names("metadata/") {
         all_imported &= converter.convert_secret(&format!("{folder}metadata/{encrypted_name}"))?;
     }
-    converter.finish_upgrade()?;
+    converter.convert_unmoved_v1_secrets()?;
     converter.convert_config()?;
 
     if !all_imported {
@@ -95,7 +95,7 @@ impl Kv2Converter<'_, '_, '_> {
             .map_or(path, |decoded_metadata| decoded_metadata.name.as_str());
         let name = name.to_owned();
 
-        let checked = job.attempt(&name, || {
+        let converted_metadata = job.attempt(&name, || {
             job.mark_consumed(path);
             let metadata = decoded?;
             check_name(&name, MAX_NAME_LEN)?;
@@ -110,7 +110,7 @@ impl Kv2Converter<'_, '_, '_> {
             }
             Ok((first_version, history))
         })?;
-        let Some((first_version, mut history)) = checked else {
+        let Some((first_version, mut history)) = converted_metadata else {
             return Ok(false);
         };
 
@@ -124,12 +124,12 @@ impl Kv2Converter<'_, '_, '_> {
         let has_attribution = job.attempt(&name, || {
             job.mark_consumed(path);
             // The upgrade was interrupted after it had copied this secret.
-            if self.not_upgraded.contains(name.as_str()) {
+            if self.unmoved_v1_names.contains(name.as_str()) {
                 job.mark_consumed(&name);
             }
             job.run_in_engine_uncached(async |cx: Cx<'_>| kv_history(cx, &name, history))
         })?;
-        self.not_upgraded.remove(name.as_str());
+        self.unmoved_v1_names.remove(name.as_str());
         self.has_attribution |= has_attribution == Some(true);
         Ok(has_attribution.is_some())
     }
@@ -153,10 +153,10 @@ impl Kv2Converter<'_, '_, '_> {
     }
 
     /// Imports each secret that the upgrade from KV version 1 has not moved, as a history of one version.
-    fn finish_upgrade(&self) -> Result<(), ImportError> {
+    fn convert_unmoved_v1_secrets(&self) -> Result<(), ImportError> {
         let job = self.job;
         let now_ms = job.context.now_ms;
-        for &name in &self.not_upgraded {
+        for &name in &self.unmoved_v1_names {
             job.convert_record(name, |data| {
                 check_name(name, MAX_NAME_LEN)?;
                 let data = ZeroizingVec::new(data.to_vec());

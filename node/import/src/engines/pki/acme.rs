@@ -92,8 +92,8 @@ fn convert_certificates<'a>(job: &MountJob<'_, 'a>) -> Result<HashMap<&'a str, i
                 job.run_in_engine_uncached(async |cx| import::acme_certificate(cx, account, &der))
             })?;
             if let Some(expiry) = expiry {
-                let last = last_expiries.entry(account).or_insert(expiry);
-                *last = expiry.max(*last);
+                let latest_expiry = last_expiries.entry(account).or_insert(expiry);
+                *latest_expiry = expiry.max(*latest_expiry);
             }
         }
     }

@@ -23,7 +23,7 @@ const USAGES: [(u64, &str); 3] = [
 /// The values of `leaf_not_after_behavior`, indexed by their stored number.
 const NOT_AFTER_BEHAVIORS: [&str; 4] = ["err", "truncate", "permit", "always_enforce_err"];
 /// Issuer flags that each turn off a check of the certificates that the issuer signs.
-const CHECK_SWITCHES: [&str; 4] = [
+const DISABLE_CHECK_FLAGS: [&str; 4] = [
     "disable_critical_extension_checks",
     "disable_name_checks",
     "disable_name_constraint_checks",
@@ -32,7 +32,7 @@ const CHECK_SWITCHES: [&str; 4] = [
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<PkiMountImport, ImportError> {
     let mut mount_import = PkiMountImport::default();
-    let numbers = read_crl_numbers(job)?;
+    let crl_numbers = read_crl_numbers(job)?;
 
     job.convert_each("config/key/", |id, json| {
         let mut key = JsonRecord::parse(json)?;
@@ -50,7 +50,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<PkiMountImport, ImportEr
 
     job.convert_each("config/issuer/", |id, json| {
         let mut new_issuer = parse_issuer(job, id, JsonRecord::parse(json)?)?;
-        new_issuer.crl_number = numbers.get(id).copied().unwrap_or(0);
+        new_issuer.crl_number = crl_numbers.get(id).copied().unwrap_or(0);
         job.run_in_engine(async |cx| mount_import.add_issuer(cx, new_issuer))
     })?;
 
@@ -116,9 +116,9 @@ fn parse_issuer(
             "its revocation_signature_algorithm is not supported; the default for its key is used";
         job.report_change(&subject, reason);
     }
-    for switch in CHECK_SWITCHES {
-        if stored.take::<bool>(switch)? {
-            job.report_change(&subject, format!("{switch} is not supported"));
+    for flag in DISABLE_CHECK_FLAGS {
+        if stored.take::<bool>(flag)? {
+            job.report_change(&subject, format!("{flag} is not supported"));
         }
     }
 

@@ -44,38 +44,38 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 
 fn convert_certificates(
     job: &MountJob<'_, '_>,
-    mut issuers: PkiMountImport,
+    mut mount_import: PkiMountImport,
 ) -> Result<(), ImportError> {
-    let has_all_revocations = job.convert_each("revoked/", |_, json| {
+    let all_revocations_imported = job.convert_each("revoked/", |_, json| {
         let mut entry = JsonRecord::parse(json)?;
         let der = take_base64_bytes(&mut entry, "certificate_bytes")?;
         let issuer_id: String = entry.take("issuer_id")?;
         let revoked_ms = take_revocation_ms(&mut entry)?;
         job.run_in_engine_uncached(async |cx| {
-            issuers.add_revocation(cx, &der, &issuer_id, revoked_ms)
+            mount_import.add_revocation(cx, &der, &issuer_id, revoked_ms)
         })
     })?;
-    if !has_all_revocations {
+    if !all_revocations_imported {
         let reason = "a revocation is not imported, so no issuer signs CRLs or OCSP responses; \
                       revoke that certificate again, then add crl-signing and ocsp-signing to the \
                       usage of each issuer";
         job.add_finding(FindingEffect::Disabled, "crl", reason);
     }
 
-    if issuers.orphans() > 0 {
+    if mount_import.orphans() > 0 {
         let reason = format!(
             "the issuers of {} revoked certificates are not in the mount; they are on the default \
              issuer's CRL, and stay there if their issuer is imported later",
-            issuers.orphans()
+            mount_import.orphans()
         );
         job.add_finding(FindingEffect::Changed, "revoked/", reason);
     }
 
     job.convert_each("certs/", |_, der| {
-        job.run_in_engine_uncached(async |cx| issuers.add_certificate(cx, der))
+        job.run_in_engine_uncached(async |cx| mount_import.add_certificate(cx, der))
     })?;
     job.attempt("config/issuers", move || {
-        job.run_in_engine(async move |cx| issuers.finish(cx, has_all_revocations).await)
+        job.run_in_engine(async move |cx| mount_import.finish(cx, all_revocations_imported).await)
     })?;
     Ok(())
 }

@@ -9,7 +9,7 @@ use strongroom_kit::duration;
 use crate::{error::ConversionError, job::MountJob, source::json_record::JsonRecord};
 
 /// Boolean fields that are false in a role that predates them, whatever the default for new roles is.
-const FLAGS: [&str; 21] = [
+const FLAGS_FALSE_IF_ABSENT: [&str; 21] = [
     "allow_any_name",
     "allow_bare_domains",
     "allow_glob_domains",
@@ -39,7 +39,7 @@ pub(super) fn convert(
     json: &[u8],
 ) -> Result<(), ConversionError> {
     let mut role = JsonRecord::parse(json)?;
-    for field in FLAGS {
+    for field in FLAGS_FALSE_IF_ABSENT {
         let is_set: bool = role.take(field)?;
         role.set(field, is_set);
     }

@@ -28,7 +28,7 @@ use crate::{
         retained::{RETRY, RetainedSnapshot, buckets::read_keys},
         state::Snapshots,
     },
-    keys::core_rows::error_text,
+    keys::core_parameters::error_text,
 };
 
 /// Keys by file URL.

@@ -162,7 +162,7 @@ impl Tail {
             Box::pin(file::write(
                 &mut header,
                 &found.changes,
-                &served.keys.wrapper,
+                &served.keys.seal_wrapper,
             )),
         )
         .await?;

@@ -12,7 +12,7 @@ use strongroom_core::{
     destination::{Destination, StorageType},
 };
 
-use crate::{backup::retained::list, keys::core_rows::error_text};
+use crate::{backup::retained::list, keys::core_parameters::error_text};
 
 /// In the data directory.
 const NAME: &str = "backup-locations.json";

@@ -21,7 +21,8 @@ use strongroom_seal::hsm::RemoteCiphertext;
 use zeroize::Zeroizing;
 
 use super::{
-    CloudKmsError, error_code, is_path_segment, json_with_secret, now_secs, parse_response, refusal,
+    CloudKmsError, error_code, is_path_segment, json_with_secret, now_secs, parse_response,
+    rejection_error,
 };
 
 const DEFAULT_REGION: &str = "us-east-1";
@@ -126,7 +127,8 @@ impl AwsKmsClient<'_> {
         &self,
         encrypted: &RemoteCiphertext,
     ) -> Result<ZeroizingVec, CloudKmsError> {
-        let arn = KmsArn::parse_key_arn(&encrypted.key).ok_or(CloudKmsError::InvalidRecord)?;
+        let arn =
+            KmsArn::parse_key_arn(&encrypted.key).ok_or(CloudKmsError::InvalidStoredKeyName)?;
         let region = self.region().await?;
         let fields = request_fields(&arn.in_region(&region)?);
         self.decrypt_with(&region, fields, &encrypted.ciphertext)
@@ -139,7 +141,7 @@ impl AwsKmsClient<'_> {
         key_id: &str,
         wrapped: &[u8],
     ) -> Result<ZeroizingVec, CloudKmsError> {
-        let arn = KmsArn::parse_key_arn(key_id).ok_or(CloudKmsError::InvalidRecord)?;
+        let arn = KmsArn::parse_key_arn(key_id).ok_or(CloudKmsError::InvalidStoredKeyName)?;
         let region = self.region().await?;
         let fields = json!({ "KeyId": arn.in_region(&region)? });
         self.decrypt_with(&region, fields, &BASE64.encode(wrapped))
@@ -227,7 +229,7 @@ impl AwsKmsClient<'_> {
 
             let code = aws_error_code(&response);
             if code != EXPIRED_TOKEN_CODE || has_retried {
-                return Err(refusal(&response, &code, explain_error_code(&code)));
+                return Err(rejection_error(&response, &code, explain_error_code(&code)));
             }
             has_retried = true;
         }

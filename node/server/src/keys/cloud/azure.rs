@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 
 use super::{
     CloudKmsError, error_code, is_path_segment, json_with_secret, now_secs, parse_response,
-    refusal, send_with_token,
+    rejection_error, send_with_token,
 };
 
 pub(super) struct AzureKeyVaultClient<'a> {
@@ -61,7 +61,8 @@ impl AzureKeyVaultClient<'_> {
         &self,
         encrypted: &RemoteCiphertext,
     ) -> Result<ZeroizingVec, CloudKmsError> {
-        let (name, version) = split_version(&encrypted.key).ok_or(CloudKmsError::InvalidRecord)?;
+        let (name, version) =
+            split_version(&encrypted.key).ok_or(CloudKmsError::InvalidStoredKeyName)?;
         let wrapped = encoding::base64_url(&encrypted.ciphertext)
             .map_err(|_| CloudKmsError::MalformedResponse)?;
         self.key_operation(&format!("{name}/{version}/unwrapkey"), &wrapped)
@@ -75,7 +76,7 @@ impl AzureKeyVaultClient<'_> {
         wrapped: &[u8],
     ) -> Result<ZeroizingVec, CloudKmsError> {
         if !is_path_segment(version) {
-            return Err(CloudKmsError::InvalidRecord);
+            return Err(CloudKmsError::InvalidStoredKeyName);
         }
         let text = str::from_utf8(wrapped).ok();
         let decoded = text.and_then(|text| encoding::base64_url(text).ok());
@@ -129,7 +130,7 @@ impl AzureKeyVaultClient<'_> {
             ),
             _ => None,
         };
-        Err(refusal(&response, &code, cause))
+        Err(rejection_error(&response, &code, cause))
     }
 }
 

@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use super::{
     CloudKmsError, error_code, is_path_segment, json_with_secret, now_secs, parse_response,
-    refusal, send_with_token,
+    rejection_error, send_with_token,
 };
 
 const DEFAULT_ENDPOINT: &str = "https://cloudkms.googleapis.com";
@@ -83,7 +83,7 @@ impl GoogleKmsClient<'_> {
         &self,
         encrypted: &RemoteCiphertext,
     ) -> Result<ZeroizingVec, CloudKmsError> {
-        let (path, _) = split_version(&encrypted.key).ok_or(CloudKmsError::InvalidRecord)?;
+        let (path, _) = split_version(&encrypted.key).ok_or(CloudKmsError::InvalidStoredKeyName)?;
         let ciphertext = encoding::base64(&encrypted.ciphertext)
             .map_err(|_| CloudKmsError::MalformedResponse)?;
         self.decrypt_with(&path, &ciphertext, ASSOCIATED_DATA).await
@@ -160,7 +160,7 @@ impl GoogleKmsClient<'_> {
             ),
             _ => None,
         };
-        Err(refusal(&response, &code, cause))
+        Err(rejection_error(&response, &code, cause))
     }
 }
 

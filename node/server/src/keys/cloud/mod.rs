@@ -47,7 +47,7 @@ enum CloudKmsError {
         seal_region: String,
     },
     #[error("the recorded key name is not valid")]
-    InvalidRecord,
+    InvalidStoredKeyName,
     #[error("the key must be an RSA key")]
     NotRsa,
     #[error(transparent)]
@@ -59,7 +59,7 @@ enum CloudKmsError {
     Timeout,
     /// `code` is the service's error code, and may be empty.
     #[error("{cause} (status {status}{}{code})", if code.is_empty() { "" } else { ", " })]
-    Refused {
+    Rejected {
         cause: &'static str,
         status: u16,
         code: String,
@@ -223,7 +223,11 @@ fn error_code(response: &OutboundResponse, pointers: &[&str]) -> String {
 }
 
 /// The error for an unsuccessful response. `cause` explains `code`, if that is a known one.
-fn refusal(response: &OutboundResponse, code: &str, cause: Option<&'static str>) -> CloudKmsError {
+fn rejection_error(
+    response: &OutboundResponse,
+    code: &str,
+    cause: Option<&'static str>,
+) -> CloudKmsError {
     let cause = cause.unwrap_or(match response.status {
         401 => "the credentials were rejected",
         403 => "access is denied",
@@ -232,7 +236,7 @@ fn refusal(response: &OutboundResponse, code: &str, cause: Option<&'static str>)
         _ if response.is_transient() => "the service is unavailable",
         _ => "the request was rejected",
     });
-    CloudKmsError::Refused {
+    CloudKmsError::Rejected {
         cause,
         status: response.status,
         code: code.to_owned(),

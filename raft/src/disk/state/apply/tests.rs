@@ -255,15 +255,15 @@ fn a_request_is_refused_where_an_earlier_copy_may_be_forgotten() {
     model.run(10, &[copy(9)], &[1]);
     let first = Applied {
         first_answer: Some(Bytes::new()),
-        ..first_result(10, ApplyOutcome::Applied)
+        ..non_duplicate_result(10, ApplyOutcome::Applied)
     };
     let late = 10 + IDEMPOTENCY_WINDOW_ENTRIES;
     for (index, seen_at, outcome) in [
         (11, 9, first.clone()),
         (late - 1, 9, first),
-        (late, 9, first_result(late, ApplyOutcome::Expired)),
+        (late, 9, non_duplicate_result(late, ApplyOutcome::Expired)),
         // Another request, which was first seen when the former one was forgotten.
-        (late, 11, first_result(late, ApplyOutcome::Applied)),
+        (late, 11, non_duplicate_result(late, ApplyOutcome::Applied)),
     ] {
         let mut later = model.clone();
         let unchanged = outcome.index == 10 || !outcome.is_applied();
@@ -293,7 +293,7 @@ fn an_answer_is_kept_if_its_command_was_applied() {
         for batch in [1, 2] {
             let mut model = Model::default();
             let outcomes = model.run(1, &[copy("first"), copy("second")], &[batch]);
-            assert_eq!(outcomes[0], first_result(1, outcome), "{what}");
+            assert_eq!(outcomes[0], non_duplicate_result(1, outcome), "{what}");
             assert_eq!(outcomes[1].outcome, outcome, "{what}");
             let answer = outcomes[1].first_answer.as_deref();
             assert_eq!(answer, first_answer.map(str::as_bytes), "{what}");

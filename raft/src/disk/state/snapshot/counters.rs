@@ -53,12 +53,12 @@ pub(crate) struct SnapshotCounters {
     pub(crate) received_bytes: AtomicU64,
     pub(crate) last_install_us: AtomicU64,
     /// Times the state was rebuilt from the node's own snapshot and log.
-    pub(crate) rebuilt: AtomicU64,
+    pub(crate) state_rebuilds: AtomicU64,
 }
 
 impl SnapshotCounters {
-    pub(crate) fn rebuilt(&self) -> u64 {
-        self.rebuilt.load(Relaxed)
+    pub(crate) fn state_rebuilds(&self) -> u64 {
+        self.state_rebuilds.load(Relaxed)
     }
 
     pub(crate) fn stats(&self, last_index: u64, purged: u64) -> SnapshotStats {

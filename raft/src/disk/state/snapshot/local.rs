@@ -166,7 +166,7 @@ impl LocalSnapshots {
     }
 
     /// Registers the finished directory `from`, whose content is synced, and renames it to its final name. If a snapshot of the same entry exists, `from` is removed instead.
-    pub(crate) fn adopt(
+    pub(crate) fn rename_and_register(
         &self,
         from: &Path,
         meta: &RaftSnapshotMeta,

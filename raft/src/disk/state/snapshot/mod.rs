@@ -36,7 +36,7 @@ use super::{
     background_threads::BackgroundThreads,
     directories::{generation_dir, list_generations, set_current},
     generation::StateGeneration,
-    stored::{FlushMode, StatePosition, claim_database, flush, read_position, without_wal},
+    stored::{FlushMode, StatePosition, flush, read_position, without_wal, write_identity},
 };
 use crate::{
     disk::{
@@ -97,7 +97,7 @@ impl Drop for ReceivedSnapshot {
     fn drop(&mut self) {
         if let Some((path, mut prepared)) = self.parts.take() {
             let receive_permit = Arc::clone(&self.receive_permit);
-            prepared.discard(move || {
+            prepared.remove_in_background(move || {
                 let removed = remove_dir(&path);
                 drop(receive_permit);
                 removed
@@ -117,7 +117,7 @@ pub(crate) struct PreparedGeneration {
 
 impl PreparedGeneration {
     /// Closes and removes the generation and runs `cleanup`, in the background.
-    fn discard(&mut self, cleanup: impl FnOnce() -> io::Result<()> + Send + 'static) {
+    fn remove_in_background(&mut self, cleanup: impl FnOnce() -> io::Result<()> + Send + 'static) {
         let generation = self.generation.take();
         let path = std::mem::take(&mut self.path);
         spawn_tracked_cleanup(&self.background_threads, move || {
@@ -136,7 +136,7 @@ impl std::fmt::Debug for PreparedGeneration {
 impl Drop for PreparedGeneration {
     fn drop(&mut self) {
         if self.generation.is_some() {
-            self.discard(|| Ok(()));
+            self.remove_in_background(|| Ok(()));
         }
     }
 }
@@ -180,7 +180,7 @@ pub(crate) async fn run_blocking_io<T: Send + 'static>(
 
 /// Builds a snapshot of the live state and registers it as the newest, unless one exists at the applied index. Blocks.
 pub(crate) fn build(state: &RaftState) -> io::Result<Arc<LocalSnapshot>> {
-    let _one_at_a_time = lock(&state.snapshot_build_lock);
+    let _build_guard = lock(&state.snapshot_build_lock);
     let applied = state.position.borrow().applied;
     if let Some(existing) = state.snapshots.find(applied) {
         return Ok(existing);
@@ -189,7 +189,7 @@ pub(crate) fn build(state: &RaftState) -> io::Result<Arc<LocalSnapshot>> {
     let temp_dir = state.snapshots.temp_dir("building")?;
     fail::point("snapshot-begin");
     let generation = state.generation().map_err(io::Error::other)?;
-    let position = generation.guarded_read(|| {
+    let position = generation.read_recording_damage(|| {
         link_live_files(&generation.db, &temp_dir)?;
         fail::point("snapshot-linked");
         read_position_at(&temp_dir)
@@ -200,7 +200,7 @@ pub(crate) fn build(state: &RaftState) -> io::Result<Arc<LocalSnapshot>> {
         last_log_id: position.applied,
         last_membership: position.membership,
     };
-    state.snapshots.adopt(&temp_dir, &meta)
+    state.snapshots.rename_and_register(&temp_dir, &meta)
 }
 
 /// Creates a durable checkpoint of `db` in `path`.
@@ -271,7 +271,7 @@ pub(super) fn install_empty(state: &RaftState) -> io::Result<()> {
     let path = generation_dir(&state.dir, number);
     let position = StatePosition::default();
     let db = rocks::open(&path).map_err(io::Error::other)?;
-    claim_database(&db, &state.identity)?;
+    write_identity(&db, &state.identity)?;
     let prepared = PreparedGeneration {
         generation: Some(StateGeneration::new(number, Arc::new(db), &position)?),
         path,
@@ -294,7 +294,7 @@ fn open_prepared(
     if position.applied != meta.last_log_id || position.membership != meta.last_membership {
         return Err(io::Error::other("the snapshot does not match its metadata"));
     }
-    claim_received_database(&db, state, meta.last_log_id)?;
+    write_identity_into_snapshot(&db, state, meta.last_log_id)?;
     let generation = StateGeneration::new(number, Arc::new(db), &position)?;
     Ok((generation, position))
 }
@@ -333,7 +333,7 @@ pub(super) fn install_blocking(
             if state.snapshots.find(meta.last_log_id).is_none() {
                 let temp_dir = state.snapshots.temp_dir("keeping")?;
                 link_dir(&local_snapshot.path, &temp_dir)?;
-                state.snapshots.adopt(&temp_dir, meta)?;
+                state.snapshots.rename_and_register(&temp_dir, meta)?;
             }
             prepared
         }
@@ -341,7 +341,7 @@ pub(super) fn install_blocking(
             let Some((path, prepared)) = received.parts.take() else {
                 return Err(io::Error::other("the snapshot is already installed"));
             };
-            state.snapshots.adopt(&path, meta)?;
+            state.snapshots.rename_and_register(&path, meta)?;
             fail::point("install-kept");
             prepared
         }
@@ -404,7 +404,7 @@ fn wait_and_close(db: Arc<DB>) -> io::Result<()> {
 }
 
 /// Writes this node's identity into a database from any node of the same cluster, and records `last` as the installed log id.
-fn claim_received_database(db: &DB, state: &RaftState, last: Option<LogId>) -> io::Result<()> {
+fn write_identity_into_snapshot(db: &DB, state: &RaftState, last: Option<LogId>) -> io::Result<()> {
     let meta = cf(db, CF_META)?;
     let stored_format = db.get_cf(meta, META_FORMAT).map_err(io::Error::other)?;
     let stored_format = stored_format.unwrap_or_default();

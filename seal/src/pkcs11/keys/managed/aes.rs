@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// Changing this makes all existing ciphertexts undecryptable.
-const DOMAIN: &[u8] = b"strongroom-managed-key/1";
+const AAD_PREFIX: &[u8] = b"strongroom-managed-key/1";
 /// Changing this invalidates the fingerprint of every registered key. It must not be all zeros, whose encryption is GCM's authentication key.
 const CHECK_BLOCK: &[u8; 16] = b"strongroom check";
 
@@ -38,7 +38,7 @@ const CHECK_BLOCK: &[u8; 16] = b"strongroom check";
 pub(crate) fn associated_data(data: &[u8]) -> Vec<u8> {
     // Use AWS-LC, the FIPS module of the `fips` build, because authentication depends on this hash.
     let hash = digest::digest(&digest::SHA256, data);
-    [DOMAIN, hash.as_ref()].concat()
+    [AAD_PREFIX, hash.as_ref()].concat()
 }
 
 /// Finds the key, or generates it if `generate` is set, and tests it.
@@ -77,8 +77,8 @@ pub(super) fn find_or_generate(
     }
 
     // The key must decrypt its own output, and reject it under other associated data.
-    let sealed = encrypt(session, key, DOMAIN, CHECK_BLOCK)?;
-    if *decrypt(session, key, DOMAIN, &sealed)? != *CHECK_BLOCK
+    let sealed = encrypt(session, key, AAD_PREFIX, CHECK_BLOCK)?;
+    if *decrypt(session, key, AAD_PREFIX, &sealed)? != *CHECK_BLOCK
         || decrypt(session, key, &associated_data(&[]), &sealed).is_ok()
     {
         return Err(unusable_key("the HSM failed the AES-GCM self-test"));
@@ -102,7 +102,7 @@ fn find_registered_key(
 }
 
 /// Encrypts with the registered key, whose fingerprint is verified before and after.
-pub(super) fn encrypt_with_proof(
+pub(super) fn encrypt_with_registered_key(
     session: &Session,
     (name, public): (&ManagedKeyLabel, &ManagedPublicKey),
     aad: &[u8],
@@ -115,7 +115,7 @@ pub(super) fn encrypt_with_proof(
 }
 
 /// Decrypts with the registered key. If the HSM fails to decrypt, the ciphertext is reported as `Rejected` only if the key still has its fingerprint and decrypts a test ciphertext.
-pub(super) fn decrypt_with_proof(
+pub(super) fn decrypt_with_registered_key(
     conn: &HsmConnection,
     session: &Session,
     (name, public): (&ManagedKeyLabel, &ManagedPublicKey),
@@ -134,8 +134,8 @@ pub(super) fn decrypt_with_proof(
             // The failed operation may still be active in the old session.
             let session = &conn.open_session(SessionAccess::ReadOnly)?;
             verify_fingerprint(session, key, public)?;
-            let check_ciphertext = encrypt(session, key, DOMAIN, CHECK_BLOCK)?;
-            decrypt(session, key, DOMAIN, &check_ciphertext)?;
+            let check_ciphertext = encrypt(session, key, AAD_PREFIX, CHECK_BLOCK)?;
+            decrypt(session, key, AAD_PREFIX, &check_ciphertext)?;
             Err(HsmError::Rejected.into())
         }
         outcome => outcome,

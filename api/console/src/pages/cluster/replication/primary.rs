@@ -18,7 +18,7 @@ use crate::{
     pages::cluster::{backup, render_cluster_tabs},
     request::{
         form::FormBody,
-        outcome::{EarlyResponse, PageResult},
+        page_result::{EarlyResponse, PageResult},
         params::{FormParams, QueryParams},
         user::ConsoleUser,
     },
@@ -139,7 +139,8 @@ fn chosen(given: &FormParams) -> Option<&'static Action> {
 
 /// Whether the user's policies allow `action`.
 fn may(user: &ConsoleUser, action: &Action) -> bool {
-    user.capabilities.allows_write(action.path) && user.capabilities.allows("sudo", action.path)
+    user.common_capabilities.allows_write(action.path)
+        && user.common_capabilities.allows("sudo", action.path)
 }
 
 /// `/ui/cluster/replication`
@@ -168,7 +169,7 @@ pub(crate) async fn state(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
     }
 
     let dr = user.require_success(dr)?;
-    let actions = match dr.field("mode").as_str() {
+    let actions = match dr.data_field("mode").as_str() {
         Some("primary") => ON_PRIMARY,
         Some("disabled") => WHILE_DISABLED,
         Some(_) | None => &[],
@@ -234,7 +235,7 @@ pub(crate) async fn change(user: ConsoleUser, FormBody(given): FormBody) -> Page
 
 fn activation_token(said: &ApiResponse) -> Markup {
     let wrapped = json_str(json_field(&said.body, "wrap_info"), "token");
-    let token = said.field("token").as_str().unwrap_or(wrapped);
+    let token = said.data_field("token").as_str().unwrap_or(wrapped);
     html! {
         h1 { "Activation token" }
         p {
@@ -248,7 +249,7 @@ fn activation_token(said: &ApiResponse) -> Markup {
 }
 
 fn public_key(said: &ApiResponse) -> Markup {
-    let key = said.field("secondary_public_key").as_str();
+    let key = said.data_field("secondary_public_key").as_str();
     html! {
         h1 { "Public key" }
         p { "Enter this key on the primary when you issue the activation token for this cluster." }

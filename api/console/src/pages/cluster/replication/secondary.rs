@@ -18,7 +18,7 @@ use crate::{
     request::{
         form::FormBody,
         namespace::root_namespace_api,
-        outcome::PageResult,
+        page_result::PageResult,
         params::{FormParams, QueryParams},
     },
 };
@@ -101,7 +101,7 @@ pub(crate) async fn show(QueryParams(query): QueryParams, parts: Parts) -> PageR
     if !dr.is_ok() {
         return Ok(without_status(&dr));
     }
-    if dr.field("mode") == "unknown" {
+    if dr.data_field("mode") == "unknown" {
         let text = "This node is sealed, or is switching to a full copy from its primary. Reload \
                     the page in a moment, or go to the home page for the seal status.";
         return Ok(page::message_page("The replication status is unknown", text).into_response());
@@ -197,7 +197,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{MockConsoleApi, visit};
+    use crate::testing::{MockConsoleApi, send_as_browser};
 
     fn secondary() -> MockConsoleApi {
         let status = json!({
@@ -212,7 +212,7 @@ mod tests {
 
     #[tokio::test]
     async fn text_from_the_primary_is_escaped() {
-        let (_, page, _) = visit(secondary(), "GET", SECONDARY_ADDRESS, "").await;
+        let (_, page, _) = send_as_browser(secondary(), "GET", SECONDARY_ADDRESS, "").await;
         assert!(page.contains("&lt;i&gt;refused") && page.contains("&lt;i&gt;east"));
         assert!(!page.contains("<i>"));
     }
@@ -220,7 +220,8 @@ mod tests {
     #[tokio::test]
     async fn a_refused_form_keeps_addresses_but_no_tokens() {
         let form = "do=update-primary&sure=on&dr_operation_token=SECRET1&token=SECRET2&update_primary_addrs=a:1,+b:2";
-        let (response, page, api) = visit(secondary(), "POST", SECONDARY_ADDRESS, form).await;
+        let (response, page, api) =
+            send_as_browser(secondary(), "POST", SECONDARY_ADDRESS, form).await;
         assert_eq!(response.status(), StatusCode::FORBIDDEN);
         assert!(page.contains("a:1, b:2") && !page.contains("SECRET"));
         let sent = json!({

@@ -25,7 +25,7 @@ type Verdict = (Severity, &'static str, &'static str);
 
 /// A string field of the status; empty if there is none.
 fn word<'s>(dr: &'s ApiResponse, name: &str) -> &'s str {
-    dr.field(name).as_str().unwrap_or_default()
+    dr.data_field(name).as_str().unwrap_or_default()
 }
 
 fn number(value: &Value) -> u64 {
@@ -33,7 +33,9 @@ fn number(value: &Value) -> u64 {
 }
 
 fn list<'s>(dr: &'s ApiResponse, name: &str) -> &'s [Value] {
-    dr.field(name).as_array().map_or(&[][..], Vec::as_slice)
+    dr.data_field(name)
+        .as_array()
+        .map_or(&[][..], Vec::as_slice)
 }
 
 fn has_disconnected(peers: &[Value]) -> bool {
@@ -64,7 +66,7 @@ fn of_primary(dr: &ApiResponse) -> Verdict {
             "Check that it is running and can reach this cluster’s cluster port. Its own console \
              shows the error.",
         )
-    } else if number(dr.field("lag_ms")) > HIGH_LAG_MS {
+    } else if number(dr.data_field("lag_ms")) > HIGH_LAG_MS {
         (
             Severity::Warning,
             "A secondary is lagging.",
@@ -83,7 +85,7 @@ fn of_primary(dr: &ApiResponse) -> Verdict {
 /// The summary for a secondary.
 fn of_secondary(dr: &ApiResponse) -> Verdict {
     let has_primary = !list(dr, "primaries").is_empty();
-    if !has_primary && dr.field("superseded") == true {
+    if !has_primary && dr.data_field("superseded") == true {
         (
             Severity::Error,
             "Another cluster has been promoted.",
@@ -102,14 +104,14 @@ fn of_secondary(dr: &ApiResponse) -> Verdict {
             "This secondary is receiving a full copy.",
             "Wait until the copy is complete.",
         )
-    } else if dr.field("superseded") == true {
+    } else if dr.data_field("superseded") == true {
         (
             Severity::Error,
             "This secondary lacks the data of the promoted cluster.",
             "If it follows the new primary, wait until it receives changes. Otherwise, choose \
              “Update primary”.",
         )
-    } else if dr.field("drained") == true {
+    } else if dr.data_field("drained") == true {
         (
             Severity::Warning,
             "The primary has been demoted.",
@@ -130,7 +132,7 @@ fn of_secondary(dr: &ApiResponse) -> Verdict {
             "It retries automatically. If that takes long, check the last error and the server \
              log.",
         )
-    } else if number(dr.field("lag_ms")) > HIGH_LAG_MS {
+    } else if number(dr.data_field("lag_ms")) > HIGH_LAG_MS {
         (
             Severity::Warning,
             "This secondary is lagging.",
@@ -171,7 +173,7 @@ pub(super) fn summary(dr: &ApiResponse, now_ms: u64) -> Markup {
         div.head {
             div { h1 { (heading) } p.soft { "Disaster recovery, " (text::render_unix_ms(now_ms)) } }
         }
-        @if dr.field("former_primary_unconfirmed") == true {
+        @if dr.data_field("former_primary_unconfirmed") == true {
             (page::alert(Severity::Error, &html! {
                 b { "The former primary has not confirmed its demotion. " }
                 "If it is running, it may still accept writes. Stop it, or keep clients away from \
@@ -187,7 +189,7 @@ pub(super) fn summary(dr: &ApiResponse, now_ms: u64) -> Markup {
 
 /// An alert that says what a promotion would lose.
 pub(super) fn loss(dr: &ApiResponse) -> Markup {
-    let (mood, content) = if dr.field("superseded") == true {
+    let (mood, content) = if dr.data_field("superseded") == true {
         (
             Severity::Error,
             html! {
@@ -195,12 +197,12 @@ pub(super) fn loss(dr: &ApiResponse) -> Markup {
                  accepted since, so only a forced promotion is possible."
             },
         )
-    } else if dr.field("promotable") != true {
+    } else if dr.data_field("promotable") != true {
         (
             Severity::Error,
             html! { "This cluster has no complete copy, so it cannot be promoted." },
         )
-    } else if dr.field("drained") == true {
+    } else if dr.data_field("drained") == true {
         (
             Severity::Success,
             html! {
@@ -218,7 +220,7 @@ pub(super) fn loss(dr: &ApiResponse) -> Markup {
         (
             Severity::Warning,
             html! {
-                "This copy is " (lag(dr.field("lag_ms")))
+                "This copy is " (lag(dr.data_field("lag_ms")))
                 " behind. If the primary cannot be reached, a promotion loses its later writes."
             },
         )
@@ -242,8 +244,8 @@ pub(super) fn facts(dr: &ApiResponse) -> Markup {
         "stream-wals" => "Receiving changes",
         other => other,
     };
-    let records = number(dr.field("synced_records"));
-    let addresses = json_strings(dr.field("known_primary_cluster_addrs")).join(", ");
+    let records = number(dr.data_field("synced_records"));
+    let addresses = json_strings(dr.data_field("known_primary_cluster_addrs")).join(", ");
     let optional = [
         ("Replication set", word(dr, "cluster_id")),
         ("Secondary ID", word(dr, "secondary_id")),
@@ -262,9 +264,9 @@ pub(super) fn facts(dr: &ApiResponse) -> Markup {
                         (state)
                         @if records > 0 { ": " (text::format_number(records)) " records" }
                     }
-                    dt { "Epoch" } dd { (number(dr.field("epoch"))) }
+                    dt { "Epoch" } dd { (number(dr.data_field("epoch"))) }
                     dt { "Last log index" }
-                    dd { (text::format_number(number(dr.field("last_wal")))) }
+                    dd { (text::format_number(number(dr.data_field("last_wal")))) }
                 }
                 @for (label, value) in optional {
                     @if !value.is_empty() { dt { (label) } dd.path { (value) } }

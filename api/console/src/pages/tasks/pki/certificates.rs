@@ -14,7 +14,7 @@ use crate::{
     client::responses::engines::StoredCertificate,
     layout::text::{self, with_query},
     pages::tasks::{confirm::ConfirmationPage, listing, output, task::TaskRequest},
-    request::outcome::{EarlyResponse, PageResult},
+    request::page_result::{EarlyResponse, PageResult},
 };
 
 /// The values of the parameter `show`. A number is the days within which a certificate expires.
@@ -103,7 +103,7 @@ async fn load(
 ) -> Result<(CertificateSummary, StoredCertificate), EarlyResponse> {
     let response = task
         .user
-        .require_success(task.get(&format!("cert/{}", task.name)).await)?;
+        .require_success(task.get(&format!("cert/{}", task.item_name)).await)?;
     let stored: StoredCertificate = response.parse_data()?;
     let certificate = CertificateSummary::parse(&stored.certificate);
     Ok((certificate.ok_or_else(|| task.not_found())?, stored))

@@ -15,7 +15,7 @@ use crate::{
         text,
     },
     pages::tasks::{duration::SECONDS_PER_DAY, listing, task::TaskRequest},
-    request::outcome::EarlyResponse,
+    request::page_result::EarlyResponse,
 };
 
 /// The listing that has the certificates' names and expiry.
@@ -60,7 +60,7 @@ pub(super) struct CertificateInventory {
     /// Whether the mount has certificates outside this batch.
     is_partial: bool,
     /// False if the user may not list the revoked certificates.
-    knows_revocations: bool,
+    has_revocation_status: bool,
 }
 
 impl CertificateInventory {
@@ -71,7 +71,8 @@ impl CertificateInventory {
     ) -> Result<Option<Self>, EarlyResponse> {
         let limit = (BATCH_SIZE + 1).to_string();
         let query = [("after", after), ("limit", limit.as_str())];
-        let Some(listed) = task.unless_denied(task.list(DETAILED_LISTING_PATH, &query).await)?
+        let Some(list_response) =
+            task.none_if_denied(task.list(DETAILED_LISTING_PATH, &query).await)?
         else {
             return Ok(None);
         };
@@ -79,7 +80,7 @@ impl CertificateInventory {
         let CertificateList {
             keys: mut serials,
             mut key_info,
-        } = listed.parse_data()?;
+        } = list_response.parse_data()?;
         let has_more = serials.len() > BATCH_SIZE;
         serials.truncate(BATCH_SIZE);
         let revoked =
@@ -111,7 +112,7 @@ impl CertificateInventory {
             entries,
             next_cursor,
             is_partial: has_more || !after.is_empty(),
-            knows_revocations: revoked.is_some(),
+            has_revocation_status: revoked.is_some(),
         }))
     }
 
@@ -124,7 +125,7 @@ impl CertificateInventory {
                     " certificates. This list covers one batch of them, by serial number."
                 }))
             }
-            @if !self.knows_revocations {
+            @if !self.has_revocation_status {
                 (page::alert(Severity::Warning, &html! {
                     "Revoked certificates are not marked: that needs the " code { "list" }
                     " capability on " code { (task.api_path("certs/revoked")) } "."
@@ -146,10 +147,11 @@ async fn load_revoked_serials(
     // Revocations can outlive their stored certificates, so one request may not reach `last`.
     while after.as_str() < last {
         let query = [("after", after.as_str()), ("limit", limit.as_str())];
-        let Some(listed) = task.unless_denied(task.list("certs/revoked", &query).await)? else {
+        let Some(list_response) = task.none_if_denied(task.list("certs/revoked", &query).await)?
+        else {
             return Ok(None);
         };
-        let serials = listed.keys();
+        let serials = list_response.keys();
         after = serials
             .get(BATCH_SIZE - 1)
             .map_or(last, String::as_str)

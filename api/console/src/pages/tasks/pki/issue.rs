@@ -22,14 +22,14 @@ use crate::{
         output,
         task::TaskRequest,
     },
-    request::outcome::PageResult,
+    request::page_result::PageResult,
 };
 
 const FIELDS: [TaskField; 8] = [
     TaskField::new(
         "role",
         "Role",
-        InputKind::ServerChoice(ChoiceSource::MountListing("roles")),
+        InputKind::ServerChoice(ChoiceSource::FolderInMount("roles")),
     )
     .hint("The role limits the names and the validity.")
     .required(),

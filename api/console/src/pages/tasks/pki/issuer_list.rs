@@ -7,7 +7,7 @@ use crate::{
     client::responses::engines::{IssuerCertificate, IssuerList, IssuerListEntry},
     layout::text,
     pages::tasks::{listing, task::TaskRequest},
-    request::outcome::EarlyResponse,
+    request::page_result::EarlyResponse,
 };
 
 /// Lists the issuers. The API needs no capability for this, nor for their certificates.
@@ -19,15 +19,15 @@ pub(super) async fn list_issuers(task: &TaskRequest) -> Result<IssuerList, Early
 /// One page of the issuers in `listed`, the default first.
 pub(super) async fn render_table(
     task: &TaskRequest,
-    listed: &IssuerList,
+    listing_data: &IssuerList,
 ) -> Result<Markup, EarlyResponse> {
     let no_info = IssuerListEntry::default();
-    let info_of = |id: &str| listed.key_info.get(id).unwrap_or(&no_info);
-    let mut ids = listed.keys.clone();
+    let info_of = |id: &str| listing_data.key_info.get(id).unwrap_or(&no_info);
+    let mut ids = listing_data.keys.clone();
     ids.sort_by_key(|id| !info_of(id).is_default);
     let (ids, pagination) = listing::paginate(task, &ids);
     let paths: Vec<_> = ids.iter().map(|id| format!("issuer/{id}/json")).collect();
-    let issuers = task.get_all(&paths).await;
+    let issuers = task.get_concurrently(&paths).await;
     let now_ms = task.user.api.now_ms();
     let rows = html! {
         @for (id, response) in ids.iter().zip(&issuers) {

@@ -10,15 +10,15 @@ use super::{
 use crate::{
     client::responses::engines::IssuerCertificate,
     pages::tasks::{confirm::ConfirmationPage, output, task::TaskRequest},
-    request::outcome::PageResult,
+    request::page_result::PageResult,
 };
 
 pub(super) async fn list(task: &TaskRequest) -> PageResult {
-    let listed = issuer_list::list_issuers(task).await?;
-    let table = issuer_list::render_table(task, &listed).await?;
-    let choices = setup::render_choices(task).await;
+    let issuers = issuer_list::list_issuers(task).await?;
+    let table = issuer_list::render_table(task, &issuers).await?;
+    let choices = setup::render_add_ca_choices(task).await;
     let content = html! {
-        @if listed.keys.is_empty() { p { "This mount has no CA yet." } } @else { (table) }
+        @if issuers.keys.is_empty() { p { "This mount has no CA yet." } } @else { (table) }
         @if let Some(choices) = choices { section { h2 { "Add a CA" } (choices) } }
     };
     task.render_page("Issuers", &html! {}, &content)
@@ -27,14 +27,14 @@ pub(super) async fn list(task: &TaskRequest) -> PageResult {
 pub(super) async fn show(task: &TaskRequest) -> PageResult {
     let response = task
         .user
-        .require_success(task.get(&format!("issuer/{}/json", task.name)).await)?;
+        .require_success(task.get(&format!("issuer/{}/json", task.item_name)).await)?;
     let issuer: IssuerCertificate = response.parse_data()?;
     let (id, pem) = (&issuer.issuer_id, &issuer.certificate);
     let certificate = CertificateSummary::parse(pem).ok_or_else(|| task.not_found())?;
     let chain: Vec<_> = issuer.ca_chain.iter().map(|pem| pem.trim()).collect();
 
-    let mut listed = issuer_list::list_issuers(task).await?;
-    let info = listed.key_info.remove(id).unwrap_or_default();
+    let mut issuers = issuer_list::list_issuers(task).await?;
+    let info = issuers.key_info.remove(id).unwrap_or_default();
     let is_default = info.is_default;
     let has_key = !info.key_id.is_empty();
     let may_make_default = has_key && !is_default && task.may_write("config/issuers").await;
@@ -83,7 +83,7 @@ pub(super) async fn make_default(task: &TaskRequest) -> PageResult {
                       CA. Clients must trust it first.",
         button_label: "Make default",
         path: "config/issuers".to_owned(),
-        body: Some(json!({ "default": task.name })),
+        body: Some(json!({ "default": task.item_name })),
         next_url: task.current_url(),
         notice: "saved",
     };

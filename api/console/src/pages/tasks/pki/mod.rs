@@ -12,7 +12,7 @@ mod urls;
 mod x509;
 
 use super::{field::SelectOptions, task::TaskRequest};
-use crate::request::outcome::PageResult;
+use crate::request::page_result::PageResult;
 
 /// The key types that a role can require.
 const ROLE_KEY_TYPES: SelectOptions = &[
@@ -29,7 +29,11 @@ const ROLE_KEY_TYPES: SelectOptions = &[
 const KEY_TYPES: SelectOptions = ROLE_KEY_TYPES.split_at(ROLE_KEY_TYPES.len() - 1).0;
 
 pub(super) async fn serve(task: &TaskRequest) -> PageResult {
-    match (task.section.as_str(), task.name.is_empty(), task.action()) {
+    match (
+        task.section.as_str(),
+        task.item_name.is_empty(),
+        task.action(),
+    ) {
         ("overview", true, "") => overview::show(task).await,
         ("certificates", true, "") => certificates::list(task).await,
         ("certificates", true, "issue") => issue::serve(task).await,

@@ -8,7 +8,7 @@ use super::{
     x509::EXPIRY_WARNING_DAYS,
 };
 use crate::{
-    layout::text::with_query, pages::tasks::task::TaskRequest, request::outcome::PageResult,
+    layout::text::with_query, pages::tasks::task::TaskRequest, request::page_result::PageResult,
 };
 
 /// The maximum number of expiring certificates on this page.
@@ -17,9 +17,9 @@ const MAX_EXPIRING_ROWS: usize = 10;
 const STEPS: [&str; 3] = ["Set up a CA", "Create a role", "Issue certificates"];
 
 pub(super) async fn show(task: &TaskRequest) -> PageResult {
-    let listed = issuer_list::list_issuers(task).await?;
-    if listed.keys.is_empty() {
-        let choices = setup::render_choices(task).await;
+    let listing_data = issuer_list::list_issuers(task).await?;
+    if listing_data.keys.is_empty() {
+        let choices = setup::render_add_ca_choices(task).await;
         let content = html! {
             (setup::render_steps(&STEPS, 0))
             @if let Some(choices) = choices {
@@ -33,7 +33,7 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
 
     let roles = task.list("roles", &[("limit", "1")]).await;
     let needs_role = roles.is_ok() && roles.keys().is_empty() && task.may_write("roles/").await;
-    let issuers = issuer_list::render_table(task, &listed).await?;
+    let issuer_table = issuer_list::render_table(task, &listing_data).await?;
     let inventory = CertificateInventory::load(task, "").await?;
     let actions = html! {
         @if needs_role {
@@ -46,7 +46,7 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
     };
     let content = html! {
         @if needs_role { (setup::render_steps(&STEPS, 1)) }
-        section.first { h2 { "Issuers" } (issuers) }
+        section.first { h2 { "Issuers" } (issuer_table) }
         @if let Some(inventory) = &inventory { (render_expiring_certificates(task, inventory)) }
     };
     task.render_page("Overview", &actions, &content)

@@ -7,7 +7,7 @@ use crate::{
         resource::{ActionButton, ResourceUpdateMethod, TaskResource},
         task::TaskRequest,
     },
-    request::outcome::PageResult,
+    request::page_result::PageResult,
 };
 
 const ROLES: TaskResource = TaskResource {
@@ -20,7 +20,7 @@ const ROLES: TaskResource = TaskResource {
                        stay valid.",
     fields: |_| FIELDS.to_vec(),
     columns: &["allowed_domains", "key_type", "max_ttl"],
-    variants: None,
+    type_selector: None,
     update_method: ResourceUpdateMethod::Patch,
 };
 
@@ -92,14 +92,14 @@ const FIELDS: [TaskField; 16] = [
 ];
 
 pub(super) async fn serve(task: &TaskRequest) -> PageResult {
-    if task.name.is_empty() || !task.action().is_empty() {
+    if task.item_name.is_empty() || !task.action().is_empty() {
         return ROLES.serve(task).await;
     }
-    let issue_url = issue::issue_url(task, &task.name);
+    let issue_url = issue::issue_url(task, &task.item_name);
     let issue = ActionButton::link(
         "Issue certificate",
         issue_url,
-        format!("issue/{}", task.name),
+        format!("issue/{}", task.item_name),
     );
     ROLES.show(task, vec![issue]).await
 }

@@ -22,7 +22,7 @@ use crate::{
         output, resource,
         task::TaskRequest,
     },
-    request::outcome::{EarlyResponse, PageResult},
+    request::page_result::{EarlyResponse, PageResult},
 };
 
 const GENERATE_ROOT_PATH: &str = "root/generate/internal";
@@ -31,7 +31,7 @@ const SET_SIGNED_PATH: &str = "intermediate/set-signed";
 const IMPORT_CA_PATH: &str = "config/ca";
 
 /// Action, API path, label and description of each way to add a CA.
-const CHOICES: [(&str, &str, &str, &str); 4] = [
+const ADD_CA_CHOICES: [(&str, &str, &str, &str); 4] = [
     (
         "root",
         GENERATE_ROOT_PATH,
@@ -107,13 +107,13 @@ const ISSUER_NAME: TaskField = TaskField::new("issuer_name", "Issuer name", Inpu
     .advanced();
 
 /// The ways to add a CA that the user's policies allow; `None` if there is none.
-pub(super) async fn render_choices(task: &TaskRequest) -> Option<Markup> {
-    let paths = CHOICES.map(|(_, path, ..)| task.api_path(path));
+pub(super) async fn render_add_ca_choices(task: &TaskRequest) -> Option<Markup> {
+    let paths = ADD_CA_CHOICES.map(|(_, path, ..)| task.api_path(path));
     let capabilities = task
         .user
         .capabilities_at(&paths.each_ref().map(String::as_str))
         .await;
-    let allowed = CHOICES
+    let allowed = ADD_CA_CHOICES
         .into_iter()
         .filter(|(_, path, ..)| capabilities.allows_write(&task.api_path(path)));
     let allowed: Vec<_> = allowed.collect();
@@ -150,15 +150,15 @@ pub(super) async fn generate_root(task: &TaskRequest) -> PageResult {
     let root_fields = [VALIDITY.initial("315360000"), RAISE_MAX_TTL, ISSUER_NAME];
     let fields = [&SUBJECT_FIELDS[..], &root_fields, &CONSTRAINTS].concat();
     // A mount without a CA has issued nothing yet, so raising its maximum TTL is selected by default.
-    let is_first = issuer_list::list_issuers(task).await?.keys.is_empty();
+    let is_first_ca = issuer_list::list_issuers(task).await?.keys.is_empty();
     let form = TaskForm {
-        values: json!({ "raise_max_ttl": is_first }),
+        values: json!({ "raise_max_ttl": is_first_ca }),
         ..TaskForm::new(task, "Generate a root CA", "Generate root CA", &fields)
     };
     let mut body = form.submitted_body().await?;
     // The name of a CA is no host name.
     form::set_field(&mut body, "exclude_cn_from_sans", true);
-    let response = request_certificate(&form, &task.mount, GENERATE_ROOT_PATH, body).await?;
+    let response = request_ca_certificate(&form, &task.mount, GENERATE_ROOT_PATH, body).await?;
     task.redirect_with_notice(&response, &task.section_url("overview", ""), "created")
 }
 
@@ -181,7 +181,9 @@ pub(super) async fn generate_intermediate(task: &TaskRequest) -> PageResult {
         .iter()
         .any(|mount| mount.mount_type == "pki" && mount.path != task.mount)
     {
-        return Err(signing_form(task, csr, &response.body).show(None).await);
+        return Err(signing_form(task, csr, &response.body)
+            .to_early_response(None)
+            .await);
     }
     let content = render_external_signing(task, csr, &response.body);
     task.render_page("Sign the intermediate CA", &html! {}, &content)
@@ -252,12 +254,15 @@ pub(super) async fn sign_intermediate(task: &TaskRequest) -> PageResult {
     let mut mounts = task.user.secrets_engines.iter();
     let Some(parent) = mounts.find(|mount| mount.mount_type == "pki" && parent == mount.path)
     else {
-        return Err(form.show(Some("Parent CA: choose a PKI mount.")).await);
+        return Err(form
+            .to_early_response(Some("Parent CA: choose a PKI mount."))
+            .await);
     };
 
     form::set_field(&mut body, "use_csr_values", true);
     form::set_field(&mut body, "exclude_cn_from_sans", true);
-    let signed = request_certificate(&form, &parent.path, "root/sign-intermediate", body).await?;
+    let signed =
+        request_ca_certificate(&form, &parent.path, "root/sign-intermediate", body).await?;
 
     let intermediate: SignedIntermediate<'_> = signed.parse_data()?;
     let mut chain = vec![intermediate.certificate];
@@ -302,7 +307,7 @@ pub(super) async fn sign_intermediate(task: &TaskRequest) -> PageResult {
 ///
 /// The API shortens a validity above the mount's maximum TTL, with only a warning. This raises the maximum if the user has chosen that,
 /// and otherwise stops before anything is signed. If the user cannot read the maximum, the API's warning is shown afterwards.
-async fn request_certificate(
+async fn request_ca_certificate(
     form: &TaskForm<'_>,
     mount: &str,
     relative_path: &str,
@@ -324,7 +329,7 @@ async fn request_certificate(
         if !may_raise {
             let reason =
                 format!("{limit_message}. Choose a shorter validity, or raise the maximum.");
-            return Err(form.show(Some(&reason)).await);
+            return Err(form.to_early_response(Some(&reason)).await);
         }
         let tuned = user
             .post(&tune_path, &json!({ "max_lease_ttl": format!("{ttl}s") }))
@@ -334,7 +339,7 @@ async fn request_certificate(
                 "{limit_message} and could not be raised: {}",
                 tuned.error_message()
             );
-            return Err(form.show(Some(&reason)).await);
+            return Err(form.to_early_response(Some(&reason)).await);
         }
         note = format!(
             " (The maximum TTL of {mount} was already raised to {}.)",
@@ -345,7 +350,7 @@ async fn request_certificate(
     let response = user.post(&format!("{mount}{relative_path}"), &body).await;
     if !response.is_ok() {
         return Err(form
-            .show(Some(&format!("{}{note}", response.error_message())))
+            .to_early_response(Some(&format!("{}{note}", response.error_message())))
             .await);
     }
     Ok(response)
@@ -368,7 +373,7 @@ pub(super) async fn import_ca(task: &TaskRequest) -> PageResult {
     let fields = [TaskField::new(
         "pem_bundle",
         "Certificate and private key",
-        InputKind::SecretLines,
+        InputKind::SecretMultiline,
     )
     .hint(
         "In PEM format: the CA certificate, its unencrypted private key, and the certificates of \

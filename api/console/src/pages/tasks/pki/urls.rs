@@ -11,7 +11,7 @@ use crate::{
         output,
         task::TaskRequest,
     },
-    request::outcome::PageResult,
+    request::page_result::PageResult,
 };
 
 const PATH: &str = "config/urls";

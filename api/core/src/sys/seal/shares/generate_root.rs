@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// The path prefixes of these endpoints. The first responds with the result under `data`, as clients of OpenBao 2.6 and later expect, and the others with the result at the top level.
-pub(super) const PATHS: &[&str] = &[
+pub(super) const PATH_PREFIXES: &[&str] = &[
     "sys/generate-root-token/",
     "sys/generate-root/",
     "sys/replication/dr/secondary/generate-operation-token/",
@@ -85,13 +85,13 @@ impl TokenEncoding {
 }
 
 /// Whether the request is about a DR operation token.
-fn is_dr(cx: SysContext<'_>) -> bool {
+fn is_dr_token_request(cx: SysContext<'_>) -> bool {
     cx.request.path.starts_with("replication/")
 }
 
 /// The name of the procedure in errors.
 fn operation_name(cx: SysContext<'_>) -> &'static str {
-    if is_dr(cx) {
+    if is_dr_token_request(cx) {
         "DR operation token generation"
     } else {
         "root generation"
@@ -102,7 +102,7 @@ fn operation_name(cx: SysContext<'_>) -> &'static str {
 async fn authorize_attempt(cx: SysContext<'_>) -> Result<bool, Failure> {
     let has_token = super::authorize_on_leader(cx).await?;
     let role = cx.engine.core()?.storage().barrier().dr_role();
-    if is_dr(cx) && !role.is_secondary() {
+    if is_dr_token_request(cx) && !role.is_secondary() {
         return Err(Failure::bad_request(
             "a DR operation token can be generated only on a DR secondary",
         ));
@@ -120,12 +120,12 @@ async fn lock_attempt(
     cx: SysContext<'_>,
 ) -> Result<MutexGuard<'_, AttemptSlotState<GenerateTokenParams>>, Failure> {
     let all_attempts = cx.engine.core()?.attempts();
-    let attempts = if is_dr(cx) {
+    let attempt_slot = if is_dr_token_request(cx) {
         &all_attempts.operation_token
     } else {
         &all_attempts.root_token
     };
-    let mut state = attempts.0.lock().await;
+    let mut state = attempt_slot.0.lock().await;
     let current = dr_generation(cx)?;
     state
         .attempt
@@ -342,7 +342,7 @@ async fn generate_token(
         return Ok(None);
     }
 
-    if is_dr(cx) {
+    if is_dr_token_request(cx) {
         let token = token::generate_token()?;
         let encoded = params.encoding.encode_token(&token)?;
         replication::dr(sys)?

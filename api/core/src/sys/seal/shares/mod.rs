@@ -56,9 +56,9 @@ enum ShareOperation {
 impl ShareOperation {
     fn from_path(path: &str) -> Option<Self> {
         let is_below = |folders: &[&str]| folders.iter().any(|folder| path.starts_with(folder));
-        if is_below(generate_root::PATHS) {
+        if is_below(generate_root::PATH_PREFIXES) {
             Some(Self::RootToken)
-        } else if is_below(rekey::PATHS) {
+        } else if is_below(rekey::PATH_PREFIXES) {
             Some(Self::Rekey)
         } else {
             None
@@ -135,8 +135,8 @@ async fn authorize_on_leader(cx: SysContext<'_>) -> Result<bool, Failure> {
 
 /// The number of required shares, or 0 if the cluster has no shares.
 async fn share_threshold(cx: SysContext<'_>) -> Result<usize, Failure> {
-    let sharing = cx.engine.node.shares().sharing().await?;
-    Ok(usize::from(sharing.threshold))
+    let shamir_config = cx.engine.node.shares().sharing().await?;
+    Ok(usize::from(shamir_config.threshold))
 }
 
 /// Like [`share_threshold`], but fails if the cluster has no shares.
@@ -151,7 +151,10 @@ async fn require_share_threshold(cx: SysContext<'_>) -> Result<usize, Failure> {
 }
 
 /// Validates a number of shares and a threshold. Clients match on fragments of the error messages.
-pub(super) fn validate_sharing(shares: u32, threshold: u32) -> Result<ShamirConfig, &'static str> {
+pub(super) fn validate_shamir_config(
+    shares: u32,
+    threshold: u32,
+) -> Result<ShamirConfig, &'static str> {
     let Ok(shares) = u8::try_from(shares) else {
         return Err("shares must be less than 256");
     };
@@ -204,8 +207,8 @@ pub(super) fn decode_share(text: &str, threshold: usize) -> Result<Zeroizing<Vec
 }
 
 impl<P> OperatorAttempt<P> {
-    fn is_protected(&self) -> bool {
-        self.is_authenticated && self.last_activity_at.elapsed() < ATTEMPT_PROTECTION_PERIOD
+    fn requires_token(&self) -> bool {
+        self.was_started_with_token && self.last_activity_at.elapsed() < ATTEMPT_PROTECTION_PERIOD
     }
 }
 
@@ -213,7 +216,7 @@ impl<P> AttemptSlotState<P> {
     /// Rejects a caller without a token if the attempt was started with one and is still protected. `operation_name` is used in the error.
     fn check_may_modify(&self, has_token: bool, operation_name: &str) -> Result<(), Failure> {
         match &self.attempt {
-            Some(attempt) if attempt.is_protected() && !has_token => {
+            Some(attempt) if attempt.requires_token() && !has_token => {
                 Err(Failure::DeniedBecause(format!(
                     "permission denied: the {operation_name} in progress was started with a token \
                      and requires one; without a token, start a new attempt after ten minutes of \
@@ -228,8 +231,8 @@ impl<P> AttemptSlotState<P> {
     fn check_may_begin(&self, has_token: bool, operation_name: &str) -> Result<(), Failure> {
         match &self.attempt {
             // The current attempt can be replaced if anyone could have started it, or if its token may no longer exist.
-            Some(attempt) if has_token && !attempt.is_authenticated => Ok(()),
-            Some(attempt) if attempt.is_authenticated && !attempt.is_protected() => Ok(()),
+            Some(attempt) if has_token && !attempt.was_started_with_token => Ok(()),
+            Some(attempt) if attempt.was_started_with_token && !attempt.requires_token() => Ok(()),
             Some(_) => Err(Failure::BadRequest(format!(
                 "{operation_name} already in progress"
             ))),
@@ -240,7 +243,7 @@ impl<P> AttemptSlotState<P> {
     fn begin(&mut self, cx: SysContext<'_>, has_token: bool, params: P) {
         self.attempt = Some(OperatorAttempt {
             collected_shares: ShareCollection::new(),
-            is_authenticated: has_token,
+            was_started_with_token: has_token,
             last_activity_at: Instant::now(),
             params,
         });
@@ -322,7 +325,7 @@ mod tests {
             let state = AttemptSlotState {
                 attempt: Some(OperatorAttempt {
                     collected_shares: ShareCollection::new(),
-                    is_authenticated: has_token,
+                    was_started_with_token: has_token,
                     last_activity_at: Instant::now().checked_sub(idle).unwrap(),
                     params: (),
                 }),
@@ -363,7 +366,7 @@ mod tests {
             (3, 300, "larger than shares"),
             (3, 1, "greater than one for multiple"),
         ] {
-            match validate_sharing(shares, threshold) {
+            match validate_shamir_config(shares, threshold) {
                 Ok(got) => assert_eq!((why, got.shares.into()), ("", shares)),
                 Err(error) => assert!(!why.is_empty() && error.contains(why), "{error}"),
             }

@@ -21,7 +21,7 @@ use zeroize::Zeroizing;
 
 use super::{
     SubmitShareRequest, SysContext, authorize_on_leader, require_share_threshold, share_threshold,
-    validate_sharing,
+    validate_shamir_config,
 };
 use crate::{
     message::pgp::PgpKey,
@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// The path prefixes of these endpoints.
-pub(super) const PATHS: &[&str] = &[
+pub(super) const PATH_PREFIXES: &[&str] = &[
     "sys/rotate/recovery/",
     "sys/rotate/root/",
     "sys/rekey-recovery-key/",
@@ -46,7 +46,7 @@ const MAX_CONFLICT_ATTEMPTS: usize = 8;
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use Placement::Leader;
     use strongroom_kit::Operation::{self, Delete, Read, Write};
-    let guarded = |(endpoint, equivalent): (Endpoint<Sys>, (Operation, &'static str))| endpoint.vault_equivalents("rotate/", &[equivalent]);
+    let with_equivalent = |(endpoint, equivalent): (Endpoint<Sys>, (Operation, &'static str))| endpoint.vault_equivalents("rotate/", &[equivalent]);
     let rekey_rows = |[init, update, verify]: [&'static str; 3]| {
         let rows = [
             read  (init,   read_status,               "Returns the progress of the current rekey").response_schema::<RekeyStatusResponse>(),
@@ -72,11 +72,11 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
         (["rotate/root/init",     "rotate/root/update",     "rotate/root/verify"],     ["rekey/init",              "rekey/update",              "rekey/verify"]),
     ] {
         let equivalents = [(Read, init), (Write, init), (Delete, init), (Write, update), (Read, verify), (Write, verify), (Delete, verify)];
-        rows.extend(rekey_rows(openbao_paths).into_iter().zip(equivalents).map(guarded));
+        rows.extend(rekey_rows(openbao_paths).into_iter().zip(equivalents).map(with_equivalent));
         rows.extend(rekey_rows(vault_paths));
     }
     for (openbao_paths, vault_paths) in [("rotate/recovery/backup", "rekey/recovery-key-backup"), ("rotate/root/backup", "rekey/backup")] {
-        rows.extend(backup_rows(openbao_paths).into_iter().zip([(Read, vault_paths), (Delete, vault_paths)]).map(guarded));
+        rows.extend(backup_rows(openbao_paths).into_iter().zip([(Read, vault_paths), (Delete, vault_paths)]).map(with_equivalent));
         rows.extend(backup_rows(vault_paths));
     }
     rows.push(write("rotate/root", rotate_root_key, "Rotates the root key, without requiring key shares").runs_on(Leader).sudo()
@@ -95,7 +95,7 @@ enum RekeyTarget {
 
 struct RekeyContext<'a> {
     target: RekeyTarget,
-    attempts: &'a AttemptSlot<RekeyParams>,
+    attempt_slot: &'a AttemptSlot<RekeyParams>,
     /// The name of the operation in error messages.
     operation_name: &'static str,
 }
@@ -120,7 +120,7 @@ fn rekey_context(cx: SysContext<'_>) -> Result<RekeyContext<'_>, Failure> {
     };
     Ok(RekeyContext {
         target,
-        attempts: match target {
+        attempt_slot: match target {
             RekeyTarget::Shares => &attempts.rekey,
             RekeyTarget::RootKey => &attempts.root_key_rotation,
         },
@@ -240,7 +240,7 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
     authorize_on_leader(cx).await?;
     let context = rekey_context(cx)?;
     let threshold = share_threshold(cx).await?;
-    let state = context.attempts.0.lock().await;
+    let state = context.attempt_slot.0.lock().await;
     rekey_response(cx, RekeyStatusResponse::from_state(&state, threshold))
 }
 
@@ -258,7 +258,7 @@ async fn cancel_rekey(
 ) -> Result<(), Failure> {
     let has_token = authorize_on_leader(cx).await?;
     let context = rekey_context(cx)?;
-    let mut state = context.attempts.0.lock().await;
+    let mut state = context.attempt_slot.0.lock().await;
     state.check_may_modify(has_token, context.operation_name)?;
     let current = state.attempt.as_ref();
     if !nonce.is_empty() && current.is_some_and(|attempt| attempt.collected_shares.nonce != nonce) {
@@ -289,7 +289,7 @@ async fn start_rekey(cx: SysContext<'_>, params: StartRekeyRequest) -> Result<Re
         require_share_threshold(cx).await?;
     }
 
-    let mut state = context.attempts.0.lock().await;
+    let mut state = context.attempt_slot.0.lock().await;
     state.check_may_begin(has_token, context.operation_name)?;
     state.begin(cx, has_token, params);
     if is_first_generation {
@@ -317,9 +317,9 @@ impl StartRekeyRequest {
     async fn into_shares_rekey(self, cx: SysContext<'_>) -> Result<RekeyParams, Failure> {
         let invalid_config =
             |reason| Failure::BadRequest(format!("invalid recovery configuration: {reason}"));
-        let sharing =
-            validate_sharing(self.secret_shares, self.secret_threshold).map_err(invalid_config)?;
-        if !self.pgp_keys.is_empty() && self.pgp_keys.len() != usize::from(sharing.shares) {
+        let shamir_config = validate_shamir_config(self.secret_shares, self.secret_threshold)
+            .map_err(invalid_config)?;
+        if !self.pgp_keys.is_empty() && self.pgp_keys.len() != usize::from(shamir_config.shares) {
             let reason = "the number of PGP keys must equal the number of shares";
             return Err(invalid_config(reason));
         }
@@ -329,7 +329,7 @@ impl StartRekeyRequest {
             ));
         }
         Ok(RekeyParams {
-            shamir_config: sharing,
+            shamir_config,
             pgp_keys: PgpKey::from_texts(&self.pgp_keys, cx.request.now_ms).await?,
             backup: self.backup,
             require_verification: self.require_verification,
@@ -372,7 +372,7 @@ async fn submit_share(cx: SysContext<'_>, params: SubmitShareRequest) -> Result<
     let context = rekey_context(cx)?;
     let threshold = share_threshold(cx).await?;
     let operation_name = context.operation_name;
-    let mut state = context.attempts.0.lock().await;
+    let mut state = context.attempt_slot.0.lock().await;
     state.check_may_modify(has_token, operation_name)?;
 
     let share = params.decode(threshold)?;
@@ -520,14 +520,19 @@ pub(in crate::sys) async fn encrypt_shares_with_pgp(
 async fn activate_key(
     cx: SysContext<'_>,
     key: &[u8],
-    sharing: ShamirConfig,
+    shamir_config: ShamirConfig,
     backup: Option<&RekeyShareBackup>,
 ) -> Result<(), Failure> {
     let sys = cx.engine;
     let core = sys.core()?;
     for _ in 0..MAX_CONFLICT_ATTEMPTS {
         let mut batch = Batch::default();
-        batch.append_stored(sys.node.shares().recovery_key_rows(key, sharing).await?);
+        batch.append_stored(
+            sys.node
+                .shares()
+                .recovery_key_rows(key, shamir_config)
+                .await?,
+        );
         if let Some(backup) = backup {
             backup.put(cx, &mut batch)?;
         }
@@ -540,8 +545,8 @@ async fn activate_key(
             Err(error) => return Err(error.into()),
             Ok(_) => {
                 tracing::info!(
-                    shares = sharing.shares,
-                    threshold = sharing.threshold,
+                    shares = shamir_config.shares,
+                    threshold = shamir_config.threshold,
                     "the recovery key was replaced: only its new shares are valid"
                 );
                 // Other attempts have collected shares of the old key.
@@ -614,7 +619,7 @@ fn not_started_error(operation_name: &str) -> Failure {
 async fn read_verification(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
     authorize_on_leader(cx).await?;
     let context = rekey_context(cx)?;
-    let state = context.attempts.0.lock().await;
+    let state = context.attempt_slot.0.lock().await;
     let attempt = state
         .attempt
         .as_ref()
@@ -625,7 +630,7 @@ async fn read_verification(cx: SysContext<'_>, (): ()) -> Result<Response, Failu
 async fn restart_verification(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
     let has_token = authorize_on_leader(cx).await?;
     let context = rekey_context(cx)?;
-    let mut state = context.attempts.0.lock().await;
+    let mut state = context.attempt_slot.0.lock().await;
     state.check_may_modify(has_token, context.operation_name)?;
     let attempt = state
         .attempt
@@ -645,14 +650,14 @@ async fn submit_verification_share(
 ) -> Result<Response, Failure> {
     let has_token = authorize_on_leader(cx).await?;
     let context = rekey_context(cx)?;
-    let mut state = context.attempts.0.lock().await;
+    let mut state = context.attempt_slot.0.lock().await;
     state.check_may_modify(has_token, context.operation_name)?;
     let attempt = state
         .attempt
         .as_mut()
         .ok_or_else(|| not_started_error(context.operation_name))?;
 
-    let sharing = attempt.params.shamir_config;
+    let shamir_config = attempt.params.shamir_config;
     let Some(unverified) = &mut attempt.params.unverified_key else {
         let reason = format!("no {} verification in progress", context.operation_name);
         return Err(Failure::BadRequest(reason));
@@ -664,7 +669,7 @@ async fn submit_verification_share(
         )));
     }
 
-    let threshold = usize::from(sharing.threshold);
+    let threshold = usize::from(shamir_config.threshold);
     let share = params.decode(threshold)?;
     attempt.last_activity_at = std::time::Instant::now();
     let Some(shares) = unverified.collected_shares.add_share(share, threshold) else {
@@ -681,7 +686,7 @@ async fn submit_verification_share(
         )));
     }
 
-    if let Err(error) = activate_key(cx, &unverified.key, sharing, None).await {
+    if let Err(error) = activate_key(cx, &unverified.key, shamir_config, None).await {
         unverified.collected_shares.restore_all_but_last(shares);
         return Err(error);
     }

@@ -14,7 +14,7 @@ use crate::storage::{Layer, Storage, StorageError};
 
 /// The name of the response in the token's cubbyhole.
 const RESPONSE_NAME: &str = "response";
-const UNCACHED: Layer = Layer::Direct { cached: false };
+const UNCACHED_DIRECT_LAYER: Layer = Layer::Direct { cached: false };
 
 /// The mount that produced a response.
 pub(crate) struct ResponseOrigin {
@@ -47,7 +47,7 @@ impl ResponseOrigin {
             Layer::Direct { .. } if storage.direct_unsupported_reason().is_some() => {
                 Layer::SealWrapped
             }
-            Layer::Direct { .. } => UNCACHED,
+            Layer::Direct { .. } => UNCACHED_DIRECT_LAYER,
             layer @ (Layer::Barrier | Layer::SealWrapped | Layer::HsmSealed) => layer,
         };
         Ok(Self {
@@ -67,7 +67,7 @@ pub(crate) fn response_layer(storage: &Storage, required: Layer) -> Layer {
     if !may_have_seal_wrap(storage) {
         Layer::Barrier
     } else if required.is_direct() {
-        UNCACHED
+        UNCACHED_DIRECT_LAYER
     } else {
         required
     }

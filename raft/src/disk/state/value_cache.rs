@@ -23,7 +23,7 @@ use quick_cache::{DefaultHashBuilder, Weighter, unsync};
 use super::apply::StateChange;
 
 /// A key's `mod_index` and value; `None`: the key does not exist.
-pub(super) type VersionedRow = Option<(u64, Bytes)>;
+pub(super) type ModIndexAndValue = Option<(u64, Bytes)>;
 
 /// Enough for 130,000 values of 256 bytes. If many small values are followed by large ones, usage can be 50 % higher, because the hash tables do not shrink.
 const DEFAULT_CAPACITY_BYTES: u64 = 64 << 20;
@@ -32,7 +32,7 @@ const MAX_CACHED_VALUE_BYTES: usize = 64 << 10;
 /// A larger value is cached only when it is read, not when it is written or its `mod_index` is queried. Copies made during a burst of writes are scattered among the request buffers, whose memory the allocator then cannot release.
 const MAX_UNREAD_VALUE_BYTES: usize = 4 << 10;
 /// Approximate memory of a cache entry in addition to key and value.
-const ROW_OVERHEAD_BYTES: usize = 192;
+const ENTRY_OVERHEAD_BYTES: usize = 192;
 /// A writer blocks the readers of only one shard. Each shard has one bit in [`InFlightBatch`].
 const SHARD_COUNT: usize = 64;
 const _: () = assert!(SHARD_COUNT <= u64::BITS as usize);
@@ -45,46 +45,50 @@ pub fn set_cache_size(bytes: u64) {
 }
 
 /// A sharded cache of the live column family's values.
-pub(super) struct RowCache {
-    shards: [RwLock<RowCacheShard>; SHARD_COUNT],
+pub(super) struct ValueCache {
+    shards: [RwLock<ValueCacheShard>; SHARD_COUNT],
     hasher: DefaultHashBuilder,
 }
 
-struct RowCacheShard {
-    rows: unsync::Cache<Box<[u8]>, CachedRow, RowWeighter>,
+struct ValueCacheShard {
+    entries: unsync::Cache<Box<[u8]>, ValueCacheEntry, ValueCacheWeighter>,
     /// Incremented at the beginning and the end of each batch that touches this shard, so it is odd while one is being written.
     write_sequence: u64,
 }
 
 #[derive(PartialEq, Eq)]
-enum CachedRow {
+enum ValueCacheEntry {
     /// Absent keys are cached too, because clients poll for keys that do not exist yet.
-    Value(VersionedRow),
+    Value(ModIndexAndValue),
     /// Only the `mod_index` of a value that is large, or that the reader caches itself.
     IndexOnly(u64),
     /// In the batch that is being written.
     BeingWritten,
 }
 
-impl CachedRow {
+impl ValueCacheEntry {
     /// Copies the value if it has at most `max_value_bytes`. It is not shared, because it is a slice of a block or of a log entry of megabytes.
-    fn from_row(row: Option<(u64, &[u8])>, max_value_bytes: usize) -> Self {
-        match row {
+    fn from_value(versioned: Option<(u64, &[u8])>, max_value_bytes: usize) -> Self {
+        match versioned {
             Some((index, value)) if value.len() > max_value_bytes => Self::IndexOnly(index),
-            row => Self::Value(row.map(|(index, value)| (index, Bytes::copy_from_slice(value)))),
+            versioned => {
+                Self::Value(versioned.map(|(index, value)| (index, Bytes::copy_from_slice(value))))
+            }
         }
     }
 }
 
-struct RowWeighter;
+struct ValueCacheWeighter;
 
-impl Weighter<Box<[u8]>, CachedRow> for RowWeighter {
-    fn weight(&self, key: &Box<[u8]>, cached: &CachedRow) -> u64 {
+impl Weighter<Box<[u8]>, ValueCacheEntry> for ValueCacheWeighter {
+    fn weight(&self, key: &Box<[u8]>, cached: &ValueCacheEntry) -> u64 {
         let value = match cached {
-            CachedRow::Value(Some((_, value))) => value.len(),
-            CachedRow::Value(None) | CachedRow::IndexOnly(_) | CachedRow::BeingWritten => 0,
+            ValueCacheEntry::Value(Some((_, value))) => value.len(),
+            ValueCacheEntry::Value(None)
+            | ValueCacheEntry::IndexOnly(_)
+            | ValueCacheEntry::BeingWritten => 0,
         };
-        (key.len() + value + ROW_OVERHEAD_BYTES)
+        (key.len() + value + ENTRY_OVERHEAD_BYTES)
             .try_into()
             .unwrap_or(u64::MAX)
     }
@@ -92,16 +96,16 @@ impl Weighter<Box<[u8]>, CachedRow> for RowWeighter {
 
 /// The result of a cache lookup.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum RowCacheLookup<T> {
+pub(super) enum ValueCacheLookup<T> {
     Hit(T),
-    /// The database must be read. The ticket allows the result to be cached with [`RowCache::fill`].
+    /// The database must be read. The ticket allows the result to be cached with [`ValueCache::fill`].
     Miss(CacheFillTicket),
 }
 
 /// The conditions under which a value read after a cache miss may be cached.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct CacheFillTicket {
-    /// [`RowCacheShard::write_sequence`] at the time of the miss; `None`: the value must not be cached.
+    /// [`ValueCacheShard::write_sequence`] at the time of the miss; `None`: the value must not be cached.
     write_sequence: Option<u64>,
     /// For a larger value only the `mod_index` is cached.
     max_value_bytes: usize,
@@ -116,16 +120,16 @@ pub(super) struct InFlightBatch {
     cached_changes: Vec<usize>,
 }
 
-impl Default for RowCache {
+impl Default for ValueCache {
     fn default() -> Self {
         let hasher = DefaultHashBuilder::default();
         let capacity = CAPACITY_BYTES.load(Ordering::Relaxed);
         let shard = |_| {
-            RwLock::new(RowCacheShard {
-                rows: unsync::Cache::with(
+            RwLock::new(ValueCacheShard {
+                entries: unsync::Cache::with(
                     (capacity / 512) as usize / SHARD_COUNT,
                     capacity / SHARD_COUNT as u64,
-                    RowWeighter,
+                    ValueCacheWeighter,
                     hasher.clone(),
                     unsync::DefaultLifecycle::default(),
                 ),
@@ -139,9 +143,9 @@ impl Default for RowCache {
     }
 }
 
-impl RowCache {
+impl ValueCache {
     /// Number of the shard of `key`, and the shard itself.
-    fn shard(&self, key: &[u8]) -> (usize, &RwLock<RowCacheShard>) {
+    fn shard(&self, key: &[u8]) -> (usize, &RwLock<ValueCacheShard>) {
         // Avoid the bits that the shard's own table uses, because it has the same hasher.
         let shard_index = (self.hasher.hash_one(key) >> 32) as usize % SHARD_COUNT;
         #[expect(clippy::indexing_slicing, reason = "a remainder")]
@@ -153,8 +157,8 @@ impl RowCache {
         &self,
         key: &[u8],
         max_value_bytes: usize,
-        extract: impl FnOnce(&CachedRow) -> Option<T>,
-    ) -> RowCacheLookup<T> {
+        extract: impl FnOnce(&ValueCacheEntry) -> Option<T>,
+    ) -> ValueCacheLookup<T> {
         let (_, shard) = self.shard(key);
         let shard = shard.read().unwrap_or_else(PoisonError::into_inner);
         let is_being_written = !shard.write_sequence.is_multiple_of(2);
@@ -163,30 +167,30 @@ impl RowCache {
         } else {
             Some(shard.write_sequence)
         };
-        let hit = shard.rows.get(key).and_then(extract);
+        let hit = shard.entries.get(key).and_then(extract);
         hit.map_or(
-            RowCacheLookup::Miss(CacheFillTicket {
+            ValueCacheLookup::Miss(CacheFillTicket {
                 write_sequence,
                 max_value_bytes,
             }),
-            RowCacheLookup::Hit,
+            ValueCacheLookup::Hit,
         )
     }
 
     /// The `mod_index` and value of `key`.
-    pub(super) fn get(&self, key: &[u8]) -> RowCacheLookup<VersionedRow> {
+    pub(super) fn get(&self, key: &[u8]) -> ValueCacheLookup<ModIndexAndValue> {
         self.lookup(key, MAX_CACHED_VALUE_BYTES, |cached| match cached {
-            CachedRow::Value(row) => Some(row.clone()),
-            CachedRow::IndexOnly(_) | CachedRow::BeingWritten => None,
+            ValueCacheEntry::Value(versioned) => Some(versioned.clone()),
+            ValueCacheEntry::IndexOnly(_) | ValueCacheEntry::BeingWritten => None,
         })
     }
 
     /// Log index of the last write of `key`; `None`: nothing is stored there.
-    pub(super) fn mod_index(&self, key: &[u8]) -> RowCacheLookup<Option<u64>> {
+    pub(super) fn mod_index(&self, key: &[u8]) -> ValueCacheLookup<Option<u64>> {
         self.lookup(key, MAX_UNREAD_VALUE_BYTES, |cached| match cached {
-            CachedRow::Value(row) => Some(row.as_ref().map(|(index, _)| *index)),
-            CachedRow::IndexOnly(index) => Some(Some(*index)),
-            CachedRow::BeingWritten => None,
+            ValueCacheEntry::Value(versioned) => Some(versioned.as_ref().map(|(index, _)| *index)),
+            ValueCacheEntry::IndexOnly(index) => Some(Some(*index)),
+            ValueCacheEntry::BeingWritten => None,
         })
     }
 
@@ -195,27 +199,27 @@ impl RowCache {
         &self,
         key: &[u8],
         ticket: &CacheFillTicket,
-        row: Option<(u64, &[u8])>,
+        versioned: Option<(u64, &[u8])>,
         is_live: impl FnOnce() -> bool,
     ) {
         let Some(write_sequence) = ticket.write_sequence else {
             return;
         };
-        let cached = CachedRow::from_row(row, ticket.max_value_bytes);
+        let cached = ValueCacheEntry::from_value(versioned, ticket.max_value_bytes);
         let (_, shard) = self.shard(key);
         let mut shard = lock_for_write(shard);
         if shard.write_sequence == write_sequence && is_live() {
-            shard.rows.insert(key.into(), cached);
+            shard.entries.insert(key.into(), cached);
         }
     }
 
     /// Keeps only the `mod_index` of `key`, until it is written or its value is read again.
-    pub(super) fn release(&self, key: &[u8]) {
+    pub(super) fn evict_value(&self, key: &[u8]) {
         let (_, shard) = self.shard(key);
-        if let Some(mut cached) = lock_for_write(shard).rows.peek_mut(key)
-            && let CachedRow::Value(Some((index, _))) = *cached
+        if let Some(mut cached) = lock_for_write(shard).entries.peek_mut(key)
+            && let ValueCacheEntry::Value(Some((index, _))) = *cached
         {
-            *cached = CachedRow::IndexOnly(index);
+            *cached = ValueCacheEntry::IndexOnly(index);
         }
     }
 
@@ -235,14 +239,14 @@ impl RowCache {
             for shard in &self.shards {
                 let mut shard = lock_for_write(shard);
                 shard.write_sequence += 1;
-                shard.rows.clear();
+                shard.entries.clear();
             }
             batch.touched_shards = u64::MAX;
             return batch;
         }
 
         for (change_index, change) in changes.iter().enumerate() {
-            let Some((key, _)) = row_after_change(change, live) else {
+            let Some((key, _)) = value_after_change(change, live) else {
                 continue;
             };
             let (shard_index, shard) = self.shard(key);
@@ -251,31 +255,32 @@ impl RowCache {
                 batch.touched_shards |= 1 << shard_index;
                 shard.write_sequence += 1;
             }
-            if let Some(mut cached) = shard.rows.peek_mut(&key[..]) {
-                *cached = CachedRow::BeingWritten;
+            if let Some(mut cached) = shard.entries.peek_mut(&key[..]) {
+                *cached = ValueCacheEntry::BeingWritten;
                 batch.cached_changes.push(change_index);
             }
         }
         batch
     }
 
-    /// Call after `changes` are written and the new live family is published. `live` is the same as for [`RowCache::begin_write`].
+    /// Call after `changes` are written and the new live family is published. `live` is the same as for [`ValueCache::begin_write`].
     pub(super) fn end_write(&self, changes: &[StateChange], live: &str, batch: InFlightBatch) {
         // In reverse order: an earlier value for the same key in this batch must never be visible.
         for change_index in batch.cached_changes.into_iter().rev() {
             let change = changes.get(change_index);
-            let Some((key, row)) = change.and_then(|change| row_after_change(change, live)) else {
+            let Some((key, versioned)) = change.and_then(|change| value_after_change(change, live))
+            else {
                 continue;
             };
-            let cached = CachedRow::from_row(
-                row.map(|(index, value)| (index, &value[..])),
+            let cached = ValueCacheEntry::from_value(
+                versioned.map(|(index, value)| (index, &value[..])),
                 MAX_UNREAD_VALUE_BYTES,
             );
             let (_, shard) = self.shard(key);
             let mut shard = lock_for_write(shard);
-            if shard.rows.peek(&key[..]) == Some(&CachedRow::BeingWritten) {
+            if shard.entries.peek(&key[..]) == Some(&ValueCacheEntry::BeingWritten) {
                 // Unlike `peek_mut`, `replace` evicts other entries if this one has grown, possibly entries of this batch. A write does not count as a use. An entry that is too large, including its key, is dropped.
-                drop(shard.rows.replace(key[..].into(), cached, true));
+                drop(shard.entries.replace(key[..].into(), cached, true));
             }
         }
 
@@ -287,12 +292,12 @@ impl RowCache {
     }
 }
 
-fn lock_for_write(shard: &RwLock<RowCacheShard>) -> RwLockWriteGuard<'_, RowCacheShard> {
+fn lock_for_write(shard: &RwLock<ValueCacheShard>) -> RwLockWriteGuard<'_, ValueCacheShard> {
     shard.write().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The key that `change` writes in family `live`, and its `mod_index` and value afterwards.
-fn row_after_change<'a>(
+fn value_after_change<'a>(
     change: &'a StateChange,
     live: &str,
 ) -> Option<(&'a Bytes, Option<(u64, &'a Bytes)>)> {

@@ -42,12 +42,14 @@ pub(crate) async fn store(
 
     let CreatedSession { id } = response.parse_data()?;
     let id: Option<[u8; 16]> = BASE64.decode(id).ok().and_then(|id| id.try_into().ok());
-    session.salt = id.ok_or_else(|| response.error_message())?;
+    session.id = id.ok_or_else(|| response.error_message())?;
     session.kind = match session.kind {
-        SessionKind::OwnToken | SessionKind::StoredOwnToken => SessionKind::StoredOwnToken,
-        SessionKind::BorrowedToken
-        | SessionKind::BorrowedTokenWithoutMarker
-        | SessionKind::StoredBorrowedToken => SessionKind::StoredBorrowedToken,
+        SessionKind::DedicatedToken | SessionKind::StoredDedicatedToken => {
+            SessionKind::StoredDedicatedToken
+        }
+        SessionKind::UserSuppliedToken
+        | SessionKind::UserSuppliedTokenWithoutMarker
+        | SessionKind::StoredUserSuppliedToken => SessionKind::StoredUserSuppliedToken,
     };
     Ok(session)
 }
@@ -72,14 +74,16 @@ async fn check_open(
     allow_stale: bool,
 ) -> Result<bool, ApiResponse> {
     let token = Some(session.token.as_str());
-    let marker_path = session.marker_path();
-    let body = json!({ "id": session.id() });
+    let marker_path = session.cubbyhole_marker_path();
+    let body = json!({ "id": session.encoded_id() });
     let request = match session.kind {
-        SessionKind::OwnToken => return Ok(true),
+        SessionKind::DedicatedToken => return Ok(true),
         // Once the server stores sessions, the user can log in again and get one that a logout closes.
-        SessionKind::BorrowedTokenWithoutMarker => return Ok(!api.stores_sessions()),
-        SessionKind::BorrowedToken => calls::new_request(token, ApiMethod::Get, &marker_path, None),
-        SessionKind::StoredOwnToken | SessionKind::StoredBorrowedToken => {
+        SessionKind::UserSuppliedTokenWithoutMarker => return Ok(!api.stores_sessions()),
+        SessionKind::UserSuppliedToken => {
+            calls::new_request(token, ApiMethod::Get, &marker_path, None)
+        }
+        SessionKind::StoredDedicatedToken | SessionKind::StoredUserSuppliedToken => {
             calls::new_request(token, ApiMethod::Post, LOOKUP_SESSION_PATH, Some(&body))
         }
     };
@@ -100,19 +104,23 @@ async fn check_open(
 /// Closes the session without revoking its token. Returns `false` if that failed, or if this kind of session cannot be closed that way.
 pub(crate) async fn close(api: &dyn ConsoleApi, session: &ConsoleSession) -> bool {
     match session.kind {
-        SessionKind::OwnToken => false,
+        SessionKind::DedicatedToken => false,
         // Nothing needs closing once the server stores sessions: `check_open` then rejects this kind.
-        SessionKind::BorrowedTokenWithoutMarker => api.stores_sessions(),
-        SessionKind::BorrowedToken => {
+        SessionKind::UserSuppliedTokenWithoutMarker => api.stores_sessions(),
+        SessionKind::UserSuppliedToken => {
             let token = Some(session.token.as_str());
-            let deleted =
-                calls::send_without_body(api, token, ApiMethod::Delete, &session.marker_path())
-                    .await;
+            let deleted = calls::send_without_body(
+                api,
+                token,
+                ApiMethod::Delete,
+                &session.cubbyhole_marker_path(),
+            )
+            .await;
             // An error may mean that the session was already closed, or that a policy denies the request.
             deleted.is_ok() || matches!(check_open(api, session, false).await, Ok(false))
         }
-        SessionKind::StoredOwnToken | SessionKind::StoredBorrowedToken => {
-            let body = json!({ "id": session.id() });
+        SessionKind::StoredDedicatedToken | SessionKind::StoredUserSuppliedToken => {
+            let body = json!({ "id": session.encoded_id() });
             let revoked =
                 calls::send(api, None, ApiMethod::Post, REVOKE_SESSION_PATH, Some(&body)).await;
             revoked.is_ok()
@@ -127,7 +135,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_stored_session_is_open_only_if_the_server_says_so() {
-        let session = ConsoleSession::new("t", SessionKind::StoredBorrowedToken, 1_000).unwrap();
+        let session =
+            ConsoleSession::new("t", SessionKind::StoredUserSuppliedToken, 1_000).unwrap();
         for allow_stale in [false, true] {
             for (status, want) in [
                 (204, Some(true)),
@@ -151,7 +160,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_refused_revocation_does_not_count_as_logout() {
-        let session = ConsoleSession::new("t", SessionKind::StoredBorrowedToken, 1_000).unwrap();
+        let session =
+            ConsoleSession::new("t", SessionKind::StoredUserSuppliedToken, 1_000).unwrap();
         for (status, want) in [(204, true), (403, false), (404, false), (503, false)] {
             let api =
                 MockConsoleApi::default().with_error(ApiMethod::Post, REVOKE_SESSION_PATH, status);

@@ -34,7 +34,7 @@ pub(crate) fn error_text(error: impl std::error::Error + 'static) -> String {
 
 /// Why the core parameters could not be read or changed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CoreRowError {
+pub(crate) enum CoreParameterError {
     #[error(transparent)]
     Read(#[from] StateError),
     #[error("{0} is missing from storage")]
@@ -47,69 +47,69 @@ pub(crate) enum CoreRowError {
     Commit(#[from] StoreError),
 }
 
-impl From<CoreRowError> for StoreError {
-    fn from(error: CoreRowError) -> Self {
-        if let CoreRowError::Commit(error) = error {
+impl From<CoreParameterError> for StoreError {
+    fn from(error: CoreParameterError) -> Self {
+        if let CoreParameterError::Commit(error) = error {
             return error;
         }
         Self::Fatal(format_chain(&error))
     }
 }
 
-impl From<CoreRowError> for StorageError {
-    fn from(error: CoreRowError) -> Self {
+impl From<CoreParameterError> for StorageError {
+    fn from(error: CoreParameterError) -> Self {
         Self::Store(error.into())
     }
 }
 
-impl From<CoreRowError> for ClusterError {
-    fn from(error: CoreRowError) -> Self {
+impl From<CoreParameterError> for ClusterError {
+    fn from(error: CoreParameterError) -> Self {
         Self::Unavailable(format_chain(&error))
     }
 }
 
 /// The core parameters that exist, each with the log index of its write. All were read at the same restore count.
-pub(crate) struct CoreRows {
+pub(crate) struct CoreParameters {
     restores: u64,
-    rows: HashMap<&'static str, (u64, Bytes)>,
+    values: HashMap<&'static str, (u64, Bytes)>,
 }
 
 /// A change of core parameters. It applies only if those in `checks` are unchanged since they were read.
-pub(crate) struct CoreRowChange {
+pub(crate) struct CoreParameterChange {
     pub(crate) checks: Vec<&'static str>,
     pub(crate) puts: Vec<(&'static str, Vec<u8>)>,
     pub(crate) deletes: Vec<&'static str>,
 }
 
-impl CoreRows {
-    pub(crate) fn read(raft: &Raft) -> Result<Self, CoreRowError> {
+impl CoreParameters {
+    pub(crate) fn read(raft: &Raft) -> Result<Self, CoreParameterError> {
         let state = raft.state();
         let restores = state.restores();
-        let mut rows = HashMap::new();
+        let mut values = HashMap::new();
         for name in [SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY, KEYRING] {
             let stored = state.get_at(restores, &core_key(name))?;
-            rows.extend(stored.map(|stored| (name, stored)));
+            values.extend(stored.map(|stored| (name, stored)));
         }
-        Ok(Self { restores, rows })
+        Ok(Self { restores, values })
     }
 
-    pub(crate) fn require(&self, name: &'static str) -> Result<&[u8], CoreRowError> {
-        let row = self.rows.get(name);
-        let (_, value) = row.ok_or(CoreRowError::Missing(name))?;
+    pub(crate) fn require(&self, name: &'static str) -> Result<&[u8], CoreParameterError> {
+        let stored = self.values.get(name);
+        let (_, value) = stored.ok_or(CoreParameterError::Missing(name))?;
         Ok(value)
     }
 
-    pub(crate) fn config(&self) -> Result<SealConfig, CoreRowError> {
+    pub(crate) fn config(&self) -> Result<SealConfig, CoreParameterError> {
         Ok(SealConfig::from_json(self.require(SEAL_CONFIG)?)?)
     }
 
-    pub(crate) fn intent(&self) -> Result<Option<SealKey>, CoreRowError> {
-        let row = self.rows.get(SEAL_INTENT);
-        let intent = row.map(|(_, json)| serde_json::from_slice(json));
+    pub(crate) fn intent(&self) -> Result<Option<SealKey>, CoreParameterError> {
+        let stored = self.values.get(SEAL_INTENT);
+        let intent = stored.map(|(_, json)| serde_json::from_slice(json));
         Ok(intent.transpose()?)
     }
 
-    pub(crate) fn bundle(&self) -> Result<SealBundle, CoreRowError> {
+    pub(crate) fn bundle(&self) -> Result<SealBundle, CoreParameterError> {
         let root_key = self.require(ROOT_KEY)?;
         let keyring = self.require(KEYRING)?;
         let position = BundlePosition {
@@ -124,8 +124,8 @@ impl CoreRows {
         &self,
         raft: &Raft,
         config: &SealConfig,
-    ) -> Result<(), CoreRowError> {
-        let change = CoreRowChange {
+    ) -> Result<(), CoreParameterError> {
+        let change = CoreParameterChange {
             checks: vec![SEAL_CONFIG],
             puts: vec![(SEAL_CONFIG, config.to_json()?)],
             deletes: Vec::new(),
@@ -135,11 +135,11 @@ impl CoreRows {
     }
 
     /// Converts `change` to Raft operations.
-    pub(crate) fn ops(&self, change: CoreRowChange) -> Vec<Op> {
+    pub(crate) fn to_raft_ops(&self, change: CoreParameterChange) -> Vec<Op> {
         let key = |name| Bytes::from(core_key(name));
         let checks = change.checks.into_iter().map(|name| Op::Check {
             key: key(name),
-            expect: match self.rows.get(name) {
+            expect: match self.values.get(name) {
                 Some((index, _)) => KeyPrecondition::ModIndex(*index),
                 None => KeyPrecondition::Absent,
             },
@@ -158,15 +158,15 @@ impl CoreRows {
     pub(crate) async fn commit(
         &self,
         raft: &Raft,
-        change: CoreRowChange,
+        change: CoreParameterChange,
         id: &RequestId,
         timeout: Duration,
-    ) -> Result<(), CoreRowError> {
+    ) -> Result<(), CoreParameterError> {
         let command = Command {
             request_id: id.bytes(),
             seen_at: id.first_seen_index(),
             restores: self.restores,
-            ops: self.ops(change),
+            ops: self.to_raft_ops(change),
             ..Command::default()
         };
         let applied = raft

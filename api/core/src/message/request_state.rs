@@ -13,7 +13,7 @@ use uuid::Uuid;
 use super::rate_limit_decision::RateLimitDecision;
 
 /// Describes a request for log lines, metrics, forwarding and `sys/in-flight-req`, and records what its attempts on this node have done.
-pub(crate) struct RequestLabel {
+pub(crate) struct SharedRequestState {
     pub(crate) method: Method,
     /// Never written to the server log: names of secrets are secrets.
     pub(crate) uri: Uri,
@@ -30,7 +30,7 @@ pub(crate) struct RequestLabel {
     pub(crate) has_used_token: AtomicBool,
 }
 
-impl RequestLabel {
+impl SharedRequestState {
     /// The span for log lines about the request. Created on demand, because most requests log nothing.
     pub(crate) fn span(&self) -> Span {
         tracing::info_span!(

@@ -56,10 +56,10 @@ pub(in crate::storage) struct FolderIndexCache(Mutex<FolderIndexCacheState>);
 #[derive(Default)]
 struct FolderIndexCacheState {
     /// Slots that a request is using or that are retained.
-    open: HashMap<FolderIndexKey, Weak<tokio::sync::Mutex<FolderIndexSlot>>>,
+    live_slots: HashMap<FolderIndexKey, Weak<tokio::sync::Mutex<FolderIndexSlot>>>,
     retained: HashMap<FolderIndexKey, RetainedFolderIndex>,
     /// Whether the [`evict_idle`] task is running.
-    is_expiring: bool,
+    is_evictor_running: bool,
 }
 
 struct RetainedFolderIndex {
@@ -78,19 +78,19 @@ impl RetainedFolderIndex {
 }
 
 impl FolderIndexCache {
-    fn inner(&self) -> MutexGuard<'_, FolderIndexCacheState> {
+    fn lock_state(&self) -> MutexGuard<'_, FolderIndexCacheState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the slot of a folder, which concurrent requests share. It is dropped when the last of them finishes, unless it is retained.
     pub(super) fn get_or_create(&self, key: &FolderIndexKey) -> SharedFolderIndexSlot {
-        let mut inner = self.inner();
-        if let Some(slot) = inner.open.get(key).and_then(Weak::upgrade) {
+        let mut state = self.lock_state();
+        if let Some(slot) = state.live_slots.get(key).and_then(Weak::upgrade) {
             return slot;
         }
-        inner.open.retain(|_, slot| slot.strong_count() > 0);
+        state.live_slots.retain(|_, slot| slot.strong_count() > 0);
         let slot = SharedFolderIndexSlot::default();
-        inner.open.insert(key.clone(), Arc::downgrade(&slot));
+        state.live_slots.insert(key.clone(), Arc::downgrade(&slot));
         slot
     }
 
@@ -110,12 +110,12 @@ impl FolderIndexCache {
         };
         // Declared before the guard, so that evicted indexes are freed after the lock is released.
         let mut evicted = Vec::new();
-        let mut inner = self.inner();
-        inner.retained.insert(key.clone(), retained);
-        while let Some(victim) = inner.next_to_evict(key) {
-            evicted.push(inner.retained.remove(&victim));
+        let mut state = self.lock_state();
+        state.retained.insert(key.clone(), retained);
+        while let Some(victim) = state.next_to_evict(key) {
+            evicted.push(state.retained.remove(&victim));
         }
-        if !std::mem::replace(&mut inner.is_expiring, true) {
+        if !std::mem::replace(&mut state.is_evictor_running, true) {
             tokio::spawn(evict_idle(Arc::downgrade(self)));
         }
     }
@@ -139,18 +139,18 @@ impl FolderIndexCacheState {
 }
 
 /// Drops idle indexes until none is left.
-async fn evict_idle(slots: Weak<FolderIndexCache>) {
+async fn evict_idle(cache: Weak<FolderIndexCache>) {
     loop {
         tokio::time::sleep(IDLE_TIMEOUT / 4).await;
-        let Some(slots) = slots.upgrade() else { return };
-        let mut inner = slots.inner();
-        let idle = inner
+        let Some(cache) = cache.upgrade() else { return };
+        let mut state = cache.lock_state();
+        let idle = state
             .retained
             .extract_if(|_, retained| retained.last_used_at.elapsed() >= IDLE_TIMEOUT);
         let idle: Vec<_> = idle.collect();
-        let is_done = inner.retained.is_empty();
-        inner.is_expiring = !is_done;
-        drop(inner);
+        let is_done = state.retained.is_empty();
+        state.is_evictor_running = !is_done;
+        drop(state);
         drop(idle);
         if is_done {
             return;
@@ -186,7 +186,7 @@ mod tests {
             keep(&slots, &small.to_string(), 100);
         }
         assert_eq!(
-            (large.strong_count(), slots.inner().retained.len()),
+            (large.strong_count(), slots.lock_state().retained.len()),
             (1, MAX_RETAINED_INDEXES)
         );
         let other = keep(&slots, "other", MAX_BYTES / 2);

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 
 use super::{
     namespace,
-    outcome::{EarlyResponse, PageResult},
+    page_result::{EarlyResponse, PageResult},
     user::{ConsoleUser, VisibleMount},
 };
 use crate::{
@@ -96,7 +96,7 @@ pub(crate) fn render_error_page(user: &ConsoleUser, api_response: &ApiResponse) 
 /// A badge that shows how a mount's data is encrypted, or that it is being rewrapped.
 pub(crate) fn render_protection_badge(user: &ConsoleUser, mount: &VisibleMount) -> Markup {
     html! {
-        @if mount.is_rewrapping {
+        @if mount.is_converting_seal_wrap {
             span.badge.look { "Rewrapping" }
         } @else {
             (render_encryption_badge(user, mount.is_seal_wrapped))

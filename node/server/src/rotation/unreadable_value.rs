@@ -20,7 +20,7 @@ type StoredValueReport = (Vec<u8>, bool);
 
 /// Why a value is not confirmed as unreadable, and must be kept.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DiscardError {
+pub(crate) enum ConfirmUnreadableError {
     #[error(transparent)]
     Read(#[from] StateError),
     #[error("it has no such value")]
@@ -41,9 +41,9 @@ pub(crate) async fn local_report(
     raft: &Raft,
     hsm: &Hsm,
     key: Vec<u8>,
-) -> Result<StoredValueReport, DiscardError> {
+) -> Result<StoredValueReport, ConfirmUnreadableError> {
     let stored = raft.get_at(raft.state().restores(), &key).await?;
-    let (_, value) = stored.ok_or(DiscardError::NoValue)?;
+    let (_, value) = stored.ok_or(ConfirmUnreadableError::NoValue)?;
     Ok((Sha256::digest(&value).to_vec(), hsm.lacks_key_for(&value)))
 }
 
@@ -53,7 +53,7 @@ pub(crate) async fn confirm_unreadable(
     cluster: &NodeClusterHandle,
     key: &[u8],
     deadline: Instant,
-) -> Result<(), DiscardError> {
+) -> Result<(), ConfirmUnreadableError> {
     let (digest, lacks_key) = &local_report(&cluster.raft, hsm, key.to_vec()).await?;
     let check_member = |member: RaftMemberStatus| async move {
         let name = member.info.name;
@@ -66,13 +66,13 @@ pub(crate) async fn confirm_unreadable(
         );
         let (member_digest, member_lacks_key) = match report.await {
             Ok(report) => report,
-            Err(source) => return Err(DiscardError::NoReport { name, source }),
+            Err(source) => return Err(ConfirmUnreadableError::NoReport { name, source }),
         };
         if member_digest != *digest {
-            return Err(DiscardError::DifferentCopy { name });
+            return Err(ConfirmUnreadableError::DifferentCopy { name });
         }
         if *lacks_key && !member_lacks_key {
-            return Err(DiscardError::MayHaveKey { name });
+            return Err(ConfirmUnreadableError::MayHaveKey { name });
         }
         Ok(())
     };

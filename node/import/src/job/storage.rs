@@ -21,21 +21,21 @@ pub(super) enum WriteMode {
 }
 
 #[derive(Default)]
-pub(super) struct ConversionRows(Mutex<ConversionRowsState>);
+pub(super) struct ConversionStorage(Mutex<ConversionStorageState>);
 
 #[derive(Default)]
-struct ConversionRowsState {
+struct ConversionStorageState {
     /// The cached values, by path.
-    values: BTreeMap<String, ZeroizingVec>,
+    cached_values: BTreeMap<String, ZeroizingVec>,
     /// The paths and previous values that the current attempt has replaced, in order.
     undo_log: Vec<(String, Option<ZeroizingVec>)>,
     /// Writes that the job has not taken yet.
-    unsent: Vec<StorageWrite>,
+    unsent_writes: Vec<StorageWrite>,
     write_mode: WriteMode,
 }
 
-impl ConversionRows {
-    fn state(&self) -> MutexGuard<'_, ConversionRowsState> {
+impl ConversionStorage {
+    fn state(&self) -> MutexGuard<'_, ConversionStorageState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -50,18 +50,20 @@ impl ConversionRows {
         let is_cached = state.write_mode == WriteMode::Cached;
         for write in changes.writes {
             let previous = match &write.value {
-                Some(value) if is_cached => state.values.insert(write.path.clone(), value.clone()),
-                Some(_) | None => state.values.remove(&write.path),
+                Some(value) if is_cached => state
+                    .cached_values
+                    .insert(write.path.clone(), value.clone()),
+                Some(_) | None => state.cached_values.remove(&write.path),
             };
             if is_cached || previous.is_some() {
                 state.undo_log.push((write.path.clone(), previous));
             }
-            state.unsent.push(write);
+            state.unsent_writes.push(write);
         }
     }
 
-    pub(super) fn take_unsent(&self) -> Vec<StorageWrite> {
-        std::mem::take(&mut self.state().unsent)
+    pub(super) fn take_unsent_writes(&self) -> Vec<StorageWrite> {
+        std::mem::take(&mut self.state().unsent_writes)
     }
 
     /// Clears the undo log. If the attempt failed, rolls back its cached writes.
@@ -73,17 +75,17 @@ impl ConversionRows {
         }
         for (path, previous) in undo.into_iter().rev() {
             match previous {
-                Some(value) => state.values.insert(path, value),
-                None => state.values.remove(&path),
+                Some(value) => state.cached_values.insert(path, value),
+                None => state.cached_values.remove(&path),
             };
         }
     }
 }
 
 #[async_trait]
-impl StorageView for ConversionRows {
+impl StorageView for ConversionStorage {
     async fn get(&self, path: &str, _wrapped: bool) -> Result<Option<StoredValue>, Failure> {
-        let value = self.state().values.get(path).cloned();
+        let value = self.state().cached_values.get(path).cloned();
         Ok(value.map(|value| StoredValue {
             value,
             // The `mod_index`. Any value will do, because no commit checks it.
@@ -98,7 +100,7 @@ impl StorageView for ConversionRows {
         };
         let state = self.state();
         let range = (Bound::Included(prefix.as_str()), Bound::Unbounded);
-        let paths = state.values.range::<str, _>(range);
+        let paths = state.cached_values.range::<str, _>(range);
         let suffixes = paths.map_while(|(path, _)| path.strip_prefix(&prefix));
         let names = suffixes.filter_map(|rest| rest.split_inclusive('/').next());
         let mut names: Vec<_> = names.map(str::to_owned).collect();
@@ -127,7 +129,7 @@ impl StorageView for ConversionRows {
 }
 
 #[async_trait]
-impl IdentityLookup for ConversionRows {
+impl IdentityLookup for ConversionStorage {
     async fn fill(&self, _entity_id: &str, _template: &str) -> Result<Option<String>, Failure> {
         Ok(None)
     }

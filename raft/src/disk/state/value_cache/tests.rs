@@ -14,36 +14,36 @@ fn put(family: &'static str, key: &str, mod_index: u64, value: &[u8]) -> StateCh
     }
 }
 
-fn row(index: u64, value: &[u8]) -> VersionedRow {
+fn row(index: u64, value: &[u8]) -> ModIndexAndValue {
     Some((index, Bytes::copy_from_slice(value)))
 }
 
-fn parts(row: &VersionedRow) -> Option<(u64, &[u8])> {
+fn parts(row: &ModIndexAndValue) -> Option<(u64, &[u8])> {
     row.as_ref().map(|(index, value)| (*index, &value[..]))
 }
 
-fn ticket<T: std::fmt::Debug>(look: RowCacheLookup<T>) -> CacheFillTicket {
+fn ticket<T: std::fmt::Debug>(look: ValueCacheLookup<T>) -> CacheFillTicket {
     match look {
-        RowCacheLookup::Miss(ticket) => ticket,
-        RowCacheLookup::Hit(row) => panic!("{row:?} is here"),
+        ValueCacheLookup::Miss(ticket) => ticket,
+        ValueCacheLookup::Hit(row) => panic!("{row:?} is here"),
     }
 }
 
 /// As a reader does for whom nothing comes in between.
-fn learn(rows: &RowCache, key: &str, row: VersionedRow) {
+fn learn(rows: &ValueCache, key: &str, row: ModIndexAndValue) {
     let ticket = ticket(rows.get(key.as_bytes()));
     rows.fill(key.as_bytes(), &ticket, parts(&row), || true);
 }
 
 #[test]
 fn what_was_read_once_is_here_and_kept_up_to_date() {
-    let rows = RowCache::default();
+    let rows = ValueCache::default();
     learn(&rows, "a", row(1, b"one"));
     learn(&rows, "none", None);
-    assert_eq!(rows.get(b"a"), RowCacheLookup::Hit(row(1, b"one")));
-    assert_eq!(rows.mod_index(b"a"), RowCacheLookup::Hit(Some(1)));
-    assert_eq!(rows.get(b"none"), RowCacheLookup::Hit(None));
-    assert_eq!(rows.mod_index(b"none"), RowCacheLookup::Hit(None));
+    assert_eq!(rows.get(b"a"), ValueCacheLookup::Hit(row(1, b"one")));
+    assert_eq!(rows.mod_index(b"a"), ValueCacheLookup::Hit(Some(1)));
+    assert_eq!(rows.get(b"none"), ValueCacheLookup::Hit(None));
+    assert_eq!(rows.mod_index(b"none"), ValueCacheLookup::Hit(None));
 
     let batch = vec![
         put(CF_KV, "a", 2, b"two"),
@@ -59,11 +59,11 @@ fn what_was_read_once_is_here_and_kept_up_to_date() {
         assert_eq!(ticket(rows.get(key.as_bytes())).write_sequence, None);
     }
     rows.end_write(&batch, CF_KV, writing);
-    assert_eq!(rows.get(b"a"), RowCacheLookup::Hit(row(3, b"three")));
-    assert_eq!(rows.get(b"none"), RowCacheLookup::Hit(row(2, b"some")));
+    assert_eq!(rows.get(b"a"), ValueCacheLookup::Hit(row(3, b"three")));
+    assert_eq!(rows.get(b"none"), ValueCacheLookup::Hit(row(2, b"some")));
     assert!(matches!(
         rows.get(b"never read"),
-        RowCacheLookup::Miss(CacheFillTicket {
+        ValueCacheLookup::Miss(CacheFillTicket {
             write_sequence: Some(_),
             ..
         })
@@ -75,16 +75,16 @@ fn what_was_read_once_is_here_and_kept_up_to_date() {
     }];
     let writing = rows.begin_write(&batch, CF_KV, false);
     rows.end_write(&batch, CF_KV, writing);
-    assert_eq!(rows.get(b"a"), RowCacheLookup::Hit(None));
+    assert_eq!(rows.get(b"a"), ValueCacheLookup::Hit(None));
 }
 
 #[test]
 fn of_a_large_value_the_index_is_kept() {
-    let rows = RowCache::default();
+    let rows = ValueCache::default();
     let large = vec![7; MAX_CACHED_VALUE_BYTES + 1];
     learn(&rows, "a", row(1, &large));
     ticket(rows.get(b"a"));
-    assert_eq!(rows.mod_index(b"a"), RowCacheLookup::Hit(Some(1)));
+    assert_eq!(rows.mod_index(b"a"), ValueCacheLookup::Hit(Some(1)));
     let write = |value: &[u8], index| {
         let batch = [
             put(CF_KV, "a", index, &large),
@@ -98,50 +98,50 @@ fn of_a_large_value_the_index_is_kept() {
         &large[..=MAX_UNREAD_VALUE_BYTES],
     );
     write(kept, 2);
-    assert_eq!(rows.get(b"a"), RowCacheLookup::Hit(row(2, kept)));
+    assert_eq!(rows.get(b"a"), ValueCacheLookup::Hit(row(2, kept)));
     write(read_first, 3);
-    assert_eq!(rows.mod_index(b"a"), RowCacheLookup::Hit(Some(3)));
+    assert_eq!(rows.mod_index(b"a"), ValueCacheLookup::Hit(Some(3)));
     learn(&rows, "a", row(3, read_first));
-    assert_eq!(rows.get(b"a"), RowCacheLookup::Hit(row(3, read_first)));
+    assert_eq!(rows.get(b"a"), ValueCacheLookup::Hit(row(3, read_first)));
     let for_index = ticket(rows.mod_index(b"b"));
     rows.fill(b"b", &for_index, Some((4, read_first)), || true);
-    assert_eq!(rows.mod_index(b"b"), RowCacheLookup::Hit(Some(4)));
+    assert_eq!(rows.mod_index(b"b"), ValueCacheLookup::Hit(Some(4)));
     ticket(rows.get(b"b"));
 }
 
 #[test]
 fn a_released_value_takes_no_room_until_it_is_read_again() {
-    let rows = RowCache::default();
+    let rows = ValueCache::default();
     let value = vec![7; 10_000];
     learn(&rows, "a", row(1, &value));
-    rows.release(b"a");
+    rows.evict_value(b"a");
     assert!(weight(&rows) < 1000);
-    assert_eq!(rows.mod_index(b"a"), RowCacheLookup::Hit(Some(1)));
+    assert_eq!(rows.mod_index(b"a"), ValueCacheLookup::Hit(Some(1)));
     learn(&rows, "a", row(1, &value));
-    assert_eq!(rows.get(b"a"), RowCacheLookup::Hit(row(1, &value)));
+    assert_eq!(rows.get(b"a"), ValueCacheLookup::Hit(row(1, &value)));
 
     // Not in the place of what is being written.
     let batch = [put(CF_KV, "a", 2, b"two")];
     let writing = rows.begin_write(&batch, CF_KV, false);
-    rows.release(b"a");
+    rows.evict_value(b"a");
     rows.end_write(&batch, CF_KV, writing);
-    assert_eq!(rows.get(b"a"), RowCacheLookup::Hit(row(2, b"two")));
+    assert_eq!(rows.get(b"a"), ValueCacheLookup::Hit(row(2, b"two")));
 }
 
-fn weight(rows: &RowCache) -> u64 {
+fn weight(rows: &ValueCache) -> u64 {
     rows.shards
         .iter()
-        .map(|shard| lock_for_write(shard).rows.weight())
+        .map(|shard| lock_for_write(shard).entries.weight())
         .sum()
 }
 
 /// How many bytes are kept of `count` values of `len` bytes, each read twice.
 fn kept(count: usize, len: usize) -> u64 {
-    let rows = RowCache::default();
+    let rows = ValueCache::default();
     for _ in 0..2 {
         for n in 0..count {
             let key = format!("key {n}");
-            if let RowCacheLookup::Miss(ticket) = rows.get(key.as_bytes()) {
+            if let ValueCacheLookup::Miss(ticket) = rows.get(key.as_bytes()) {
                 rows.fill(key.as_bytes(), &ticket, Some((1, &vec![7; len])), || true);
             }
         }
@@ -170,7 +170,7 @@ fn as_much_is_kept_as_there_is_room_for() {
 
 #[test]
 fn rows_that_grow_push_others_out() {
-    let rows = RowCache::default();
+    let rows = ValueCache::default();
     let keys: Vec<_> = (0..30_000).map(|n| format!("key {n}")).collect();
     for key in &keys {
         learn(&rows, key, None);
@@ -185,7 +185,7 @@ fn rows_that_grow_push_others_out() {
     }
     for (key, at) in keys.iter().zip(0..) {
         // In the batch that pushed out rows of its own, too.
-        if let RowCacheLookup::Hit(index) = rows.mod_index(key.as_bytes()) {
+        if let ValueCacheLookup::Hit(index) = rows.mod_index(key.as_bytes()) {
             assert_eq!(index, Some(at / 100 + 1));
         }
     }
@@ -243,7 +243,7 @@ struct Reader {
     ticket: CacheFillTicket,
     /// The family that it reads.
     family: &'static str,
-    found: Option<VersionedRow>,
+    found: Option<ModIndexAndValue>,
 }
 
 #[derive(PartialEq)]
@@ -257,7 +257,7 @@ proptest! {
     /// Readers and the writer in any order, one step at a time: what is here is what the database has at that moment.
     #[test]
     fn what_is_here_is_what_the_database_has(steps in vec(step(), 1..300)) {
-        let rows = RowCache::default();
+        let rows = ValueCache::default();
         let mut database: HashMap<(&str, String), (u64, Bytes)> = HashMap::new();
         let mut readers: Vec<Reader> = Vec::new();
         let mut restores = 0;
@@ -269,7 +269,7 @@ proptest! {
                 Step::Look(key, overtaken) => {
                     let key = format!("key {key}");
                     let family = if overtaken { keys::staging_family_after(restores) } else { live };
-                    if let RowCacheLookup::Miss(ticket) = rows.get(key.as_bytes()) {
+                    if let ValueCacheLookup::Miss(ticket) = rows.get(key.as_bytes()) {
                         readers.push(Reader { key, ticket, family, found: None });
                     }
                 }
@@ -287,7 +287,7 @@ proptest! {
                         rows.fill(key, &reader.ticket, parts(&found), || reader.family == live);
                     }
                 }
-                Step::Release(key) => rows.release(format!("key {key}").as_bytes()),
+                Step::Release(key) => rows.evict_value(format!("key {key}").as_bytes()),
                 Step::Begin(written) if batch.is_none() => {
                     let list = written.into_iter().map(|(key, written)| {
                         index += 1;
@@ -345,10 +345,10 @@ proptest! {
             for key in 0..KEYS {
                 let key = format!("key {key}");
                 let stored = database.get(&(keys::live_family_after(restores), key.clone())).cloned();
-                if let RowCacheLookup::Hit(index) = rows.mod_index(key.as_bytes()) {
+                if let ValueCacheLookup::Hit(index) = rows.mod_index(key.as_bytes()) {
                     prop_assert_eq!(index, stored.as_ref().map(|(index, _)| *index));
                 }
-                if let RowCacheLookup::Hit(row) = rows.get(key.as_bytes()) {
+                if let ValueCacheLookup::Hit(row) = rows.get(key.as_bytes()) {
                     prop_assert_eq!(row, stored);
                 }
             }

@@ -43,7 +43,7 @@ impl CreateUserError {
     }
 
     /// For an atomic change: it has no effect if the database rejects it. After any other failure its outcome is unknown.
-    pub(crate) fn atomic(failure: Failure) -> Self {
+    pub(crate) fn from_atomic_change(failure: Failure) -> Self {
         Self {
             may_have_created: !matches!(failure, Failure::Refused(_)),
             failure,

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The [`StorageView`] of one mount.
-pub(crate) struct MountRows<'a> {
+pub(crate) struct MountStorage<'a> {
     storage: &'a Storage,
     mount: &'a Mount,
     folder: String,
@@ -30,10 +30,10 @@ pub(crate) struct MountRows<'a> {
     /// The stored keys of the paths read so far. `Some` only for a request that is expected to write.
     stored_keys: Option<Mutex<StoredKeyMemo>>,
     /// Whether there is an import that is not activated.
-    is_rehearsal: bool,
+    is_import_unactivated: bool,
 }
 
-impl<'a> MountRows<'a> {
+impl<'a> MountStorage<'a> {
     pub(crate) fn new(storage: &'a Storage, mount: &'a Mount) -> Self {
         Self {
             storage,
@@ -42,13 +42,13 @@ impl<'a> MountRows<'a> {
             data_layer: mount.data_layer(),
             early_commit: None,
             stored_keys: None,
-            is_rehearsal: false,
+            is_import_unactivated: false,
         }
     }
 
     /// Sets whether there is an import that is not activated, which is the result of [`StorageView::is_import_rehearsal`].
-    pub(crate) fn with_rehearsal(mut self, is_rehearsal: bool) -> Self {
-        self.is_rehearsal = is_rehearsal;
+    pub(crate) fn with_unactivated_import(mut self, is_import_unactivated: bool) -> Self {
+        self.is_import_unactivated = is_import_unactivated;
         self
     }
 
@@ -86,7 +86,7 @@ impl<'a> MountRows<'a> {
 
     /// Fails in a write that a follower executes, which is then forwarded to the leader. For reads that cannot be expressed as a precondition of the command.
     fn require_leader(&self) -> Result<(), ApiError> {
-        if self.storage.is_guarded() {
+        if self.storage.tracks_read_set() {
             return Err(ApiError::NotLeader);
         }
         Ok(())
@@ -145,8 +145,8 @@ impl<'a> MountRows<'a> {
     }
 
     /// The encryption layer for a value, depending on whether the engine declares it as seal-wrapped.
-    pub(crate) fn layer(&self, wrapped: bool) -> Layer {
-        if wrapped {
+    pub(crate) fn layer(&self, seal_wrap: bool) -> Layer {
+        if seal_wrap {
             self.data_layer
         } else {
             Layer::Barrier
@@ -155,23 +155,23 @@ impl<'a> MountRows<'a> {
 }
 
 #[async_trait]
-impl StorageView for MountRows<'_> {
-    async fn get(&self, path: &str, wrapped: bool) -> Result<Option<StoredValue>, ApiError> {
+impl StorageView for MountStorage<'_> {
+    async fn get(&self, path: &str, seal_wrap: bool) -> Result<Option<StoredValue>, ApiError> {
         // The stored bytes decide the layer (`None`) if the barrier is all that the value needs, or if the mount once stored its secrets without seal wrap.
         let seal_wrap_change = self.mount.seal_wrap_changed;
-        let is_required = seal_wrap_change.is_none_or(|change| change.always_wrapped);
-        let expected_layer = self.layer(wrapped);
-        let layer = if is_required && expected_layer != Layer::Barrier {
+        let is_layer_required = seal_wrap_change.is_none_or(|change| change.always_wrapped);
+        let expected_layer = self.layer(seal_wrap);
+        let layer = if is_layer_required && expected_layer != Layer::Barrier {
             Some(expected_layer)
         } else {
             None
         };
 
         // A cubbyhole may hold the wrapped response of a mount with uncached direct seal wrap.
-        let is_cached = self.data_layer.is_cached() && self.mount.kind != "cubbyhole";
+        let may_cache = self.data_layer.may_be_cached() && self.mount.kind != "cubbyhole";
         let path = self.full_path(path);
         let key = self.storage.stored_key(&path)?;
-        let stored = match self.storage.read_with(&path, &key, layer, is_cached).await {
+        let stored = match self.storage.read_with(&path, &key, layer, may_cache).await {
             Err(StorageError::Barrier(BarrierError::Damaged)) if layer.is_some() => {
                 Box::pin(self.read_after_layer_change(&path, &key)).await?
             }
@@ -188,15 +188,15 @@ impl StorageView for MountRows<'_> {
         &self,
         path: &str,
         parse: ParseFn,
-        is_fixed: bool,
+        is_fixed_path: bool,
     ) -> Result<Option<(ParsedValue, u64)>, ApiError> {
         let path = self.full_path(path);
-        let (parsed, key) = self.storage.get_parsed(&path, parse, is_fixed).await?;
+        let (parsed, key) = self.storage.get_parsed(&path, parse, is_fixed_path).await?;
         self.record_read(path, &*key, parsed.as_ref().map(|(_, index)| *index));
         Ok(parsed)
     }
 
-    async fn written_at(&self, path: &str, _wrapped: bool) -> Result<Option<u64>, ApiError> {
+    async fn written_at(&self, path: &str, _seal_wrap: bool) -> Result<Option<u64>, ApiError> {
         let path = self.full_path(path);
         let key = self.storage.stored_key(&path)?;
         let mod_index = self.storage.mod_index(&key).await?;
@@ -204,9 +204,9 @@ impl StorageView for MountRows<'_> {
         Ok(mod_index)
     }
 
-    async fn glance(&self, path: &str, wrapped: bool) -> Result<Option<StoredValue>, ApiError> {
+    async fn glance(&self, path: &str, seal_wrap: bool) -> Result<Option<StoredValue>, ApiError> {
         self.require_leader()?;
-        self.get(path, wrapped).await
+        self.get(path, seal_wrap).await
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<String>, ApiError> {
@@ -248,11 +248,11 @@ impl StorageView for MountRows<'_> {
     }
 
     fn may_cache_secrets(&self) -> bool {
-        self.data_layer.is_cached()
+        self.data_layer.may_be_cached()
     }
 
     fn is_import_rehearsal(&self) -> bool {
-        self.is_rehearsal
+        self.is_import_unactivated
     }
 
     async fn password_policy(&self, name: &str) -> Result<Option<String>, Failure> {
@@ -275,24 +275,24 @@ impl StorageView for MountRows<'_> {
 }
 
 /// Mount and identity lookups that find nothing, for example on a sealed node.
-pub(crate) struct NoMounts;
+pub(crate) struct EmptyLookups;
 
-impl strongroom_kit::MountLookup for NoMounts {
+impl strongroom_kit::MountLookup for EmptyLookups {
     fn by_accessor(&self, _accessor: &str) -> Option<(String, String)> {
         None
     }
 }
 
 #[async_trait]
-impl strongroom_kit::IdentityLookup for NoMounts {
+impl strongroom_kit::IdentityLookup for EmptyLookups {
     async fn fill(&self, _entity_id: &str, _template: &str) -> Result<Option<String>, ApiError> {
         Ok(None)
     }
 }
 
 /// Builds the batch with a handler's writes, on the precondition that nothing it has read has changed.
-pub(crate) fn to_batch(rows: &MountRows<'_>, changes: ReadWriteSet) -> Batch {
-    let mut batch = rows.new_batch();
+pub(crate) fn to_batch(mount_storage: &MountStorage<'_>, changes: ReadWriteSet) -> Batch {
+    let mut batch = mount_storage.new_batch();
     let mut writes = changes.writes;
     // For up to two paths, a comparison is faster than hashing.
     let are_paths_distinct = match writes.as_slice() {
@@ -311,8 +311,11 @@ pub(crate) fn to_batch(rows: &MountRows<'_>, changes: ReadWriteSet) -> Batch {
     let has_secrets = writes
         .iter()
         .any(|write| write.wrapped && write.value.is_some());
-    if has_secrets && rows.mount.may_change_seal_wrap() && !rows.storage.is_guarded() {
-        batch.check_layer(rows.mount.layer_source());
+    if has_secrets
+        && mount_storage.mount.may_change_seal_wrap()
+        && !mount_storage.storage.tracks_read_set()
+    {
+        batch.check_layer(mount_storage.mount.layer_source());
     }
 
     let mut reads = changes.reads;
@@ -321,15 +324,15 @@ pub(crate) fn to_batch(rows: &MountRows<'_>, changes: ReadWriteSet) -> Batch {
     reads.dedup();
     for (path, mod_index) in reads {
         let precondition = mod_index.map_or(Precondition::Absent, Precondition::ModIndex);
-        batch.check(rows.full_path(&path), precondition);
+        batch.check(mount_storage.full_path(&path), precondition);
     }
 
     for write in writes {
-        let path = rows.full_path(&write.path);
+        let path = mount_storage.full_path(&write.path);
         match write.value {
             Some(mut value) => {
                 let value = std::mem::take(&mut *value);
-                batch.put(path, value, rows.layer(write.wrapped));
+                batch.put(path, value, mount_storage.layer(write.wrapped));
             }
             None => {
                 batch.delete(path);

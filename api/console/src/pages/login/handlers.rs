@@ -8,7 +8,7 @@ use http::request::Parts;
 use serde_json::{Value, json};
 
 use super::{
-    complete::{LoginStep, complete_login, handle_login_response, session_for_borrowed_token},
+    complete::{LoginStep, complete_login, handle_login_response, session_for_user_supplied_token},
     form::render_login_page,
     mfa, oidc,
 };
@@ -22,7 +22,7 @@ use crate::{
     request::{
         form::FormBody,
         namespace::{namespaced_api, root_namespace_api},
-        outcome::{EarlyResponse, PageResult},
+        page_result::{EarlyResponse, PageResult},
         params::{FormParams, QueryParams},
     },
 };
@@ -71,7 +71,7 @@ async fn redirect_on_secondary(root_api: &dyn ConsoleApi) -> Result<(), EarlyRes
 async fn attempt_login(api: &dyn ConsoleApi, params: &FormParams) -> Result<LoginStep, String> {
     let method_type = params.get("way");
     if method_type == "token" {
-        return session_for_borrowed_token(api, params.get("token").trim())
+        return session_for_user_supplied_token(api, params.get("token").trim())
             .await
             .map(LoginStep::LoggedIn);
     }
