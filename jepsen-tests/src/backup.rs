@@ -25,7 +25,8 @@ pub fn enable(cluster: &Cluster, dir: &Path) {
     let _ = catch_up(cluster);
 }
 
-/// Waits until the backup has every write that was acknowledged before this call, and returns its status.
+/// Waits until the backup has every write that was acknowledged before this call, and returns its
+/// status.
 ///
 /// # Panics
 /// If it does not get there.
@@ -44,7 +45,8 @@ pub fn catch_up(cluster: &Cluster) -> Value {
     })
 }
 
-/// Starts `node` with an empty disk, and restores the backup in `dir` through `index` into it. The node must not be running.
+/// Starts `node` with an empty disk, and restores the backup in `dir` through `index` into it. The
+/// node must not be running.
 ///
 /// # Panics
 /// If the restore is refused.

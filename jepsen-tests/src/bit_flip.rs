@@ -8,7 +8,8 @@ use std::{
 
 use rand::{RngExt as _, rngs::StdRng, seq::SliceRandom as _};
 
-/// Flips a bit in the written part of a file below `dir`, preferably one whose path contains `preferred`, and returns its location. The node may be running and deleting files concurrently.
+/// Flips a bit in the written part of a file below `dir`, preferably one whose path contains
+/// `preferred`, and returns its location. The node may be running and deleting files concurrently.
 ///
 /// # Panics
 /// If no file has any content.

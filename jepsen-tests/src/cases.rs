@@ -1,6 +1,8 @@
-//! Several cases in one test, so that they share a cluster: nextest runs each test in its own process.
+//! Several cases in one test, so that they share a cluster: nextest runs each test in its own
+//! process.
 //!
-//! A case injects no fault, and uses mounts, names and directories that no other case of the test uses.
+//! A case injects no fault, and uses mounts, names and directories that no other case of the test
+//! uses.
 
 use std::{
     panic::{self, AssertUnwindSafe},
@@ -34,7 +36,8 @@ pub fn run<T>(shared: &mut T, cases: &[Case<T>]) {
         }
     }
     if !failed.is_empty() {
-        // Without another panic message: `deploy/test` decides on a retry by the messages of the cases.
+        // Without another panic message: `deploy/test` decides on a retry by the messages of the
+        // cases.
         panic::resume_unwind(Box::new(failed));
     }
 }

@@ -18,7 +18,8 @@ pub struct Chaos {
 }
 
 impl Chaos {
-    /// Compiles the module in the existing directory `dir`. It forwards every call until [`Chaos::order`] sets a fault.
+    /// Compiles the module in the existing directory `dir`. It forwards every call until
+    /// [`Chaos::order`] sets a fault.
     ///
     /// # Panics
     /// If it does not compile.
@@ -65,7 +66,8 @@ impl Chaos {
         log.lines().map(str::to_owned).collect()
     }
 
-    /// Sets the fault to inject from now on. `chaos.c` lists the faults; an empty string clears the fault.
+    /// Sets the fault to inject from now on. `chaos.c` lists the faults; an empty string clears the
+    /// fault.
     pub fn order(&self, order: &str) {
         let temporary = self.dir.join("chaos.tmp");
         fs::write(&temporary, order).expect("an order for the HSM");

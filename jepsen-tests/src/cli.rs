@@ -73,7 +73,8 @@ impl Output {
     }
 }
 
-/// Creates a command without the inherited environment variables that could point it to another server.
+/// Creates a command without the inherited environment variables that could point it to another
+/// server.
 #[must_use]
 pub fn clean(program: &Path) -> Command {
     let mut command = Command::new(program);

@@ -1,10 +1,12 @@
 //! A blocking HTTP/1.1 client that reports whether a failed request may have reached the server.
 //!
-//! In: method, path as it goes on the wire, JSON or raw bytes. Out: status, headers, body; or [`RequestError`].
+//! In: method, path as it goes on the wire, JSON or raw bytes. Out: status, headers, body; or
+//! [`RequestError`].
 //!
 //! Invariants
 //! - The client never retries or follows redirects, so a history records exactly what happened.
-//! - [`RequestError::NotSent`] is returned only if no byte of the request was written to the connection.
+//! - [`RequestError::NotSent`] is returned only if no byte of the request was written to the
+//!   connection.
 
 use std::{
     io::{self, Read, Write},
@@ -186,7 +188,8 @@ impl Client {
     pub fn cut_off(&self, method: &str, path: &str, length: usize, part: &[u8]) {
         let head = self.head(method, path.as_bytes(), length, "close");
         let mut connection = Connection::open(self).expect("a connection");
-        // Errors are ignored: if the server has closed the connection, the body is truncated anyway.
+        // Errors are ignored: if the server has closed the connection, the body is truncated
+        // anyway.
         let _ = connection.stream.write_all(&[&head, part].concat());
         let _ = connection.stream.flush();
     }
@@ -326,7 +329,8 @@ impl Session {
         self.client = client;
     }
 
-    /// As [`Client::request`]. A request on a connection that the server closed meanwhile is [`RequestError::Unknown`].
+    /// As [`Client::request`]. A request on a connection that the server closed meanwhile is
+    /// [`RequestError::Unknown`].
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -401,7 +405,8 @@ impl Connection {
         head: &[u8],
         body: &[u8],
     ) -> Result<Response, RequestError> {
-        // A server may reject a large body before it has read all of it, so a response takes precedence over a write error.
+        // A server may reject a large body before it has read all of it, so a response takes
+        // precedence over a write error.
         let sent = self.send(head).and_then(|()| self.send(body));
         match (self.receive(method), sent) {
             (Ok(answer), _) => Ok(answer),

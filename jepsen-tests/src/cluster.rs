@@ -1,6 +1,7 @@
 //! Starts and controls a cluster of real processes, on 127.0.0.1 or in network namespaces.
 //!
-//! Nodes are numbered from 1. Each has its own directory with its configuration, data, log and copy of the HSM token.
+//! Nodes are numbered from 1. Each has its own directory with its configuration, data, log and copy
+//! of the HSM token.
 
 use std::{
     fs,
@@ -29,7 +30,8 @@ use crate::{
     tls::Tls,
 };
 
-/// The timeout of most waits. Three nodes that start together on two cores unseal within a few seconds; the margin is for a busy machine.
+/// The timeout of most waits. Three nodes that start together on two cores unseal within a few
+/// seconds; the margin is for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The parameters of a new cluster.
@@ -39,7 +41,8 @@ pub struct Options {
     pub binary: PathBuf,
     /// Number of nodes.
     pub nodes: usize,
-    /// Whether the seal key is on the tokens before the first start. Otherwise init generates it (`generate_key`).
+    /// Whether the seal key is on the tokens before the first start. Otherwise init generates it
+    /// (`generate_key`).
     pub key_made_before: bool,
 }
 
@@ -78,9 +81,11 @@ impl Node {
     }
 }
 
-/// The processes, directories and HSMs of one cluster. Dropping it kills the processes and removes the files.
+/// The processes, directories and HSMs of one cluster. Dropping it kills the processes and removes
+/// the files.
 ///
-/// If `STRONGROOM_TEST_KEEP` is set, the directory of a failed test is kept. With the value `always`, every directory is kept.
+/// If `STRONGROOM_TEST_KEEP` is set, the directory of a failed test is kept. With the value
+/// `always`, every directory is kept.
 #[derive(Debug)]
 pub struct Cluster {
     // Fields drop in this order: processes before their files, and the `Turn` last.
@@ -97,19 +102,22 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Creates the directories, tokens and configuration files for `options`, without starting a process.
+    /// Creates the directories, tokens and configuration files for `options`, without starting a
+    /// process.
     #[must_use]
     pub fn prepare(options: &Options) -> Self {
         Self::prepare_in(options, |_| None)
     }
 
-    /// As [`Cluster::prepare`], but puts the nodes in the network that `network` creates for the given node count.
+    /// As [`Cluster::prepare`], but puts the nodes in the network that `network` creates for the
+    /// given node count.
     pub fn prepare_in(options: &Options, network: impl FnOnce(usize) -> Option<Network>) -> Self {
         let turn = Arc::new(Turn::wait());
         Self::assemble(options, turn, network(options.nodes).map(Arc::new), 0, None)
     }
 
-    /// Prepares two clusters with different HSM tokens and keys. They share a [`Turn`], the API's CA, and the network that `network` creates for all nodes.
+    /// Prepares two clusters with different HSM tokens and keys. They share a [`Turn`], the API's
+    /// CA, and the network that `network` creates for all nodes.
     pub fn prepare_pair(
         options: &Options,
         network: impl FnOnce(usize) -> Option<Network>,
@@ -200,7 +208,8 @@ impl Cluster {
         cluster
     }
 
-    /// Asks every other node to join node 1 now, which saves the pause between two rounds of `retry_join`.
+    /// Asks every other node to join node 1 now, which saves the pause between two rounds of
+    /// `retry_join`.
     fn request_joins(&self) {
         let ca = fs::read_to_string(&self.tls.ca_file).expect("the CA's certificate");
         let body = json!({ "leader_api_addr": self.url(1), "leader_ca_cert": ca });
@@ -287,7 +296,8 @@ impl Cluster {
         self.node_mut(number).binary = binary.map(Path::to_owned);
     }
 
-    // ---- processes --------------------------------------------------------------------------------------------------
+    // ----
+    // processes --------------------------------------------------------------------------------------------------
 
     /// Starts a node and waits until it responds on its API port.
     pub fn start_node(&mut self, number: usize) {
@@ -338,7 +348,8 @@ impl Cluster {
         node.token.restore_from(&golden);
     }
 
-    /// Sends SIGKILL and keeps the node's HSM token, including a key that init generated, unless the kill destroyed the token.
+    /// Sends SIGKILL and keeps the node's HSM token, including a key that init generated, unless
+    /// the kill destroyed the token.
     pub fn kill9_keep_token(&mut self, number: usize) {
         let golden = self.golden.clone();
         let node = self.node_mut(number);
@@ -365,7 +376,8 @@ impl Cluster {
         self.process(number).signal(Signal::STOP);
     }
 
-    /// Sends SIGSTOP and waits until no thread is running. A thread that is in the kernel, such as in a sync, does not return to user code.
+    /// Sends SIGSTOP and waits until no thread is running. A thread that is in the kernel, such as
+    /// in a sync, does not return to user code.
     pub fn freeze(&self, number: usize) {
         self.pause(number);
         let tasks = format!("/proc/{}/task", self.pid(number));
@@ -373,7 +385,8 @@ impl Cluster {
             let mut tasks = fs::read_dir(&tasks).ok()?.flatten();
             let stands = |task: fs::DirEntry| {
                 let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();
-                // The state follows the command name, which is in parentheses and may contain any character.
+                // The state follows the command name, which is in parentheses and may contain any
+                // character.
                 let state = stat
                     .rsplit_once(") ")
                     .and_then(|(_, rest)| rest.chars().next());
@@ -428,7 +441,8 @@ impl Cluster {
         })
     }
 
-    // ---- the HSM ----------------------------------------------------------------------------------------------------
+    // ---- the
+    // HSM ----------------------------------------------------------------------------------------------------
 
     /// The token from which every node's token is copied.
     #[must_use]
@@ -442,7 +456,8 @@ impl Cluster {
         &self.node(number).token
     }
 
-    /// Makes a node's token, with the key that its init generated, the golden token, and copies it to the other nodes.
+    /// Makes a node's token, with the key that its init generated, the golden token, and copies it
+    /// to the other nodes.
     pub fn adopt_token_of(&mut self, number: usize) {
         let made = self.node(number).token.clone();
         self.golden.restore_from(&made);
@@ -453,7 +468,8 @@ impl Cluster {
         }
     }
 
-    /// Moves the data directory `data` to a node that has never run, and copies the token in `hsm` to all nodes.
+    /// Moves the data directory `data` to a node that has never run, and copies the token in `hsm`
+    /// to all nodes.
     pub fn take_over(&mut self, number: usize, data: &Path, hsm: &Path) {
         fs::remove_dir_all(self.data_dir(number)).expect("removing data");
         fs::rename(data, self.data_dir(number)).expect("data directory");
@@ -463,7 +479,8 @@ impl Cluster {
         }
     }
 
-    // ---- init, waiting ----------------------------------------------------------------------------------------------
+    // ---- init,
+    // waiting ----------------------------------------------------------------------------------------------
 
     /// Initializes the cluster through node 1, with three shares and a threshold of two.
     pub fn init(&mut self) -> Init {
@@ -533,7 +550,8 @@ impl Cluster {
         });
     }
 
-    /// The status of `sys/health`, or 0 if the node does not respond. The status does not depend on whether there is a leader.
+    /// The status of `sys/health`, or 0 if the node does not respond. The status does not depend on
+    /// whether there is a leader.
     #[must_use]
     pub fn health(&self, number: usize) -> u16 {
         let client = self.anonymous(number).with_timeout(Duration::from_secs(2));
@@ -584,7 +602,8 @@ impl Cluster {
         });
     }
 
-    /// Waits until all of `numbers` are unsealed and serving. If one exits instead, returns the end of its log.
+    /// Waits until all of `numbers` are unsealed and serving. If one exits instead, returns the end
+    /// of its log.
     pub fn wait_unsealed_or_ended(&mut self, numbers: &[usize]) -> Option<String> {
         let numbers = numbers.to_vec();
         wait_for("nodes to unseal themselves, or to end", PATIENCE, || {
@@ -660,7 +679,8 @@ impl Cluster {
         found.expect("a follower")
     }
 
-    // ---- facts ------------------------------------------------------------------------------------------------------
+    // ----
+    // facts ------------------------------------------------------------------------------------------------------
 
     /// Number of nodes, running or not.
     #[must_use]
@@ -794,7 +814,8 @@ impl Cluster {
         self.process(number).pid()
     }
 
-    /// Asserts that no node has logged a panic, or a WARN or ERROR that matches none of the lists in `allowed` (see [`logs`]).
+    /// Asserts that no node has logged a panic, or a WARN or ERROR that matches none of the lists
+    /// in `allowed` (see [`logs`]).
     ///
     /// # Panics
     /// If a node has. The message includes the lines.
@@ -867,7 +888,8 @@ impl Drop for Cluster {
                 node.config.name,
                 logs::tail(&node.log(), 25)
             );
-            // Also print panics that precede the tail: `deploy/test` does not retry a test in which a node has panicked.
+            // Also print panics that precede the tail: `deploy/test` does not retry a test in which
+            // a node has panicked.
             for line in logs::panics(&node.log()) {
                 eprintln!("{line}");
             }

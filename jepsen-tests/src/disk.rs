@@ -1,10 +1,15 @@
-//! Simulates power loss. Each node gets its own file system in an image file, mounted through a loop device.
+//! Simulates power loss. Each node gets its own file system in an image file, mounted through a
+//! loop device.
 //!
-//! [`power_off`] shuts the file system down without flushing its journal. As after a real power loss, everything that was not synced is gone after the next mount, including new files and renames. `kill -9` cannot reveal a missing sync, because the kernel still writes the dead process's data.
+//! [`power_off`] shuts the file system down without flushing its journal. As after a real power
+//! loss, everything that was not synced is gone after the next mount, including new files and
+//! renames. `kill -9` cannot reveal a missing sync, because the kernel still writes the dead
+//! process's data.
 //!
 //! Needs root, loop devices, e2fsprogs and xfsprogs.
 //!
-//! Source: `ioctl(EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH)`, `XFS_IOC_GOINGDOWN`; the same number for both.
+//! Source: `ioctl(EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH)`, `XFS_IOC_GOINGDOWN`; the same
+//! number for both.
 
 use std::{
     fs,
@@ -104,7 +109,8 @@ impl Disk {
     pub fn fill(&self, free: u64) {
         let ballast = fs::File::create(self.mount.join("ballast")).expect("ballast");
         let mut size = 0;
-        // Use decreasing steps, because other processes write concurrently and the file system needs blocks for itself.
+        // Use decreasing steps, because other processes write concurrently and the file system
+        // needs blocks for itself.
         for step in [16 << 20, 1 << 20, 4096] {
             loop {
                 let stat = rustix::fs::statvfs(&self.mount).expect("free space");
@@ -134,7 +140,8 @@ impl Disk {
         }
     }
 
-    /// Unmounts the unused file system. Retries because the kernel may briefly still consider it busy.
+    /// Unmounts the unused file system. Retries because the kernel may briefly still consider it
+    /// busy.
     pub fn unmount(&self) {
         wait_for("a disk to be let go", Duration::from_secs(10), || {
             self.try_unmount().then_some(())
@@ -156,7 +163,8 @@ impl Drop for Disk {
             }
             std::thread::sleep(Duration::from_millis(50));
         }
-        // Fall back to a lazy unmount, which completes when the last process releases the file system.
+        // Fall back to a lazy unmount, which completes when the last process releases the file
+        // system.
         let mut lazily = Command::new(program("umount", "mount"));
         let _ = lazily
             .arg("-l")
@@ -166,7 +174,8 @@ impl Drop for Disk {
     }
 }
 
-/// Cuts the power to all `disks` at once, which loses all unsynced data. All I/O fails until they are mounted again.
+/// Cuts the power to all `disks` at once, which loses all unsynced data. All I/O fails until they
+/// are mounted again.
 ///
 /// # Panics
 /// If a file system does not shut down.
@@ -197,7 +206,8 @@ mod tests {
 
     use super::*;
 
-    /// Synced data must survive and unsynced data must be lost, or runs on these disks would prove nothing.
+    /// Synced data must survive and unsynced data must be lost, or runs on these disks would prove
+    /// nothing.
     #[test]
     #[ignore = "needs root: deploy/test root-tests"]
     fn a_disk_without_power_keeps_what_was_synced_and_nothing_else() {

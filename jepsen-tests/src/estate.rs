@@ -1,4 +1,5 @@
-//! Runs `node/tests/estate`, which creates and checks every kind of record. Its `state` file stores the clients' side of those records.
+//! Runs `node/tests/estate`, which creates and checks every kind of record. Its `state` file stores
+//! the clients' side of those records.
 
 use std::{
     fs,

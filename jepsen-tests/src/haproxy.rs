@@ -27,7 +27,8 @@ impl Haproxy {
         Self::start_without_waiting(cluster).when_ready(cluster)
     }
 
-    /// As [`Haproxy::start`], with TLS passthrough. The nodes must accept the PROXY protocol from it.
+    /// As [`Haproxy::start`], with TLS passthrough. The nodes must accept the PROXY protocol from
+    /// it.
     #[must_use]
     pub fn start_passthrough(cluster: &Cluster) -> Self {
         Self::spawn(cluster, "haproxy-passthrough.cfg").when_ready(cluster)
@@ -124,7 +125,8 @@ impl Haproxy {
 mod tests {
     use super::*;
 
-    /// HAProxy 2.6 silently ignores `tcp-ut` in a `default-server` line. Requests to a vanished machine then take 13 s instead of 3.
+    /// HAProxy 2.6 silently ignores `tcp-ut` in a `default-server` line. Requests to a vanished
+    /// machine then take 13 s instead of 3.
     #[test]
     fn every_server_line_says_when_a_machine_has_vanished() {
         for file in ["haproxy.cfg", "haproxy-passthrough.cfg"] {

@@ -1,9 +1,12 @@
 //! Histories of client operations on a set of registers, and their file format.
 //!
-//! An operation is a read, a write of a unique value, or a delete. The file has JSON lines in Jepsen's format, so that other checkers can verify the same history: one line for each call (`invoke`) and one for each response (`ok`, or `info` if the outcome is unknown), in time order.
+//! An operation is a read, a write of a unique value, or a delete. The file has JSON lines in
+//! Jepsen's format, so that other checkers can verify the same history: one line for each call
+//! (`invoke`) and one for each response (`ok`, or `info` if the outcome is unknown), in time order.
 //!
 //! Invariants
-//! - Absent is a value, written as -1. Otherwise a checker could treat an empty read as a failed read, and miss a total loss of data.
+//! - Absent is a value, written as -1. Otherwise a checker could treat an empty read as a failed
+//!   read, and miss a total loss of data.
 //! - Operations that were definitely not executed, and reads without a response, are not recorded.
 
 use std::{
@@ -30,15 +33,18 @@ pub enum Action {
 /// One operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Op {
-    /// The client's number. After an operation with an unknown outcome, the client continues under a new number.
+    /// The client's number. After an operation with an unknown outcome, the client continues under
+    /// a new number.
     pub process: u64,
     /// The register's number.
     pub key: usize,
     /// The read, write or delete.
     pub action: Action,
-    /// Nanoseconds from the start of the history to just before the first byte was sent; more than 0.
+    /// Nanoseconds from the start of the history to just before the first byte was sent; more
+    /// than 0.
     pub start: u64,
-    /// Nanoseconds to just after the last byte of the response was read. `None` for a change with an unknown outcome, which may take effect at any later time, or never.
+    /// Nanoseconds to just after the last byte of the response was read. `None` for a change with
+    /// an unknown outcome, which may take effect at any later time, or never.
     pub end: Option<u64>,
 }
 

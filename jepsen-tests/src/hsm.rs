@@ -1,9 +1,12 @@
 //! Software HSMs: one golden token and a copy of it for every node, like a vendor's replicated HSM.
 //!
 //! Invariants
-//! - No two processes share a token directory. SoftHSM truncates the token at each login, so a `kill -9` or a second start at that moment destroys the token for all its users (SoftHSM issue #757).
+//! - No two processes share a token directory. SoftHSM truncates the token at each login, so a
+//!   `kill -9` or a second start at that moment destroys the token for all its users (SoftHSM issue
+//!   #757).
 //! - The token of a killed node is restored from the golden token before the node starts again.
-//! - Within a test, every golden token has its own serial number and key. Different tests may have the same.
+//! - Within a test, every golden token has its own serial number and key. Different tests may have
+//!   the same.
 
 use std::{
     fs,
@@ -51,7 +54,8 @@ impl Token {
 
     /// A token with the seal key. `dir` must not exist.
     ///
-    /// The tests of one nextest run share prepared tokens: the nth call in each process copies the nth of them.
+    /// The tests of one nextest run share prepared tokens: the nth call in each process copies the
+    /// nth of them.
     pub(crate) fn with_seal_key(dir: &Path) -> Self {
         static CALLS: AtomicUsize = AtomicUsize::new(0);
         let Ok(run) = std::env::var("NEXTEST_RUN_ID") else {
@@ -75,7 +79,8 @@ impl Token {
             fs::create_dir_all(parent).expect("directory of prepared tokens");
             let scratch = tempfile::tempdir_in(parent).expect("temporary directory");
             let made = Self::make_with_seal_key(scratch.path());
-            // The rename is atomic and fails if another process was faster, so no process sees a partial token.
+            // The rename is atomic and fails if another process was faster, so no process sees a
+            // partial token.
             let moved = fs::rename(made.objects(), prepared);
             assert!(prepared.exists(), "{}: {moved:?}", prepared.display());
         }
@@ -154,7 +159,8 @@ impl Token {
         self.run(&mut command);
     }
 
-    /// The output of `pkcs11-tool` about the token and its flags. It lacks the token's label while the HSM is unavailable.
+    /// The output of `pkcs11-tool` about the token and its flags. It lacks the token's label while
+    /// the HSM is unavailable.
     #[must_use]
     pub fn describe_slots(&self) -> String {
         let mut command = Command::new(program("pkcs11-tool", "opensc"));
@@ -217,12 +223,14 @@ impl Token {
         copy_dir(&golden.objects(), &self.objects());
     }
 
-    /// Adds the keys of `golden` that this token lacks, as an import from a backup does. A node may be using the token.
+    /// Adds the keys of `golden` that this token lacks, as an import from a backup does. A node may
+    /// be using the token.
     pub fn import_missing(&self, golden: &Self) {
         copy_missing(&golden.objects(), &self.objects());
     }
 
-    /// Deletes the keys that `golden` no longer has. It does not log in, so a node may be using this token.
+    /// Deletes the keys that `golden` no longer has. It does not log in, so a node may be using
+    /// this token.
     pub fn retain_keys_of(&self, golden: &Self) {
         let entries = |dir: &Path| fs::read_dir(dir).expect("token directory").flatten();
         for token in entries(&self.objects()) {

@@ -1,13 +1,18 @@
 //! A black-box test harness that runs real `strongroom` processes, each with its own software HSM.
 //!
-//! In: the path of a `strongroom` binary. Out: clusters that a test starts, breaks and queries; histories of client operations, and a verdict on them.
+//! In: the path of a `strongroom` binary. Out: clusters that a test starts, breaks and queries;
+//! histories of client operations, and a verdict on them.
 //!
 //! Invariants
-//! - Nothing here links to the server: a test sees only what a client, an operator or a thief can see.
-//! - Servers listen on 127.0.0.1 or in their own network namespaces. They exit with the [`Cluster`] that started them, even if a test panics.
-//! - At most one cluster per core runs at a time (but at least two may), with any test runner. More would cause spurious failures.
+//! - Nothing here links to the server: a test sees only what a client, an operator or a thief can
+//!   see.
+//! - Servers listen on 127.0.0.1 or in their own network namespaces. They exit with the [`Cluster`]
+//!   that started them, even if a test panics.
+//! - At most one cluster per core runs at a time (but at least two may), with any test runner. More
+//!   would cause spurious failures.
 //!
-//! The harness panics at its first setup error, such as a missing SoftHSM or no free port. A test that cannot be set up has failed, and must not appear to pass.
+//! The harness panics at its first setup error, such as a missing SoftHSM or no free port. A test
+//! that cannot be set up has failed, and must not appear to pass.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

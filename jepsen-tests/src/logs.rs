@@ -2,7 +2,8 @@
 
 use std::{fs, path::Path};
 
-/// Messages expected while nodes start together and join, because a node may be contacted before it is ready.
+/// Messages expected while nodes start together and join, because a node may be contacted before it
+/// is ready.
 pub const STARTING: &[&str] = &[
     "joining:",
     "no connection to a member",
@@ -21,7 +22,8 @@ pub const NODES_AWAY: &[&str] = &[
 /// Messages expected while a node's HSM is unavailable or does not match.
 pub const HSM_AWAY: &[&str] = &["HSM"];
 
-/// A message that is always allowed, because any node may log it if the machine's disk stalls for a second.
+/// A message that is always allowed, because any node may log it if the machine's disk stalls for a
+/// second.
 const SLOW_DISK: &str = "this node is unfit to lead";
 
 /// The WARN and ERROR lines of `log` that contain none of `allowed`, and every line about a panic.

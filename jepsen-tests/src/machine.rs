@@ -15,11 +15,13 @@ use std::{
 
 use rustix::fs::{FlockOperation, flock};
 
-/// The maximum number of concurrent clusters: one per core, and at least two, since they mostly wait. `.config/nextest.toml` names the tests that run alone.
+/// The maximum number of concurrent clusters: one per core, and at least two, since they mostly
+/// wait. `.config/nextest.toml` names the tests that run alone.
 static AT_ONCE: LazyLock<usize> =
     LazyLock::new(|| thread::available_parallelism().map_or(2, |cores| cores.get().max(2)));
 
-/// A run slot, held as a file lock while a cluster runs. The kernel releases it when the process exits.
+/// A run slot, held as a file lock while a cluster runs. The kernel releases it when the process
+/// exits.
 #[derive(Debug)]
 pub struct Turn {
     _file: File,
@@ -43,7 +45,8 @@ impl Turn {
     }
 }
 
-/// Reserves the name `what` until this process exits. Returns `false` if it is already reserved. The reservation is an abstract socket, which the kernel releases.
+/// Reserves the name `what` until this process exits. Returns `false` if it is already reserved.
+/// The reservation is an abstract socket, which the kernel releases.
 pub(crate) fn claim(what: &str) -> bool {
     static CLAIMS: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
     let name = SocketAddr::from_abstract_name(format!("strongroom-test-{what}"));
@@ -53,7 +56,8 @@ pub(crate) fn claim(what: &str) -> bool {
         .is_ok()
 }
 
-/// Ports below the kernel's ephemeral range, so that a stopped node does not lose its port to an outgoing connection.
+/// Ports below the kernel's ephemeral range, so that a stopped node does not lose its port to an
+/// outgoing connection.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 
 /// Reserves a port on 127.0.0.1 that has no listener and that no running test has reserved.
@@ -92,7 +96,8 @@ pub fn wait_for<T>(what: &str, limit: Duration, mut probe: impl FnMut() -> Optio
     }
 }
 
-/// The server binary: `$STRONGROOM_TEST_BIN` if set (for example, to a release build), or else `built`.
+/// The server binary: `$STRONGROOM_TEST_BIN` if set (for example, to a release build), or else
+/// `built`.
 #[must_use]
 pub fn server(built: &Path) -> PathBuf {
     match std::env::var_os("STRONGROOM_TEST_BIN") {

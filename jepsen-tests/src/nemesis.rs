@@ -1,4 +1,5 @@
-//! Kills and restarts for tests that schedule their own faults. Random faults of all kinds are in [`crate::suite`].
+//! Kills and restarts for tests that schedule their own faults. Random faults of all kinds are in
+//! [`crate::suite`].
 
 use std::{thread, time::Duration};
 

@@ -1,12 +1,17 @@
-//! A simulated network: one network namespace per node, joined by a bridge, with packet filters that partition it.
+//! A simulated network: one network namespace per node, joined by a bridge, with packet filters
+//! that partition it.
 //!
-//! In: the number of nodes. Out: addresses to listen on, and partitions that can be applied and healed.
+//! In: the number of nodes. Out: addresses to listen on, and partitions that can be applied and
+//! healed.
 //!
-//! Needs root, and Debian's packages iproute2, nftables and util-linux. Clients run outside the namespaces, on the bridge, and reach every node during any partition.
+//! Needs root, and Debian's packages iproute2, nftables and util-linux. Clients run outside the
+//! namespaces, on the bridge, and reach every node during any partition.
 //!
 //! Invariants
-//! - Every resource's name begins with [`PREFIX`] and contains the PID of its creator. Nothing else is ever removed.
-//! - Dropping the [`Network`] removes its resources. The next run removes those that a killed run left behind.
+//! - Every resource's name begins with [`PREFIX`] and contains the PID of its creator. Nothing else
+//!   is ever removed.
+//! - Dropping the [`Network`] removes its resources. The next run removes those that a killed run
+//!   left behind.
 
 use std::{
     collections::BTreeSet,
@@ -52,7 +57,8 @@ impl Partition {
         )
     }
 
-    /// Connects each node only to its neighbors on a ring. With five or more nodes, each sees a different majority.
+    /// Connects each node only to its neighbors on a ring. With five or more nodes, each sees a
+    /// different majority.
     #[must_use]
     pub fn ring(nodes: usize) -> Self {
         Self::of("a ring", nodes, |from, to| {
@@ -88,7 +94,8 @@ impl Partition {
         }
     }
 
-    /// Whether some node is still connected to a majority of `nodes` in both directions, so that it can lead.
+    /// Whether some node is still connected to a majority of `nodes` in both directions, so that it
+    /// can lead.
     #[must_use]
     pub fn leaves_quorum(&self, nodes: usize) -> bool {
         (1..=nodes).any(|leader| {
@@ -224,7 +231,8 @@ impl Network {
         });
     }
 
-    /// Simulates an unplugged cable: all packets to and from the node are silently dropped, including those of clients.
+    /// Simulates an unplugged cable: all packets to and from the node are silently dropped,
+    /// including those of clients.
     pub fn unplug(&self, node: usize) {
         ip(&["link", "set", &self.outside(node), "nomaster"]);
     }
@@ -236,7 +244,8 @@ impl Network {
         ip(&["link", "set", &outside, "master", &bridge]);
     }
 
-    /// The number of packets dropped since the last cut. Zero means that the partition had no effect.
+    /// The number of packets dropped since the last cut. Zero means that the partition had no
+    /// effect.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         let packets = |node| {
@@ -264,7 +273,9 @@ impl Network {
         Ipv4Addr::new(10, 213, self.subnet, u8::try_from(node).unwrap_or(255))
     }
 
-    /// Makes a `command` for [`Network::enter`] run `program` in a node's network namespace. The process stays in the current mount namespace, because its own would keep file systems alive after they are unmounted here.
+    /// Makes a `command` for [`Network::enter`] run `program` in a node's network namespace. The
+    /// process stays in the current mount namespace, because its own would keep file systems alive
+    /// after they are unmounted here.
     pub fn prefix(&self, node: usize, command: &mut Command, program: &Path) {
         command.arg(format!("--net=/run/netns/{}", self.space(node)));
         command.arg("--").arg(program);

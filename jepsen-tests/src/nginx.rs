@@ -14,7 +14,8 @@ use crate::{
     process::Process,
 };
 
-/// The main `nginx.conf`, which includes the sample. It has no master process, so no worker outlives the killed process.
+/// The main `nginx.conf`, which includes the sample. It has no master process, so no worker
+/// outlives the killed process.
 const MAIN: &str = "
 daemon off;
 master_process off;
@@ -38,7 +39,8 @@ pub struct Nginx {
 }
 
 impl Nginx {
-    /// Starts nginx in front of the first three nodes of an initialized `cluster`, and waits until it forwards requests.
+    /// Starts nginx in front of the first three nodes of an initialized `cluster`, and waits until
+    /// it forwards requests.
     #[must_use]
     pub fn start(cluster: &Cluster) -> Self {
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));

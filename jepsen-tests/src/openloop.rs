@@ -1,6 +1,8 @@
-//! An open-loop load that sends requests on a fixed schedule, to measure what users see during failover.
+//! An open-loop load that sends requests on a fixed schedule, to measure what users see during
+//! failover.
 //!
-//! Each request has a due time, from which its latency is measured. A slow response that delays the client's next request therefore counts against that request too.
+//! Each request has a due time, from which its latency is measured. A slow response that delays the
+//! client's next request therefore counts against that request too.
 
 use std::{
     net::SocketAddr,
@@ -45,7 +47,8 @@ pub struct OpenLoop {
 }
 
 impl OpenLoop {
-    /// Starts the load. Each of `clients` sends one request per `interval` to its register below `mount`, alternating writes and reads.
+    /// Starts the load. Each of `clients` sends one request per `interval` to its register below
+    /// `mount`, alternating writes and reads.
     #[must_use]
     pub fn start(clients: Vec<Client>, mount: &str, interval: Duration) -> Self {
         let stop = Arc::new(AtomicBool::new(false));

@@ -59,7 +59,8 @@ impl Process {
             .ok()
             .and_then(Pid::from_raw)
             .expect("a pid");
-        // The process may have exited, but it is not reaped yet, so its PID cannot have been reused.
+        // The process may have exited, but it is not reaped yet, so its PID cannot have been
+        // reused.
         let _ = kill_process(pid, signal);
     }
 

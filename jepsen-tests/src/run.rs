@@ -64,7 +64,8 @@ pub fn server() -> PathBuf {
 
 /// Saves and checks the history, and prints the verdict.
 ///
-/// The history is saved in `$STRONGROOM_TEST_HISTORIES`, or in `strongroom-histories` in the temporary directory.
+/// The history is saved in `$STRONGROOM_TEST_HISTORIES`, or in `strongroom-histories` in the
+/// temporary directory.
 ///
 /// # Panics
 /// If a node has panicked, or the history cannot be saved.

@@ -1,4 +1,5 @@
-//! Unauthenticated clients for testing a node's listeners: idle connections and TLS handshakes that must be rejected.
+//! Unauthenticated clients for testing a node's listeners: idle connections and TLS handshakes that
+//! must be rejected.
 
 use std::{
     collections::VecDeque,
@@ -82,7 +83,8 @@ impl Knock<'_> {
     /// Performs a TLS handshake without verifying the server's certificate, and waits for a byte.
     ///
     /// # Errors
-    /// The error with which the server rejected the connection. A connection that stays open and idle is `Ok`.
+    /// The error with which the server rejected the connection. A connection that stays open and
+    /// idle is `Ok`.
     pub fn at(&self, addr: SocketAddr) -> Result<(), String> {
         let tcp = TcpStream::connect_timeout(&addr, PATIENCE).map_err(|e| e.to_string())?;
         tcp.set_read_timeout(Some(PATIENCE))

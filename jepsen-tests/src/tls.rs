@@ -1,4 +1,5 @@
-//! The certificates of a test cluster: its own CA, and one server certificate that all listeners on this machine share.
+//! The certificates of a test cluster: its own CA, and one server certificate that all listeners on
+//! this machine share.
 
 use std::{
     fs,

@@ -1,9 +1,11 @@
-//! Computes the verdict of a run from two checkers that must agree, and gates that reject a run with too little activity.
+//! Computes the verdict of a run from two checkers that must agree, and gates that reject a run
+//! with too little activity.
 //!
 //! In: a history, and the faults that were injected. Out: a [`Verdict`] and its exit code.
 //!
 //! Invariants
-//! - `Valid` requires that both checkers accept every register, and that the run passes the gates, because any checker accepts an empty history.
+//! - `Valid` requires that both checkers accept every register, and that the run passes the gates,
+//!   because any checker accepts an empty history.
 //! - `Violation` is reported regardless of the gates, because a short run can still prove one.
 
 use std::process::ExitCode;
@@ -38,7 +40,8 @@ pub struct Window {
     pub start: u64,
     /// The end of the period, on the same clock as `start`.
     pub end: u64,
-    /// Whether a majority of nodes was running and connected for most of the period, so that clients must have been served.
+    /// Whether a majority of nodes was running and connected for most of the period, so that
+    /// clients must have been served.
     pub quorum: bool,
 }
 

@@ -1,9 +1,13 @@
-//! The second linearizability checker, which searches for a valid order of the operations on one register.
+//! The second linearizability checker, which searches for a valid order of the operations on one
+//! register.
 //!
-//! The search walks the history in time order and tries to let each in-flight operation take effect. It backtracks at a dead end, and never visits the same set of operations with the same value twice. It needs no unique values, so it also supports registers with deletes. It may take exponential time; [`STEPS`] bounds it.
+//! The search walks the history in time order and tries to let each in-flight operation take
+//! effect. It backtracks at a dead end, and never visits the same set of operations with the same
+//! value twice. It needs no unique values, so it also supports registers with deletes. It may take
+//! exponential time; [`STEPS`] bounds it.
 //!
-//! Source: Wing and Gong, "Testing and verifying concurrent objects", JPDC 17, 1993; Lowe, "Testing for
-//! linearizability", CCPE 29(4), 2017.
+//! Source: Wing and Gong, "Testing and verifying concurrent objects", JPDC 17, 1993; Lowe, "Testing
+//! for linearizability", CCPE 29(4), 2017.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -30,7 +34,8 @@ pub fn check(ops: &[Op]) -> Answer {
     Search::new(&ops).run()
 }
 
-/// Removes changes with an unknown outcome that no read can have observed. They do not affect the verdict.
+/// Removes changes with an unknown outcome that no read can have observed. They do not affect the
+/// verdict.
 fn prune(ops: &[Op]) -> Vec<Op> {
     let seen: BTreeSet<u64> = ops
         .iter()
@@ -47,7 +52,8 @@ fn prune(ops: &[Op]) -> Vec<Op> {
     ops.iter().copied().filter(needed).collect()
 }
 
-/// A call or a response, in a doubly linked list of the events whose operations have not taken effect yet.
+/// A call or a response, in a doubly linked list of the events whose operations have not taken
+/// effect yet.
 #[derive(Clone, Copy)]
 struct Event {
     op: usize,
@@ -141,7 +147,8 @@ impl<'a> Search<'a> {
                 continue;
             }
 
-            // An operation must take effect before its response, so backtrack and try another order.
+            // An operation must take effect before its response, so backtrack and try another
+            // order.
             let Some((call, before)) = self.path.pop() else {
                 return Answer::Not;
             };
@@ -265,7 +272,8 @@ mod tests {
 
     #[test]
     fn gives_up_in_the_end() {
-        // Many concurrent writes, with reads that no order explains, force the search to visit every subset.
+        // Many concurrent writes, with reads that no order explains, force the search to visit
+        // every subset.
         let mut ops: Vec<Op> = (1..=28)
             .map(|value| op(Action::Write(value), value, Some(1000)))
             .collect();

@@ -1,6 +1,9 @@
 //! Clients that write and read registers during faults, and record their history.
 //!
-//! A register is a path in a KV mount, with the value `{"value": N}`. Every client has one request in flight at a time and never retries. A *place* is a path prefix with one current register. That register is replaced after a number of operations, so that no history grows too long for the search.
+//! A register is a path in a KV mount, with the value `{"value": N}`. Every client has one request
+//! in flight at a time and never retries. A *place* is a path prefix with one current register.
+//! That register is replaced after a number of operations, so that no history grows too long for
+//! the search.
 
 use std::{
     sync::{
@@ -126,7 +129,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts one thread for each of `clients`. Each uses the registers at `places` (`MOUNT/NAME`) and sleeps for `pause` after each request.
+    /// Starts one thread for each of `clients`. Each uses the registers at `places` (`MOUNT/NAME`)
+    /// and sleeps for `pause` after each request.
     #[must_use]
     pub fn start(clients: Vec<Client>, places: Vec<String>, pause: Duration) -> Self {
         let shared = Arc::new(Shared {
@@ -201,7 +205,8 @@ pub struct Finished {
 }
 
 impl Finished {
-    /// Reads every register through each of `clients`. The newest register at each place is also written and read again. All these operations are added to the history.
+    /// Reads every register through each of `clients`. The newest register at each place is also
+    /// written and read again. All these operations are added to the history.
     ///
     /// # Panics
     /// If any of them fails, because the cluster should be healthy by now.
@@ -322,7 +327,8 @@ impl<'a> Worker<'a> {
             (Some(_), Action::Delete | Action::Read(_)) => self.history.counts.deletes += 1,
             (None, _) => {
                 self.history.counts.unknown += 1;
-                // The operation stays in flight forever and a process has only one at a time, so continue as a new process.
+                // The operation stays in flight forever and a process has only one at a time, so
+                // continue as a new process.
                 self.process = self.shared.process();
             }
         }

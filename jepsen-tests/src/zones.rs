@@ -2,9 +2,15 @@
 //!
 //! In: a history. Out: the violations, each with the operations that prove it.
 //!
-//! Every write has a unique value, so each read identifies its write, and the check takes O(n log n). All operations on one value form a cluster; `f` is the earliest end in it, and `s` the latest start. If `f < s`, the register held the value continuously from `f` to `s` (a forward zone). Otherwise one moment between `s` and `f` is enough (a backward zone). The history is linearizable if and only if no read ends before its write starts, no two forward zones overlap, and no backward zone lies within a forward zone.
+//! Every write has a unique value, so each read identifies its write, and the check takes O(n log
+//! n). All operations on one value form a cluster; `f` is the earliest end in it, and `s` the
+//! latest start. If `f < s`, the register held the value continuously from `f` to `s` (a forward
+//! zone). Otherwise one moment between `s` and `f` is enough (a backward zone). The history is
+//! linearizable if and only if no read ends before its write starts, no two forward zones overlap,
+//! and no backward zone lies within a forward zone.
 //!
-//! All deletes write the same value, so this checker does not apply to a register that was ever deleted ([`is_for`]).
+//! All deletes write the same value, so this checker does not apply to a register that was ever
+//! deleted ([`is_for`]).
 //!
 //! Source: Gibbons and Korach, "Testing shared memories", SIAM J. Comput. 26(4), 1997, §4.
 
@@ -31,7 +37,8 @@ pub enum Violation {
         /// The read.
         read: Op,
     },
-    /// The register must have held both values at the same time: an acknowledged write was lost, or a read was stale.
+    /// The register must have held both values at the same time: an acknowledged write was lost, or
+    /// a read was stale.
     Overlap {
         /// The register's number.
         key: usize,
@@ -42,7 +49,8 @@ pub enum Violation {
     },
 }
 
-/// Returns every violation in the registers of `ops` to which the algorithm applies. An empty history has none, so the caller must check that enough operations ran.
+/// Returns every violation in the registers of `ops` to which the algorithm applies. An empty
+/// history has none, so the caller must check that enough operations ran.
 #[must_use]
 pub fn violations(ops: &[Op]) -> Vec<Violation> {
     by_key(ops)
@@ -104,7 +112,8 @@ fn violations_of_register(key: usize, ops: &[Op]) -> Vec<Violation> {
         }
     }
 
-    // Only the last forward zone that starts before a backward zone needs checking. An earlier one that contains the backward zone overlaps that last one, which is already reported.
+    // Only the last forward zone that starts before a backward zone needs checking. An earlier one
+    // that contains the backward zone overlaps that last one, which is already reported.
     for zone in &backward {
         let after = forward.partition_point(|other| other.low < zone.low);
         if let Some(around) = forward[..after]
@@ -117,7 +126,8 @@ fn violations_of_register(key: usize, ops: &[Op]) -> Vec<Violation> {
     found
 }
 
-/// Groups the operations by value, omitting writes without effect. Adds impossible reads to `found`.
+/// Groups the operations by value, omitting writes without effect. Adds impossible reads to
+/// `found`.
 fn clusters(key: usize, ops: &[Op], found: &mut Vec<Violation>) -> BTreeMap<u64, Vec<Op>> {
     let mut clusters: BTreeMap<u64, Vec<Op>> = BTreeMap::new();
     let beginning = Op {
@@ -262,7 +272,8 @@ mod tests {
         assert!(violations(&[write(1, 1, 2), other]).is_empty());
     }
 
-    /// A slow but obviously correct reference that tries every order consistent with the operations' times.
+    /// A slow but obviously correct reference that tries every order consistent with the
+    /// operations' times.
     fn linearizable_by_trying(left: &[Op], value: u64) -> bool {
         if left.iter().all(|op| op.end.is_none()) {
             return true;

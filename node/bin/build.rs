@@ -1,6 +1,8 @@
-//! Sets `STRONGROOM_VERSION_LINE`: what `strongroom version` prints, with the commit that is being built.
+//! Sets `STRONGROOM_VERSION_LINE`: what `strongroom version` prints, with the commit that is being
+//! built.
 //!
-//! A build from a source archive has no git history; `STRONGROOM_COMMIT` in its environment names the commit then.
+//! A build from a source archive has no git history; `STRONGROOM_COMMIT` in its environment names
+//! the commit then.
 
 use std::{env, path::Path, process::Command};
 

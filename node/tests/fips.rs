@@ -1,4 +1,5 @@
-//! The `fips` build beside the default build, whose path is in `STRONGROOM_TEST_DEFAULT_BUILD`, with SoftHSM.
+//! The `fips` build beside the default build, whose path is in `STRONGROOM_TEST_DEFAULT_BUILD`,
+//! with SoftHSM.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,11 +1,15 @@
 //! Replication of Strongroom: the Raft log, the replicated state, the transport between nodes.
 //!
-//! In: all-or-nothing commands on opaque keys and opaque bytes. Out: a committed index and an outcome, a local copy of
-//! the state on every node, and an index to wait for before a linearizable read.
+//! In: all-or-nothing commands on opaque keys and opaque bytes. Out: a committed index and an
+//! outcome, a local copy of the state on every node, and an index to wait for before a linearizable
+//! read.
 //!
 //! Invariants
-//! - This crate never sees the plaintext of a secret or a key that encrypts stored data; it gets only the TLS configuration of the cluster port. It speaks no HTTP, and knows neither `seal` nor `api`.
-//! - Every import of openraft stays in this crate: its alpha releases change the interface every few weeks.
+//! - This crate never sees the plaintext of a secret or a key that encrypts stored data; it gets
+//!   only the TLS configuration of the cluster port. It speaks no HTTP, and knows neither `seal`
+//!   nor `api`.
+//! - Every import of openraft stays in this crate: its alpha releases change the interface every
+//!   few weeks.
 //! - An acknowledged command is on the disks of a quorum, synced.
 
 #![cfg_attr(

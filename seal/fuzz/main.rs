@@ -1,4 +1,5 @@
-//! libFuzzer on the target that `FUZZ_TARGET` names, whose seeds go to the folder `FUZZ_CORPUS`; `deploy/fuzz` runs it.
+//! libFuzzer on the target that `FUZZ_TARGET` names, whose seeds go to the folder `FUZZ_CORPUS`;
+//! `deploy/fuzz` runs it.
 #![no_main]
 #![allow(clippy::unwrap_used, reason = "a panic is how it reports")]
 

@@ -1,6 +1,8 @@
-//! Fuzz targets: what must hold for any bytes in the place of an envelope, of shares, or of the seal configuration.
+//! Fuzz targets: what must hold for any bytes in the place of an envelope, of shares, or of the
+//! seal configuration.
 //!
-//! Seal keys are new in each process, so an input that fails only after it has authenticated does not fail in the next one.
+//! Seal keys are new in each process, so an input that fails only after it has authenticated does
+//! not fail in the next one.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -101,7 +103,8 @@ fn envelopes(runtime: Runtime) -> Target {
     Target { seeds, check }
 }
 
-/// Input: `threshold | length of a share | shares`. Their order makes no difference, and what they add up to can be shared again.
+/// Input: `threshold | length of a share | shares`. Their order makes no difference, and what they
+/// add up to can be shared again.
 fn shares() -> Target {
     let mut seed = vec![2, 6];
     seed.extend(

@@ -1,8 +1,11 @@
-//! Stored values encrypted by a seal key: core parameters (the root key, the keyring and similar small, critical values), data keys (`dek`), and the canary that identifies the key.
+//! Stored values encrypted by a seal key: core parameters (the root key, the keyring and similar
+//! small, critical values), data keys (`dek`), and the canary that identifies the key.
 //!
-//! In: a usable key ([`SealCipher`]), in an HSM or in memory. Out: blobs (`envelope` defines the format), or their plaintext.
+//! In: a usable key ([`SealCipher`]), in an HSM or in memory. Out: blobs (`envelope` defines the
+//! format), or their plaintext.
 //!
-//! A canary is a random value that is encrypted as a core parameter at [`CANARY_PATH`]. The key's fingerprint is SHA-256 over the canary's plaintext and blob.
+//! A canary is a random value that is encrypted as a core parameter at [`CANARY_PATH`]. The key's
+//! fingerprint is SHA-256 over the canary's plaintext and blob.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use cryptoki::error::Error as Pkcs11Error;
@@ -19,7 +22,8 @@ use crate::{
 };
 
 const CANARY_PATH: &str = "core/seal-canary";
-/// The HSM encrypts values up to this length in one call. Some modules accept at most 16 KiB at once.
+/// The HSM encrypts values up to this length in one call. Some modules accept at most 16 KiB at
+/// once.
 pub(crate) const MAX_WHOLE_VALUE_BYTES: usize = 8 * 1024;
 /// A sanity limit, far above the size of any core parameter.
 const MAX_CORE_PARAMETER_BYTES: usize = 1024 * 1024;
@@ -32,17 +36,20 @@ pub(crate) trait SealCipher {
     /// The suite (the stored identifier of the algorithms) with which the key wraps data keys.
     fn dek_suite(&self) -> EnvelopeSuite;
 
-    /// The suite with which the key encrypts core parameters directly, or `None` if it can encrypt only data keys.
+    /// The suite with which the key encrypts core parameters directly, or `None` if it can encrypt
+    /// only data keys.
     fn whole_suite(&self) -> Option<EnvelopeSuite>;
 
-    /// Encrypts `plaintext` and authenticates it together with `aad`. OAEP without an HMAC key authenticates nothing.
+    /// Encrypts `plaintext` and authenticates it together with `aad`. OAEP without an HMAC key
+    /// authenticates nothing.
     fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<SealCiphertext, HsmFault>;
 
     /// Decrypts the output of [`SealCipher::encrypt`] for the same `aad`.
     fn decrypt(&self, aad: &[u8], sealed: SealCiphertextRef<'_>) -> Result<SecretBytes, HsmFault>;
 }
 
-/// Returns the suite for encrypting a core parameter of `len` bytes directly, or `None` if it needs a data key.
+/// Returns the suite for encrypting a core parameter of `len` bytes directly, or `None` if it needs
+/// a data key.
 fn whole_suite_for_len(key: &dyn SealCipher, len: usize) -> Option<EnvelopeSuite> {
     if len > MAX_WHOLE_VALUE_BYTES {
         return None;
@@ -76,7 +83,8 @@ pub(crate) fn unwrap_dek(
     DataKey::from_bytes(&dek).ok_or(HsmFault::Final(HsmError::Rejected))
 }
 
-/// Encrypts a core parameter, bound to `path`. The seal key encrypts it directly if the mechanism and the length allow that; otherwise it gets its own data key.
+/// Encrypts a core parameter, bound to `path`. The seal key encrypts it directly if the mechanism
+/// and the length allow that; otherwise it gets its own data key.
 pub(crate) fn encrypt_core_parameter(
     key: &dyn SealCipher,
     path: &str,
@@ -105,7 +113,9 @@ pub(crate) fn encrypt_core_parameter(
 
 /// Decrypts the output of [`encrypt_core_parameter`] for the same `path`.
 ///
-/// Rejects a form that [`encrypt_core_parameter`] would not have chosen: if the key could have encrypted the value directly, one under a data key is a forgery, made with a data key read from a node's memory.
+/// Rejects a form that [`encrypt_core_parameter`] would not have chosen: if the key could have
+/// encrypted the value directly, one under a data key is a forgery, made with a data key read from
+/// a node's memory.
 pub(crate) fn decrypt_core_parameter(
     key: &dyn SealCipher,
     path: &str,
@@ -138,7 +148,8 @@ pub(crate) fn decrypt_core_parameter(
     }
 }
 
-/// Rejects a blob as damaged if its key version or suite does not match `key`, so that no part of it reaches the key.
+/// Rejects a blob as damaged if its key version or suite does not match `key`, so that no part of
+/// it reaches the key.
 pub(crate) fn validate_header(key: &dyn SealCipher, header: BlobHeader) -> Result<(), HsmFault> {
     let has_expected_suite =
         header.suite == key.dek_suite() || Some(header.suite) == key.whole_suite();
@@ -164,7 +175,8 @@ pub(crate) fn self_test(key: &dyn SealCipher) -> Result<(), HsmFault> {
     }
 }
 
-/// Creates a canary with `key`, and returns `intent`, the key's planned record, as the record of an active key.
+/// Creates a canary with `key`, and returns `intent`, the key's planned record, as the record of an
+/// active key.
 pub(crate) fn activate_with_canary(
     key: &dyn SealCipher,
     intent: &SealKey,
@@ -220,7 +232,8 @@ pub(crate) enum SealKeyUse {
     Decrypt(u32),
     /// Encrypts a data key or a core parameter.
     Encrypt(u32),
-    /// Encrypts one chunk of a value under direct seal wrap. The canary is not decrypted after each chunk: the caller does that once, after the last one.
+    /// Encrypts one chunk of a value under direct seal wrap. The canary is not decrypted after each
+    /// chunk: the caller does that once, after the last one.
     EncryptChunk(u32),
 }
 

@@ -1,4 +1,5 @@
-//! The names of release 0.2.0, as deprecated aliases for outside programs. Nothing in the workspace uses them.
+//! The names of release 0.2.0, as deprecated aliases for outside programs. Nothing in the workspace
+//! uses them.
 //!
 //! Each module here is re-exported by the public module of the same name.
 

@@ -1,10 +1,15 @@
-//! The seal configuration: which seal keys the cluster uses, and how its recovery key is split into shares.
+//! The seal configuration: which seal keys the cluster uses, and how its recovery key is split into
+//! shares.
 //!
-//! In and out: JSON. It is stored in plaintext because a node needs it to unseal, and a joining node receives it from a peer that it cannot verify yet. So everything in it is validated, and it holds secrets only in encrypted form.
+//! In and out: JSON. It is stored in plaintext because a node needs it to unseal, and a joining
+//! node receives it from a peer that it cannot verify yet. So everything in it is validated, and it
+//! holds secrets only in encrypted form.
 //!
 //! Invariants
-//! - `format` is known; at least one key; versions are unique; exactly one key is active and it carries a canary.
-//! - It records the cluster's feature level. Above level 1 its `format` is 2, which version 0.1.0 rejects when it joins or restores.
+//! - `format` is known; at least one key; versions are unique; exactly one key is active and it
+//!   carries a canary.
+//! - It records the cluster's feature level. Above level 1 its `format` is 2, which version 0.1.0
+//!   rejects when it joins or restores.
 //! - A key is identified by its canary, never by its label alone.
 
 use std::{collections::BTreeSet, ops::RangeInclusive};
@@ -76,7 +81,8 @@ pub struct ShareConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SealKeyState {
-    /// Chosen, but may not exist yet, and has no canary. Such a record is called an *intent*. Initialization stores it before it changes anything in the HSM.
+    /// Chosen, but may not exist yet, and has no canary. Such a record is called an *intent*.
+    /// Initialization stores it before it changes anything in the HSM.
     Intent,
     /// Exists and is usable, but wraps nothing until every node has found it in its HSM.
     Prepared,
@@ -96,7 +102,8 @@ pub enum KeyOrigin {
     Adopted,
 }
 
-/// The kind of *protector*: the key or service that encrypts a software seal key, that is, one which is not in an HSM.
+/// The kind of *protector*: the key or service that encrypts a software seal key, that is, one
+/// which is not in an HSM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum KeyProtectorKind {
@@ -115,7 +122,8 @@ pub enum KeyProtectorKind {
     /// A key in Azure Key Vault or Managed HSM.
     #[serde(rename = "azurekeyvault")]
     AzureKeyVault,
-    /// Another version of the cluster's own seal key, which wraps this older key. The blob's header names the version.
+    /// Another version of the cluster's own seal key, which wraps this older key. The blob's header
+    /// names the version.
     SealKey,
 }
 
@@ -140,10 +148,12 @@ impl KeyProtectorKind {
 pub struct ProtectedSealKey {
     /// The kind of key that encrypted the seal key.
     pub by: KeyProtectorKind,
-    /// Identifies the encrypting key, if there can be more than one. For a cloud seal, the key's ARN or the name of its version.
+    /// Identifies the encrypting key, if there can be more than one. For a cloud seal, the key's
+    /// ARN or the name of its version.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,
-    /// The configured name of the encrypting key, if it differs from `id`: an alias, or a key name without a version.
+    /// The configured name of the encrypting key, if it differs from `id`: an alias, or a key name
+    /// without a version.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub configured_as: String,
     /// The encrypted seal key: in Base64, or as a remote service returned it.
@@ -165,7 +175,8 @@ impl ProtectedSealKey {
     }
 }
 
-/// The record of one seal key: an HSM key or key pair with an optional HMAC key, or a software key that unsealed nodes hold in memory.
+/// The record of one seal key: an HSM key or key pair with an optional HMAC key, or a software key
+/// that unsealed nodes hold in memory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SealKey {
@@ -175,7 +186,8 @@ pub struct SealKey {
     pub state: SealKeyState,
     /// See [`KeyOrigin`].
     pub origin: KeyOrigin,
-    /// `CKA_LABEL`. For a software key, the name of the key that first protected it, which is not updated when the protector changes.
+    /// `CKA_LABEL`. For a software key, the name of the key that first protected it, which is not
+    /// updated when the protector changes.
     pub label: String,
     /// `CKA_ID` in hex; empty for a software key, and when an adopted key has none.
     pub cka_id: String,
@@ -196,16 +208,19 @@ pub struct SealKey {
     /// Hex of SHA-256 over the canary's plaintext and blob: the key's identity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
-    /// When the key was put into use, in milliseconds since the Unix epoch, if the caller recorded it.
+    /// When the key was put into use, in milliseconds since the Unix epoch, if the caller recorded
+    /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_ms: Option<u64>,
-    /// How a software key is kept at rest: its key material, encrypted by its protector. `None` if the key is in an HSM, or is an intent.
+    /// How a software key is kept at rest: its key material, encrypted by its protector. `None` if
+    /// the key is in an HSM, or is an intent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<ProtectedSealKey>,
     /// Name of the seal that holds the key. If empty, the name is the seal type.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub seal: String,
-    /// With several seals, the keys of the other seals, in the same version and state. Each of these *parts* wraps every value independently.
+    /// With several seals, the keys of the other seals, in the same version and state. Each of
+    /// these *parts* wraps every value independently.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<SealKey>,
 }
@@ -218,14 +233,17 @@ pub struct BreakGlass {
     pub sharing: ShareConfig,
     /// Hex of a value derived from the key, used to check that shares combine to it.
     pub fingerprint: String,
-    /// Base64 of the *recipient*, wrapped by the active seal key: the public key and pre-shared key with which nodes encrypt for the break-glass key.
+    /// Base64 of the *recipient*, wrapped by the active seal key: the public key and pre-shared key
+    /// with which nodes encrypt for the break-glass key.
     pub recipient: String,
-    /// When the key was last used to give the cluster a new seal key, in milliseconds since the Unix epoch.
+    /// When the key was last used to give the cluster a new seal key, in milliseconds since the
+    /// Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_ms: Option<u64>,
 }
 
-/// Returns the seal type, as written in a `seal` stanza. A `protector_kind` of `None` means an HSM. No stanza has the type `former`, which marks an older key that another seal key wraps.
+/// Returns the seal type, as written in a `seal` stanza. A `protector_kind` of `None` means an HSM.
+/// No stanza has the type `former`, which marks an older key that another seal key wraps.
 pub(crate) fn seal_type_name(protector_kind: Option<KeyProtectorKind>) -> &'static str {
     match protector_kind {
         None => "pkcs11",
@@ -306,7 +324,8 @@ impl SealKey {
         if names.len() > MAX_SEALS || names.len() != self.parts().count() {
             return invalid("a key has too many seals, or the same seal twice");
         }
-        // An attacker with write access to a disk could add such a part, and so add a seal that they control.
+        // An attacker with write access to a disk could add such a part, and so add a seal that
+        // they control.
         if self
             .parts()
             .any(|part| part.needs_unseal_keys() || part.is_forgeable())
@@ -468,7 +487,8 @@ impl TryFrom<UnvalidatedSealConfig> for SealConfig {
 }
 
 impl SealConfig {
-    /// Creates a configuration at feature level 1. It is not validated until [`SealConfig::to_json`] is called, or it is parsed or opened.
+    /// Creates a configuration at feature level 1. It is not validated until
+    /// [`SealConfig::to_json`] is called, or it is parsed or opened.
     #[must_use]
     pub fn new(recovery: ShareConfig, keys: Vec<SealKey>) -> Self {
         Self {
@@ -520,13 +540,15 @@ impl SealConfig {
         self.rekeys.unwrap_or_default()
     }
 
-    /// Whether the seal key and the unseal keys are still those from initialization, so that no node can have outdated ones.
+    /// Whether the seal key and the unseal keys are still those from initialization, so that no
+    /// node can have outdated ones.
     #[must_use]
     pub fn has_initial_keys(&self) -> bool {
         self.keys.len() < 2 && self.rekeys.is_none()
     }
 
-    /// Returns the parts that match `predicate`, each as a standalone key: one seal's view of the configuration. The result need not be valid.
+    /// Returns the parts that match `predicate`, each as a standalone key: one seal's view of the
+    /// configuration. The result need not be valid.
     pub(crate) fn filter_parts(&self, predicate: impl Fn(&SealKey) -> bool) -> Self {
         let keys = self
             .parts()
@@ -535,7 +557,8 @@ impl SealConfig {
         Self::new(self.recovery, keys.collect())
     }
 
-    /// Returns a copy in which each part is replaced by the record in `changed` with the same fingerprint, if there is one.
+    /// Returns a copy in which each part is replaced by the record in `changed` with the same
+    /// fingerprint, if there is one.
     pub(crate) fn with_updated_parts(&self, updated_parts: &[SealKey]) -> Self {
         let updated_part = |key: &SealKey| {
             let updated_parts = updated_parts
@@ -636,7 +659,8 @@ impl SealConfig {
         config
     }
 
-    /// Returns a copy in which the prepared key is abandoned. It stays on record as decrypt-only, so that its version is never reused.
+    /// Returns a copy in which the prepared key is abandoned. It stays on record as decrypt-only,
+    /// so that its version is never reused.
     #[must_use]
     pub fn with_prepared_key_abandoned(&self) -> Self {
         let mut config = self.clone();
@@ -709,7 +733,8 @@ impl SealConfig {
             {
                 return invalid("the record of the break-glass key is too long");
             }
-            // An attacker with write access to a disk could have everything encrypted for a key that they control.
+            // An attacker with write access to a disk could have everything encrypted for a key
+            // that they control.
             if self.parts().any(SealKey::is_forgeable) {
                 return invalid(
                     "a break-glass key cannot be combined with an RSA key that has no HMAC key",

@@ -1,6 +1,10 @@
 //! The software half of an envelope: data encrypted under a key derived from a data key.
 //!
-//! Each value has its own AES-256-GCM key, `HKDF-SHA256(ikm = data key, salt = nonce, info = purpose | 0 | path)`, so that one data key can serve a whole batch and no GCM key encrypts two different values. The bytes before the nonce, the path and the purpose are associated data, so a value cannot be moved to another path, data key or purpose.
+//! Each value has its own AES-256-GCM key,
+//! `HKDF-SHA256(ikm = data key, salt = nonce, info = purpose | 0 | path)`, so that one data key can
+//! serve a whole batch and no GCM key encrypts two different values. The bytes before the nonce,
+//! the path and the purpose are associated data, so a value cannot be moved to another path, data
+//! key or purpose.
 
 use std::fmt;
 
@@ -16,7 +20,8 @@ use crate::{
 /// The purpose of an encrypted value, to which the value is cryptographically bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DataKeyPurpose {
-    /// A core parameter, such as the keyring or a root token, that the seal key cannot encrypt directly. It has a data key of its own.
+    /// A core parameter, such as the keyring or a root token, that the seal key cannot encrypt
+    /// directly. It has a data key of its own.
     CoreParameter,
     /// Barrier ciphertext of a stored value.
     SealWrap,
@@ -48,7 +53,8 @@ impl DataKey {
         self.0.as_slice()
     }
 
-    /// Returns a complete envelope: `prefix` followed by the encrypted `plaintext`. Returns `None` only if the plaintext is too long for AES-GCM.
+    /// Returns a complete envelope: `prefix` followed by the encrypted `plaintext`. Returns `None`
+    /// only if the plaintext is too long for AES-GCM.
     pub(crate) fn encrypt(
         &self,
         prefix: &[u8],

@@ -7,7 +7,8 @@
 //!
 //! Invariants
 //! - No data key exists: every byte passes through the HSM.
-//! - A chunk authenticates the random ID of its value, its position, the path and the number of chunks. So chunks cannot be reordered, dropped, appended, or taken from another value.
+//! - A chunk authenticates the random ID of its value, its position, the path and the number of
+//!   chunks. So chunks cannot be reordered, dropped, appended, or taken from another value.
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ use crate::{
     secret::SecretBytes,
 };
 
-/// Follows the header, where `datakey::associated_data` has the path length. Read as a length, its first bytes exceed that of every path, so the two kinds of associated data never collide.
+/// Follows the header, where `datakey::associated_data` has the path length. Read as a length, its
+/// first bytes exceed that of every path, so the two kinds of associated data never collide.
 const DOMAIN_TAG: &[u8] = b"strongroom-direct/1";
 pub(crate) const ID_LEN: usize = 16;
 

@@ -1,10 +1,15 @@
 //! Entropy augmentation: an HSM's random numbers, mixed into the system's.
 //!
-//! In: seeds from HSMs. Out: a keystream that is XORed over the output of the system's generator. There is one pool per process, as there is one such generator. In this crate it covers [`fill_random`](crate::secret::fill_random), and so all keys, but not nonces or the coefficients of Shamir shares.
+//! In: seeds from HSMs. Out: a keystream that is XORed over the output of the system's generator.
+//! There is one pool per process, as there is one such generator. In this crate it covers
+//! [`fill_random`](crate::secret::fill_random), and so all keys, but not nonces or the coefficients
+//! of Shamir shares.
 //!
 //! Invariants
-//! - The keystream does not depend on the bytes that it covers, so the result is unpredictable if either source is. A bad HSM cannot reduce the entropy.
-//! - A seed is mixed into the existing state. The pool is ratcheted on each use, so its state does not reveal earlier output.
+//! - The keystream does not depend on the bytes that it covers, so the result is unpredictable if
+//!   either source is. A bad HSM cannot reduce the entropy.
+//! - A seed is mixed into the existing state. The pool is ratcheted on each use, so its state does
+//!   not reveal earlier output.
 //! - No caller that needs random numbers waits for an HSM.
 
 use std::sync::{Mutex, PoisonError};
@@ -19,7 +24,8 @@ pub(crate) const SEED_LEN: usize = 48;
 
 static POOL: EntropyPool = EntropyPool::new();
 
-/// Mixes the HSM's randomness into `bytes`, which the system's generator has filled. Returns `false`, and leaves them unchanged, if no HSM has supplied a seed.
+/// Mixes the HSM's randomness into `bytes`, which the system's generator has filled. Returns
+/// `false`, and leaves them unchanged, if no HSM has supplied a seed.
 pub fn mix(bytes: &mut [u8]) -> bool {
     POOL.mix(bytes)
 }

@@ -1,4 +1,5 @@
-//! The format of everything that a seal key has encrypted: a versioned, self-describing blob. "HSM" also stands for a software seal key here.
+//! The format of everything that a seal key has encrypted: a versioned, self-describing blob. "HSM"
+//! also stands for a software seal key here.
 //!
 //! ```text
 //! magic "SRW" | ver u8 = 1 | suite u8 | key u32 BE | [hkey u32 BE]        hkey: suites 2, 5 and 6
@@ -8,9 +9,11 @@
 //!   iv_len u8 | iv | [mac 32] | ciphertext (suite 4: with its tag)
 //! ```
 //!
-//! `suite` selects the algorithms ([`EnvelopeSuite`]). `key` and `hkey` are the versions of the seal key and of its HMAC key. `dek` means data key.
+//! `suite` selects the algorithms ([`EnvelopeSuite`]). `key` and `hkey` are the versions of the
+//! seal key and of its HMAC key. `dek` means data key.
 //!
-//! In: bytes. Out: their fields, with every length field checked before any HSM call. Nothing here decrypts.
+//! In: bytes. Out: their fields, with every length field checked before any HSM call. Nothing here
+//! decrypts.
 //!
 //! Invariants
 //! - The encoding is canonical: a parsed blob encodes back to the same bytes.
@@ -41,7 +44,8 @@ pub(crate) enum EnvelopeSuite {
     DekOaep = 3,
     /// The whole value encrypted with the HSM's AES-GCM.
     WholeGcm = 4,
-    /// The whole value encrypted with the HSM's padded AES-CBC, and authenticated with its HMAC-SHA256.
+    /// The whole value encrypted with the HSM's padded AES-CBC, and authenticated with its
+    /// HMAC-SHA256.
     WholeCbcHmac = 5,
     /// A data key wrapped with the HSM's RSA-OAEP, and authenticated with its HMAC-SHA256.
     DekOaepHmac = 6,
@@ -101,7 +105,8 @@ pub(crate) struct BlobHeader {
     pub(crate) suite: EnvelopeSuite,
     /// Version of the seal key.
     pub(crate) key_version: u32,
-    /// Version of the HMAC key, if the suite has one. This version of the software always sets it to `key_version`.
+    /// Version of the HMAC key, if the suite has one. This version of the software always sets it
+    /// to `key_version`.
     pub(crate) hmac_key_version: Option<u32>,
 }
 
@@ -261,7 +266,8 @@ pub(crate) fn encode_whole(aad_prefix: &[u8], sealed: &SealCiphertext) -> Option
     Some(out)
 }
 
-/// Encodes the part of a data key blob that precedes `nonce`. `aad_prefix` is the output of [`BlobHeader::encode`] followed by the data key's ID.
+/// Encodes the part of a data key blob that precedes `nonce`. `aad_prefix` is the output of
+/// [`BlobHeader::encode`] followed by the data key's ID.
 pub(crate) fn encode_dek(aad_prefix: &[u8], sealed: &SealCiphertext) -> Option<Vec<u8>> {
     let mut out = aad_prefix.to_vec();
     push_iv(&mut out, &sealed.iv)?;

@@ -1,8 +1,10 @@
 //! HSM errors and health states, classified by what the caller does next.
 //!
 //! Invariants
-//! - No message contains a PIN, a key or plaintext. Labels of keys and tokens are configuration and may appear.
-//! - Every PKCS#11 return code has a class, without a wildcard arm, so a new code must be classified explicitly.
+//! - No message contains a PIN, a key or plaintext. Labels of keys and tokens are configuration and
+//!   may appear.
+//! - Every PKCS#11 return code has a class, without a wildcard arm, so a new code must be
+//!   classified explicitly.
 
 use std::{fmt, time::Instant};
 
@@ -11,7 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{config::SealConfigError, secret::RandomError};
 
-/// Why a seal operation failed, with any type of seal. "As any HSM call" in this crate's documentation means `Unavailable`, `Timeout`, `Overloaded`, `PinRefused` or `Misconfigured`.
+/// Why a seal operation failed, with any type of seal. "As any HSM call" in this crate's
+/// documentation means `Unavailable`, `Timeout`, `Overloaded`, `PinRefused` or `Misconfigured`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum HsmError {
     /// The HSM is unreachable or failing, and is being reconnected. Retry later.
@@ -26,7 +29,8 @@ pub enum HsmError {
     /// Too many requests are waiting for the HSM.
     #[error("too many requests are waiting for the HSM")]
     Overloaded,
-    /// The PIN was rejected, or is not tried because that could lock the token. An operator must act.
+    /// The PIN was rejected, or is not tried because that could lock the token. An operator must
+    /// act.
     #[error("the HSM's PIN is not tried: {why}")]
     PinRefused {
         /// The reason and the remedy, for operators.
@@ -78,7 +82,8 @@ pub enum HsmError {
     /// The blob is damaged, was moved, or was encrypted by another key. The HSM is healthy.
     #[error("a value sealed by the HSM is damaged or was moved")]
     Rejected,
-    /// The blob names a key version that the seal configuration does not have, or whose key this node has not found or decrypted.
+    /// The blob names a key version that the seal configuration does not have, or whose key this
+    /// node has not found or decrypted.
     #[error("no seal key of version {version} is known")]
     KeyUnknown {
         /// The key version in the blob.
@@ -124,17 +129,20 @@ pub enum SealHealth {
         /// The reason and the remedy, for operators.
         why: String,
     },
-    /// See [`HsmError::Misconfigured`]. Also used when the cluster's key is missing, duplicated or replaced by another key.
+    /// See [`HsmError::Misconfigured`]. Also used when the cluster's key is missing, duplicated or
+    /// replaced by another key.
     Misconfigured {
         /// A description of the mismatch.
         why: String,
     },
-    /// Calls into the module do not return. The state clears when they do; otherwise the process must be restarted.
+    /// Calls into the module do not return. The state clears when they do; otherwise the process
+    /// must be restarted.
     Stuck,
 }
 
 impl SealHealth {
-    /// Returns this state as the successor of `previous`. A continuing outage keeps its start time and takes the latest reason.
+    /// Returns this state as the successor of `previous`. A continuing outage keeps its start time
+    /// and takes the latest reason.
     pub(crate) fn keeping_outage_start(self, previous: &Self) -> Self {
         match (previous, self) {
             (Self::Down { since, .. }, Self::Down { why: reason, .. }) => Self::Down {
@@ -197,7 +205,8 @@ impl fmt::Display for SealHealth {
 /// Classifies a PKCS#11 error by the recovery that it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pkcs11ErrorClass {
-    /// The module reports invalid data. So does a module with another key or a broken secure channel, so the data is blamed only if the key still decrypts its canary.
+    /// The module reports invalid data. So does a module with another key or a broken secure
+    /// channel, so the data is blamed only if the key still decrypts its canary.
     Data,
     /// Either the data or the HSM is at fault: the data, if the key still decrypts its canary.
     Ambiguous,
@@ -246,7 +255,8 @@ impl From<SealConfigError> for HsmFault {
     }
 }
 
-/// Formats `error` briefly for messages, such as `DeviceError@Encrypt`. cryptoki's own `Display` prints a paragraph of the specification.
+/// Formats `error` briefly for messages, such as `DeviceError@Encrypt`. cryptoki's own `Display`
+/// prints a paragraph of the specification.
 pub(crate) fn describe_pkcs11_error(error: &Pkcs11Error) -> String {
     match error {
         Pkcs11Error::Pkcs11(rv, function) => format!("{rv:?}@{function:?}"),
@@ -285,7 +295,8 @@ pub(crate) fn classify(error: &Pkcs11Error) -> Pkcs11ErrorClass {
 /// `CKR_AEAD_DECRYPT_FAILED` of PKCS#11 3.0, for which cryptoki has no variant.
 const AEAD_DECRYPT_FAILED: std::ffi::c_ulong = 0x42;
 
-/// Classifies every return code. Source: measured on SoftHSM, kryoptic, tpm2-pkcs11, opencryptoki and p11-kit; PKCS#11 3.1 §5.1.
+/// Classifies every return code. Source: measured on SoftHSM, kryoptic, tpm2-pkcs11, opencryptoki
+/// and p11-kit; PKCS#11 3.1 §5.1.
 fn classify_return_code(rv: RvError) -> Pkcs11ErrorClass {
     use RvError as R;
     match rv {
@@ -301,7 +312,8 @@ fn classify_return_code(rv: RvError) -> Pkcs11ErrorClass {
         | R::UnknownErrorCode(AEAD_DECRYPT_FAILED) => Pkcs11ErrorClass::Data,
         // SoftHSM returns these for a bad tag or bad padding, and every module for a broken device.
         R::GeneralError | R::FunctionFailed => Pkcs11ErrorClass::Ambiguous,
-        // The session or the handles are invalid. SoftHSM also returns these when its directory is missing.
+        // The session or the handles are invalid. SoftHSM also returns these when its directory is
+        // missing.
         R::SessionHandleInvalid
         | R::SessionClosed
         | R::SessionCount
@@ -397,7 +409,8 @@ fn classify_return_code(rv: RvError) -> Pkcs11ErrorClass {
 }
 
 impl HsmError {
-    /// Whether the HSM responds, but has no key with the label, or only one that is not the cluster's.
+    /// Whether the HSM responds, but has no key with the label, or only one that is not the
+    /// cluster's.
     pub(crate) fn is_key_absent(&self) -> bool {
         matches!(self, Self::KeyMissing { .. } | Self::KeyForeign { .. })
     }
@@ -411,7 +424,8 @@ pub(crate) fn unavailable(reason: impl Into<String>) -> HsmError {
     HsmError::Unavailable { why: reason.into() }
 }
 
-/// Converts a fault by its class alone, without the retry and canary check that a worker applies to a request.
+/// Converts a fault by its class alone, without the retry and canary check that a worker applies to
+/// a request.
 pub(crate) fn into_hsm_error(fault: HsmFault) -> HsmError {
     match fault {
         HsmFault::Final(error) => error,

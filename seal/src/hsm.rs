@@ -1,4 +1,5 @@
-//! Access to the seal keys, whichever kind of seal protects them. Re-exports the public items of `seals`, `pkcs11` and `software`.
+//! Access to the seal keys, whichever kind of seal protects them. Re-exports the public items of
+//! `seals`, `pkcs11` and `software`.
 //!
 //! In: a configuration, blobs, core parameters. Out: blobs, plaintext, health.
 

@@ -30,7 +30,8 @@ pub enum ValueLayer {
         key_version: u32,
         /// ID of the data key. Values written together share one.
         dek_id: [u8; DEK_ID_LEN],
-        /// Length of the wrapped content, in bytes. For a seal-wrapped barrier value, the content is barrier ciphertext.
+        /// Length of the wrapped content, in bytes. For a seal-wrapped barrier value, the content
+        /// is barrier ciphertext.
         inner_len: usize,
     },
     /// Encrypted in the HSM as a whole.
@@ -75,7 +76,8 @@ pub enum ValueLayer {
 pub enum StoredKeyName {
     /// The plaintext name of a value that is needed before unsealing.
     Core(String),
-    /// An encrypted name. Holds the length of each encrypted segment in bytes, which is 16 more than its plaintext.
+    /// An encrypted name. Holds the length of each encrypted segment in bytes, which is 16 more
+    /// than its plaintext.
     Encrypted(Vec<usize>),
     /// Not written by the barrier.
     Unknown,

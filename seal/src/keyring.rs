@@ -1,11 +1,14 @@
-//! The keyring: barrier keys by term, name key, HMAC key, audit salt, cluster CA, replication state; encrypted by the root key.
+//! The keyring: barrier keys by term, name key, HMAC key, audit salt, cluster CA, replication
+//! state; encrypted by the root key.
 //!
 //! In: the root key and stored bytes. Out: a [`Keyring`], or bytes to store.
 //!
 //! Invariants
-//! - Exactly one term is active, it is the highest, and terms are `1..0x0100_0000` (so that a barrier value never
-//!   starts like a seal-wrap envelope).
-//! - Stored bytes: `format u8 = 1 | nonce 12 | AES-256-GCM ciphertext | tag 16`, with `core/keyring` and the format byte as associated data. The plaintext is the protobuf message `KeyringMessage`. Changing a field number makes existing clusters unreadable.
+//! - Exactly one term is active, it is the highest, and terms are `1..0x0100_0000` (so that a
+//!   barrier value never starts like a seal-wrap envelope).
+//! - Stored bytes: `format u8 = 1 | nonce 12 | AES-256-GCM ciphertext | tag 16`, with
+//!   `core/keyring` and the format byte as associated data. The plaintext is the protobuf message
+//!   `KeyringMessage`. Changing a field number makes existing clusters unreadable.
 
 use std::fmt;
 
@@ -22,7 +25,8 @@ use crate::{
 #[allow(deprecated)]
 pub use crate::compat::keyring::*;
 
-/// The first invalid term. A barrier value starts with its term, which must not look like `SRW`, the start of an envelope.
+/// The first invalid term. A barrier value starts with its term, which must not look like `SRW`,
+/// the start of an envelope.
 pub(crate) const TERM_LIMIT: u32 = 0x0100_0000;
 
 const FORMAT: u8 = 1;
@@ -58,7 +62,8 @@ pub enum KeyringError {
     Random(#[from] RandomError),
 }
 
-/// The 256-bit key that encrypts the keyring. It is stored only wrapped by the seal key. Wiped on drop.
+/// The 256-bit key that encrypts the keyring. It is stored only wrapped by the seal key. Wiped on
+/// drop.
 pub struct RootKey(Zeroizing<[u8; 32]>);
 
 impl RootKey {
@@ -143,7 +148,8 @@ impl KeyringCa {
 impl Keyring {
     /// Generates a keyring with random keys, in which term 1 is active.
     ///
-    /// `now_ms` is the install time, in milliseconds since the Unix epoch. `ca_certificate` (DER) and `ca_key` (PKCS#8 DER) are stored unchanged.
+    /// `now_ms` is the install time, in milliseconds since the Unix epoch. `ca_certificate` (DER)
+    /// and `ca_key` (PKCS#8 DER) are stored unchanged.
     ///
     /// # Errors
     /// `Random` when the system's random number generator fails.
@@ -169,7 +175,8 @@ impl Keyring {
         })
     }
 
-    /// Returns this keyring with the CAs and replication state of `other`. Restored data is thus decrypted with its own keys, while nodes keep trusting their current cluster.
+    /// Returns this keyring with the CAs and replication state of `other`. Restored data is thus
+    /// decrypted with its own keys, while nodes keep trusting their current cluster.
     #[must_use]
     pub fn with_ca_of(mut self, other: &Self) -> Self {
         self.ca.clone_from(&other.ca);
@@ -179,7 +186,8 @@ impl Keyring {
         self
     }
 
-    /// Returns only the keys that a primary shares with its secondaries, without the CAs and the replication state.
+    /// Returns only the keys that a primary shares with its secondaries, without the CAs and the
+    /// replication state.
     #[must_use]
     pub fn for_secondary(self) -> Self {
         Self {
@@ -191,14 +199,17 @@ impl Keyring {
         }
     }
 
-    /// Whether both keyrings descend from the same initialization, through rotations, restores or replication.
+    /// Whether both keyrings descend from the same initialization, through rotations, restores or
+    /// replication.
     #[must_use]
     pub fn has_same_origin(&self, other: &Self) -> bool {
         crate::constant_time_eq(&*self.name_key, &*other.name_key)
             && crate::constant_time_eq(&*self.hmac_key, &*other.hmac_key)
     }
 
-    /// Adds the terms of `primary` that this keyring lacks. Returns `false`, and changes nothing, if the keyrings have different origins or different keys for a term, or if this one has a higher active term.
+    /// Adds the terms of `primary` that this keyring lacks. Returns `false`, and changes nothing,
+    /// if the keyrings have different origins or different keys for a term, or if this one has a
+    /// higher active term.
     #[must_use]
     pub fn adopt_terms(&mut self, primary: Self) -> bool {
         let is_equal = |left: &[u8], right: &[u8]| crate::constant_time_eq(left, right);
@@ -226,7 +237,8 @@ impl Keyring {
         &self.replication
     }
 
-    /// Replaces the replication state. Version 0.1.0 does not know it, so it must stay empty at feature level 1.
+    /// Replaces the replication state. Version 0.1.0 does not know it, so it must stay empty at
+    /// feature level 1.
     pub fn set_replication(&mut self, state: Zeroizing<Vec<u8>>) {
         self.replication = state;
     }
@@ -243,7 +255,8 @@ impl Keyring {
         &self.ca.key
     }
 
-    /// Returns the DER certificates of all CAs that nodes trust for authenticating each other. The first is [`Keyring::ca_certificate`].
+    /// Returns the DER certificates of all CAs that nodes trust for authenticating each other. The
+    /// first is [`Keyring::ca_certificate`].
     #[must_use]
     pub fn trusted_cas(&self) -> Vec<&[u8]> {
         let next = self.next_ca.as_ref().map(|ca| ca.certificate.as_slice());
@@ -252,13 +265,15 @@ impl Keyring {
         certificates.into_iter().flatten().collect()
     }
 
-    /// Adds a CA that every node trusts, and that the next [`Keyring::advance_ca`] activates. Does nothing if a CA is already prepared.
+    /// Adds a CA that every node trusts, and that the next [`Keyring::advance_ca`] activates. Does
+    /// nothing if a CA is already prepared.
     pub fn prepare_ca(&mut self, certificate: &[u8], key: &[u8]) {
         self.next_ca
             .get_or_insert_with(|| KeyringCa::new(certificate, key));
     }
 
-    /// Activates the prepared CA or, if there is none, stops trusting the old one. Call it only after every node has applied the previous step. Returns whether anything changed.
+    /// Activates the prepared CA or, if there is none, stops trusting the old one. Call it only
+    /// after every node has applied the previous step. Returns whether anything changed.
     pub fn advance_ca(&mut self) -> bool {
         if let Some(next) = self.next_ca.take() {
             self.old_ca = std::mem::replace(&mut self.ca, next).certificate;
@@ -289,7 +304,8 @@ impl Keyring {
         self.keys.iter().map(term).collect()
     }
 
-    /// Deletes the keys of `terms`, except the active one. Data that they encrypted becomes permanently unreadable. Returns whether any key was deleted.
+    /// Deletes the keys of `terms`, except the active one. Data that they encrypted becomes
+    /// permanently unreadable. Returns whether any key was deleted.
     pub fn retire(&mut self, terms: &[u32]) -> bool {
         let active = self.active_term();
         let count_before = self.keys.len();
@@ -300,7 +316,8 @@ impl Keyring {
 
     /// Adds a key for the next term and makes it active. Older keys remain for decryption.
     ///
-    /// `puts_at_install` is the cluster's current write count, from which the encryptions of each term are counted.
+    /// `puts_at_install` is the cluster's current write count, from which the encryptions of each
+    /// term are counted.
     ///
     /// # Errors
     /// `Full` at the last term; `Random` when the system's random number generator fails.
@@ -337,7 +354,8 @@ impl Keyring {
     /// Decrypts the output of [`Keyring::encrypt`].
     ///
     /// # Errors
-    /// `Damaged` when the bytes do not authenticate under `root_key`; `Format` or `UnknownField` when a newer version wrote them.
+    /// `Damaged` when the bytes do not authenticate under `root_key`; `Format` or `UnknownField`
+    /// when a newer version wrote them.
     pub fn decrypt(root_key: &RootKey, stored: &[u8]) -> Result<Self, KeyringError> {
         let (&format, rest) = stored.split_first().ok_or(KeyringError::Damaged)?;
         if format != FORMAT {

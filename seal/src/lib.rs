@@ -1,20 +1,32 @@
 //! Keys of Strongroom: the HSM, the barrier, the keyring, seal wrap and recovery shares.
 //!
-//! In: paths, plaintext, stored bytes, an HSM configuration. Out: ciphertext, stored keys, key records to be stored by the caller. Nothing here does network I/O, knows about HTTP or replication, or writes a file. The one exception is the PIN guard ([`hsm::guard`]), because a rejected PIN must be recorded on the node that tried it.
+//! In: paths, plaintext, stored bytes, an HSM configuration. Out: ciphertext, stored keys, key
+//! records to be stored by the caller. Nothing here does network I/O, knows about HTTP or
+//! replication, or writes a file. The one exception is the PIN guard ([`hsm::guard`]), because a
+//! rejected PIN must be recorded on the node that tried it.
 //!
 //! Terms that the glossary of ARCHITECTURE.md lacks
-//! - *Blob*: a ciphertext of a seal key, with a header that names the key's version and the *suite*, its combination of algorithms (`envelope`).
-//! - *Core parameter*: a small, critical value that the seal key encrypts directly, or under a data key of its own: the root key, the keyring, the recovery key, a root token. The `core` in `wrap_core` means this.
-//! - *Data key* (`dek`): a random key that encrypts values in this process, and is stored wrapped by the seal key.
-//! - *Software key*: a seal key that is not in an HSM. Its *protector* (unseal keys, a static key or a remote service) encrypts it for storage.
+//! - *Blob*: a ciphertext of a seal key, with a header that names the key's version and the
+//!   *suite*, its combination of algorithms (`envelope`).
+//! - *Core parameter*: a small, critical value that the seal key encrypts directly, or under a data
+//!   key of its own: the root key, the keyring, the recovery key, a root token. The `core` in
+//!   `wrap_core` means this.
+//! - *Data key* (`dek`): a random key that encrypts values in this process, and is stored wrapped
+//!   by the seal key.
+//! - *Software key*: a seal key that is not in an HSM. Its *protector* (unseal keys, a static key
+//!   or a remote service) encrypts it for storage.
 //! - *Intent*: the record of a seal key that is chosen, but may not exist yet and has no canary.
-//! - To *prove* a key is to decrypt its canary with it. To *open* a seal configuration is to find or decrypt its keys and prove them. An HSM's open keys are *pinned*: every new connection must find and prove the active one again.
+//! - To *prove* a key is to decrypt its canary with it. To *open* a seal configuration is to find
+//!   or decrypt its keys and prove them. An HSM's open keys are *pinned*: every new connection must
+//!   find and prove the active one again.
 //! - *Context*: the state of a PKCS#11 library from C_Initialize to C_Finalize.
 //!
 //! Invariants
 //! - Secrets live in types that wipe themselves and show nothing in `Debug` ([`secret`]).
-//! - Bytes from disk, a peer or the HSM are parsed with bounds checks, never indexed. Data that does not authenticate is rejected.
-//! - Barrier values, blobs, the keyring, the seal configuration and the PIN guard carry a format version. An unknown version is rejected.
+//! - Bytes from disk, a peer or the HSM are parsed with bounds checks, never indexed. Data that
+//!   does not authenticate is rejected.
+//! - Barrier values, blobs, the keyring, the seal configuration and the PIN guard carry a format
+//!   version. An unknown version is rejected.
 #![cfg_attr(
     test,
     allow(
@@ -56,7 +68,8 @@ use subtle::ConstantTimeEq;
 
 use primitives::HmacSha256;
 
-/// HMAC-SHA256 over `parts`, each preceded by its length (u64 BE), so that no two lists of parts collide.
+/// HMAC-SHA256 over `parts`, each preceded by its length (u64 BE), so that no two lists of parts
+/// collide.
 #[must_use]
 pub fn hmac_sha256(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
     hmac_length_prefixed(HmacSha256::new(key), parts)

@@ -28,7 +28,9 @@ impl Mechanism {
     pub(crate) const PREFERENCE_ORDER: [Self; 3] =
         [Self::AesGcm, Self::AesCbcPadHmac, Self::RsaOaep];
 
-    /// Parses Vault's `mechanism` setting: a number (decimal or `0x…`), or a name with or without `CKM_`. Returns `None` for `0` and the empty string, which select a mechanism that the key and the token support.
+    /// Parses Vault's `mechanism` setting: a number (decimal or `0x…`), or a name with or without
+    /// `CKM_`. Returns `None` for `0` and the empty string, which select a mechanism that the key
+    /// and the token support.
     ///
     /// # Errors
     /// If the mechanism is unknown or deliberately unsupported.

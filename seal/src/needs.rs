@@ -1,11 +1,13 @@
 //! Determines which seal keys a set of stored values needs, from their headers alone.
 //!
-//! In: stored bytes, and their seal configuration. Out: the keys, with the number of values that each decrypts.
+//! In: stored bytes, and their seal configuration. Out: the keys, with the number of values that
+//! each decrypts.
 //!
 //! Invariants
 //! - Nothing is decrypted, and memory does not grow with the number of values.
 //! - A value needs any one of the seals that have filled one of its slots.
-//! - An older key that is wrapped by a newer seal key is never listed. Its values count toward the wrapping key.
+//! - An older key that is wrapped by a newer seal key is never listed. Its values count toward the
+//!   wrapping key.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +22,8 @@ use crate::{
 #[allow(deprecated)]
 pub use crate::compat::needs::*;
 
-/// Maximum number of distinct [`Wrapping`]s that are counted. One more than a valid seal configuration allows: 256 versions, each with 16 combinations of slots.
+/// Maximum number of distinct [`Wrapping`]s that are counted. One more than a valid seal
+/// configuration allows: 256 versions, each with 16 combinations of slots.
 const MAX_WRAPPINGS: usize = 4097;
 
 /// The keys that can decrypt a stored value, according to its header.
@@ -66,7 +69,9 @@ impl Wrapping {
             .filter_map(|(part, is_filled)| is_filled.then_some(part))
     }
 
-    /// Returns the parts that an HSM or a protector must open, any one of which decrypts such a value. A part that another seal key wraps is replaced by that key's parts. Empty if no recorded key decrypts the value.
+    /// Returns the parts that an HSM or a protector must open, any one of which decrypts such a
+    /// value. A part that another seal key wraps is replaced by that key's parts. Empty if no
+    /// recorded key decrypts the value.
     #[must_use]
     pub fn keys(self, config: &SealConfig) -> Vec<&SealKey> {
         let mut keys = Vec::new();
@@ -130,7 +135,8 @@ impl NeededKey {
     }
 }
 
-/// Returns the name of the key that currently protects `part`. The record's `label` is not updated when another static or cloud key takes over.
+/// Returns the name of the key that currently protects `part`. The record's `label` is not updated
+/// when another static or cloud key takes over.
 pub(crate) fn physical_label(part: &SealKey) -> &str {
     let protected = part
         .kept
@@ -145,7 +151,8 @@ impl SealKeyRequirements {
         let Some(wrapping) = Wrapping::from_stored(stored) else {
             return;
         };
-        // A full map already includes a wrapping that no key decrypts, so the data is known to be unreadable, and values with further wrappings need not be counted.
+        // A full map already includes a wrapping that no key decrypts, so the data is known to be
+        // unreadable, and values with further wrappings need not be counted.
         if self.0.len() < MAX_WRAPPINGS || self.0.contains_key(&wrapping) {
             *self.0.entry(wrapping).or_default() += 1;
         }
@@ -182,7 +189,8 @@ impl SealKeyRequirements {
         needed.into_values().collect()
     }
 
-    /// Counts the values that no seal key of `config` decrypts. The break-glass key may still decrypt them.
+    /// Counts the values that no seal key of `config` decrypts. The break-glass key may still
+    /// decrypt them.
     #[must_use]
     pub fn without_key(&self, config: &SealConfig) -> u64 {
         self.count(|wrapping| wrapping.keys(config).is_empty())

@@ -1,10 +1,19 @@
 //! Synthetic nonces, which repeat only for identical inputs.
 //!
-//! A virtual machine that is rolled back to a memory snapshot, or started twice from one, resumes with the same random generator state and repeats its "random" numbers. Using one AES-GCM nonce for two plaintexts reveals their XOR and the authentication key. So the nonce is not the random number itself, but HMAC-SHA256 over that number and everything that is encrypted and authenticated. A repeated number then yields a different nonce for a different value. For the same value at the same path it yields the same ciphertext, which reveals only that the two are equal.
+//! A virtual machine that is rolled back to a memory snapshot, or started twice from one, resumes
+//! with the same random generator state and repeats its "random" numbers. Using one AES-GCM nonce
+//! for two plaintexts reveals their XOR and the authentication key. So the nonce is not the random
+//! number itself, but HMAC-SHA256 over that number and everything that is encrypted and
+//! authenticated. A repeated number then yields a different nonce for a different value. For the
+//! same value at the same path it yields the same ciphertext, which reveals only that the two are
+//! equal.
 //!
-//! With a working generator this is as good as a random nonce, and the same limits apply. In the `fips` build only envelopes and the IVs passed to an HSM use these nonces; the FIPS module generates the others.
+//! With a working generator this is as good as a random nonce, and the same limits apply. In the
+//! `fips` build only envelopes and the IVs passed to an HSM use these nonces; the FIPS module
+//! generates the others.
 //!
-//! Source: the synthetic IV of Rogaway and Shrimpton, "Deterministic Authenticated-Encryption" (2006), here with randomness.
+//! Source: the synthetic IV of Rogaway and Shrimpton, "Deterministic Authenticated-Encryption"
+//! (2006), here with randomness.
 
 use rand::Rng;
 use zeroize::Zeroizing;
@@ -26,7 +35,8 @@ impl NonceGenerator {
 
     /// Generates a nonce for one encryption. `inputs` are its plaintext and associated data.
     pub(crate) fn generate<const N: usize>(&self, inputs: &[&[u8]]) -> [u8; N] {
-        // Use the user-space generator: a system call for each value would cost as much as the rest.
+        // Use the user-space generator: a system call for each value would cost as much as the
+        // rest.
         let mut random = Zeroizing::new([0; 32]);
         primitives::rng().fill_bytes(&mut *random);
         self.derive(&random, inputs)

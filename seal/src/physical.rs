@@ -1,10 +1,14 @@
-//! Physical keys: the keys that an operator creates and destroys, as opposed to the versions of the seal key that use them.
+//! Physical keys: the keys that an operator creates and destroys, as opposed to the versions of the
+//! seal key that use them.
 //!
-//! In: a seal configuration, and the seals of a node's configuration file. Out: names of HSM, static, transit, cloud and unseal keys.
+//! In: a seal configuration, and the seals of a node's configuration file. Out: names of HSM,
+//! static, transit, cloud and unseal keys.
 //!
 //! Invariants
-//! - Two names that may refer to the same key count as the same key, because a seal's name does not identify the device behind it.
-//! - A seal key that a node plans from its `seal` stanzas [matches](SealConfig::is_acceptable_next_key) those stanzas.
+//! - Two names that may refer to the same key count as the same key, because a seal's name does not
+//!   identify the device behind it.
+//! - A seal key that a node plans from its `seal` stanzas
+//!   [matches](SealConfig::is_acceptable_next_key) those stanzas.
 
 mod cloud;
 
@@ -35,7 +39,8 @@ pub struct PhysicalKeyName {
     pub seal: String,
     /// The type of that seal, as written in a `seal` stanza.
     pub seal_type: String,
-    /// `CKA_LABEL`, the ID of a static key, the path of a transit key, the ARN of an AWS key, or the name of a Google or Azure key version.
+    /// `CKA_LABEL`, the ID of a static key, the path of a transit key, the ARN of an AWS key, or
+    /// the name of a Google or Azure key version.
     pub label: String,
     /// `CKA_ID` in hex; for unseal keys, the number of rekeys before them; otherwise empty.
     pub id: String,
@@ -145,7 +150,8 @@ impl ConfiguredKey {
         configured.has_label_of(key) && (configured.id.is_empty() || configured.id == key.id)
     }
 
-    /// Whether the stanza may select `key`. Only the cloud service knows the target of an alias and the current version of a key.
+    /// Whether the stanza may select `key`. Only the cloud service knows the target of an alias and
+    /// the current version of a key.
     #[must_use]
     pub fn may_select(&self, key: &PhysicalKeyName) -> bool {
         if self.selects(key) {
@@ -197,9 +203,11 @@ pub fn have_same_seals(left: &[ConfiguredKey], right: &[ConfiguredKey]) -> bool 
     enabled(left).count() == enabled(right).count() && enabled(left).all(is_in_right)
 }
 
-/// Names the physical key that `part` is, or is encrypted by. For a part wrapped by another seal key, names the key that it was created with.
+/// Names the physical key that `part` is, or is encrypted by. For a part wrapped by another seal
+/// key, names the key that it was created with.
 fn physical_key_name(part: &SealKey, rekeys: u32) -> PhysicalKeyName {
-    // An intent (a planned key) for a software key has no encrypted key material in `kept` yet. Unlike the intent for an HSM key, it has no ID.
+    // An intent (a planned key) for a software key has no encrypted key material in `kept` yet.
+    // Unlike the intent for an HSM key, it has no ID.
     let is_software_intent = part.state == SealKeyState::Intent
         && part.origin == KeyOrigin::Generated
         && part.cka_id.is_empty();
@@ -227,7 +235,8 @@ fn physical_key_name(part: &SealKey, rekeys: u32) -> PhysicalKeyName {
     }
 }
 
-/// Names the key that the software key `part` was created with. Only its label is recorded, so the seal type is inferred.
+/// Names the key that the software key `part` was created with. Only its label is recorded, so the
+/// seal type is inferred.
 fn original_key_name(part: &SealKey, rekeys: u32) -> PhysicalKeyName {
     let protector_kind = match (part.label.as_str(), cloud::service_of_part(part)) {
         (_, Some(cloud)) => cloud,
@@ -257,7 +266,9 @@ impl SealConfig {
         std::iter::once(name).chain(hmac).collect()
     }
 
-    /// Returns the keys that have encrypted the software key `part`, as far as they are recorded: the unseal keys before each rekey, or else the key that it was created with, which may still be the current one.
+    /// Returns the keys that have encrypted the software key `part`, as far as they are recorded:
+    /// the unseal keys before each rekey, or else the key that it was created with, which may still
+    /// be the current one.
     #[must_use]
     pub fn former_keys(&self, part: &SealKey) -> Vec<PhysicalKeyName> {
         /// Bounds the list: the count comes from stored data.
@@ -320,7 +331,8 @@ impl SealConfig {
             .is_some_and(|key| matches_stanzas(key, configured, is_match))
     }
 
-    /// Whether `next`, a prepared or planned key, has exactly one part for each enabled stanza, with either the key that the stanza names or the key that the seal uses now.
+    /// Whether `next`, a prepared or planned key, has exactly one part for each enabled stanza,
+    /// with either the key that the stanza names or the key that the seal uses now.
     #[must_use]
     pub fn is_acceptable_next_key(&self, next: &SealKey, configured: &[ConfiguredKey]) -> bool {
         let active = self.active_keys();

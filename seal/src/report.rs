@@ -1,4 +1,5 @@
-//! Data for the seal report: the protection shown by a stored value's header, and the key attributes reported by an HSM.
+//! Data for the seal report: the protection shown by a stored value's header, and the key
+//! attributes reported by an HSM.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +26,8 @@ pub enum OutermostLayer {
     Barrier,
     /// A data key that the seal key wraps.
     Envelope,
-    /// An envelope that is the strongest form possible, because the seal key cannot encrypt the value in one call: the key is RSA, or the value is too long.
+    /// An envelope that is the strongest form possible, because the seal key cannot encrypt the
+    /// value in one call: the key is RSA, or the value is too long.
     EnvelopeOnly,
     /// The seal key encrypted the whole value directly, in one call.
     Whole,
@@ -44,7 +46,8 @@ pub struct ProtectionHeader {
     pub parts: u8,
 }
 
-/// Reads the header of a stored value. Decrypts nothing, so it does not prove that the value is intact.
+/// Reads the header of a stored value. Decrypts nothing, so it does not prove that the value is
+/// intact.
 #[must_use]
 pub fn header(stored: &[u8]) -> ProtectionHeader {
     let new_header = |outer, version, parts| ProtectionHeader {

@@ -9,7 +9,8 @@ use zeroize::Zeroizing;
 #[error("the operating system's random number generator failed")]
 pub struct RandomError;
 
-/// Fills `out` from the operating system's generator (in the `fips` build, the FIPS module's). With [entropy augmentation](crate::entropy), an HSM's randomness is mixed in.
+/// Fills `out` from the operating system's generator (in the `fips` build, the FIPS module's). With
+/// [entropy augmentation](crate::entropy), an HSM's randomness is mixed in.
 ///
 /// # Errors
 /// `RandomError` if the generator fails, which happens only on a broken system.

@@ -1,12 +1,16 @@
 //! Recovery shares: Shamir's scheme in Vault's layout and field.
 //!
-//! In: a secret, or shares. Out: shares `y… | x` (one byte longer than the secret), or the secret. With one share and a threshold of one, the share is the secret itself, as in Vault.
+//! In: a secret, or shares. Out: shares `y… | x` (one byte longer than the secret), or the secret.
+//! With one share and a threshold of one, the share is the secret itself, as in Vault.
 //!
-//! The arithmetic is `blahaj`'s, which works in GF(2^8) modulo 0x11d; Vault works modulo 0x11b. The two fields are isomorphic, so secrets and shares are mapped between them: the map sends 2 (a generator of `blahaj`'s field) to 3 (a generator of Vault's).
+//! The arithmetic is `blahaj`'s, which works in GF(2^8) modulo 0x11d; Vault works modulo 0x11b. The
+//! two fields are isomorphic, so secrets and shares are mapped between them: the map sends 2 (a
+//! generator of `blahaj`'s field) to 3 (a generator of Vault's).
 //!
 //! Invariants
 //! - Every share of several has its own random x, never 0 (a share at 0 would be the secret).
-//! - A wrong set of shares is not detected here. The caller must verify the recovered key, by its stored record or by decrypting the seal key with it.
+//! - A wrong set of shares is not detected here. The caller must verify the recovered key, by its
+//!   stored record or by decrypting the seal key with it.
 
 use blahaj::{Share, Sharks};
 use rand::seq::SliceRandom;
@@ -17,7 +21,8 @@ use crate::secret::SecretBytes;
 /// Why a secret could not be split, or shares could not be combined.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ShareError {
-    /// The parameters violate `1 ≤ threshold ≤ shares ≤ 255`, or the threshold is 1 with more than one share.
+    /// The parameters violate `1 ≤ threshold ≤ shares ≤ 255`, or the threshold is 1 with more than
+    /// one share.
     #[error("the threshold must be between 2 and the number of shares, or both 1")]
     Threshold,
     /// The secret to split is empty.
@@ -197,7 +202,8 @@ mod tests {
 
     use super::*;
 
-    /// Made once with pyshamir 1.1.0, whose field and layout are Vault's; the secret is the bytes 100 to 131.
+    /// Made once with pyshamir 1.1.0, whose field and layout are Vault's; the secret is the bytes
+    /// 100 to 131.
     const THREE_OF_FIVE: [&str; 5] = [
         "edd44875e5ac3114ae710a51ffba803a175d37d7e9efd3d8cbd87627836c0f8704",
         "0e8e62dbd8cd9124567cda24c481cf8b67cc54d12d0cc04e83a7ced08e7ab904df",

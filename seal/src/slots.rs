@@ -1,4 +1,5 @@
-//! The format of a value that several keys can decrypt: a slot for each seal, and one for the break-glass key.
+//! The format of a value that several keys can decrypt: a slot for each seal, and one for the
+//! break-glass key.
 //!
 //! ```text
 //! magic "SRW" | ver u8 = 2 | suite u8 | key u32 BE | count u8 | (len u32 BE | slot) × (count + 1)
@@ -7,10 +8,14 @@
 //! suite 9: each slot holds the value in chunks (`direct`); also used with one seal, and never with a break-glass key
 //! ```
 //!
-//! In suites 7 and 8, a seal's slot is a blob (see `envelope`) that its key has encrypted. In any suite, it is empty if that seal was unavailable. Slots are in the order of the key's parts in the seal configuration. The last slot belongs to the break-glass key, and is empty if the cluster has none.
+//! In suites 7 and 8, a seal's slot is a blob (see `envelope`) that its key has encrypted. In any
+//! suite, it is empty if that seal was unavailable. Slots are in the order of the key's parts in
+//! the seal configuration. The last slot belongs to the break-glass key, and is empty if the
+//! cluster has none.
 //!
 //! Invariants
-//! - Each slot authenticates itself and its key's version. Removing a slot makes a value partially wrapped or damaged, but never turns it into another value.
+//! - Each slot authenticates itself and its key's version. Removing a slot makes a value partially
+//!   wrapped or damaged, but never turns it into another value.
 
 use crate::{
     config::MAX_SEALS,
@@ -85,7 +90,8 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<SlottedBlob<'_>> {
     })
 }
 
-/// Returns the seal key version in the header of `stored`, in either format, or `None` if it is not wrapped.
+/// Returns the seal key version in the header of `stored`, in either format, or `None` if it is not
+/// wrapped.
 #[must_use]
 pub fn wrapped_by(stored: &[u8]) -> Option<u32> {
     let envelope_version = envelope::parse(stored).map(|blob| blob.header().key_version);

@@ -1,14 +1,27 @@
 //! Seal wrap: barrier ciphertext inside an envelope that only the HSM can decrypt.
 //!
-//! In: a path and barrier ciphertext. Out: an envelope (`envelope` defines the format). Unwrapping reverses this.
+//! In: a path and barrier ciphertext. Out: an envelope (`envelope` defines the format). Unwrapping
+//! reverses this.
 //!
-//! There are two levels of protection. [`SealWrapper::wrap`] encrypts under data keys (DEKs) that many values share, so an attacker who reads one from this process's memory can forge envelopes under it indefinitely. With [`SealWrapper::hsm_seal`] the HSM encrypts the value itself, so reading memory is not enough; it is for the few values that must not be forged, such as root tokens. [`SealWrapper::wrap_direct`] does the same for a mount's values of any size, and caches nothing.
+//! There are two levels of protection. [`SealWrapper::wrap`] encrypts under data keys (DEKs) that
+//! many values share, so an attacker who reads one from this process's memory can forge envelopes
+//! under it indefinitely. With [`SealWrapper::hsm_seal`] the HSM encrypts the value itself, so
+//! reading memory is not enough; it is for the few values that must not be forged, such as root
+//! tokens. [`SealWrapper::wrap_direct`] does the same for a mount's values of any size, and caches
+//! nothing.
 //!
 //! Invariants
 //! - A value wrapped by one of these methods cannot be unwrapped as the output of another.
-//! - One data key is used for at most `MAX_VALUES_PER_DEK` values and for at most `DEK_LIFETIME`, so the HSM's speed limits batches, not writes. Each value has its own key, derived from the data key.
-//! - Except for direct seal wrap, the HSM's decryptions are cached under a digest of everything that it authenticated: at most `CACHE_CAPACITY` entries in each cache, each for at most `CACHE_TTL`. Data keys are wiped on eviction, but the last one for writing stays in memory until it is replaced or cleared. Concurrent readers of one entry share one HSM call.
-//! - When the HSM becomes unavailable, [`SealWrapper::wrap`] works until the current data key reaches one of its limits, and then fails. The other methods of wrapping need the HSM for every value. Nothing is written unwrapped.
+//! - One data key is used for at most `MAX_VALUES_PER_DEK` values and for at most `DEK_LIFETIME`,
+//!   so the HSM's speed limits batches, not writes. Each value has its own key, derived from the
+//!   data key.
+//! - Except for direct seal wrap, the HSM's decryptions are cached under a digest of everything
+//!   that it authenticated: at most `CACHE_CAPACITY` entries in each cache, each for at most
+//!   `CACHE_TTL`. Data keys are wiped on eviction, but the last one for writing stays in memory
+//!   until it is replaced or cleared. Concurrent readers of one entry share one HSM call.
+//! - When the HSM becomes unavailable, [`SealWrapper::wrap`] works until the current data key
+//!   reaches one of its limits, and then fails. The other methods of wrapping need the HSM for
+//!   every value. Nothing is written unwrapped.
 
 use std::{
     sync::{Arc, Mutex as StdMutex, PoisonError, Weak},
@@ -33,7 +46,8 @@ use crate::{
 const MAX_VALUES_PER_DEK: u32 = 1024;
 /// How long one data key is used for writing.
 const DEK_LIFETIME: Duration = Duration::from_secs(1);
-/// Maximum number of entries in each cache: unwrapped data keys, and values that the HSM decrypted itself.
+/// Maximum number of entries in each cache: unwrapped data keys, and values that the HSM decrypted
+/// itself.
 const CACHE_CAPACITY: u64 = 1024;
 /// How long an entry stays cached.
 const CACHE_TTL: Duration = Duration::from_secs(60);
@@ -59,7 +73,8 @@ type UnwrapCache<T> = Cache<[u8; 32], Arc<UnwrapCacheEntry<T>>>;
 #[derive(Default)]
 struct CurrentDek {
     key: Option<WriteDek>,
-    /// The last failure to create a data key, which is also returned to the callers that were waiting at the time.
+    /// The last failure to create a data key, which is also returned to the callers that were
+    /// waiting at the time.
     last_failure: Option<(Instant, HsmError)>,
 }
 
@@ -115,8 +130,8 @@ impl SealWrapper {
     /// Returns the barrier ciphertext in an envelope that was wrapped for the same `path`.
     ///
     /// # Errors
-    /// `Rejected` when the envelope is damaged or was moved; `KeyUnknown`; or as any HSM call when its data key is not
-    /// cached.
+    /// `Rejected` when the envelope is damaged or was moved; `KeyUnknown`; or as any HSM call when
+    /// its data key is not cached.
     pub async fn unwrap(&self, path: &str, envelope: &[u8]) -> Result<Bytes, HsmError> {
         let parsed = parse_body(envelope).ok_or(HsmError::Rejected)?;
         let id: [u8; 32] = Sha256::digest(parsed.prefix).into();
@@ -129,9 +144,11 @@ impl SealWrapper {
         Ok(std::mem::take(&mut *value).into())
     }
 
-    /// Encrypts a short `barrier_ciphertext` directly in the HSM, bound to `path`. With several seals, one that responds is enough.
+    /// Encrypts a short `barrier_ciphertext` directly in the HSM, bound to `path`. With several
+    /// seals, one that responds is enough.
     ///
-    /// RSA-OAEP can encrypt only a key, so with it, and for a value above 8 KiB, the HSM wraps a data key that is used for this value alone.
+    /// RSA-OAEP can encrypt only a key, so with it, and for a value above 8 KiB, the HSM wraps a
+    /// data key that is used for this value alone.
     ///
     /// # Errors
     /// As any HSM call.
@@ -143,10 +160,12 @@ impl SealWrapper {
         self.hsm.wrap_core_by_any(path, barrier_ciphertext).await
     }
 
-    /// Returns the barrier ciphertext in the output of [`SealWrapper::hsm_seal`] for the same `path`.
+    /// Returns the barrier ciphertext in the output of [`SealWrapper::hsm_seal`] for the same
+    /// `path`.
     ///
     /// # Errors
-    /// `Rejected` when the value is damaged, was moved, or was wrapped by another method; `KeyUnknown`; or as any HSM call.
+    /// `Rejected` when the value is damaged, was moved, or was wrapped by another method;
+    /// `KeyUnknown`; or as any HSM call.
     pub async fn hsm_open(&self, path: &str, sealed: &[u8]) -> Result<Bytes, HsmError> {
         let cache_key = Sha256::new()
             .chain_update(Sha256::digest(path))
@@ -162,7 +181,8 @@ impl SealWrapper {
     /// Encrypts `barrier_ciphertext` of any length directly in the HSM, bound to `path`.
     ///
     /// # Errors
-    /// `Misconfigured` with the reason if the seals do not support direct seal wrap; `Overloaded`; or as any HSM call.
+    /// `Misconfigured` with the reason if the seals do not support direct seal wrap; `Overloaded`;
+    /// or as any HSM call.
     pub async fn wrap_direct(
         &self,
         path: &str,
@@ -174,12 +194,14 @@ impl SealWrapper {
     /// Decrypts the output of [`SealWrapper::wrap_direct`] for the same `path`, in the HSM.
     ///
     /// # Errors
-    /// `Rejected` when the value is damaged, was moved, or was wrapped by another method; `KeyUnknown`; or as any HSM call.
+    /// `Rejected` when the value is damaged, was moved, or was wrapped by another method;
+    /// `KeyUnknown`; or as any HSM call.
     pub async fn unwrap_direct(&self, path: &str, stored: &[u8]) -> Result<Bytes, HsmError> {
         self.hsm.unwrap_direct(path, stored).await.map(Bytes::from)
     }
 
-    /// Returns why direct seal wrap cannot be enabled, or `None` if it can; see [`Hsm::direct_unsupported_reason`].
+    /// Returns why direct seal wrap cannot be enabled, or `None` if it can; see
+    /// [`Hsm::direct_unsupported_reason`].
     #[must_use]
     pub fn direct_refusal(&self) -> Option<String> {
         self.hsm.direct_unsupported_reason()
@@ -191,7 +213,8 @@ impl SealWrapper {
         self.hsm.lacks_key_for(stored)
     }
 
-    /// Wipes every data key and clears the caches. Used when the node is sealed and when its keys change.
+    /// Wipes every data key and clears the caches. Used when the node is sealed and when its keys
+    /// change.
     pub async fn clear(&self) {
         *self.current_dek.lock().await = CurrentDek::default();
         self.dek_cache.invalidate_all();
@@ -199,7 +222,8 @@ impl SealWrapper {
         self.value_cache.invalidate_all();
     }
 
-    /// Returns the data key and envelope prefix for the next value. Generates a new key when the current one has reached its age or use limit.
+    /// Returns the data key and envelope prefix for the next value. Generates a new key when the
+    /// current one has reached its age or use limit.
     async fn next_write_dek(&self) -> Result<(Arc<DataKey>, Arc<[u8]>), HsmError> {
         let arrived = Instant::now();
         let mut current = self.current_dek.lock().await;
@@ -242,7 +266,8 @@ impl SealWrapper {
     }
 }
 
-/// Whether `stored` was wrapped while one of its key's seals was unavailable, so that this seal cannot decrypt it.
+/// Whether `stored` was wrapped while one of its key's seals was unavailable, so that this seal
+/// cannot decrypt it.
 #[must_use]
 pub fn is_partial(stored: &[u8]) -> bool {
     slots::parse(stored)
@@ -296,7 +321,8 @@ impl<T> Default for UnwrapCacheEntry<T> {
 }
 
 impl<T: Clone> UnwrapCacheEntry<T> {
-    /// Returns the value. Only one of several concurrent callers calls the HSM, and all callers that were waiting share a failure.
+    /// Returns the value. Only one of several concurrent callers calls the HSM, and all callers
+    /// that were waiting share a failure.
     async fn get_or_fetch(
         &self,
         fetch: impl AsyncFnOnce() -> Result<T, HsmError>,
@@ -328,7 +354,8 @@ impl<T: Clone> UnwrapCacheEntry<T> {
     }
 }
 
-/// Returns the last failure if it happened after the caller `arrived`, that is, while it was waiting.
+/// Returns the last failure if it happened after the caller `arrived`, that is, while it was
+/// waiting.
 fn failure_since(last_failure: Option<&(Instant, HsmError)>, arrived: Instant) -> Option<HsmError> {
     last_failure
         .filter(|(failed_at, _)| *failed_at >= arrived)

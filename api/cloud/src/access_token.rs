@@ -1,7 +1,9 @@
-//! OAuth 2.0 access tokens of the server itself: requests to token endpoints, and the cache that Google's and Azure's credentials share.
+//! OAuth 2.0 access tokens of the server itself: requests to token endpoints, and the cache that
+//! Google's and Azure's credentials share.
 //!
 //! Invariants
-//! - A token is cached under a hash of the settings that obtained it: the secrets, or the path of a certificate or token file. Only a caller with the same settings gets it.
+//! - A token is cached under a hash of the settings that obtained it: the secrets, or the path of a
+//!   certificate or token file. Only a caller with the same settings gets it.
 //! - No error holds a key, a token, or free text of a response.
 
 use std::{
@@ -97,7 +99,8 @@ pub(crate) fn fingerprint(parts: &[&str]) -> String {
     hex::encode(hash.finalize())
 }
 
-/// Returns the token that is cached for `key`, or else runs `fetch`. If an early refresh fails, the old token is used until [`EXPIRY_MARGIN`] before it expires.
+/// Returns the token that is cached for `key`, or else runs `fetch`. If an early refresh fails, the
+/// old token is used until [`EXPIRY_MARGIN`] before it expires.
 pub(crate) async fn get_or_fetch(
     key: &[&str],
     fetch: impl Future<Output = Result<AccessToken, CredentialsError>>,
@@ -113,7 +116,8 @@ pub(crate) async fn get_or_fetch(
     TOKEN_CACHE.get_or_fetch(&key, max_ages, fetch).await
 }
 
-/// RFC 6749, section 5.1. Azure's managed identity endpoints send numbers as strings, and some send only `expires_on`.
+/// RFC 6749, section 5.1. Azure's managed identity endpoints send numbers as strings, and some send
+/// only `expires_on`.
 #[derive(Deserialize)]
 struct TokenResponse {
     access_token: Secret,
@@ -138,7 +142,8 @@ impl TokenResponse {
     }
 }
 
-/// Posts the `fields` of an OAuth 2.0 grant to the token endpoint at `url`. Empty fields are omitted. `source_name` names the endpoint in errors.
+/// Posts the `fields` of an OAuth 2.0 grant to the token endpoint at `url`. Empty fields are
+/// omitted. `source_name` names the endpoint in errors.
 pub(crate) async fn fetch_with_grant(
     source_name: &str,
     url: &str,
@@ -194,7 +199,8 @@ pub(crate) async fn fetch_json<T: DeserializeOwned>(
     })
 }
 
-/// The codes in an error response of Google or Azure, each after a comma. Descriptions are left out, because they can quote the request.
+/// The codes in an error response of Google or Azure, each after a comma. Descriptions are left
+/// out, because they can quote the request.
 pub fn error_codes(body: &[u8]) -> String {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let is_code = |code: &&str| {

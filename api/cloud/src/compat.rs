@@ -9,7 +9,8 @@ use crate::{
     source::{CredentialsError, Environment},
 };
 
-/// Marks each item as deprecated, with the note that follows it, and hides it from the documentation.
+/// Marks each item as deprecated, with the note that follows it, and hides it from the
+/// documentation.
 macro_rules! deprecated {
     ($($item:item $note:literal)*) => {$(
         #[deprecated(since = "0.3.0", note = $note)]

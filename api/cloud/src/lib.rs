@@ -1,4 +1,5 @@
-//! Internal: the server's own credentials at AWS, Azure and Google Cloud, for auth methods, seals, buckets and discovery.
+//! Internal: the server's own credentials at AWS, Azure and Google Cloud, for auth methods, seals,
+//! buckets and discovery.
 #![allow(missing_docs, reason = "an internal crate")]
 #![cfg_attr(
     test,

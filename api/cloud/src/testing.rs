@@ -61,7 +61,8 @@ pub(crate) fn key_file(server: &MockHttpServer) -> String {
     key.to_string()
 }
 
-/// Mocks Google's token services. Each token's text shows how it was obtained. Returns `None` for a request to another service.
+/// Mocks Google's token services. Each token's text shows how it was obtained. Returns `None` for a
+/// request to another service.
 pub(crate) fn token_services(request: &MockRequest) -> Option<MockResponse> {
     let token =
         |text: String| MockResponse::new(200, json!({"access_token": text, "expires_in": 3600}));

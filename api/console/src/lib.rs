@@ -1,15 +1,25 @@
 //! The console: HTML pages under `/ui` for people who use and run a cluster.
 //!
-//! In: a browser's requests, and a [`ConsoleApi`] that executes API requests as the logged-in user. Out: complete pages, and server-sent events that update parts of them ("live regions").
+//! In: a browser's requests, and a [`ConsoleApi`] that executes API requests as the logged-in user.
+//! Out: complete pages, and server-sent events that update parts of them ("live regions").
 //!
 //! Each folder uses only those after it: `pages`, `request`, `layout`, `client`.
 //!
 //! Invariants
-//! - Everything that a page shows or changes goes through [`ConsoleApi::ask`], with the user's token if there is one, so the same policies, limits and audit records apply as for any other client. The console has no token of its own. A DR secondary has no sessions: its forms take a token for one request. This crate has no access to storage, and its only keys are those of [`ConsoleApi::cookie_key`].
-//! - The token is in an encrypted cookie that no script can read ([`client::session`]). Any unsealed node can decrypt it.
-//! - Only forms change state, and only those of the console's own pages ([`cross_site`]). The exceptions are the two OpenID Connect redirects, which complete a login or issue an authorization code ([`oidc`]).
-//! - A KV secret's values are sent to the browser only when the user requests them. Secrets in other responses are masked, but are in the page.
-//! - Every page works without JavaScript. "The script" is `assets/console.js`, the only one; it makes some tasks quicker.
+//! - Everything that a page shows or changes goes through [`ConsoleApi::ask`], with the user's
+//!   token if there is one, so the same policies, limits and audit records apply as for any other
+//!   client. The console has no token of its own. A DR secondary has no sessions: its forms take a
+//!   token for one request. This crate has no access to storage, and its only keys are those of
+//!   [`ConsoleApi::cookie_key`].
+//! - The token is in an encrypted cookie that no script can read ([`client::session`]). Any
+//!   unsealed node can decrypt it.
+//! - Only forms change state, and only those of the console's own pages ([`cross_site`]). The
+//!   exceptions are the two OpenID Connect redirects, which complete a login or issue an
+//!   authorization code ([`oidc`]).
+//! - A KV secret's values are sent to the browser only when the user requests them. Secrets in
+//!   other responses are masked, but are in the page.
+//! - Every page works without JavaScript. "The script" is `assets/console.js`, the only one; it
+//!   makes some tasks quicker.
 #![cfg_attr(
     test,
     allow(

@@ -19,7 +19,8 @@ pub enum InitialWritesError {
     Token(#[from] strongroom_kit::Failure),
 }
 
-/// Returns the encrypted initial state of a cluster (its mounts and its root token), and the root token, which cannot be read again. That is `root_token` if it is given, and otherwise random.
+/// Returns the encrypted initial state of a cluster (its mounts and its root token), and the root
+/// token, which cannot be read again. That is `root_token` if it is given, and otherwise random.
 pub async fn initial_writes(
     barrier: &dyn Barrier,
     seal_wrap: &dyn SealWrap,

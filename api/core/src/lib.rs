@@ -1,11 +1,16 @@
-//! Internal: the core of the Vault HTTP API, with the pipeline, tokens, policies, leases, audit and `sys`. Programs use `strongroom-api`.
+//! Internal: the core of the Vault HTTP API, with the pipeline, tokens, policies, leases, audit and
+//! `sys`. Programs use `strongroom-api`.
 //!
 //! In: HTTP requests and the ports that `node` implements. Out: responses in Vault's format.
 //!
 //! Invariants
-//! - This crate knows neither `raft` nor `seal`; everything it needs of them is a trait in [`ports`].
-//! - It depends on no engine but the identity store, and on no auth method or console; `strongroom-api` registers them as a [`catalog::Catalog`].
-//! - Values are encrypted before they reach the store. Plaintext exists only in memory, in requests and in caches such as those of tokens and policies, unless an audit device is configured to record it.
+//! - This crate knows neither `raft` nor `seal`; everything it needs of them is a trait in
+//!   [`ports`].
+//! - It depends on no engine but the identity store, and on no auth method or console;
+//!   `strongroom-api` registers them as a [`catalog::Catalog`].
+//! - Values are encrypted before they reach the store. Plaintext exists only in memory, in requests
+//!   and in caches such as those of tokens and policies, unless an audit device is configured to
+//!   record it.
 #![cfg_attr(
     test,
     allow(
@@ -31,7 +36,8 @@ mod state;
 pub mod storage;
 mod sys;
 
-/// What the API needs from the rest of the node, as traits; `node` implements them on its own types. Nothing here names `raft` or `seal`.
+/// What the API needs from the rest of the node, as traits; `node` implements them on its own
+/// types. Nothing here names `raft` or `seal`.
 pub mod ports {
     mod barrier;
     mod cluster;

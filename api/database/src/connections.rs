@@ -1,6 +1,8 @@
-//! Manages database connections, and rotates their root passwords: those of the users as which the server connects.
+//! Manages database connections, and rotates their root passwords: those of the users as which the
+//! server connects.
 //!
-//! A new password is stored before it is set in the database. Until it is known whether the database has the old or the new one, both are tried.
+//! A new password is stored before it is set in the database. Until it is known whether the
+//! database has the old or the new one, both are tried.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -43,7 +45,8 @@ pub(crate) struct DatabaseConnectionResponse {
     allowed_roles: Vec<String>,
     /// Plugin-specific settings of the connection, without passwords and private keys.
     connection_details: Map<String, Value>,
-    /// Name of the password policy for generated passwords. Empty generates 20 characters from letters, digits and hyphens.
+    /// Name of the password policy for generated passwords. Empty generates 20 characters from
+    /// letters, digits and hyphens.
     password_policy: String,
     /// Name of the database plugin.
     plugin_name: String,
@@ -53,7 +56,8 @@ pub(crate) struct DatabaseConnectionResponse {
     root_credentials_rotate_statements: Vec<String>,
     /// Whether the connection is tested when it is configured.
     verify_connection: bool,
-    /// Stored for compatibility with Vault. Has no effect: root credentials are never rotated automatically.
+    /// Stored for compatibility with Vault. Has no effect: root credentials are never rotated
+    /// automatically.
     disable_automated_rotation: bool,
     /// Always 0: root credentials are not rotated automatically.
     rotation_period: Seconds,
@@ -88,7 +92,8 @@ pub(crate) async fn read_connection(
     }))
 }
 
-/// The start and end of a literal password in the `user:password@` of `url`. A placeholder does not count. A password with an unescaped `/` or `?`, or in a `password=` parameter, is not found.
+/// The start and end of a literal password in the `user:password@` of `url`. A placeholder does not
+/// count. A password with an unescaped `/` or `?`, or in a `password=` parameter, is not found.
 fn find_password_range(url: &str) -> Option<(usize, usize)> {
     let start = url.find("://").map_or(0, |scheme_end| scheme_end + 3);
     let authority = url.get(start..)?;
@@ -303,7 +308,8 @@ pub(crate) async fn rotate_root(cx: Cx<'_>, NamePath { name }: NamePath) -> Resu
     store_root_password(cx, &name, connection, password).await
 }
 
-/// Stores the password that the database has, unless the connection has changed since `original` was read.
+/// Stores the password that the database has, unless the connection has changed since `original`
+/// was read.
 async fn store_root_password(
     cx: Cx<'_>,
     name: &str,
@@ -312,7 +318,8 @@ async fn store_root_password(
 ) -> Result<(), Failure> {
     let mut connection: DatabaseConnection = load_connection(cx, name).await?;
     if connection.form != original.form {
-        // The revision ID differs: an operator has rewritten the connection in the meantime, and that takes precedence.
+        // The revision ID differs: an operator has rewritten the connection in the meantime, and
+        // that takes precedence.
         return Ok(());
     }
     connection.password = Some(password);

@@ -1,13 +1,16 @@
-//! The `connection_details` of a response. Vault returns them as they were written, and clients depend on their types.
+//! The `connection_details` of a response. Vault returns them as they were written, and clients
+//! depend on their types.
 //!
-//! A *spelling* is the JSON in which a client wrote a detail, such as `"1h"` or `"5"`. It is stored only if it differs from the canonical form.
+//! A *spelling* is the JSON in which a client wrote a detail, such as `"1h"` or `"5"`. It is stored
+//! only if it differs from the canonical form.
 
 use serde_json::{Map, Value};
 use strongroom_kit::{Failure, PartialUpdate, RequestFields, fields};
 
 use crate::records::connection::DatabaseConnection;
 
-/// The fields of a connection that are returned as details. The others are secrets, internal, or returned beside the details.
+/// The fields of a connection that are returned as details. The others are secrets, internal, or
+/// returned beside the details.
 #[rustfmt::skip]
 const RETURNED_FIELDS: [&str; 17] = [
     "ca_cert", "connection_url", "disable_escaping", "host", "insecure_tls",

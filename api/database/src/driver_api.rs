@@ -1,11 +1,13 @@
 //! The interface of a database driver, and the errors that drivers return.
 //!
-//! `Failure::Refused` means that the operation was rejected, and `Failure::Away` that the database is unavailable.
+//! `Failure::Refused` means that the operation was rejected, and `Failure::Away` that the database
+//! is unavailable.
 
 use async_trait::async_trait;
 use strongroom_kit::{Failure, Secret, lease::EXTERNAL_CALL_TIMEOUT};
 
-/// Starts each statement of [`DatabaseDriver::exact_revocation_statements`]. Leases store it, so it cannot change.
+/// Starts each statement of [`DatabaseDriver::exact_revocation_statements`]. Leases store it, so it
+/// cannot change.
 pub(crate) const GENERATED_SQL_MARKER: &str = "/* generated */ ";
 
 /// A user to create.
@@ -42,7 +44,8 @@ impl CreateUserError {
         }
     }
 
-    /// For an atomic change: it has no effect if the database rejects it. After any other failure its outcome is unknown.
+    /// For an atomic change: it has no effect if the database rejects it. After any other failure
+    /// its outcome is unknown.
     pub(crate) fn from_atomic_change(failure: Failure) -> Self {
         Self {
             may_have_created: !matches!(failure, Failure::Refused(_)),
@@ -51,7 +54,8 @@ impl CreateUserError {
     }
 }
 
-/// Manages the users of one database. `statements` are the operator's; if they are empty, the driver's defaults apply.
+/// Manages the users of one database. `statements` are the operator's; if they are empty, the
+/// driver's defaults apply.
 #[async_trait]
 pub(crate) trait DatabaseDriver: Send + Sync {
     /// Checks that the database is reachable and accepts the login.
@@ -62,12 +66,14 @@ pub(crate) trait DatabaseDriver: Send + Sync {
         self.ping().await
     }
 
-    /// Checks a configuration that is about to be stored, and returns warnings. A stored configuration is used without this check.
+    /// Checks a configuration that is about to be stored, and returns warnings. A stored
+    /// configuration is used without this check.
     fn validate_config(&self, _feature_level: u32) -> Result<Vec<String>, Failure> {
         Ok(Vec::new())
     }
 
-    /// Whether a user of this name exists. `None` if the connection's user lacks the privilege to find out.
+    /// Whether a user of this name exists. `None` if the connection's user lacks the privilege to
+    /// find out.
     async fn user_exists(&self, name: &str) -> Result<Option<bool>, Failure>;
 
     /// Creates a user.
@@ -77,7 +83,8 @@ pub(crate) trait DatabaseDriver: Send + Sync {
         user: NewDatabaseUser<'_>,
     ) -> Result<(), CreateUserError>;
 
-    /// Statements that remove exactly the accounts that `creation_statements` create. Empty unless the driver's default revocation could remove more or fewer, as MySQL's can.
+    /// Statements that remove exactly the accounts that `creation_statements` create. Empty unless
+    /// the driver's default revocation could remove more or fewer, as MySQL's can.
     fn exact_revocation_statements(&self, _creation_statements: &[String]) -> Vec<String> {
         Vec::new()
     }
@@ -102,7 +109,8 @@ pub(crate) trait DatabaseDriver: Send + Sync {
     async fn revoke_user(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure>;
 }
 
-/// Runs a database operation, and reports the database as unavailable after [`EXTERNAL_CALL_TIMEOUT`].
+/// Runs a database operation, and reports the database as unavailable after
+/// [`EXTERNAL_CALL_TIMEOUT`].
 pub(crate) async fn with_database_timeout<T>(
     operation: impl Future<Output = Result<T, Failure>> + Send,
 ) -> Result<T, Failure> {
@@ -136,7 +144,8 @@ pub(crate) fn unavailable(reason: impl std::fmt::Display) -> Failure {
     Failure::Away(format!("1 error occurred:\n\t* {reason}\n\n"))
 }
 
-/// Removes verbatim copies of a password from an error, because the database may quote the statement.
+/// Removes verbatim copies of a password from an error, because the database may quote the
+/// statement.
 pub(crate) fn redact_password(error: Failure, secret: &Secret) -> Failure {
     if secret.reveal().is_empty() {
         return error;

@@ -20,9 +20,11 @@ use crate::{
 
 /// Why a stored connection does not work as it did.
 pub enum ConnectionImportProblem {
-    /// Every use of the connection fails with this error. The exception is a missing file, which the server may have although the importer does not.
+    /// Every use of the connection fails with this error. The exception is a missing file, which
+    /// the server may have although the importer does not.
     Invalid(Failure),
-    /// A restriction would not be enforced, so `allowed_roles` was emptied and no role can use the connection.
+    /// A restriction would not be enforced, so `allowed_roles` was emptied and no role can use the
+    /// connection.
     Unenforced(Failure),
 }
 
@@ -30,11 +32,13 @@ pub enum ConnectionImportProblem {
 pub struct StoredConnection {
     /// Names of the fields that were ignored, because connections do not have them.
     pub ignored: Vec<String>,
-    /// The problem that keeps the connection from working as it did, if any. The connection is stored regardless, because this may be the only copy of its password.
+    /// The problem that keeps the connection from working as it did, if any. The connection is
+    /// stored regardless, because this may be the only copy of its password.
     pub obstacle: Option<ConnectionImportProblem>,
 }
 
-/// Stores the fields of `config/{name}`. `pending_password` is a new password that the database may have already.
+/// Stores the fields of `config/{name}`. `pending_password` is a new password that the database may
+/// have already.
 pub fn connection(
     cx: Cx<'_>,
     name: &str,
@@ -80,11 +84,13 @@ pub fn connection(
     })
 }
 
-/// The state of a static role's user. Times are milliseconds since the Unix epoch, and 0 if they are not known.
+/// The state of a static role's user. Times are milliseconds since the Unix epoch, and 0 if they
+/// are not known.
 pub struct StaticAccount {
     /// The current password, which clients read.
     pub password: Secret,
-    /// The new password of an unfinished rotation, which the database may have already. If there is one, the rotation is due at once.
+    /// The new password of an unfinished rotation, which the database may have already. If there is
+    /// one, the rotation is due at once.
     pub pending: Option<Secret>,
     /// The time of the last rotation.
     pub rotated_ms: u64,
@@ -92,7 +98,8 @@ pub struct StaticAccount {
     pub due_ms: u64,
 }
 
-/// Stores the fields of `static-roles/{name}`, which have their exact types, without a first rotation.
+/// Stores the fields of `static-roles/{name}`, which have their exact types, without a first
+/// rotation.
 pub fn static_role(
     cx: Cx<'_>,
     name: &str,

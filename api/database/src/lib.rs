@@ -1,4 +1,5 @@
-//! The `database` secrets engine: dynamic database users that last as long as a lease, and password rotation for existing users.
+//! The `database` secrets engine: dynamic database users that last as long as a lease, and password
+//! rotation for existing users.
 //!
 //! Each part uses only those below it.
 //!
@@ -19,10 +20,20 @@
 //! | `statements.rs` | splits SQL statements and fills in their placeholders; `statements/scanner.rs` tracks their quotes and comments |
 //!
 //! Invariants
-//! - The intent to create a user or to rotate a password is stored before the database is changed. After a crash the leader revokes the user, or finishes the rotation. Two cases store no intent: the first rotation of a new static role, and creation statements for a user that already exists.
-//! - A driver's default revocation succeeds only once it has dropped the user or found none. A role's own `revocation_statements` succeed if the database accepts them. A failed creation never revokes a user that is known to have existed.
-//! - Passwords are seal-wrapped regardless of the mount's options, unless `disable_sealwrap` suspends seal wrap. They are not logged, and the SQL drivers redact a new password that a database's error quotes verbatim.
-//! - No call waits for a database for longer than [`EXTERNAL_CALL_TIMEOUT`](strongroom_kit::lease::EXTERNAL_CALL_TIMEOUT). `max_open_connections` limits the pool of each driver; verifying a configuration or a pending root password opens a connection outside that pool.
+//! - The intent to create a user or to rotate a password is stored before the database is changed.
+//!   After a crash the leader revokes the user, or finishes the rotation. Two cases store no
+//!   intent: the first rotation of a new static role, and creation statements for a user that
+//!   already exists.
+//! - A driver's default revocation succeeds only once it has dropped the user or found none. A
+//!   role's own `revocation_statements` succeed if the database accepts them. A failed creation
+//!   never revokes a user that is known to have existed.
+//! - Passwords are seal-wrapped regardless of the mount's options, unless `disable_sealwrap`
+//!   suspends seal wrap. They are not logged, and the SQL drivers redact a new password that a
+//!   database's error quotes verbatim.
+//! - No call waits for a database for longer than
+//!   [`EXTERNAL_CALL_TIMEOUT`](strongroom_kit::lease::EXTERNAL_CALL_TIMEOUT).
+//!   `max_open_connections` limits the pool of each driver; verifying a configuration or a pending
+//!   root password opens a connection outside that pool.
 #![cfg_attr(
     test,
     allow(

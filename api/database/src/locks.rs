@@ -1,4 +1,5 @@
-//! Locks by name, for changes in a database that must not overlap. Only the leader makes such changes, so the locks are in memory.
+//! Locks by name, for changes in a database that must not overlap. Only the leader makes such
+//! changes, so the locks are in memory.
 
 use std::{
     collections::HashMap,
@@ -21,7 +22,8 @@ enum DatabaseLockKey {
 static LOCKS: LazyLock<Mutex<HashMap<DatabaseLockKey, Weak<AsyncMutex<()>>>>> =
     LazyLock::new(Mutex::default);
 
-/// The lock for the creation of a user. It covers the namespace, because several connections may lead to one database.
+/// The lock for the creation of a user. It covers the namespace, because several connections may
+/// lead to one database.
 pub(crate) fn for_user(cx: Cx<'_>, name: &str) -> NamedLock {
     get_or_create(DatabaseLockKey::User {
         namespace: cx.request.mounts.namespace_id().to_owned(),

@@ -18,7 +18,8 @@ use crate::{
     statements::sanitize_name,
 };
 
-/// How long a user's expiration in the database exceeds its lease, so that the lease's revocation comes first.
+/// How long a user's expiration in the database exceeds its lease, so that the lease's revocation
+/// comes first.
 const EXPIRATION_GRACE_SECONDS: u64 = 5;
 
 /// Sets an empty `credential_type` to `password`, and rejects a type that Vault does not define.
@@ -75,8 +76,10 @@ pub(crate) struct LeasedDatabaseUser {
     username: String,
     role: String,
     db_name: String,
-    // The fallback for a role that is gone or now uses another connection. Generated statements also apply while the role has none.
-    /// The role's when the user was created, for when the role is gone; or those of [`DatabaseDriver::exact_revocation_statements`].
+    // The fallback for a role that is gone or now uses another connection. Generated statements
+    // also apply while the role has none.
+    /// The role's when the user was created, for when the role is gone; or those of
+    /// [`DatabaseDriver::exact_revocation_statements`].
     #[serde(default)]
     revocation_statements: Vec<String>,
 }
@@ -150,7 +153,8 @@ pub(crate) async fn issue_credentials(
         .render(&fields, cx.request.now_ms)?;
 
     let driver = drivers::cached_driver(cx, &role.db_name, &connection)?;
-    // Held from the existence check to the creation, so that two requests cannot both claim the same user.
+    // Held from the existence check to the creation, so that two requests cannot both claim the
+    // same user.
     let lock = locks::for_user(cx, &username);
     let (_guard, user_existed) = with_database_timeout(async {
         Ok((lock.lock().await, driver.user_exists(&username).await?))
@@ -158,7 +162,8 @@ pub(crate) async fn issue_credentials(
     .await?;
 
     let mut revocation_statements = role.revocation_statements.clone();
-    // The user may exist already, so the default revocation could drop accounts that this lease did not create.
+    // The user may exist already, so the default revocation could drop accounts that this lease did
+    // not create.
     if user_existed != Some(false) && is_blank(&revocation_statements) {
         revocation_statements = driver.exact_revocation_statements(&role.creation_statements);
     }
@@ -176,7 +181,8 @@ pub(crate) async fn issue_credentials(
         expiration: &expiration,
     };
     if user_existed == Some(true) {
-        // The statements may be meant for an existing user. If they fail, that user must not be revoked, so no lease is committed in advance.
+        // The statements may be meant for an existing user. If they fail, that user must not be
+        // revoked, so no lease is committed in advance.
         let created = with_database_timeout(async {
             Ok(driver.create_user(&role.creation_statements, user).await)
         });
@@ -192,7 +198,8 @@ pub(crate) async fn issue_credentials(
     Ok(response.with_lease(lease))
 }
 
-/// Creates a user under a pending lease: a provisional one, committed in advance, which revokes whatever a failure or a crash leaves behind.
+/// Creates a user under a pending lease: a provisional one, committed in advance, which revokes
+/// whatever a failure or a crash leaves behind.
 async fn create_leased_user(
     cx: Cx<'_>,
     driver: &dyn DatabaseDriver,
@@ -214,7 +221,8 @@ async fn create_leased_user(
         return Ok(());
     };
 
-    // Delete the lease without revoking it only if nothing was created. Statements can commit by themselves, so also ask whether the user exists.
+    // Delete the lease without revoking it only if nothing was created. Statements can commit by
+    // themselves, so also ask whether the user exists.
     if !may_have_created
         && matches!(
             with_database_timeout(driver.user_exists(name)).await,
@@ -275,7 +283,8 @@ pub(crate) async fn revoke(cx: Cx<'_>, leased_user: LeasedDatabaseUser) -> Resul
     let role = cx.store.get::<DatabaseRole>(&leased_user.role).await?;
     // If the role now uses another connection, its statements are for another database.
     let role = role.filter(|role| role.db_name == leased_user.db_name);
-    // The role's current statements apply, unless it has none and the lease has ones that the driver generated.
+    // The role's current statements apply, unless it has none and the lease has ones that the
+    // driver generated.
     let has_generated_statements = leased_user
         .revocation_statements
         .iter()

@@ -1,9 +1,12 @@
 //! Rotates the passwords of static roles, on request and when they are due.
 //!
 //! Invariants
-//! - A new password is stored as pending (`account.next`) before it is set, and set again until the database has accepted it. Only the first password of a new role is set before it is stored.
-//! - Each role has one empty entry `turn/<due time>/<name>` in the due index, by which the roles that are due are found.
-//! - Only calls to databases run concurrently. Storage is used by one task, because a request has one transaction.
+//! - A new password is stored as pending (`account.next`) before it is set, and set again until the
+//!   database has accepted it. Only the first password of a new role is set before it is stored.
+//! - Each role has one empty entry `turn/<due time>/<name>` in the due index, by which the roles
+//!   that are due are found.
+//! - Only calls to databases run concurrently. Storage is used by one task, because a request has
+//!   one transaction.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -76,7 +79,8 @@ impl StaticRotationAttempt {
         role: StaticRole,
         guard: NamedLockGuard,
     ) -> Result<Self, Failure> {
-        // Fail before the password is set if the next rotation cannot be scheduled: the success could not be recorded.
+        // Fail before the password is set if the next rotation cannot be scheduled: the success
+        // could not be recorded.
         role.next_rotation(cx.now())?;
         let connection = load_connection(cx, &role.db_name).await?;
         require_allowed_role(&connection, name)?;
@@ -94,7 +98,8 @@ impl StaticRotationAttempt {
         })
     }
 
-    /// Commits the password as pending, with a due time at which the leader retries if this attempt is interrupted.
+    /// Commits the password as pending, with a due time at which the leader retries if this attempt
+    /// is interrupted.
     async fn commit_pending_password(&self, cx: Cx<'_>) -> Result<(), Failure> {
         let mut role = self.role.clone();
         role.account.next = Some(self.password.clone());
@@ -126,7 +131,8 @@ impl StaticRotationAttempt {
         store_role(cx, &self.name, role, due)
     }
 
-    /// As [`StaticRotationAttempt::record_success`], for a stored role, which may have been changed or deleted since.
+    /// As [`StaticRotationAttempt::record_success`], for a stored role, which may have been changed
+    /// or deleted since.
     async fn reload_and_record_success(&self, cx: Cx<'_>) -> Result<(), Failure> {
         match cx.store.get::<StaticRole>(&self.name).await? {
             Some(role) => self.record_success(cx, role),
@@ -147,7 +153,8 @@ pub(crate) async fn rotate_initial(
     role: StaticRole,
 ) -> Result<(), Failure> {
     let attempt = StaticRotationAttempt::new(cx, name, role, lock_role(cx, name).await?).await?;
-    // A write conflict: a concurrent request has created the role, and stored the password that the database has.
+    // A write conflict: a concurrent request has created the role, and stored the password that the
+    // database has.
     if cx.store.contains::<StaticRole>(name).await? {
         return Err(Failure::Overtaken);
     }
@@ -173,7 +180,8 @@ pub(crate) async fn rotate_now(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
 struct StaticRotationQueue {
     role_names: VecDeque<String>,
     in_flight: usize,
-    /// Whether the database was unavailable in this run of [`rotate_due`]. Its other roles are then postponed without an attempt.
+    /// Whether the database was unavailable in this run of [`rotate_due`]. Its other roles are then
+    /// postponed without an attempt.
     is_unavailable: bool,
 }
 
@@ -181,7 +189,8 @@ struct StaticRotationQueue {
 pub(crate) async fn rotate_due(cx: Cx<'_>) -> Result<(), Failure> {
     let mut queues = due_roles(cx).await?;
     let mut in_flight = FuturesUnordered::new();
-    // A write conflict (`Overtaken`) must not cancel the rotations in flight. It is returned at the end, and the caller runs this again.
+    // A write conflict (`Overtaken`) must not cancel the rotations in flight. It is returned at the
+    // end, and the caller runs this again.
     let mut result = Ok(());
     let mut defer_conflict = |outcome: Result<(), Failure>| match outcome {
         Err(Failure::Overtaken) => {
@@ -266,7 +275,8 @@ async fn due_roles(cx: Cx<'_>) -> Result<Vec<StaticRotationQueue>, Failure> {
     Ok(queues.into_values().collect())
 }
 
-/// Commits a pending password for a role that is due. Returns `None` if the role is not to be rotated now.
+/// Commits a pending password for a role that is due. Returns `None` if the role is not to be
+/// rotated now.
 async fn begin_rotation(
     cx: Cx<'_>,
     name: &str,
@@ -295,7 +305,8 @@ async fn begin_rotation(
     cx.store.commit_now().await.map(|()| None)
 }
 
-/// Postpones a role whose rotation has failed. Returns the failure instead if it is the cluster's, such as a write conflict or a lost leadership.
+/// Postpones a role whose rotation has failed. Returns the failure instead if it is the cluster's,
+/// such as a write conflict or a lost leadership.
 async fn retry_later(cx: Cx<'_>, name: &str, failure: Failure) -> Result<(), Failure> {
     if let Failure::Internal(error) = &failure {
         tracing::warn!(error, "failed to rotate the password of a static role");

@@ -1,4 +1,5 @@
-//! Cron schedules, as in Vault's `rotation_schedule`: minute, hour, day of month, month and day of week.
+//! Cron schedules, as in Vault's `rotation_schedule`: minute, hour, day of month, month and day of
+//! week.
 //!
 //! Times are in UTC, unless the schedule starts with `CRON_TZ=ZONE` or `TZ=ZONE`.
 
@@ -88,7 +89,8 @@ impl CronSchedule {
         matches && self.months.contains(date.month())
     }
 
-    /// A local time that daylight saving time skips is moved forward; one that it repeats counts once.
+    /// A local time that daylight saving time skips is moved forward; one that it repeats counts
+    /// once.
     fn times_on(&self, date: Date) -> impl Iterator<Item = u64> {
         let hours = (0..24).filter(|hour| self.hours.contains(*hour));
         hours.flat_map(move |hour| {

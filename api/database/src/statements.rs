@@ -1,13 +1,17 @@
-//! Splits the operator's SQL statements and fills in their placeholders: `CREATE ROLE "{{name}}" WITH PASSWORD '{{password}}'; GRANT …`.
+//! Splits the operator's SQL statements and fills in their placeholders:
+//! `CREATE ROLE "{{name}}" WITH PASSWORD '{{password}}'; GRANT …`.
 //!
 //! Invariants
 //! - Statements are split before values are inserted, so no value affects where they are split.
 //! - A value that is inserted between quotes cannot leave them, and one in a comment cannot end it.
 //!
 //! Limits
-//! - A value is escaped once, for the quotes that directly contain it: not again for SQL inside a string, and not for PostgreSQL's dollar quotes.
-//! - A backslash in a value is not doubled between MySQL's double quotes, which enclose an identifier under `ANSI_QUOTES`.
-//! - The defaults are assumed for MySQL's `NO_BACKSLASH_ESCAPES` (off) and PostgreSQL's `standard_conforming_strings` (on).
+//! - A value is escaped once, for the quotes that directly contain it: not again for SQL inside a
+//!   string, and not for PostgreSQL's dollar quotes.
+//! - A backslash in a value is not doubled between MySQL's double quotes, which enclose an
+//!   identifier under `ANSI_QUOTES`.
+//! - The defaults are assumed for MySQL's `NO_BACKSLASH_ESCAPES` (off) and PostgreSQL's
+//!   `standard_conforming_strings` (on).
 
 mod scanner;
 
@@ -21,7 +25,8 @@ use self::scanner::{SqlContext, SqlScanner};
 /// The name and value of each placeholder. A value may be a secret.
 pub(crate) type PlaceholderValues<'v> = [(&'static str, &'v str)];
 
-/// Deserializes a field of statements. Unlike in other lists, a comma in a single string is not a separator.
+/// Deserializes a field of statements. Unlike in other lists, a comma in a single string is not a
+/// separator.
 pub(crate) fn one_or_many<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Vec<String>, D::Error> {
@@ -43,7 +48,8 @@ pub(crate) fn one_or_many<'de, D: Deserializer<'de>>(
     })
 }
 
-/// The SQL in `texts`. As in Vault, each may be base64, a JSON array of strings, or base64 of such an array.
+/// The SQL in `texts`. As in Vault, each may be base64, a JSON array of strings, or base64 of such
+/// an array.
 pub(crate) fn decode_statements(texts: &[String]) -> Vec<String> {
     let from_base64 = |text: &str| {
         let decoded = String::from_utf8(encoding::base64(text).ok()?.to_vec()).ok()?;
@@ -97,7 +103,8 @@ fn split_at_semicolons(text: &str, dialect: SqlDialect) -> Vec<&str> {
     pieces
 }
 
-/// Replaces the placeholders in `statement` with their escaped values. The result may contain a password.
+/// Replaces the placeholders in `statement` with their escaped values. The result may contain a
+/// password.
 pub(crate) fn fill_placeholders(
     statement: &str,
     values: &PlaceholderValues<'_>,
@@ -119,7 +126,8 @@ pub(crate) fn fill_placeholders(
     }
 }
 
-/// If `text` starts with a known placeholder, returns its value and the placeholder's length in bytes.
+/// If `text` starts with a known placeholder, returns its value and the placeholder's length in
+/// bytes.
 fn leading_placeholder<'v>(text: &str, values: &PlaceholderValues<'v>) -> Option<(&'v str, usize)> {
     let (name, after) = text.strip_prefix("{{")?.split_once("}}")?;
     let (_, value) = values
@@ -128,7 +136,8 @@ fn leading_placeholder<'v>(text: &str, values: &PlaceholderValues<'v>) -> Option
     Some((value, text.len() - after.len()))
 }
 
-/// Appends `value`, escaped so that the text after it is in the same quotes or comment as the text before it.
+/// Appends `value`, escaped so that the text after it is in the same quotes or comment as the text
+/// before it.
 fn push_value(filled: &mut String, value: &str, scanner: &mut SqlScanner<'_>) {
     for character in value.chars() {
         separate_comment_delimiter(filled, character, scanner);
@@ -157,7 +166,8 @@ fn push_value(filled: &mut String, value: &str, scanner: &mut SqlScanner<'_>) {
     }
 }
 
-/// In a block comment, appends a separator if `next` would otherwise end the comment, open a nested one, or make it executable.
+/// In a block comment, appends a separator if `next` would otherwise end the comment, open a nested
+/// one, or make it executable.
 fn separate_comment_delimiter(filled: &mut String, next: char, scanner: &SqlScanner<'_>) {
     let completes_delimiter = match next {
         '/' => filled.ends_with('*'),
@@ -181,7 +191,8 @@ pub(crate) fn quote_identifier(text: &str, quote: char) -> String {
     format!("{quote}{}{quote}", text.replace(quote, &doubled))
 }
 
-/// Makes a display name or role name safe for a username: any character but letters, digits and `-_.@+:=#` becomes a hyphen.
+/// Makes a display name or role name safe for a username: any character but letters, digits and
+/// `-_.@+:=#` becomes a hyphen.
 pub(crate) fn sanitize_name(text: &str) -> String {
     let is_allowed =
         |character: char| character.is_alphanumeric() || "-_.@+:=#".contains(character);

@@ -40,7 +40,8 @@ pub(crate) struct StaticRoleResponse {
     /// Cron schedule of rotations. Omitted if the role has a rotation period.
     #[serde(skip_serializing_if = "String::is_empty")]
     rotation_schedule: String,
-    /// How long after its scheduled time a rotation may still run, in seconds. Omitted if there is no limit.
+    /// How long after its scheduled time a rotation may still run, in seconds. Omitted if there is
+    /// no limit.
     #[serde(skip_serializing_if = "is_zero")]
     rotation_window: Seconds,
     /// SQL statements that set the user's password. Empty means the plugin's default.
@@ -89,7 +90,8 @@ pub(crate) struct StaticCredentialsResponse {
     /// Cron schedule of rotations. Omitted if the role has a rotation period.
     #[serde(skip_serializing_if = "String::is_empty")]
     rotation_schedule: String,
-    /// How long after its scheduled time a rotation may still run, in seconds. Omitted if there is no limit.
+    /// How long after its scheduled time a rotation may still run, in seconds. Omitted if there is
+    /// no limit.
     #[serde(skip_serializing_if = "is_zero")]
     rotation_window: Seconds,
     /// Time of the last password rotation, in RFC 3339 format.
@@ -163,7 +165,8 @@ pub(crate) async fn write_static_role(
     require_password_credential(&role.credential_type)?;
 
     let Some(old) = old else {
-        // The first rotation proves that the user exists, and invalidates the password that others know.
+        // The first rotation proves that the user exists, and invalidates the password that others
+        // know.
         return rotation::rotate_initial(cx, name, role).await;
     };
 
@@ -182,7 +185,8 @@ pub(crate) async fn write_static_role(
     rotation::store_role(cx, name, role, due)
 }
 
-/// Checks period, schedule and window. Setting a period removes the schedule, and the reverse; an empty value sets nothing.
+/// Checks period, schedule and window. Setting a period removes the schedule, and the reverse; an
+/// empty value sets nothing.
 fn normalize_rotation_settings(
     change: &PartialUpdate<StaticRole>,
     role: &mut StaticRole,

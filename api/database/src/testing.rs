@@ -1,4 +1,5 @@
-//! Real databases for tests: Debian's packages `postgresql`, `mariadb-server` and `redis-server`, each started with data of its own on a loopback port.
+//! Real databases for tests: Debian's packages `postgresql`, `mariadb-server` and `redis-server`,
+//! each started with data of its own on a loopback port.
 //!
 //! Part of the library so that other crates' tests can use it. The server does not use it.
 #![expect(
@@ -163,7 +164,8 @@ impl Database {
         command
     }
 
-    /// Chooses the port as late as possible, because another process can take it until the database listens.
+    /// Chooses the port as late as possible, because another process can take it until the database
+    /// listens.
     fn start_on_free_port(mut self) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         self.port = listener.local_addr().expect("an address").port();

@@ -1,6 +1,8 @@
-//! The cubbyhole: key/value secrets visible only to the token that wrote them. They never have a lease.
+//! The cubbyhole: key/value secrets visible only to the token that wrote them. They never have a
+//! lease.
 //!
-//! Secrets are stored in the format of KV version 1, in a folder named after the token's cubbyhole ID (`Caller::owner`).
+//! Secrets are stored in the format of KV version 1, in a folder named after the token's cubbyhole
+//! ID (`Caller::owner`).
 
 use strongroom_kit::{
     Cx, Data, Endpoints, Failure, KeyList, Response, UntypedParams, delete, list, read, write,

@@ -1,8 +1,12 @@
 //! The KV secrets engine, version 1: one JSON object per path, and the last write wins.
 //!
 //! Invariants
-//! - A secret is stored at its own path as the JSON object of the request, and its numbers keep their full precision. A read returns that text.
-//! - The handler of a write reads nothing, so two writes of a secret do not conflict. The commit can still fail with a write conflict ([`Failure::Overtaken`]): its preconditions include the mount's encryption layer, the keyring and, if the token has only one of `create` and `update`, the read of the existence check.
+//! - A secret is stored at its own path as the JSON object of the request, and its numbers keep
+//!   their full precision. A read returns that text.
+//! - The handler of a write reads nothing, so two writes of a secret do not conflict. The commit
+//!   can still fail with a write conflict ([`Failure::Overtaken`]): its preconditions include the
+//!   mount's encryption layer, the keyring and, if the token has only one of `create` and `update`,
+//!   the read of the existence check.
 
 use memchr::memchr_iter;
 use schemars::JsonSchema;
@@ -57,9 +61,11 @@ pub(crate) async fn load_secret(cx: Cx<'_>, path: &str) -> Result<ZeroizingVec, 
     data.ok_or(Failure::NotFound)
 }
 
-/// Returns the refresh interval that a secret suggests to readers: its `ttl` field, or else the older `lease`.
+/// Returns the refresh interval that a secret suggests to readers: its `ttl` field, or else the
+/// older `lease`.
 ///
-/// The JSON encoder that wrote `stored` does not escape letters, so these two names have only one spelling. A byte search can therefore skip parsing for a secret that has neither field.
+/// The JSON encoder that wrote `stored` does not escape letters, so these two names have only one
+/// spelling. A byte search can therefore skip parsing for a secret that has neither field.
 fn lease_duration_secs(stored: &[u8]) -> Result<Option<u64>, Failure> {
     let mut from_quotes = memchr_iter(b'"', stored).filter_map(|offset| stored.get(offset..));
     if !from_quotes.any(|text| text.starts_with(br#""ttl""#) || text.starts_with(br#""lease""#)) {

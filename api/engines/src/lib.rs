@@ -1,6 +1,8 @@
-//! The secrets engines of Strongroom, which handle the requests below a mount. Each is a table of endpoints, and reaches the server only through the kit.
+//! The secrets engines of Strongroom, which handle the requests below a mount. Each is a table of
+//! endpoints, and reaches the server only through the kit.
 //!
-//! `recorded/`, beside `src/`, holds the tests' data from other implementations: requests with OpenBao's responses for KV and the cubbyhole, and keys and outputs for SSH and transit.
+//! `recorded/`, beside `src/`, holds the tests' data from other implementations: requests with
+//! OpenBao's responses for KV and the cubbyhole, and keys and outputs for SSH and transit.
 #![cfg_attr(
     test,
     allow(
@@ -32,7 +34,8 @@ pub use self::{
     tables::{kinds, table},
 };
 
-/// Stores data that `strongroom operator import` cannot set through an endpoint. No request handler uses it.
+/// Stores data that `strongroom operator import` cannot set through an endpoint. No request handler
+/// uses it.
 pub mod import {
     pub use crate::{
         kv_v2::import::{KvActor, KvHistory, KvVersion, kv_history, kv_v1_secret, kv_version_data},

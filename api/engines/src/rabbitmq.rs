@@ -1,9 +1,14 @@
-//! The RabbitMQ secrets engine: creates broker users through the management API, and deletes them when their leases expire or are revoked.
+//! The RabbitMQ secrets engine: creates broker users through the management API, and deletes them
+//! when their leases expire or are revoked.
 //!
 //! Invariants
-//! - A provisional lease, which is revoked unless the request completes, is committed before its user is created. The user is therefore deleted even if the request is interrupted.
-//! - A username that exists at the broker is refused: creating the user would replace its password, and revoking the lease would delete it. The lookup and the creation are separate calls, so `username_template` must generate unique names.
-//! - The administrator's password is never returned, and is seal-wrapped unless `disable_sealwrap` suspends that. Every update of the connection must supply it again.
+//! - A provisional lease, which is revoked unless the request completes, is committed before its
+//!   user is created. The user is therefore deleted even if the request is interrupted.
+//! - A username that exists at the broker is refused: creating the user would replace its password,
+//!   and revoking the lease would delete it. The lookup and the creation are separate calls, so
+//!   `username_template` must generate unique names.
+//! - The administrator's password is never returned, and is seal-wrapped unless `disable_sealwrap`
+//!   suspends that. Every update of the connection must supply it again.
 
 use std::collections::BTreeMap;
 
@@ -49,14 +54,17 @@ struct RabbitMqConnection {
     username: String,
     /// Password of the administrator. Required on every write, and never returned.
     password: Secret,
-    /// CA certificates that verify the management API's certificate, in PEM format. Empty uses the system's CAs.
+    /// CA certificates that verify the management API's certificate, in PEM format. Empty uses the
+    /// system's CAs.
     tls_ca: String,
     /// Tests the connection before storing the configuration.
     #[schemars(extend("default" = true))]
     verify_connection: Option<bool>,
-    /// Name of the password policy for generated passwords. Empty generates 20 characters from letters, digits and hyphens.
+    /// Name of the password policy for generated passwords. Empty generates 20 characters from
+    /// letters, digits and hyphens.
     password_policy: String,
-    /// Template for generated usernames, with the fields `.DisplayName` and `.RoleName`. Empty uses `{{.DisplayName}}-{{uuid}}`.
+    /// Template for generated usernames, with the fields `.DisplayName` and `.RoleName`. Empty uses
+    /// `{{.DisplayName}}-{{uuid}}`.
     username_template: String,
 }
 
@@ -92,7 +100,8 @@ impl RabbitMqConnection {
         (url, ServerTrust::from_ca_pem(&self.tls_ca))
     }
 
-    /// Sends `call` as the administrator and returns the status code. The response body is discarded, because it may echo the request.
+    /// Sends `call` as the administrator and returns the status code. The response body is
+    /// discarded, because it may echo the request.
     async fn send(&self, request: OutboundRequest<'_>) -> Result<u16, Failure> {
         let pending_response = request
             .basic_auth(&self.username, self.password.reveal())
@@ -171,7 +180,8 @@ impl RabbitMqConnection {
     }
 }
 
-/// Converts an error status: a gateway error means that the broker is unreachable ([`Failure::Away`]), and any other that it rejected the call.
+/// Converts an error status: a gateway error means that the broker is unreachable
+/// ([`Failure::Away`]), and any other that it rejected the call.
 fn check_status(action: &str, status: u16) -> Result<(), Failure> {
     let reason = format!("failed to {action}: RabbitMQ returned status {status}");
     match status {
@@ -208,7 +218,8 @@ async fn configure_connection(cx: Cx<'_>, connection: RabbitMqConnection) -> Res
 struct RabbitMqLeaseConfig {
     /// Default TTL of the credentials' lease. 0 uses the mount's default lease TTL.
     ttl: Seconds,
-    /// Maximum TTL of the credentials' lease, including renewals. 0 uses the mount's maximum lease TTL.
+    /// Maximum TTL of the credentials' lease, including renewals. 0 uses the mount's maximum lease
+    /// TTL.
     max_ttl: Seconds,
 }
 
@@ -258,11 +269,11 @@ struct WriteRabbitMqRoleRequest {
     name: String,
     /// Comma-separated RabbitMQ tags of generated users, such as `management`.
     tags: String,
-    /// Permissions as a JSON string: an object that maps each virtual host to regular expressions for `configure`, `write` and `read`.
-    /// Required unless `tags` is set.
+    /// Permissions as a JSON string: an object that maps each virtual host to regular expressions
+    /// for `configure`, `write` and `read`. Required unless `tags` is set.
     vhosts: String,
-    /// Topic permissions as a JSON string: an object that maps each virtual host and exchange to regular expressions for `write` and
-    /// `read`.
+    /// Topic permissions as a JSON string: an object that maps each virtual host and exchange to
+    /// regular expressions for `write` and `read`.
     vhost_topics: String,
 }
 
@@ -278,7 +289,8 @@ async fn write_role(cx: Cx<'_>, params: WriteRabbitMqRoleRequest) -> Result<(), 
     cx.store.put(&params.name, &role)
 }
 
-/// Parses a field whose value is JSON text. `null` yields the default, because Go clients encode an empty map that way.
+/// Parses a field whose value is JSON text. `null` yields the default, because Go clients encode an
+/// empty map that way.
 fn parse_json_field<T: DeserializeOwned + Default>(field: &str, json: &str) -> Result<T, Failure> {
     if json.trim().is_empty() {
         return Ok(T::default());
@@ -359,7 +371,8 @@ async fn revoke_credentials(cx: Cx<'_>, lease_data: RabbitMqLeaseData) -> Result
         .send(OutboundRequest::delete(&url, &trust))
         .await?
     {
-        // A 404 proves that the user is gone only if it comes from the broker, which a successful login confirms.
+        // A 404 proves that the user is gone only if it comes from the broker, which a successful
+        // login confirms.
         NOT_FOUND => connection.verify_login().await,
         status => check_status("delete the user", status),
     }

@@ -1,4 +1,5 @@
-//! Replays the requests in `recorded/*.txt` and compares the responses with those that OpenBao gave.
+//! Replays the requests in `recorded/*.txt` and compares the responses with those that OpenBao
+//! gave.
 
 #[path = "../../identity/src/recorded.rs"]
 mod runner;

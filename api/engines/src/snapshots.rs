@@ -1,4 +1,5 @@
-//! Vault Enterprise's request fields for reading or recovering from a snapshot that is loaded beside the live data. The cubbyhole and SSH engines refuse them.
+//! Vault Enterprise's request fields for reading or recovering from a snapshot that is loaded
+//! beside the live data. The cubbyhole and SSH engines refuse them.
 
 use strongroom_kit::UnsupportedField;
 

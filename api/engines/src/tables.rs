@@ -16,7 +16,8 @@ pub(crate) static TOTP: LazyLock<Endpoints> = LazyLock::new(totp::endpoints);
 pub(crate) static TRANSIT: LazyLock<Endpoints> = LazyLock::new(transit::endpoints);
 static PKI: LazyLock<Endpoints> = LazyLock::new(strongroom_pki::endpoints);
 
-/// Returns the endpoints of a mount of type `engine_type` with these options, or `None` for any other type. `api/full` adds the database engine.
+/// Returns the endpoints of a mount of type `engine_type` with these options, or `None` for any
+/// other type. `api/full` adds the database engine.
 #[must_use]
 pub fn table(
     engine_type: &str,
@@ -37,7 +38,8 @@ pub fn table(
     }
 }
 
-/// Returns the engines of [`table`] except the identity store, each with the name of its mount type. The two versions of KV are listed separately.
+/// Returns the engines of [`table`] except the identity store, each with the name of its mount
+/// type. The two versions of KV are listed separately.
 #[must_use]
 pub fn kinds() -> [(&'static str, &'static Endpoints); 8] {
     [

@@ -1,4 +1,5 @@
-//! Connects the web console to the core: translates the console's API calls into in-process HTTP requests.
+//! Connects the web console to the core: translates the console's API calls into in-process HTTP
+//! requests.
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use strongroom_core::http::pages::{CONSISTENCY, ConsoleApiClient, ConsoleHooks, 
 use strongroom_kit::Feature;
 use zeroize::Zeroizing;
 
-/// The characters that are percent-encoded in a path: all except the unreserved ones and the `/` separator.
+/// The characters that are percent-encoded in a path: all except the unreserved ones and the `/`
+/// separator.
 const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
@@ -31,10 +33,12 @@ inventory::submit!(ConsoleHooks {
     },
 });
 
-/// The console's way to call the API: each call becomes an HTTP request that the core executes in process, with the user's token.
+/// The console's way to call the API: each call becomes an HTTP request that the core executes in
+/// process, with the user's token.
 struct ConsoleApiAdapter(ConsoleApiClient);
 
-/// Returns `None` if the path has an empty, `.` or `..` segment, or if the call cannot be encoded as an HTTP request.
+/// Returns `None` if the path has an empty, `.` or `..` segment, or if the call cannot be encoded
+/// as an HTTP request.
 fn to_http_request(api_request: &ApiCall<'_>) -> Option<Request<Full<Bytes>>> {
     let is_valid_segment = |segment: &str| !matches!(segment, "" | "." | "..");
     let path = api_request
@@ -129,7 +133,8 @@ impl ConsoleApi for ConsoleApiAdapter {
     }
 }
 
-/// Buffers and parses a response. A text body that is not JSON, such as a certificate, is returned in the field `text`.
+/// Buffers and parses a response. A text body that is not JSON, such as a certificate, is returned
+/// in the field `text`.
 async fn to_api_response(response: Response) -> ApiResponse {
     let status = response.status().as_u16();
     let body = match Limited::new(response.into_body(), MAX_RESPONSE_BYTES)

@@ -10,7 +10,9 @@ use super::{
     resolve_login_entity,
 };
 
-/// [`resolve_login_entity`] for the `alias` of a `grant`. A new alias gets the grant's `alias_metadata` as its `custom_metadata`. As in Vault, an existing alias keeps its own, which an operator may have edited.
+/// [`resolve_login_entity`] for the `alias` of a `grant`. A new alias gets the grant's
+/// `alias_metadata` as its `custom_metadata`. As in Vault, an existing alias keeps its own, which
+/// an operator may have edited.
 pub async fn resolve_grant_entity(
     store: &Transaction<'_>,
     now_ms: u64,

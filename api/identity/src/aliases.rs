@@ -1,4 +1,5 @@
-//! `entity-alias/…`: the names of entities in auth methods. `alias` and `persona` are older names of these endpoints.
+//! `entity-alias/…`: the names of entities in auth methods. `alias` and `persona` are older names
+//! of these endpoints.
 
 use std::{collections::BTreeMap, slice::from_ref};
 
@@ -22,16 +23,18 @@ use super::{
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct WriteEntityAliasRequest {
-    /// ID of the alias to update. If omitted, `mount_accessor` and `name` select the alias, which is created if it does not exist.
+    /// ID of the alias to update. If omitted, `mount_accessor` and `name` select the alias, which
+    /// is created if it does not exist.
     id: String,
     /// Name by which the auth method identifies the user, such as a username or a role ID.
     name: String,
     /// Accessor of the auth mount that the alias belongs to.
     mount_accessor: String,
-    /// ID of the entity that the alias belongs to. If omitted for a new alias, an entity is created.
+    /// ID of the entity that the alias belongs to. If omitted for a new alias, an entity is
+    /// created.
     canonical_id: String,
-    /// User-defined string pairs, available to policy templates. If omitted, they are kept when the alias is selected by `id`, and cleared
-    /// when it is selected by mount and name.
+    /// User-defined string pairs, available to policy templates. If omitted, they are kept when the
+    /// alias is selected by `id`, and cleared when it is selected by mount and name.
     custom_metadata: Option<StringMap>,
     /// The user's ID at the identity provider. Stored and returned; logins do not use it.
     external_id: String,
@@ -127,7 +130,8 @@ fn has_alias_for_mount(entity: &Entity, mount_accessor: &str) -> bool {
     aliases.any(|alias| alias.mount_accessor == mount_accessor)
 }
 
-/// Updates the alias `params.id` of `owner`, and moves it if `canonical_id` names another entity. Returns `None` if nothing changes.
+/// Updates the alias `params.id` of `owner`, and moves it if `canonical_id` names another entity.
+/// Returns `None` if nothing changes.
 async fn update_alias(
     cx: Cx<'_>,
     owner: Entity,

@@ -1,4 +1,5 @@
-//! Validates the policy names and metadata of entities, groups and aliases. Errors do not quote the input.
+//! Validates the policy names and metadata of entities, groups and aliases. Errors do not quote the
+//! input.
 
 use strongroom_kit::{Failure, case::Case as _, fields::StringMap};
 

@@ -2,7 +2,8 @@
 //!
 //! Each module here is re-exported by the module of the same path, and `root` by the crate.
 
-/// Marks each item as deprecated, with the note that follows it, and hides it from the documentation.
+/// Marks each item as deprecated, with the note that follows it, and hides it from the
+/// documentation.
 macro_rules! deprecated {
     ($($item:item $note:literal)*) => {$(
         #[deprecated(since = "0.3.0", note = $note)]

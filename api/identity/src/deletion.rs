@@ -1,8 +1,10 @@
 //! Deletes entities, in batches if the deletion of their index entries does not fit one Raft entry.
 //!
-//! A *link* of an entity is a group that it is a member of, or an entity that was merged into it. Each link has one index entry.
+//! A *link* of an entity is a group that it is a member of, or an entity that was merged into it.
+//! Each link has one index entry.
 //!
-//! Invariant: if an entity takes several batches, the first disables it. Its tokens could otherwise gain capabilities when it leaves a group with a `deny` policy.
+//! Invariant: if an entity takes several batches, the first disables it. Its tokens could otherwise
+//! gain capabilities when it leaves a group with a `deny` policy.
 
 use std::slice::from_ref;
 
@@ -63,7 +65,8 @@ pub(super) async fn delete_entities(
     save_records(store, &batch, &[])
 }
 
-/// Deletes the entities atomically. Returns `false` if that is too large: the transaction is then empty.
+/// Deletes the entities atomically. Returns `false` if that is too large: the transaction is then
+/// empty.
 async fn try_delete_atomically(store: &Transaction<'_>, ids: &[String]) -> Result<bool, Failure> {
     let mut entities = Vec::new();
     let mut paths = 0;
@@ -90,7 +93,8 @@ fn link_count(entity: &Entity) -> usize {
     entity.groups.len() + entity.merged.len()
 }
 
-/// The number of storage paths that deleting `entity` involves: the precondition, the record, and the index entries of its name and external ID; two for each alias; one for each link.
+/// The number of storage paths that deleting `entity` involves: the precondition, the record, and
+/// the index entries of its name and external ID; two for each alias; one for each link.
 fn path_count(entity: &Entity) -> usize {
     4 + 2 * entity.aliases.len() + link_count(entity)
 }

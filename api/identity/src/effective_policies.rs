@@ -1,4 +1,5 @@
-//! Look-ups for the core: the entity of a login, and the groups and policies that an entity adds to its tokens.
+//! Look-ups for the core: the entity of a login, and the groups and policies that an entity adds to
+//! its tokens.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,11 +19,15 @@ use super::records::{
 pub struct LoginEntity {
     /// The ID of the entity.
     pub entity_id: String,
-    /// Whether the login changed an existing entity's groups or alias metadata, and so possibly the capabilities of its tokens.
+    /// Whether the login changed an existing entity's groups or alias metadata, and so possibly the
+    /// capabilities of its tokens.
     pub changed_rights: bool,
 }
 
-/// Finds or creates the entity that logs in as `alias` through the mount with this accessor, and updates the alias's metadata. The entity's external groups of this mount become exactly those of `group_aliases`, and it leaves external groups that have no alias. Writes only if something changes.
+/// Finds or creates the entity that logs in as `alias` through the mount with this accessor, and
+/// updates the alias's metadata. The entity's external groups of this mount become exactly those of
+/// `group_aliases`, and it leaves external groups that have no alias. Writes only if something
+/// changes.
 pub async fn resolve_login_entity(
     store: &Transaction<'_>,
     now_ms: u64,
@@ -67,10 +72,13 @@ pub async fn resolve_login_entity(
     })
 }
 
-/// Updates the external groups of an entity when a token is renewed that the mount with this accessor issued at `issued_ms`. Returns whether
-/// they have changed.
+/// Updates the external groups of an entity when a token is renewed that the mount with this
+/// accessor issued at `issued_ms`. Returns whether they have changed.
 ///
-/// Without `group_aliases` the groups of the login are not known, so the entity only leaves those whose alias was deleted or has changed since. A changed alias still counts if its name is among `login_group_aliases`, which only imported tokens have. Those names never make the entity join a group.
+/// Without `group_aliases` the groups of the login are not known, so the entity only leaves those
+/// whose alias was deleted or has changed since. A changed alias still counts if its name is among
+/// `login_group_aliases`, which only imported tokens have. Those names never make the entity join a
+/// group.
 pub async fn refresh_groups(
     store: &Transaction<'_>,
     entity_id: &str,
@@ -116,7 +124,8 @@ pub async fn refresh_groups(
     Ok(true)
 }
 
-/// Returns the groups that `group_aliases` name on this mount, plus those of `old_group_ids` that still exist and are internal or belong to another mount.
+/// Returns the groups that `group_aliases` name on this mount, plus those of `old_group_ids` that
+/// still exist and are internal or belong to another mount.
 async fn updated_group_ids(
     store: &Transaction<'_>,
     old_group_ids: &BTreeSet<String>,
@@ -193,7 +202,8 @@ pub struct GroupAttributes {
     pub metadata: StringMap,
 }
 
-/// Resolves an entity's attributes, groups and policies. Returns `None` if the entity does not exist.
+/// Resolves an entity's attributes, groups and policies. Returns `None` if the entity does not
+/// exist.
 pub async fn effective_policies(
     store: &Transaction<'_>,
     entity_id: &str,

@@ -30,7 +30,8 @@ pub(crate) struct IdentityIdPath {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct WriteEntityRequest {
-    /// ID of the entity to update. If omitted, `external_id` or else `name` selects the entity, which is created if it does not exist.
+    /// ID of the entity to update. If omitted, `external_id` or else `name` selects the entity,
+    /// which is created if it does not exist.
     id: String,
     /// Name of the entity. With `id`, renames the entity. Generated if omitted for a new entity.
     name: String,
@@ -40,8 +41,8 @@ pub(crate) struct WriteEntityRequest {
     policies: Option<Vec<String>>,
     /// Disables the entity. Its tokens are rejected, but not revoked, until it is enabled again.
     disabled: Option<bool>,
-    /// Unique ID of the entity in another system, up to 512 bytes. Unless the path or `id` selects the entity, a later write with the same
-    /// value updates it. Not returned by reads.
+    /// Unique ID of the entity in another system, up to 512 bytes. Unless the path or `id` selects
+    /// the entity, a later write with the same value updates it. Not returned by reads.
     external_id: String,
 }
 

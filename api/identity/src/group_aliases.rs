@@ -21,8 +21,8 @@ pub(crate) struct WriteGroupAliasRequest {
     name: String,
     /// Accessor of the auth mount that the alias belongs to.
     mount_accessor: String,
-    /// ID of the external group that the alias belongs to. Replaces any other alias of that group. If omitted for a new alias, a group is
-    /// created.
+    /// ID of the external group that the alias belongs to. Replaces any other alias of that group.
+    /// If omitted for a new alias, a group is created.
     canonical_id: String,
 }
 

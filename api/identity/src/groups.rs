@@ -21,12 +21,13 @@ use super::{
 #[derive(Clone, Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct WriteGroupRequest {
-    /// ID of the group to update. If omitted, `name` selects the group, which is created if it does not exist.
+    /// ID of the group to update. If omitted, `name` selects the group, which is created if it does
+    /// not exist.
     id: Option<String>,
     /// Name of the group. With `id`, renames the group. Generated if omitted for a new group.
     name: Option<String>,
-    /// Type of the group. An `internal` group has the members set here. An `external` group gets its members at login, through its group
-    /// alias. Cannot be changed later.
+    /// Type of the group. An `internal` group has the members set here. An `external` group gets
+    /// its members at login, through its group alias. Cannot be changed later.
     #[schemars(extend("enum" = ["internal", "external"], "default" = "internal"))]
     r#type: Option<String>,
     /// User-defined string pairs, available to policy templates: at most 64.
@@ -35,7 +36,8 @@ pub(crate) struct WriteGroupRequest {
     policies: Option<Vec<String>>,
     /// IDs of the member entities. Replaces the current members. For internal groups only.
     member_entity_ids: Option<Vec<String>>,
-    /// IDs of the member groups, whose members inherit this group's policies. Replaces the current member groups. For internal groups only.
+    /// IDs of the member groups, whose members inherit this group's policies. Replaces the current
+    /// member groups. For internal groups only.
     member_group_ids: Option<Vec<String>>,
 }
 
@@ -56,7 +58,8 @@ struct GroupUpdate {
     member_changes: GroupMembershipChanges,
 }
 
-/// How often a request starts over: after it has committed removals in batches, or when a change turns out not to fit one Raft entry.
+/// How often a request starts over: after it has committed removals in batches, or when a change
+/// turns out not to fit one Raft entry.
 const MAX_RETRIES: usize = 4;
 
 /// Creates or updates a group.
@@ -147,7 +150,8 @@ async fn prepare_update(cx: Cx<'_>, mut params: WriteGroupRequest) -> Result<Gro
     }
 
     if new.external {
-        // `null` is what a read returns for no members. It must not remove those that logins have added.
+        // `null` is what a read returns for no members. It must not remove those that logins have
+        // added.
         let is_null = |name: &str| {
             cx.request
                 .fields
@@ -306,7 +310,8 @@ pub(crate) async fn delete_group_by_name(
     unlink_and_delete(cx, group).await
 }
 
-/// Deletes a group and its links to other groups. Member entities keep its ID until their next login.
+/// Deletes a group and its links to other groups. Member entities keep its ID until their next
+/// login.
 async fn unlink_and_delete(cx: Cx<'_>, mut current: Option<Group>) -> Result<(), Failure> {
     if let Some(group) = &current {
         let mut is_stale = false;

@@ -1,6 +1,8 @@
-//! Stores the entities and groups that `operator import` has read from Vault or OpenBao, with their original IDs and times.
+//! Stores the entities and groups that `operator import` has read from Vault or OpenBao, with their
+//! original IDs and times.
 //!
-//! Nothing here reads storage. The caller ensures that names, aliases and external IDs are unique, and that every group membership refers to an existing group.
+//! Nothing here reads storage. The caller ensures that names, aliases and external IDs are unique,
+//! and that every group membership refers to an existing group.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,9 @@
-//! Internal: the identity store, with entities, their aliases, and groups. Each namespace has one, mounted at `identity/`.
+//! Internal: the identity store, with entities, their aliases, and groups. Each namespace has one,
+//! mounted at `identity/`.
 //!
-//! An entity is one user or application, with an alias in each auth method. Its tokens get the policies of the entity and of its groups in addition to their own, whichever auth method issued them.
+//! An entity is one user or application, with an alias in each auth method. Its tokens get the
+//! policies of the entity and of its groups in addition to their own, whichever auth method issued
+//! them.
 //!
 //! | file | |
 //! |---|---|

@@ -1,14 +1,20 @@
 //! Changes which entities and groups are in a group.
 //!
-//! The record of each member that joins or leaves is rewritten, so a change of thousands does not fit one Raft entry, and is committed in batches. In this file, "entry" alone means a Raft entry, and a *link* connects a group and one of its subgroups: see `subgroups.rs`.
+//! The record of each member that joins or leaves is rewritten, so a change of thousands does not
+//! fit one Raft entry, and is committed in batches. In this file, "entry" alone means a Raft entry,
+//! and a *link* connects a group and one of its subgroups: see `subgroups.rs`.
 //!
 //! Invariants
 //! - A change is split into batches only if it does not fit one entry.
 //! - Every ID is checked before the first batch.
-//! - Members leave before the group's policies change, and join after that. So between the batches each has the capabilities that it had before the request, or those that it will have.
-//! - A change that both adds and removes members, and involves a subgroup, is rejected if it needs batches: an entity could leave through one membership before it joins through another.
-//! - Both sides of a link change in the same batch. The exception is a deleted group, which its parents may list until a later batch.
-//! - A batch commits only if the group is unchanged since the batch read it, and no cycle would result.
+//! - Members leave before the group's policies change, and join after that. So between the batches
+//!   each has the capabilities that it had before the request, or those that it will have.
+//! - A change that both adds and removes members, and involves a subgroup, is rejected if it needs
+//!   batches: an entity could leave through one membership before it joins through another.
+//! - Both sides of a link change in the same batch. The exception is a deleted group, which its
+//!   parents may list until a later batch.
+//! - A batch commits only if the group is unchanged since the batch read it, and no cycle would
+//!   result.
 //! - Repeating an interrupted request completes it.
 
 use std::collections::BTreeSet;
@@ -23,11 +29,13 @@ use super::{
     subgroups,
 };
 
-/// The limit for a batch and the group's own links together: a little less than the default `max_entry_size`.
+/// The limit for a batch and the group's own links together: a little less than the default
+/// `max_entry_size`.
 const RAFT_ENTRY_BUDGET_BYTES: usize = 896 << 10;
 /// The size of a link to another group in a group's record.
 const LINK_BYTES: usize = 39;
-/// The estimated size of a member's change besides its record: encrypted paths, an index entry and a precondition.
+/// The estimated size of a member's change besides its record: encrypted paths, an index entry and
+/// a precondition.
 const MEMBER_OVERHEAD_BYTES: usize = 700;
 /// By how much [`MEMBER_OVERHEAD_BYTES`] may be too high.
 const OVERHEAD_MARGIN_BYTES: usize = 500;
@@ -42,7 +50,8 @@ pub(super) struct GroupMembershipChanges {
     now_ms: u64,
     /// The room in one Raft entry besides the group's record.
     available_bytes: usize,
-    /// Whether the group's record would outgrow an entry, so that a batch before the last would fail.
+    /// Whether the group's record would outgrow an entry, so that a batch before the last would
+    /// fail.
     exceeds_entry_size: bool,
     /// Whether subgroups that join get link entries, instead of being listed in the group's record.
     uses_link_entries: bool,
@@ -64,7 +73,8 @@ enum GroupMemberKind {
 }
 
 impl GroupMembershipChanges {
-    /// Starts with no changes. [`Self::set_entities`] and [`Self::set_subgroups`] add some, and write nothing.
+    /// Starts with no changes. [`Self::set_entities`] and [`Self::set_subgroups`] add some, and
+    /// write nothing.
     pub(super) fn new(group: &Group, now_ms: u64) -> Self {
         Self {
             group_id: group.id.clone(),
@@ -148,7 +158,9 @@ impl GroupMembershipChanges {
         check_no_cycle(store, group, &self.changes).await
     }
 
-    /// Deletes `group`, whose last subgroups these changes remove. The first commit deletes the group's record, so its members lose its own and its inherited policies at once, even if unlinking it from its parents takes further commits.
+    /// Deletes `group`, whose last subgroups these changes remove. The first commit deletes the
+    /// group's record, so its members lose its own and its inherited policies at once, even if
+    /// unlinking it from its parents takes further commits.
     pub(super) async fn delete_group(
         &self,
         store: &Transaction<'_>,
@@ -238,14 +250,16 @@ impl GroupMembershipChanges {
         self.changes.len() > 1 && entities + subgroups > self.available_bytes
     }
 
-    /// Whether the changes seem to need batches, but could fit one entry. Only an attempt can decide: sizes are estimates, and the limit is a setting.
+    /// Whether the changes seem to need batches, but could fit one entry. Only an attempt can
+    /// decide: sizes are estimates, and the limit is a setting.
     pub(super) fn is_worth_atomic_attempt(&self) -> bool {
         let bytes = self.estimated_bytes(GroupMemberKind::Entity)
             + self.estimated_bytes(GroupMemberKind::Subgroup);
         self.needs_batches() && fits_largest_raft_entry(bytes, self.changes.len())
     }
 
-    /// Commits the transaction with all changes. Returns `false` if that is too large: the transaction is then discarded.
+    /// Commits the transaction with all changes. Returns `false` if that is too large: the
+    /// transaction is then discarded.
     pub(super) async fn try_apply_atomically(
         &self,
         store: &Transaction<'_>,
@@ -254,7 +268,8 @@ impl GroupMembershipChanges {
         commit_if_fits(store).await
     }
 
-    /// Fails if the changes cannot be made in batches, or if a member could lack the group's `deny` rules between them.
+    /// Fails if the changes cannot be made in batches, or if a member could lack the group's `deny`
+    /// rules between them.
     fn check_batching_is_safe(&self) -> Result<(), Failure> {
         if self.exceeds_entry_size {
             return Err(Failure::EntryTooLarge(format!(
@@ -281,7 +296,9 @@ impl GroupMembershipChanges {
         Ok(())
     }
 
-    /// If the changes need several batches, commits the removals. Returns whether it has: the request's earlier reads are then no longer preconditions of its writes, so the caller must start over.
+    /// If the changes need several batches, commits the removals. Returns whether it has: the
+    /// request's earlier reads are then no longer preconditions of its writes, so the caller must
+    /// start over.
     pub(super) async fn commit_removals_first(
         &self,
         store: &Transaction<'_>,
@@ -301,7 +318,8 @@ impl GroupMembershipChanges {
         Ok(true)
     }
 
-    /// Adds the changes to the transaction or, if they need several batches, commits the transaction and then each batch.
+    /// Adds the changes to the transaction or, if they need several batches, commits the
+    /// transaction and then each batch.
     pub(super) async fn apply(&self, store: &Transaction<'_>) -> Result<(), Failure> {
         if !self.needs_batches() {
             return self.write_changes(store, &self.changes).await;
@@ -316,7 +334,8 @@ impl GroupMembershipChanges {
         mut changes: &[GroupMemberChange],
     ) -> Result<(), Failure> {
         while !changes.is_empty() {
-            // A batch with subgroups rewrites the group. If its record lists them, the batch uses all the room that the record leaves.
+            // A batch with subgroups rewrites the group. If its record lists them, the batch uses
+            // all the room that the record leaves.
             let len = stored_len::<Group>(store, &self.group_id).await;
             let len = len.map_err(|cause| self.partial_change_failure(&cause))?;
             let available_bytes = RAFT_ENTRY_BUDGET_BYTES.saturating_sub(len.unwrap_or_default());
@@ -445,13 +464,15 @@ impl GroupMembershipChanges {
             after.push(new);
         }
 
-        // Write the group even if it is unchanged: requests that have listed its link entries have its record as a precondition.
+        // Write the group even if it is unchanged: requests that have listed its link entries have
+        // its record as a precondition.
         store.put(&self.group_id, &group)?;
         save_records(store, &before, &after)
     }
 }
 
-/// Whether `count` records, estimated at `bytes`, could fit an entry under the highest `max_entry_size`.
+/// Whether `count` records, estimated at `bytes`, could fit an entry under the highest
+/// `max_entry_size`.
 fn fits_largest_raft_entry(bytes: usize, count: usize) -> bool {
     bytes <= MAX_RAFT_ENTRY_BYTES + count * OVERHEAD_MARGIN_BYTES
 }
@@ -466,7 +487,8 @@ fn set_membership(ids: &mut BTreeSet<String>, id: &str, is_member: bool) {
 
 /// Fails if `group` is a direct or indirect member of one of the groups that join it.
 ///
-/// Searches alternately upward from `group` and downward from the joining groups. Either search alone is complete, so the first to finish decides.
+/// Searches alternately upward from `group` and downward from the joining groups. Either search
+/// alone is complete, so the first to finish decides.
 async fn check_no_cycle(
     store: &Transaction<'_>,
     group: &Group,

@@ -17,13 +17,14 @@ use super::{
 pub(crate) struct MergeEntitiesRequest {
     /// ID of the entity to merge into. Its name, metadata and policies do not change.
     to_entity_id: String,
-    /// IDs of the entities to merge and delete. Their aliases, group memberships, MFA secrets and tokens move to the target entity. Their
-    /// policies and metadata are discarded.
+    /// IDs of the entities to merge and delete. Their aliases, group memberships, MFA secrets and
+    /// tokens move to the target entity. Their policies and metadata are discarded.
     from_entity_ids: Vec<String>,
-    /// IDs of the aliases to keep where both entities have an alias on the same auth mount. With conflicts, merge one entity at a time.
+    /// IDs of the aliases to keep where both entities have an alias on the same auth mount. With
+    /// conflicts, merge one entity at a time.
     conflicting_alias_ids_to_keep: Vec<String>,
-    /// Replaces the target entity's MFA secret where a merged entity has one for the same MFA method. Otherwise the target keeps its own,
-    /// and the response has a warning.
+    /// Replaces the target entity's MFA secret where a merged entity has one for the same MFA
+    /// method. Otherwise the target keeps its own, and the response has a warning.
     force: bool,
 }
 

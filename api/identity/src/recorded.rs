@@ -1,6 +1,10 @@
-//! For tests: runs one request of a recording, which is a transcript of requests to a real Vault-compatible server and its responses. The tests of `strongroom-engines` include this file too.
+//! For tests: runs one request of a recording, which is a transcript of requests to a real
+//! Vault-compatible server and its responses. The tests of `strongroom-engines` include this file
+//! too.
 //!
-//! A recording has a request in one line (`PUT data/a {"data":{}}`) and its response in the next: the status, then the body without the fields that the pipeline adds. Times are written `TIME`, and long messages are Strongroom's own.
+//! A recording has a request in one line (`PUT data/a {"data":{}}`) and its response in the next:
+//! the status, then the body without the fields that the pipeline adds. Times are written `TIME`,
+//! and long messages are Strongroom's own.
 
 use serde_json::{Map, Value, json};
 use strongroom_kit::{Failure, Operation, Response, testing::TestMount};

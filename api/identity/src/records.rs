@@ -1,10 +1,15 @@
 //! The stored entities and groups, and the indexes by which they are found.
 //!
 //! Invariants
-//! - Each record has index entries: paths that hold its ID. Only [`save_records`] writes them, by comparing a record's old entries with its new ones. Entities and groups have nothing else in storage, except the link entries of `subgroups.rs`.
-//! - An entity's record lists its groups, with an index entry for each. So joining a group does not rewrite a member list that may be long, and concurrent joins do not conflict.
-//! - An entity may name a deleted group until its next login. IDs are never reused, so this has no effect.
-//! - Names are compared without regard to case: [`case`] defines the *folded* and the *legacy* lower-case form. Paths contain their hashes, so a name may have any characters.
+//! - Each record has index entries: paths that hold its ID. Only [`save_records`] writes them, by
+//!   comparing a record's old entries with its new ones. Entities and groups have nothing else in
+//!   storage, except the link entries of `subgroups.rs`.
+//! - An entity's record lists its groups, with an index entry for each. So joining a group does not
+//!   rewrite a member list that may be long, and concurrent joins do not conflict.
+//! - An entity may name a deleted group until its next login. IDs are never reused, so this has no
+//!   effect.
+//! - Names are compared without regard to case: [`case`] defines the *folded* and the *legacy*
+//!   lower-case form. Paths contain their hashes, so a name may have any characters.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +28,8 @@ use strongroom_kit::{
 };
 use tokio::task::coop::consume_budget;
 
-/// The approximate size of one batch of a large change in the Raft log: a quarter of the default `max_entry_size`.
+/// The approximate size of one batch of a large change in the Raft log: a quarter of the default
+/// `max_entry_size`.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
 /// The approximate size of an encrypted path in a Raft entry.
 pub(super) const ENCRYPTED_PATH_BYTES: usize = 350;
@@ -63,11 +69,14 @@ pub(crate) struct Group {
     pub(crate) metadata: StringMap,
     pub(crate) policies: Vec<String>,
     pub(crate) alias: Option<AliasRecord>,
-    /// The IDs of the groups that this one is a direct member of. Each of them stores the reverse link.
+    /// The IDs of the groups that this one is a direct member of. Each of them stores the reverse
+    /// link.
     pub(crate) parents: BTreeSet<String>,
-    /// The subgroups that the record itself lists, as feature level 1 requires. `subgroups::list_ids` returns all.
+    /// The subgroups that the record itself lists, as feature level 1 requires.
+    /// `subgroups::list_ids` returns all.
     pub(crate) members: BTreeSet<String>,
-    /// Whether it may have subgroups that are stored as link entries ("rows"), outside this record: see `subgroups.rs`.
+    /// Whether it may have subgroups that are stored as link entries ("rows"), outside this record:
+    /// see `subgroups.rs`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_subgroup_rows: bool,
     pub(crate) created: u64,
@@ -203,7 +212,8 @@ pub fn entity_alias_folder(mount_accessor: &str) -> String {
     folder
 }
 
-/// Whether a path of the identity store holds a group, or an index entry for its name or alias. Only the endpoints for groups and their aliases, and an import, write there.
+/// Whether a path of the identity store holds a group, or an index entry for its name or alias.
+/// Only the endpoints for groups and their aliases, and an import, write there.
 #[must_use]
 pub fn is_group_path(path: &str) -> bool {
     path.starts_with(Group::FOLDER)
@@ -237,7 +247,8 @@ impl IdentityNameKey<'_> {
         }])
     }
 
-    /// Uses the legacy case form of the name at every feature level, so that records of all versions are found alike.
+    /// Uses the legacy case form of the name at every feature level, so that records of all
+    /// versions are found alike.
     fn index_path<R: IdentityRecord>(self) -> String {
         match self.mount_accessor {
             Some(mount_accessor) => alias_name_index_path::<R>(mount_accessor, self.name),
@@ -245,7 +256,8 @@ impl IdentityNameKey<'_> {
         }
     }
 
-    /// A second index entry, by Vault's case folding, for the few names in which that differs from the legacy form.
+    /// A second index entry, by Vault's case folding, for the few names in which that differs from
+    /// the legacy form.
     fn folded_index_path<R: IdentityRecord>(self) -> String {
         let (mount, name) = (
             self.mount_accessor.unwrap_or_default(),
@@ -278,7 +290,8 @@ impl IdentityNameKey<'_> {
         if id.is_some() || !case::has_variants(&folded) {
             return Ok(id.map(|id| String::from_utf8_lossy(&id).into_owned()));
         }
-        // Version 0.2.0 leaves the folded index entry of an imported record behind when it renames the record, so the name is checked.
+        // Version 0.2.0 leaves the folded index entry of an imported record behind when it renames
+        // the record, so the name is checked.
         let record = find_by_index_path::<R>(store, &self.folded_index_path::<R>()).await?;
         let is_same = |key: IdentityNameKey<'_>| {
             key.mount_accessor == self.mount_accessor && key.name.fold_case() == folded
@@ -332,7 +345,9 @@ pub(crate) fn storage_entries<R: IdentityRecord>(
     Ok(entries)
 }
 
-/// Replaces the records `before` with `after`, and updates their index entries. Records that take a name or alias from each other must be saved in one call. Do all reads first: a later read has to scan the transaction's writes.
+/// Replaces the records `before` with `after`, and updates their index entries. Records that take a
+/// name or alias from each other must be saved in one call. Do all reads first: a later read has to
+/// scan the transaction's writes.
 pub(crate) fn save_records<R: IdentityRecord>(
     store: &Transaction<'_>,
     before: &[R],
@@ -364,7 +379,8 @@ pub(crate) fn save_records<R: IdentityRecord>(
     Ok(())
 }
 
-/// Commits the transaction. Returns `false` if it exceeds `max_entry_size`: its writes and its read set are then discarded.
+/// Commits the transaction. Returns `false` if it exceeds `max_entry_size`: its writes and its read
+/// set are then discarded.
 pub(super) async fn commit_if_fits(store: &Transaction<'_>) -> Result<bool, Failure> {
     match store.commit_now().await {
         Err(Failure::EntryTooLarge(_)) => Ok(false),
@@ -383,7 +399,8 @@ pub(crate) async fn find_by_id<R: IdentityRecord>(
     store.get(id).await
 }
 
-/// The stored size of the record with this ID, if it exists. The read is not a precondition of the commit.
+/// The stored size of the record with this ID, if it exists. The read is not a precondition of the
+/// commit.
 pub(crate) async fn stored_len<R: IdentityRecord>(
     store: &Transaction<'_>,
     id: &str,
@@ -492,7 +509,8 @@ pub(crate) async fn member_entity_ids(
     Ok(ids.into_iter().collect())
 }
 
-/// The groups that an entity is a direct member of, and their ancestors. Uses the cached, parsed records, because one may list thousands of subgroups.
+/// The groups that an entity is a direct member of, and their ancestors. Uses the cached, parsed
+/// records, because one may list thousands of subgroups.
 pub(crate) async fn direct_and_inherited_groups(
     store: &Transaction<'_>,
     entity: &Entity,

@@ -25,7 +25,8 @@ struct Cost {
     commits: usize,
 }
 
-/// Counts, rejects commits above the default `max_entry_size`, and calls `before_commit` with the number of commits so far.
+/// Counts, rejects commits above the default `max_entry_size`, and calls `before_commit` with the
+/// number of commits so far.
 struct Meter<'a> {
     data: &'a MemoryStorageView,
     cost: Mutex<Cost>,
@@ -129,7 +130,8 @@ fn set_policies() -> Request {
     Request::Write(json!({ "id": "parent", "policies": ["p"] }))
 }
 
-/// Unlinked groups: `count` numbered ones, `parent`, `a` and `b`. The entity `user` is in the first.
+/// Unlinked groups: `count` numbered ones, `parent`, `a` and `b`. The entity `user` is in the
+/// first.
 fn filled(level: u32, count: usize) -> TestMount<'static> {
     let mount = TestMount::new(&crate::TABLE);
     mount.data.set_feature_level(level);
@@ -152,7 +154,8 @@ fn filled(level: u32, count: usize) -> TestMount<'static> {
     mount
 }
 
-/// At level 2, with a `parent` that got `count` subgroups at level 1. The group `a` is not among them.
+/// At level 2, with a `parent` that got `count` subgroups at level 1. The group `a` is not among
+/// them.
 fn upgraded(count: usize) -> TestMount<'static> {
     let mount = filled(1, count);
     cost(&mount, nest("parent", &ids(count)));
@@ -314,7 +317,8 @@ fn a_cycle_through_lists_and_rows_is_refused() {
         let refused = refused.unwrap_err().to_string();
         assert!(refused.starts_with("cyclic"), "{refused}");
     }
-    // Decided by the downward search, which lists the rows of `a`, so the chain is not read to its end.
+    // Decided by the downward search, which lists the rows of `a`, so the chain is not read to its
+    // end.
     cost(&mount, nest("a", &["b".to_owned()]));
     let below = cost(&mount, nest(&chain[199], &["a".to_owned()]));
     assert!(below.rows_read < chain.len(), "{below:?}");

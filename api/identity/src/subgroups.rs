@@ -1,11 +1,17 @@
 //! The links from a group to its direct subgroups.
 //!
-//! A subgroup names its parents in its own record, and capabilities depend on that alone. The other direction is a *link entry*, an empty value at `subgroup/PARENT/ID`, or at feature level 1 a list in the parent's record. The stored field `has_subgroup_rows` and `Feature::SubgroupRows` call link entries "rows".
+//! A subgroup names its parents in its own record, and capabilities depend on that alone. The other
+//! direction is a *link entry*, an empty value at `subgroup/PARENT/ID`, or at feature level 1 a
+//! list in the parent's record. The stored field `has_subgroup_rows` and `Feature::SubgroupRows`
+//! call link entries "rows".
 //!
 //! Invariants
-//! - The subgroups are those in the list and those that have a link entry. A link may be in both, so it is removed from both.
-//! - A group has link entries only if `has_subgroup_rows` is set. From then on its list never grows.
-//! - A commit that adds or removes a link writes the parent's record. A request that reads the record and then lists the link entries therefore fails to commit if the listing has changed.
+//! - The subgroups are those in the list and those that have a link entry. A link may be in both,
+//!   so it is removed from both.
+//! - A group has link entries only if `has_subgroup_rows` is set. From then on its list never
+//!   grows.
+//! - A commit that adds or removes a link writes the parent's record. A request that reads the
+//!   record and then lists the link entries therefore fails to commit if the listing has changed.
 
 use std::{
     collections::BTreeSet,
@@ -68,7 +74,9 @@ pub(super) fn unlink(store: &Transaction<'_>, parent: &mut Group, id: &str) {
     }
 }
 
-/// Moves a long list from the record of the group `id` into link entries, in commits that change no membership. Returns whether it has tried: the request's earlier reads are then no longer preconditions of its writes. The request must not have written anything.
+/// Moves a long list from the record of the group `id` into link entries, in commits that change no
+/// membership. Returns whether it has tried: the request's earlier reads are then no longer
+/// preconditions of its writes. The request must not have written anything.
 pub(super) async fn convert_list_to_link_entries(
     store: &Transaction<'_>,
     id: &str,
@@ -78,7 +86,8 @@ pub(super) async fn convert_list_to_link_entries(
     }
 
     let mut last_id = String::new();
-    // The list is emptied last, so that the record is written only twice however many batches there are.
+    // The list is emptied last, so that the record is written only twice however many batches there
+    // are.
     while let Some(group) = store.get_cached::<Group>(id).await? {
         let rest = group
             .members
@@ -113,7 +122,8 @@ pub(super) async fn convert_list_to_link_entries(
     Ok(true)
 }
 
-/// Whether the group's record lists enough subgroups to convert. The read is not a precondition of the commit.
+/// Whether the group's record lists enough subgroups to convert. The read is not a precondition of
+/// the commit.
 async fn has_long_list(store: &Transaction<'_>, id: &str) -> Result<bool, Failure> {
     // Called for each of many parents, and a read from memory does not yield.
     consume_budget().await;

@@ -42,9 +42,9 @@ pub(super) fn within<T>(
     result
 }
 
-/// `{name}` in a recording stands for an id that came up there, `*` for what differs each time. Where Strongroom answers otherwise on
-/// purpose, it holds what Strongroom answers: 400 instead of 500 for mistakes, texts without what was sent, and nothing left of an alias
-/// that lost a merge.
+/// `{name}` in a recording stands for an id that came up there, `*` for what differs each time.
+/// Where Strongroom answers otherwise on purpose, it holds what Strongroom answers: 400 instead of
+/// 500 for mistakes, texts without what was sent, and nothing left of an alias that lost a merge.
 #[test]
 fn answers_are_those_of_the_real_server() {
     let mut failures = Vec::new();

@@ -1,4 +1,5 @@
-//! Time-based one-time passwords (RFC 6238), and the URLs and QR codes that set up authenticator apps.
+//! Time-based one-time passwords (RFC 6238), and the URLs and QR codes that set up authenticator
+//! apps.
 
 use std::sync::LazyLock;
 
@@ -51,7 +52,8 @@ impl TotpAlgorithm {
     }
 }
 
-// The parameters of RFC 6238. `period` is the time step, and `skew` the number of steps before and after the current one whose codes are also accepted.
+// The parameters of RFC 6238. `period` is the time step, and `skew` the number of steps before and
+// after the current one whose codes are also accepted.
 /// How codes are made.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TotpParameters {
@@ -64,7 +66,8 @@ pub struct TotpParameters {
     pub skew: u64,
 }
 
-/// Base32 that ignores the unused bits of the last character. Many services generate a key as random characters, so these bits are not zero.
+/// Base32 that ignores the unused bits of the last character. Many services generate a key as
+/// random characters, so these bits are not zero.
 static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
     let mut specification = BASE32_NOPAD.specification();
     specification.check_trailing_bits = false;

@@ -1,4 +1,5 @@
-//! Parses and matches bound CIDRs. Clients write them as blocks, such as `10.0.0.0/8`, or as single IP addresses.
+//! Parses and matches bound CIDRs. Clients write them as blocks, such as `10.0.0.0/8`, or as single
+//! IP addresses.
 
 use std::net::IpAddr;
 
@@ -26,7 +27,8 @@ pub fn format_cidr(cidr: &IpNet) -> String {
     }
 }
 
-/// Rewrites `cidrs` in Vault's format, so that a client that compares the stored state with its desired state sees no difference. Invalid entries are left unchanged.
+/// Rewrites `cidrs` in Vault's format, so that a client that compares the stored state with its
+/// desired state sees no difference. Invalid entries are left unchanged.
 pub fn normalize(cidrs: &mut [String]) {
     for text in cidrs {
         if let Some(cidr) = parse_cidr(text) {
@@ -53,7 +55,8 @@ pub fn allows(cidrs: &[String], client: IpAddr) -> bool {
     cidrs.is_empty() || cidrs.iter().any(contains)
 }
 
-/// Whether each of `cidrs` is contained in one of `allowed`. An empty `allowed` permits everything. An empty `cidrs` also passes, although [`allows`] treats it as unrestricted.
+/// Whether each of `cidrs` is contained in one of `allowed`. An empty `allowed` permits everything.
+/// An empty `cidrs` also passes, although [`allows`] treats it as unrestricted.
 #[must_use]
 pub fn is_subset(cidrs: &[String], allowed: &[String]) -> bool {
     let contains =

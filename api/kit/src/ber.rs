@@ -1,12 +1,14 @@
 //! Validates the lengths in untrusted ASN.1 (BER or DER) before it is parsed.
 //!
-//! `yasna` adds the length of a skipped value to its position without an overflow check. A huge length makes it panic, or move backwards and loop forever.
+//! `yasna` adds the length of a skipped value to its position without an overflow check. A huge
+//! length makes it panic, or move backwards and loop forever.
 
 const MAX_DEPTH: usize = 32;
 const CONSTRUCTED: u8 = 0x20;
 const LONG_TAG: u8 = 0x1f;
 
-/// Whether every value, at any depth, has a one-byte tag and a definite length, and ends inside its enclosing value.
+/// Whether every value, at any depth, has a one-byte tag and a definite length, and ends inside its
+/// enclosing value.
 #[must_use]
 pub fn lengths_fit(encoded: &[u8]) -> bool {
     check_lengths(encoded, MAX_DEPTH).is_some()

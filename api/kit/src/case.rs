@@ -1,8 +1,12 @@
 //! Case-insensitive names.
 //!
-//! Vault converts to lower case one letter at a time, which yields the *folded* form. Version 0.2.0 used `str::to_lowercase`, which differs in two letters: `İ` becomes `i` with a combining dot instead of `i`, and `Σ` at the end of a word becomes `ς` instead of `σ`. Names in that *legacy* form remain in storage.
+//! Vault converts to lower case one letter at a time, which yields the *folded* form. Version 0.2.0
+//! used `str::to_lowercase`, which differs in two letters: `İ` becomes `i` with a combining dot
+//! instead of `i`, and `Σ` at the end of a word becomes `ς` instead of `σ`. Names in that *legacy*
+//! form remain in storage.
 //!
-//! Invariant: while nodes of version 0.2.0 can be in the cluster, a name that they look up is stored in the legacy form.
+//! Invariant: while nodes of version 0.2.0 can be in the cluster, a name that they look up is
+//! stored in the legacy form.
 
 use crate::Feature;
 
@@ -14,7 +18,8 @@ pub trait Case {
     /// Lower case, as in version 0.2.0. Use it only for names that are stored in that form.
     fn legacy_case(&self) -> String;
 
-    /// A form that is the same for [`Case::fold_case`] and [`Case::legacy_case`] of a name. It also merges a few names that Vault distinguishes, such as `οδος` and `οδοσ`.
+    /// A form that is the same for [`Case::fold_case`] and [`Case::legacy_case`] of a name. It also
+    /// merges a few names that Vault distinguishes, such as `οδος` and `οδοσ`.
     fn loose_case(&self) -> String;
 
     /// Both forms, starting with the one that is stored at `feature_level`.
@@ -35,7 +40,8 @@ pub trait Case {
         }
     }
 
-    /// Lower case if both forms are equal, and otherwise unchanged. Use it for a name that is folded again when it is used.
+    /// Lower case if both forms are equal, and otherwise unchanged. Use it for a name that is
+    /// folded again when it is used.
     fn fold_if_unambiguous(&self) -> String;
 
     /// Whether the names are equal in either form.
@@ -80,7 +86,8 @@ pub fn has_variants(name: &str) -> bool {
     name.contains(['i', 'σ', 'ς'])
 }
 
-/// The letters of [`Case::loose_case`]. The mapping preserves prefixes: a prefix of `text` yields a prefix of the result.
+/// The letters of [`Case::loose_case`]. The mapping preserves prefixes: a prefix of `text` yields a
+/// prefix of the result.
 pub fn loose_letters(text: &str) -> impl Iterator<Item = char> {
     let mut follows_i = false;
     text.chars()

@@ -25,7 +25,8 @@ use crate::{
     testing::{MemoryStorageView, MockHttpServer, MockRequest, TestMount},
 };
 
-/// Marks each item as deprecated, with the note that follows it, and hides it from the documentation.
+/// Marks each item as deprecated, with the note that follows it, and hides it from the
+/// documentation.
 macro_rules! deprecated {
     ($($item:item $note:literal)*) => {$(
         #[deprecated(since = "0.3.0", note = $note)]

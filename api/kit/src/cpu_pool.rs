@@ -8,12 +8,15 @@
 //! | The server's own jobs, and work that must not be rejected | [`run_background`] |
 //! | On borrowed data: parsing or auditing a large request | [`run_in_place_limited`] |
 //!
-//! Work that takes less than about 200 µs is cheaper inline. Work must never wait for an HSM, a disk, the network or other work.
+//! Work that takes less than about 200 µs is cheaper inline. Work must never wait for an HSM, a
+//! disk, the network or other work.
 //!
 //! Invariants
-//! - Each call site that submits work, identified by the type of its closure, has its own queue. The queues are served round-robin, and are bounded except for those of [`run_background`].
+//! - Each call site that submits work, identified by the type of its closure, has its own queue.
+//!   The queues are served round-robin, and are bounded except for those of [`run_background`].
 //! - There is one more thread than a single queue, or all long work together, may occupy.
-//! - Work that has not started is removed from its queue when the future that waits for it is dropped.
+//! - Work that has not started is removed from its queue when the future that waits for it is
+//!   dropped.
 //!
 //! Tokio does not track these threads, so a paused clock advances while a test waits for them.
 
@@ -42,7 +45,8 @@ pub const MAX_INLINE_BYTES: usize = 128 << 10;
 
 static POOL: OnceLock<Arc<CpuPool>> = OnceLock::new();
 
-/// Sets how many threads one queue may occupy (`None`: all processors but one), and a function that each thread runs at startup.
+/// Sets how many threads one queue may occupy (`None`: all processors but one), and a function that
+/// each thread runs at startup.
 ///
 /// Has no effect once the pool has been used. The threads start with the first job and never exit.
 pub fn configure(threads: Option<usize>, on_start: fn()) {
@@ -65,7 +69,8 @@ pub async fn run_on_cpu_pool<T: Send + 'static>(
     pool().run(CpuJobClass::Short, work).await
 }
 
-/// Like [`run_on_cpu_pool`], for work that can take seconds. One thread always remains available for short work.
+/// Like [`run_on_cpu_pool`], for work that can take seconds. One thread always remains available
+/// for short work.
 pub async fn run_long<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Failure> {

@@ -25,7 +25,8 @@ pub fn parse(text: &str) -> Option<u64> {
     parse_exact(text).map(|duration| duration.as_secs())
 }
 
-/// Parses `text` as whole seconds, rounded up. Use it for a setting where 0 would disable a safeguard.
+/// Parses `text` as whole seconds, rounded up. Use it for a setting where 0 would disable a
+/// safeguard.
 #[must_use]
 pub fn parse_rounding_up(text: &str) -> Option<u64> {
     let duration = parse_exact(text)?;
@@ -34,7 +35,8 @@ pub fn parse_rounding_up(text: &str) -> Option<u64> {
         .checked_add(u64::from(duration.subsec_nanos() > 0))
 }
 
-/// Parses a number of seconds, or a sequence of numbers with units, which are added up and may have fractions.
+/// Parses a number of seconds, or a sequence of numbers with units, which are added up and may have
+/// fractions.
 #[must_use]
 pub fn parse_exact(text: &str) -> Option<Duration> {
     let text = text.trim();
@@ -60,7 +62,8 @@ pub fn parse_exact(text: &str) -> Option<Duration> {
     }
 }
 
-/// Rejects a duration that version 0.1.0 cannot parse, unless `feature_level` allows it. Call it before storing a duration as text.
+/// Rejects a duration that version 0.1.0 cannot parse, unless `feature_level` allows it. Call it
+/// before storing a duration as text.
 ///
 /// # Errors
 /// `BadRequest`, which names `field` and says how to raise the level.

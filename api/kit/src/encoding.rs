@@ -1,6 +1,7 @@
 //! Text encodings of bytes.
 //!
-//! Base64 is decoded as clients send it: files and the `base64` command add line breaks, and YAML blocks indent the lines.
+//! Base64 is decoded as clients send it: files and the `base64` command add line breaks, and YAML
+//! blocks indent the lines.
 
 use base64::{
     Engine as _, alphabet,
@@ -24,8 +25,8 @@ pub struct InvalidBase64 {
     offset: usize,
 }
 
-/// Decodes standard base64 with padding. White space is ignored around each line, but not inside one: `a b` is more likely a plaintext
-/// that the client forgot to encode.
+/// Decodes standard base64 with padding. White space is ignored around each line, but not inside
+/// one: `a b` is more likely a plaintext that the client forgot to encode.
 pub fn base64(text: &str) -> Result<Zeroizing<Vec<u8>>, InvalidBase64> {
     decode(&STANDARD, b"+/=", text)
 }
@@ -48,7 +49,8 @@ pub fn colon_hex(bytes: &[u8]) -> String {
     text
 }
 
-/// Strips a byte order mark and surrounding white space from a token or key that was read from a file.
+/// Strips a byte order mark and surrounding white space from a token or key that was read from a
+/// file.
 #[must_use]
 pub fn trimmed(text: &str) -> &str {
     text.trim_start_matches('\u{feff}').trim()

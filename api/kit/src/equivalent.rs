@@ -1,15 +1,22 @@
-//! Maps endpoints that Vault lacks ("added endpoints") to their equivalents in Vault, for authorization.
+//! Maps endpoints that Vault lacks ("added endpoints") to their equivalents in Vault, for
+//! authorization.
 //!
-//! A policy written for Vault can cover an added endpoint with a wildcard, but its exceptions name only Vault's paths. The row therefore declares the Vault operations that have the same effect. The caller must be allowed those too, unless a policy rule *names* the added endpoint: it spells out more of the path than the endpoint shares with Vault's paths. The core enforces this; this module computes the paths.
+//! A policy written for Vault can cover an added endpoint with a wildcard, but its exceptions name
+//! only Vault's paths. The row therefore declares the Vault operations that have the same effect.
+//! The caller must be allowed those too, unless a policy rule *names* the added endpoint: it spells
+//! out more of the path than the endpoint shares with Vault's paths. The core enforces this; this
+//! module computes the paths.
 
 use serde_json::{Map, Value};
 
 use crate::{Operation, RequestFields, Row, row::is_generic_name};
 
-/// A character that occurs in no request path, so only a wildcard matches it. It tests whether a rule names an endpoint: see [`AddedEndpointRequest::unnamed_path`].
+/// A character that occurs in no request path, so only a wildcard matches it. It tests whether a
+/// rule names an endpoint: see [`AddedEndpointRequest::unnamed_path`].
 pub const UNNAMED: char = '\0';
 
-/// The declaration that a row makes with [`Endpoint::vault_equivalents`](crate::Endpoint::vault_equivalents).
+/// The declaration that a row makes with
+/// [`Endpoint::vault_equivalents`](crate::Endpoint::vault_equivalents).
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct VaultEquivalents {
@@ -25,7 +32,8 @@ pub struct VaultEquivalents {
 pub struct AddedEndpointRequest {
     /// The request's path.
     pub path: String,
-    /// `path` with [`UNNAMED`] inserted after the shared prefix. A rule that also matches this path does not name the endpoint.
+    /// `path` with [`UNNAMED`] inserted after the shared prefix. A rule that also matches this path
+    /// does not name the endpoint.
     pub unnamed_path: String,
     /// The requests that have the same effect in Vault.
     pub equivalents: Vec<EquivalentRequest>,
@@ -48,7 +56,8 @@ pub struct EquivalentRequest {
 }
 
 impl VaultEquivalents {
-    /// Expands the path templates for a request to `row`. If `fields` is `None`, templates that depend on a field are skipped.
+    /// Expands the path templates for a request to `row`. If `fields` is `None`, templates that
+    /// depend on a field are skipped.
     pub(crate) fn resolve(
         &self,
         row: &Row,
@@ -101,7 +110,8 @@ impl VaultEquivalents {
     }
 }
 
-/// Returns the path for `template`, and whether it is a folder that stands for all of its entries. Returns `None` if the template needs a field and `fields` is `None`.
+/// Returns the path for `template`, and whether it is a folder that stands for all of its entries.
+/// Returns `None` if the template needs a field and `fields` is `None`.
 fn expand_template(
     template: &str,
     pattern: &str,
@@ -113,7 +123,8 @@ fn expand_template(
         let value = match parameter_name(segment) {
             Some(name) => match path_parameter(pattern, path, name) {
                 Some(value) => Some(value),
-                // Handlers convert values other than a plain name, so such a value could refer to any entry.
+                // Handlers convert values other than a plain name, so such a value could refer to
+                // any entry.
                 None => fields?
                     .get(name)
                     .and_then(Value::as_str)

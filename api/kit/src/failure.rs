@@ -1,8 +1,11 @@
-//! The error type of handlers. The core maps it to an HTTP status in one place, outside the engines.
+//! The error type of handlers. The core maps it to an HTTP status in one place, outside the
+//! engines.
 
-/// Why a request failed. There is one variant for each way in which the client or the dispatcher reacts.
+/// Why a request failed. There is one variant for each way in which the client or the dispatcher
+/// reacts.
 ///
-/// "Nothing was written" refers to the failed transaction. What the request has committed earlier, with [`Transaction::commit_now`](crate::Transaction::commit_now), remains.
+/// "Nothing was written" refers to the failed transaction. What the request has committed earlier,
+/// with [`Transaction::commit_now`](crate::Transaction::commit_now), remains.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// The node is sealed or not initialized.
@@ -35,7 +38,8 @@ pub enum Failure {
     /// The path does not support the HTTP method.
     #[error("method not allowed")]
     MethodNotAllowed,
-    /// An engine's path does not support the operation. Vault's message differs from that of `MethodNotAllowed`.
+    /// An engine's path does not support the operation. Vault's message differs from that of
+    /// `MethodNotAllowed`.
     #[error("1 error occurred:\n\t* unsupported operation\n\n")]
     UnsupportedOperation,
     /// A PATCH request has the wrong content type.
@@ -50,7 +54,8 @@ pub enum Failure {
     /// The request exceeds a rate limit or another quota.
     #[error("{0}")]
     RateLimited(String),
-    /// This node is not the leader, so the request must go to the leader. Never returned to a client as it is.
+    /// This node is not the leader, so the request must go to the leader. Never returned to a
+    /// client as it is.
     #[error("this node is not the leader")]
     NotLeader,
     /// There is no leader, or the leader has no quorum. Nothing was written.
@@ -59,22 +64,27 @@ pub enum Failure {
     /// The request cannot be served at the moment. Nothing was written.
     #[error("{0}")]
     Unavailable(String),
-    /// An external system, such as a database, rejected or failed this call. The message is for the client and must not be logged.
+    /// An external system, such as a database, rejected or failed this call. The message is for the
+    /// client and must not be logged.
     #[error("{0}")]
     Refused(String),
-    /// An external system is unreachable, so every call to it fails. The message is for the client and must not be logged.
+    /// An external system is unreachable, so every call to it fails. The message is for the client
+    /// and must not be logged.
     #[error("{0}")]
     Away(String),
     /// A stale read reached a node that has not yet applied the index that the client has seen.
     #[error("required index state not present")]
     BehindIndex,
-    /// Too much work is in flight. Nothing was written. Counted but not logged, because a log line per request would add to the load.
+    /// Too much work is in flight. Nothing was written. Counted but not logged, because a log line
+    /// per request would add to the load.
     #[error("{0}")]
     Overloaded(&'static str),
-    /// The disk is nearly full. Nothing was written. Counted per request, and logged by the disk monitor.
+    /// The disk is nearly full. Nothing was written. Counted per request, and logged by the disk
+    /// monitor.
     #[error("{0}")]
     NoRoom(String),
-    /// A write conflict: a precondition of the commit failed because of a concurrent change. Nothing was written.
+    /// A write conflict: a precondition of the commit failed because of a concurrent change.
+    /// Nothing was written.
     #[error("another request changed this first; try again")]
     Overtaken,
     /// The write may or may not have been committed.
@@ -94,7 +104,8 @@ impl Failure {
         Self::BadRequest(reason.to_owned())
     }
 
-    /// Creates a [`Failure::BadRequest`] in the multierror format that Vault uses on some endpoints.
+    /// Creates a [`Failure::BadRequest`] in the multierror format that Vault uses on some
+    /// endpoints.
     #[must_use]
     pub fn bad_request_multierror(reason: &str) -> Self {
         Self::BadRequest(format!("1 error occurred:\n\t* {reason}\n\n"))

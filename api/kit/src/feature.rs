@@ -1,7 +1,8 @@
 //! The cluster's feature level, and the features that need one above 1.
 //!
-//! A build reads every older format, but writes, sends and accepts only what the active level allows. So nodes of different
-//! versions can share a cluster, and can be rolled back, until an operator raises the level.
+//! A build reads every older format, but writes, sends and accepts only what the active level
+//! allows. So nodes of different versions can share a cluster, and can be rolled back, until an
+//! operator raises the level.
 //!
 //! Invariants
 //! - Level 1 is exactly what version 0.1.0 reads and writes, and level 2 what version 0.2.0 does.
@@ -18,38 +19,50 @@ pub const MAX_LEVEL: u32 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Feature {
-    /// The level is recorded in the seal configuration and in every `node.json`, which prevents older versions from starting.
+    /// The level is recorded in the seal configuration and in every `node.json`, which prevents
+    /// older versions from starting.
     DowngradeProtection,
-    /// A rewrap records which values it could not read, so that its count of the values under each seal key can include them.
+    /// A rewrap records which values it could not read, so that its count of the values under each
+    /// seal key can include them.
     SealKeyTracking,
-    /// Every node maintains the versions of the folders that logins list, so a follower can make a listing a precondition of its commit.
+    /// Every node maintains the versions of the folders that logins list, so a follower can make a
+    /// listing a precondition of its commit.
     FolderVersions,
-    /// Settings of auth methods and PKI roles: `alias_metadata`, `allowed_organizations`, `ocsp_this_update_max_age`,
-    /// `use_annotations_as_alias_metadata` and `serial_number_source`. Tokens of `cert` are bound to their certificate's key IDs.
+    /// Settings of auth methods and PKI roles: `alias_metadata`, `allowed_organizations`,
+    /// `ocsp_this_update_max_age`, `use_annotations_as_alias_metadata` and `serial_number_source`.
+    /// Tokens of `cert` are bound to their certificate's key IDs.
     RoleConstraints,
     /// Console sessions are stored on the server, and their cookies are marked accordingly.
     ConsoleSessions,
-    /// Further settings and records of engines, auth methods and `sys` that Vault has. `node/schema/level-2.txt` lists them.
+    /// Further settings and records of engines, auth methods and `sys` that Vault has.
+    /// `node/schema/level-2.txt` lists them.
     VaultSettings,
-    /// The HSM itself encrypts the values of a mount, and mounts and the cluster store a seal wrap mode.
+    /// The HSM itself encrypts the values of a mount, and mounts and the cluster store a seal wrap
+    /// mode.
     DirectSealWrap,
     /// The seal key is wrapped by AWS KMS, Google Cloud KMS or Azure Key Vault.
     CloudSeals,
-    /// The state of an import from Vault or OpenBao, and the fields that only imported records have.
+    /// The state of an import from Vault or OpenBao, and the fields that only imported records
+    /// have.
     Import,
-    /// The links from an identity group to its subgroups are separate storage entries ("rows") instead of a list in its record.
+    /// The links from an identity group to its subgroups are separate storage entries ("rows")
+    /// instead of a list in its record.
     SubgroupRows,
-    /// Commands carry their proposer's time, and the configuration and status of continuous backup are stored.
+    /// Commands carry their proposer's time, and the configuration and status of continuous backup
+    /// are stored.
     ContinuousBackup,
     /// The keyring holds the state of DR replication, and a secondary stores its position.
     Replication,
-    /// Snapshot schedules and backups record which cluster owns their files, and which data a restore has superseded.
+    /// Snapshot schedules and backups record which cluster owns their files, and which data a
+    /// restore has superseded.
     BackupRetention,
-    /// DR sites must report their replication set and their seal, and a primary resumes after a failed promotion.
+    /// DR sites must report their replication set and their seal, and a primary resumes after a
+    /// failed promotion.
     ReplicationGuards,
     /// A stored copy of a response has the seal wrap of the mount that produced it.
     SealWrappedResponses,
-    /// By default, merging entities requires `sudo`, and a wildcard grants no more on an endpoint that Vault lacks than on its [equivalent](crate::equivalent) in Vault.
+    /// By default, merging entities requires `sudo`, and a wildcard grants no more on an endpoint
+    /// that Vault lacks than on its [equivalent](crate::equivalent) in Vault.
     StrictPolicies,
     /// Names are stored in Vault's lower case: see [`case`](crate::case).
     FoldedNames,

@@ -1,9 +1,13 @@
-//! A cache of data fetched from other servers: keys of identity providers, certificate revocation lists, access tokens.
+//! A cache of data fetched from other servers: keys of identity providers, certificate revocation
+//! lists, access tokens.
 //!
 //! Invariants
-//! - Concurrent requests for one key cause a single fetch, and a failed fetch is not retried immediately. An unauthenticated client therefore cannot flood another server by repeating a login. The caller must limit the number of keys that clients can choose.
+//! - Concurrent requests for one key cause a single fetch, and a failed fetch is not retried
+//!   immediately. An unauthenticated client therefore cannot flood another server by repeating a
+//!   login. The caller must limit the number of keys that clients can choose.
 //! - While a server is unavailable, its last response is used, up to an age that the caller sets.
-//! - The cache exists only in memory. Values may be secrets, such as a cloud's access tokens; the cache itself does not wipe them.
+//! - The cache exists only in memory. Values may be secrets, such as a cloud's access tokens; the
+//!   cache itself does not wipe them.
 
 use std::{
     collections::HashMap,
@@ -20,7 +24,8 @@ const FAILURE_CACHE_TTL: Duration = Duration::from_secs(5);
 pub struct CacheMaxAges {
     /// A value younger than this is used without a fetch.
     pub fresh: Duration,
-    /// The limit for stale values: a value younger than this is used if the fetch fails, or while another task is fetching.
+    /// The limit for stale values: a value younger than this is used if the fetch fails, or while
+    /// another task is fetching.
     pub usable: Duration,
 }
 
@@ -65,7 +70,8 @@ impl<T, E: Clone> FetchCacheSlot<T, E> {
 }
 
 impl<T, E: Clone> FetchCache<T, E> {
-    /// Creates a cache for `capacity` keys. When it is full, the least recently used key is evicted.
+    /// Creates a cache for `capacity` keys. When it is full, the least recently used key is
+    /// evicted.
     #[must_use]
     pub fn new(capacity: usize) -> Self {
         Self {
@@ -102,7 +108,8 @@ impl<T, E: Clone> FetchCache<T, E> {
         slot
     }
 
-    /// Returns the cached value for `key` if it is fresh, and otherwise awaits `fetch` and caches the result.
+    /// Returns the cached value for `key` if it is fresh, and otherwise awaits `fetch` and caches
+    /// the result.
     ///
     /// # Errors
     /// The error of `fetch`, or of a recent fetch, if no usable value is cached.

@@ -1,9 +1,12 @@
 //! Decodes request fields into a handler's parameter struct, as leniently as Vault does.
 //!
-//! The decoder does the type coercion, so fields have plain types: `"5"` is accepted for a `u64`, `1` for a `bool`, `7` for a `String` and `"a,b"` for a `Vec<String>`. Errors never quote a value, because it may be a secret.
+//! The decoder does the type coercion, so fields have plain types: `"5"` is accepted for a `u64`,
+//! `1` for a `bool`, `7` for a `String` and `"a,b"` for a `Vec<String>`. Errors never quote a
+//! value, because it may be a secret.
 //!
-//! `null` is an empty list, an empty map or `false`, as in Vault: Go clients encode a nil slice that way. In a [`PartialUpdate`] it is also an
-//! empty string or 0. For any other type, durations and secrets included, and inside a nested struct, the field counts as not sent.
+//! `null` is an empty list, an empty map or `false`, as in Vault: Go clients encode a nil slice
+//! that way. In a [`PartialUpdate`] it is also an empty string or 0. For any other type, durations
+//! and secrets included, and inside a nested struct, the field counts as not sent.
 
 use std::{
     borrow::Cow,
@@ -32,7 +35,8 @@ use super::{Failure, duration};
 #[allow(deprecated)]
 pub use crate::compat::fields::*;
 
-/// The fields of a request's body or query, as the client sent them. Never printed. String values are wiped on drop; names and numbers are not.
+/// The fields of a request's body or query, as the client sent them. Never printed. String values
+/// are wiped on drop; names and numbers are not.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct RequestFields(Map<String, Value>);
 
@@ -42,7 +46,8 @@ impl From<Map<String, Value>> for RequestFields {
     }
 }
 
-/// Whether hashing or decoding `values` inline would delay other requests. Stops counting at the threshold.
+/// Whether hashing or decoding `values` inline would delay other requests. Stops counting at the
+/// threshold.
 fn are_large<'v>(mut values: impl Iterator<Item = &'v Value>) -> bool {
     /// The fixed cost of a value, expressed as the number of bytes that take as long to hash.
     const VALUE_OVERHEAD_BYTES: usize = 512;
@@ -77,8 +82,9 @@ impl RequestFields {
         are_large(self.0.values())
     }
 
-    /// Rejects a request that sets a field of Vault's which is not implemented, and which would be unsafe to ignore. An empty, `false`
-    /// or zero value is accepted, because clients send those for settings that they do not use.
+    /// Rejects a request that sets a field of Vault's which is not implemented, and which would be
+    /// unsafe to ignore. An empty, `false` or zero value is accepted, because clients send those
+    /// for settings that they do not use.
     pub fn reject_unsupported(&self, is_unsupported: impl Fn(&str) -> bool) -> Result<(), Failure> {
         let is_set = |value: &Value| match value {
             Value::Null => false,
@@ -126,7 +132,8 @@ pub fn wipe(value: &mut Value) {
     }
 }
 
-/// Clears the string first: `zeroize` wipes the contents byte by byte, but spare capacity as one block.
+/// Clears the string first: `zeroize` wipes the contents byte by byte, but spare capacity as one
+/// block.
 fn wipe_text(text: &mut String) {
     text.clear();
     text.zeroize();
@@ -177,12 +184,14 @@ impl<'a> RawField<'a> {
     }
 }
 
-/// The parameter type of a handler: `()`, a struct of request fields, a [`PartialUpdate`] of such a struct, or [`UntypedParams`].
+/// The parameter type of a handler: `()`, a struct of request fields, a [`PartialUpdate`] of such a
+/// struct, or [`UntypedParams`].
 pub trait Params: Send + Sized + 'static {
     /// The type whose JSON Schema documents the accepted fields.
     type Fields: JsonSchema;
 
-    /// Decodes the parameters. If a field occurs twice, the first value wins. The names of unrecognized fields are appended to `unknown_fields`.
+    /// Decodes the parameters. If a field occurs twice, the first value wins. The names of
+    /// unrecognized fields are appended to `unknown_fields`.
     fn take(raw_fields: &[RawField<'_>], unknown_fields: &mut Vec<String>)
     -> Result<Self, Failure>;
 }
@@ -212,12 +221,14 @@ fn decode_struct<T: DeserializeOwned>(
     }
 }
 
-/// Whether the type of this field of `T` has a value for `null`. Serde reveals a field's type only by decoding it.
+/// Whether the type of this field of `T` has a value for `null`. Serde reveals a field's type only
+/// by decoding it.
 fn accepts_null<T: DeserializeOwned>(field: &RawField<'_>) -> bool {
     decodes_single_field(field, |deserializer| T::deserialize(deserializer).err())
 }
 
-/// The part of [`accepts_null`] that is not generic. `decode_error` decodes the struct, and returns its error.
+/// The part of [`accepts_null`] that is not generic. `decode_error` decodes the struct, and returns
+/// its error.
 fn decodes_single_field(
     field: &RawField<'_>,
     decode_error: fn(StructDeserializer<'_, '_>) -> Option<FieldDecodeError>,
@@ -232,7 +243,8 @@ fn decodes_single_field(
         .is_none_or(|FieldDecodeError(reason)| reason.starts_with(MISSING_FIELD_PREFIX))
 }
 
-/// A `deserialize_with` function for a list where `null` must mean "not sent" instead of an empty list.
+/// A `deserialize_with` function for a list where `null` must mean "not sent" instead of an empty
+/// list.
 pub fn ignore_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
@@ -241,7 +253,8 @@ pub fn ignore_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     IgnoreNull::deserialize(deserializer).map(|IgnoreNull(value)| value)
 }
 
-/// A `deserialize_with` function for a string or number outside a [`PartialUpdate`] where `null` must mean an empty string or 0.
+/// A `deserialize_with` function for a string or number outside a [`PartialUpdate`] where `null`
+/// must mean an empty string or 0.
 pub fn null_as_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
@@ -250,14 +263,16 @@ pub fn null_as_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     NullAsEmpty::deserialize(deserializer).map(|NullAsEmpty(value)| value)
 }
 
-/// A `deserialize_with` function for a map that also accepts `a=1,b=2` as two entries. Vault accepts no string for such a field.
+/// A `deserialize_with` function for a map that also accepts `a=1,b=2` as two entries. Vault
+/// accepts no string for such a field.
 pub fn comma_pairs<'de, D: Deserializer<'de>>(deserializer: D) -> Result<StringMap, D::Error> {
     #[derive(Deserialize)]
     struct CommaPairs(StringMap);
     CommaPairs::deserialize(deserializer).map(|CommaPairs(pairs)| pairs)
 }
 
-/// New values for some fields of a `T`. Fields that were not sent keep their values, as in most of Vault's write endpoints.
+/// New values for some fields of a `T`. Fields that were not sent keep their values, as in most of
+/// Vault's write endpoints.
 pub struct PartialUpdate<T> {
     /// The first path parameter, or empty if the path has none.
     pub name: String,
@@ -265,14 +280,17 @@ pub struct PartialUpdate<T> {
     marker: PhantomData<fn() -> T>,
 }
 
-/// The part of a [`PartialUpdate`] that does not depend on its type, so that its code is compiled once.
+/// The part of a [`PartialUpdate`] that does not depend on its type, so that its code is compiled
+/// once.
 struct UpdatedFields {
     fields: RequestFields,
-    /// The fields that were sent. Those that the type omits when they are empty may be missing from `fields`.
+    /// The fields that were sent. Those that the type omits when they are empty may be missing from
+    /// `fields`.
     sent_names: BTreeSet<String>,
 }
 
-/// Decodes raw fields into the target struct and serializes that again, which yields the values in canonical form.
+/// Decodes raw fields into the target struct and serializes that again, which yields the values in
+/// canonical form.
 type NormalizeFn = fn(&[RawField<'_>], &mut Vec<String>) -> Result<Map<String, Value>, Failure>;
 
 impl<T: Serialize + DeserializeOwned + JsonSchema + 'static> Params for PartialUpdate<T> {
@@ -341,7 +359,8 @@ fn accepted_field_names(
 }
 
 impl<T: Serialize + DeserializeOwned + Default> PartialUpdate<T> {
-    /// Returns `old` with the update applied. If `old` is `None`, the update is applied to `T::default()`.
+    /// Returns `old` with the update applied. If `old` is `None`, the update is applied to
+    /// `T::default()`.
     pub fn apply_to(&self, old: Option<T>) -> Result<T, Failure> {
         let old = to_object(&old.unwrap_or_default())?;
         from_object(self.values.apply_to(old))
@@ -353,7 +372,9 @@ impl<T: Serialize + DeserializeOwned + Default> PartialUpdate<T> {
         self.values.sent_names.contains(field)
     }
 
-    /// Reconciles a renamed field with its old name, which is still accepted and is returned in responses if the last update used it. Each argument is a field's name and its value in the result of [`PartialUpdate::apply_to`].
+    /// Reconciles a renamed field with its old name, which is still accepted and is returned in
+    /// responses if the last update used it. Each argument is a field's name and its value in the
+    /// result of [`PartialUpdate::apply_to`].
     pub fn sync_renamed_field<V: Clone>(
         &self,
         (old_name, old_value): (&str, &mut Option<V>),
@@ -387,7 +408,9 @@ pub fn from_object<T: DeserializeOwned>(fields: Map<String, Value>) -> Result<T,
         .map_err(|_| Failure::Internal("the fields do not match the expected type".to_owned()))
 }
 
-/// Decodes only the path parameters, as a `P`. Use it for a handler that stores the body verbatim or validates it itself, and reads it from [`Request::fields`](crate::Request::fields). `T` only documents the accepted fields.
+/// Decodes only the path parameters, as a `P`. Use it for a handler that stores the body verbatim
+/// or validates it itself, and reads it from [`Request::fields`](crate::Request::fields). `T` only
+/// documents the accepted fields.
 pub struct UntypedParams<P = (), T = Map<String, Value>> {
     /// The path parameters.
     pub path: P,
@@ -440,7 +463,8 @@ struct StructDeserializer<'f, 'a> {
 }
 
 impl<'a> StructDeserializer<'_, 'a> {
-    /// Returns the first value of each known field, and records the unknown fields. Separate from its generic caller, which is compiled once per struct.
+    /// Returns the first value of each known field, and records the unknown fields. Separate from
+    /// its generic caller, which is compiled once per struct.
     fn select_fields(
         self,
         field_names: StaticFieldNames,
@@ -559,7 +583,8 @@ impl<'a> RawField<'a> {
         }
     }
 
-    /// The entries of a map: an object, `name=value`, or an array of either. As in Vault, a comma in a value is part of it.
+    /// The entries of a map: an object, `name=value`, or an array of either. As in Vault, a comma
+    /// in a value is part of it.
     fn map_entries(&self, expected: &dyn Expected) -> Result<Vec<Self>, FieldDecodeError> {
         if self.is_null() {
             return Ok(Vec::new());
@@ -612,7 +637,8 @@ impl<'a> RawField<'a> {
             .map(str::trim)
             .filter(|item| !item.is_empty())
             .collect();
-        // A string such as `","`, which `"$A,$B"` yields in a shell with empty variables, must not clear a list that restricts something.
+        // A string such as `","`, which `"$A,$B"` yields in a shell with empty variables, must not
+        // clear a list that restricts something.
         if items.is_empty() && !text.is_empty() {
             items.push("");
         }
@@ -790,7 +816,8 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// A duration in seconds. Accepts `3600`, `"3600"` or `"1h30m"`, and is stored and returned as a number.
+/// A duration in seconds. Accepts `3600`, `"3600"` or `"1h30m"`, and is stored and returned as a
+/// number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Seconds(pub u64);
 
@@ -816,7 +843,8 @@ impl Seconds {
     }
 }
 
-/// A secret string. `Debug` omits it, and it is wiped on drop. It is serialized as plaintext, for storage and responses.
+/// A secret string. `Debug` omits it, and it is wiped on drop. It is serialized as plaintext, for
+/// storage and responses.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret(String);
 

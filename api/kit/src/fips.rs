@@ -1,4 +1,5 @@
-//! FIPS mode: whether this is the `fips` build, which algorithms it rejects, and which run outside the HSM and the FIPS module.
+//! FIPS mode: whether this is the `fips` build, which algorithms it rejects, and which run outside
+//! the HSM and the FIPS module.
 
 mod algorithms;
 
@@ -13,7 +14,8 @@ pub const ENABLED: bool = cfg!(feature = "fips");
 /// 112 bits (NIST SP 800-131A).
 const MIN_HMAC_KEY_LEN: usize = 14;
 
-/// A cryptographic algorithm that runs in the server's own memory, outside the FIPS module or its approved services.
+/// A cryptographic algorithm that runs in the server's own memory, outside the FIPS module or its
+/// approved services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NonFipsAlgorithm {
     /// Its standard name.
@@ -41,7 +43,8 @@ pub fn module() -> Option<String> {
     ENABLED.then(|| format!("AWS-LC FIPS {}", aws_lc_rs::awslc_version()))
 }
 
-/// In the `fips` build, checks that the module is in FIPS mode and that TLS uses only its approved algorithms.
+/// In the `fips` build, checks that the module is in FIPS mode and that TLS uses only its approved
+/// algorithms.
 pub fn check_mode(tls: &rustls::crypto::CryptoProvider) -> Result<(), &'static str> {
     if ENABLED && aws_lc_rs::try_fips_mode().is_err() {
         return Err("this is a FIPS build, but the AWS-LC module is not in FIPS mode");
@@ -52,7 +55,8 @@ pub fn check_mode(tls: &rustls::crypto::CryptoProvider) -> Result<(), &'static s
     Ok(())
 }
 
-/// In the `fips` build, returns a 400 saying that `subject`, such as "a key of type x", is not approved. Always succeeds in the default build.
+/// In the `fips` build, returns a 400 saying that `subject`, such as "a key of type x", is not
+/// approved. Always succeeds in the default build.
 pub fn reject_unapproved(subject: &str) -> Result<(), Failure> {
     unapproved_message(subject).map_or(Ok(()), |reason| Err(Failure::BadRequest(reason)))
 }

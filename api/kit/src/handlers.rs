@@ -1,4 +1,5 @@
-//! Generic handlers for records that are only stored and returned, such as settings, roles and connections.
+//! Generic handlers for records that are only stored and returned, such as settings, roles and
+//! connections.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -21,7 +22,8 @@ pub async fn list_records<T: StoredRecord>(
     KeyList::or_not_found(cx.store.names_page::<T>("", &cx.page()?).await?)
 }
 
-/// Whether the named record exists. Pass it to [`Endpoint::existence_check`](super::Endpoint::existence_check).
+/// Whether the named record exists. Pass it to
+/// [`Endpoint::existence_check`](super::Endpoint::existence_check).
 pub async fn exists<T: StoredRecord>(
     cx: Cx<'_, impl Sync>,
     NamePath { name }: NamePath,

@@ -1,8 +1,11 @@
-//! Parses HCL version 1, the language of policies and server configurations: `name = value` and blocks, or the same in JSON.
+//! Parses HCL version 1, the language of policies and server configurations: `name = value` and
+//! blocks, or the same in JSON.
 //!
-//! Input: the text of a policy. Output: its items, with the line of every name. [`syntax`] is the parser itself.
+//! Input: the text of a policy. Output: its items, with the line of every name. [`syntax`] is the
+//! parser itself.
 //!
-//! The existing HCL crates parse version 2, which rejects much that is common in files written for Vault: several settings on a line, commas between them, and quoted names.
+//! The existing HCL crates parse version 2, which rejects much that is common in files written for
+//! Vault: several settings on a line, commas between them, and quoted names.
 //!
 //! Invariant: an error quotes at most a name or one character of the input.
 
@@ -17,7 +20,8 @@ use self::syntax::HclDialect;
 pub use crate::compat::hcl::*;
 use crate::{Failure, feature::Feature};
 
-/// Limit on the label bytes that lists of blocks may repeat. Callers copy the label for each block, so a short input could otherwise exhaust memory.
+/// Limit on the label bytes that lists of blocks may repeat. Callers copy the label for each block,
+/// so a short input could otherwise exhaust memory.
 const MAX_REPEATED_LABEL_BYTES: usize = 1 << 20;
 
 /// A syntax or validation error, with its line.
@@ -79,7 +83,8 @@ impl HclItem {
         }
     }
 
-    /// Returns the contents of the item's block, or of each block in a list, as the JSON form has them.
+    /// Returns the contents of the item's block, or of each block in a list, as the JSON form has
+    /// them.
     pub fn blocks(&self) -> Result<Vec<&[Self]>, HclError> {
         match &self.node {
             HclNode::List(nodes) => nodes.iter().map(|node| self.block(node)).collect(),
@@ -152,7 +157,8 @@ pub fn parse(text: &str) -> Result<Vec<HclItem>, HclError> {
     Ok(to_items(document.entries))
 }
 
-/// Rejects a policy that some node of a cluster at `feature_level` may be unable to parse. Call it before storing a policy.
+/// Rejects a policy that some node of a cluster at `feature_level` may be unable to parse. Call it
+/// before storing a policy.
 ///
 /// # Errors
 /// `BadRequest`, which says how to raise the level.

@@ -3,7 +3,8 @@
 use reqwest::{Client, ClientBuilder, redirect, retry};
 use rustls::ClientConfig;
 
-/// Whether a client uses `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. A builder cannot enable them again, so the caller must choose at the start.
+/// Whether a client uses `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. A builder cannot enable them
+/// again, so the caller must choose at the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EnvironmentProxies {
     /// Connects directly, unless the caller adds a proxy.
@@ -12,7 +13,8 @@ pub enum EnvironmentProxies {
     Use,
 }
 
-/// Returns a builder that uses `tls`, follows no redirects and never retries. Callers opt in to anything more.
+/// Returns a builder that uses `tls`, follows no redirects and never retries. Callers opt in to
+/// anything more.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one place that creates a builder"

@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
 use serde_json::Value;
 
-/// Generates the schema of `T` with all subschemas inlined, because type names are not unique: two engines may each have a `Config`.
+/// Generates the schema of `T` with all subschemas inlined, because type names are not unique: two
+/// engines may each have a `Config`.
 pub(crate) fn json_schema_for<T: JsonSchema>() -> Value {
     root_schema(T::json_schema, T::schema_name)
 }

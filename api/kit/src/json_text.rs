@@ -16,7 +16,9 @@ pub fn to_json_bytes(value: &impl Serialize) -> Result<ZeroizingVec, Failure> {
     encode_with(&|writer| serde_json::to_writer(writer, value).is_ok())
 }
 
-/// Produces the same output as [`to_json_bytes`], but is faster for client data, whose strings may be long. `serde_json` scans strings byte by byte, which takes several times as long as encrypting them.
+/// Produces the same output as [`to_json_bytes`], but is faster for client data, whose strings may
+/// be long. `serde_json` scans strings byte by byte, which takes several times as long as
+/// encrypting them.
 pub fn value_to_json_bytes(value: &Value) -> Result<ZeroizingVec, Failure> {
     encode_with(&|writer| writer.write_value(value).is_ok())
 }
@@ -39,13 +41,16 @@ fn encode_with(write: &dyn Fn(&mut ZeroizingJsonWriter) -> bool) -> Result<Zeroi
     Ok(writer.0)
 }
 
-/// An output buffer that wipes its old allocation when it grows. A plain `Vec` would leave an unwiped copy behind.
+/// An output buffer that wipes its old allocation when it grows. A plain `Vec` would leave an
+/// unwiped copy behind.
 struct ZeroizingJsonWriter(ZeroizingVec);
 
 impl ZeroizingJsonWriter {
     /// Spare capacity after a long string, for the closing quotes and brackets.
     const SPARE_BYTES: usize = 512;
-    /// Maximum size of one copy. For larger copies, glibc 2.36 uses `rep movsb`, which on AMD Zen 3 is seven times slower when the destination's page offset is a few bytes greater than the source's. That is the case for a long string after `{"value":"`.
+    /// Maximum size of one copy. For larger copies, glibc 2.36 uses `rep movsb`, which on AMD Zen 3
+    /// is seven times slower when the destination's page offset is a few bytes greater than the
+    /// source's. That is the case for a long string after `{"value":"`.
     const COPY_CHUNK_BYTES: usize = 2048;
 
     #[cold]

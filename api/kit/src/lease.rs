@@ -1,8 +1,15 @@
 //! Leases as engines see them: secrets that expire and are revoked.
 //!
-//! A handler attaches a lease to its response with [`Response::with_lease`](super::Response::with_lease). The lease stores the data that the engine needs to renew it ([`Endpoints::on_lease_renewal`](super::Endpoints::on_lease_renewal)) or revoke it ([`Endpoints::on_lease_revocation`](super::Endpoints::on_lease_revocation)).
+//! A handler attaches a lease to its response with
+//! [`Response::with_lease`](super::Response::with_lease). The lease stores the data that the engine
+//! needs to renew it ([`Endpoints::on_lease_renewal`](super::Endpoints::on_lease_renewal)) or
+//! revoke it ([`Endpoints::on_lease_revocation`](super::Endpoints::on_lease_revocation)).
 //!
-//! A handler that creates a credential in an external system, such as a database user, first commits a *provisional* lease with [`Transaction::commit_provisional_lease`](super::Transaction::commit_provisional_lease). The credential is then revoked even if the request is interrupted. Names in this crate call that lease "pending"; it is not a pending revocation.
+//! A handler that creates a credential in an external system, such as a database user, first
+//! commits a *provisional* lease with
+//! [`Transaction::commit_provisional_lease`](super::Transaction::commit_provisional_lease). The
+//! credential is then revoked even if the request is interrupted. Names in this crate call that
+//! lease "pending"; it is not a pending revocation.
 
 use std::time::Duration;
 
@@ -13,7 +20,9 @@ use super::{Failure, ZeroizingVec, duration, json_text};
 #[allow(deprecated)]
 pub use crate::compat::lease::*;
 
-/// Total time limit for a request's calls to an external system. It is shorter than [`PROVISIONAL_LEASE_TIMEOUT`], so that the request has stopped calling before its provisional lease times out.
+/// Total time limit for a request's calls to an external system. It is shorter than
+/// [`PROVISIONAL_LEASE_TIMEOUT`], so that the request has stopped calling before its provisional
+/// lease times out.
 pub const EXTERNAL_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a provisional lease may wait for its response to be committed before it is revoked.
 pub const PROVISIONAL_LEASE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,9 +36,12 @@ pub struct Lease {
     pub max_ttl: u64,
     /// Whether the lease can be renewed.
     pub renewable: bool,
-    /// The name of the external system that holds the credential, or `-`. While that system is unreachable ([`Failure::Away`]), its other revocations are postponed. Must be a single path segment.
+    /// The name of the external system that holds the credential, or `-`. While that system is
+    /// unreachable ([`Failure::Away`]), its other revocations are postponed. Must be a single path
+    /// segment.
     pub system: String,
-    /// A JSON object with the data that the engine needs for renewal and revocation. It must not contain secrets.
+    /// A JSON object with the data that the engine needs for renewal and revocation. It must not
+    /// contain secrets.
     pub internal: ZeroizingVec,
 }
 
@@ -80,7 +92,8 @@ pub async fn with_external_timeout<T>(
         .map_err(timed_out)?
 }
 
-/// The inputs that determine the TTL of a token or lease when it is issued or renewed. All values are in seconds, and 0 means not set.
+/// The inputs that determine the TTL of a token or lease when it is issued or renewed. All values
+/// are in seconds, and 0 means not set.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TtlCalculation {
     /// The TTL that the client requested.
@@ -91,7 +104,8 @@ pub struct TtlCalculation {
     pub max_ttl: u64,
     /// A hard limit on the lifetime, which also applies if `period` is set.
     pub explicit_max_ttl: u64,
-    /// The TTL that each renewal grants. If it is set, only `explicit_max_ttl` limits the lifetime; the other maximums cap each renewal.
+    /// The TTL that each renewal grants. If it is set, only `explicit_max_ttl` limits the lifetime;
+    /// the other maximums cap each renewal.
     pub period: u64,
     /// The mount's default lease TTL. Never 0.
     pub default: u64,
@@ -102,7 +116,8 @@ pub struct TtlCalculation {
 }
 
 impl TtlCalculation {
-    /// Returns the TTL in seconds from now, and a warning if it was capped. Returns a 400 if the maximum lifetime has passed.
+    /// Returns the TTL in seconds from now, and a warning if it was capped. Returns a 400 if the
+    /// maximum lifetime has passed.
     ///
     /// Source: `CalculateTTL` of Vault's framework, by its documented behaviour.
     pub fn ttl(&self) -> Result<(u64, Option<String>), Failure> {

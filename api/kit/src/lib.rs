@@ -1,12 +1,20 @@
-//! The SDK for Strongroom's secrets engines and auth methods. An engine is a table of endpoints with one handler function for each.
+//! The SDK for Strongroom's secrets engines and auth methods. An engine is a table of endpoints
+//! with one handler function for each.
 //!
-//! Input: authenticated requests that were routed to a mount. Output: responses, and the writes that must be committed before they are sent.
+//! Input: authenticated requests that were routed to a mount. Output: responses, and the writes
+//! that must be committed before they are sent.
 //!
 //! Invariants
-//! - A request is an optimistic transaction. A handler's writes are buffered, and are committed atomically when it succeeds, provided that no value it has read has changed. Otherwise the handler is called again. A handler therefore needs no locking, and by default any node can execute it. [`store`] has the exceptions.
-//! - A handler's transaction reaches only the data of its own mount. Anything else comes through narrow interfaces: password policies, [`MountLookup`], [`IdentityLookup`], managed keys and [`Cx::engine`].
+//! - A request is an optimistic transaction. A handler's writes are buffered, and are committed
+//!   atomically when it succeeds, provided that no value it has read has changed. Otherwise the
+//!   handler is called again. A handler therefore needs no locking, and by default any node can
+//!   execute it. [`store`] has the exceptions.
+//! - A handler's transaction reaches only the data of its own mount. Anything else comes through
+//!   narrow interfaces: password policies, [`MountLookup`], [`IdentityLookup`], managed keys and
+//!   [`Cx::engine`].
 //! - Routing, authorization, help and documentation all read the endpoint's row in the table.
-//! - An error never quotes the value of a field that holds a secret. It may quote others, such as a name or a key type, so audit devices hash errors.
+//! - An error never quotes the value of a field that holds a secret. It may quote others, such as a
+//!   name or a key type, so audit devices hash errors.
 #![cfg_attr(
     test,
     allow(

@@ -1,9 +1,13 @@
-//! User lockout: failed logins are counted across the cluster, and too many block further attempts for a time.
+//! User lockout: failed logins are counted across the cluster, and too many block further attempts
+//! for a time.
 //!
 //! Invariants
-//! - On a mount with lockout, every wrong guess that is reported to the client has been counted, because the count is part of the login's transaction.
-//! - Unknown usernames are counted and locked like existing ones, or lockout would reveal which users exist. They share 65,536 counters, called buckets, by a hash of the name.
-//! - Unauthenticated clients therefore create at most one record per user or bucket, and a locked-out login causes no write.
+//! - On a mount with lockout, every wrong guess that is reported to the client has been counted,
+//!   because the count is part of the login's transaction.
+//! - Unknown usernames are counted and locked like existing ones, or lockout would reveal which
+//!   users exist. They share 65,536 counters, called buckets, by a hash of the name.
+//! - Unauthenticated clients therefore create at most one record per user or bucket, and a
+//!   locked-out login causes no write.
 
 use std::{
     collections::BTreeMap,
@@ -42,7 +46,8 @@ impl FailedLogins {
         self.count >= lockout.threshold && now_ms < self.last_failure_plus(lockout.duration)
     }
 
-    /// Counts a failure at `now_ms`. The count restarts after a lockout, or after `counter_reset` has elapsed.
+    /// Counts a failure at `now_ms`. The count restarts after a lockout, or after `counter_reset`
+    /// has elapsed.
     fn with_new_failure(self, lockout: LockoutConfig, now_ms: u64) -> Self {
         let resets_counter = self.count >= lockout.threshold
             || now_ms >= self.last_failure_plus(lockout.counter_reset);
@@ -53,9 +58,12 @@ impl FailedLogins {
     }
 }
 
-/// Waits until no other login of this user is in flight on this node. Returns `None` if the mount has no lockout.
+/// Waits until no other login of this user is in flight on this node. Returns `None` if the mount
+/// has no lockout.
 ///
-/// Auth methods that verify the password in an external system need this, because retrying a transaction cannot undo its password guess. The server's limits on requests in flight bound the number of waiters and their waiting time.
+/// Auth methods that verify the password in an external system need this, because retrying a
+/// transaction cannot undo its password guess. The server's limits on requests in flight bound the
+/// number of waiters and their waiting time.
 pub async fn acquire_login_lock(cx: Cx<'_>, name: &str) -> Option<OwnedMutexGuard<()>> {
     static LOGIN_LOCKS: Mutex<BTreeMap<String, Weak<Mutex<()>>>> =
         Mutex::const_new(BTreeMap::new());
@@ -69,7 +77,9 @@ pub async fn acquire_login_lock(cx: Cx<'_>, name: &str) -> Option<OwnedMutexGuar
     Some(user_lock.lock_owned().await)
 }
 
-/// The record name under which an unknown username is counted. Unauthenticated clients do not know the mount's accessor, so they cannot tell which names share a bucket. No username begins with `~`.
+/// The record name under which an unknown username is counted. Unauthenticated clients do not know
+/// the mount's accessor, so they cannot tell which names share a bucket. No username begins with
+/// `~`.
 fn unknown_user_bucket(accessor: &str, name: &str) -> Result<String, Failure> {
     let hash = hmac_uuid(accessor, name)?;
     Ok(["~", hash.get(..4).unwrap_or_default()].concat())
@@ -107,7 +117,8 @@ impl LockoutAttempt {
         })
     }
 
-    /// Counts the attempt as failed. The handler must return `Ok(Err(failure))`, or the count is not committed.
+    /// Counts the attempt as failed. The handler must return `Ok(Err(failure))`, or the count is
+    /// not committed.
     pub fn record_failure(self, cx: Cx<'_>) -> Result<(), Failure> {
         let Some(lockout) = cx.request.mount.lockout else {
             return Ok(());
@@ -149,7 +160,8 @@ pub async fn locked_users(
     Ok(locked)
 }
 
-/// Locks out an imported user as of their last failed login. It also locks the name's bucket, in case the auth method does not have that user yet.
+/// Locks out an imported user as of their last failed login. It also locks the name's bucket, in
+/// case the auth method does not have that user yet.
 pub fn lock(cx: Cx<'_>, name: &str, last_failure_ms: u64) -> Result<(), Failure> {
     let mount = &cx.request.mount;
     let Some(lockout) = mount.lockout else {
@@ -165,7 +177,8 @@ pub fn lock(cx: Cx<'_>, name: &str, last_failure_ms: u64) -> Result<(), Failure>
     cx.store.put(&name, &failures)
 }
 
-/// Lifts a user's lockout and resets the count of failed logins. The buckets of unknown usernames are not affected.
+/// Lifts a user's lockout and resets the count of failed logins. The buckets of unknown usernames
+/// are not affected.
 pub fn unlock(store: &Transaction<'_>, name: &str) {
     let folded = name.fold_case();
     let legacy = name.legacy_case();

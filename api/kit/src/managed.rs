@@ -1,6 +1,8 @@
-//! The engines' interface to managed keys, which stay in an HSM. Key pairs sign digests, and AES keys encrypt.
+//! The engines' interface to managed keys, which stay in an HSM. Key pairs sign digests, and AES
+//! keys encrypt.
 //!
-//! Invariant: an engine stores only a key's ID and looks the key up for every use. It therefore never sees a PIN, and stops using a key as soon as the mount loses access to it.
+//! Invariant: an engine stores only a key's ID and looks the key up for every use. It therefore
+//! never sees a PIN, and stops using a key as soon as the mount loses access to it.
 
 use async_trait::async_trait;
 use zeroize::Zeroizing;
@@ -13,16 +15,19 @@ pub use crate::compat::managed::*;
 /// The managed keys that the request's mount may use.
 #[async_trait]
 pub trait ManagedKeys: Send + Sync {
-    /// Looks up a key pair without contacting the HSM. Returns a 400 if it does not exist or the mount may not use it.
+    /// Looks up a key pair without contacting the HSM. Returns a 400 if it does not exist or the
+    /// mount may not use it.
     async fn find(&self, reference: ManagedKeyRef<'_>) -> Result<ManagedKey, Failure>;
 
-    /// Looks up an AES key, with the errors of [`ManagedKeys::find`]. Returns `None` if the key is a key pair.
+    /// Looks up an AES key, with the errors of [`ManagedKeys::find`]. Returns `None` if the key is
+    /// a key pair.
     async fn find_cipher(
         &self,
         reference: ManagedKeyRef<'_>,
     ) -> Result<Option<Box<dyn ManagedKeyCipher>>, Failure>;
 
-    /// Returns the name of the key with this ID, for display, or `None` if the mount cannot currently use the key.
+    /// Returns the name of the key with this ID, for display, or `None` if the mount cannot
+    /// currently use the key.
     async fn name_of(&self, id: &str) -> Option<String> {
         let _ = id;
         None
@@ -58,7 +63,8 @@ pub enum ManagedKeyRef<'a> {
 }
 
 impl<'a> ManagedKeyRef<'a> {
-    /// Parses a request's `managed_key_name` and `managed_key_id`. Returns `None` if neither is set, and a 400 if both are.
+    /// Parses a request's `managed_key_name` and `managed_key_id`. Returns `None` if neither is
+    /// set, and a 400 if both are.
     pub fn from_fields(name: &'a str, id: &'a str) -> Result<Option<Self>, Failure> {
         match (name, id) {
             ("", "") => Ok(None),
@@ -70,7 +76,9 @@ impl<'a> ManagedKeyRef<'a> {
         }
     }
 
-    /// Like [`ManagedKeyRef::from_fields`], for a request in which another field determines whether a managed key `is_required`. Returns a 400 if the two disagree, so that a client that names an HSM key never gets a software key.
+    /// Like [`ManagedKeyRef::from_fields`], for a request in which another field determines whether
+    /// a managed key `is_required`. Returns a 400 if the two disagree, so that a client that names
+    /// an HSM key never gets a software key.
     pub fn from_fields_if_required(
         is_required: bool,
         name: &'a str,
@@ -113,11 +121,14 @@ pub struct ManagedKey {
 /// Signs with the private key of a managed key pair.
 #[async_trait]
 pub trait ManagedKeySigner: Send + Sync {
-    /// Signs a SHA-256, SHA-384 or SHA-512 `digest`. RSA uses PKCS#1 v1.5, or if `pss` is set, PSS with a salt as long as the digest. ECDSA returns `r | s`, each of the curve's length. Returns a 503 if the HSM fails.
+    /// Signs a SHA-256, SHA-384 or SHA-512 `digest`. RSA uses PKCS#1 v1.5, or if `pss` is set, PSS
+    /// with a salt as long as the digest. ECDSA returns `r | s`, each of the curve's length.
+    /// Returns a 503 if the HSM fails.
     async fn sign(&self, digest: &[u8], pss: bool) -> Result<Vec<u8>, Failure>;
 }
 
-/// A managed AES-256 key. Valid for one request. Input that is too long or not authentic is a 400, and an HSM failure is a 503.
+/// A managed AES-256 key. Valid for one request. Input that is too long or not authentic is a 400,
+/// and an HSM failure is a 503.
 #[async_trait]
 pub trait ManagedKeyCipher: Send + Sync {
     /// The key's UUID, like [`ManagedKey::id`].

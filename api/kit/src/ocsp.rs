@@ -1,11 +1,13 @@
-//! Internal to Strongroom: what the OCSP client of `cert` and the responder of `pki` must agree on (RFC 6960, section 4).
+//! Internal to Strongroom: what the OCSP client of `cert` and the responder of `pki` must agree on
+//! (RFC 6960, section 4).
 
 use aws_lc_rs::digest::{self, Algorithm, Digest};
 use x509_parser::certificate::X509Certificate;
 
 /// id-pkix-ocsp-basic.
 pub const BASIC_RESPONSE_OID: &[u64] = &[1, 3, 6, 1, 5, 5, 7, 48, 1, 1];
-/// Every responder supports SHA-1 in a `CertID`, where it only identifies certificates and protects nothing.
+/// Every responder supports SHA-1 in a `CertID`, where it only identifies certificates and protects
+/// nothing.
 pub const SHA1_OID: &[u64] = &[1, 3, 14, 3, 2, 26];
 
 /// The values of `OCSPResponseStatus`.

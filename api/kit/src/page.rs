@@ -1,7 +1,10 @@
 //! Pagination of list endpoints with `limit` and `after`, as in OpenBao.
 //!
 //! Invariants
-//! - The endpoint table declares and validates both parameters for every list endpoint, and trims the response to the page, so a handler that ignores them is correct. A handler that lists a large folder, or reads a record for each name, uses [`Cx::page`](crate::Cx::page) to do less work.
+//! - The endpoint table declares and validates both parameters for every list endpoint, and trims
+//!   the response to the page, so a handler that ignores them is correct. A handler that lists a
+//!   large folder, or reads a record for each name, uses [`Cx::page`](crate::Cx::page) to do less
+//!   work.
 //! - A page is in byte order, whatever the order of the whole list.
 
 use std::collections::BTreeSet;
@@ -140,7 +143,8 @@ fn with_pagination_fields(mut schema: Value) -> Value {
     }
 }
 
-/// Extracts the label from a stored record: the field by which it is listed, see [`Labeled`]. The error names the kind of record that is malformed.
+/// Extracts the label from a stored record: the field by which it is listed, see [`Labeled`]. The
+/// error names the kind of record that is malformed.
 pub type LabelFn = fn(&[u8]) -> Result<String, &'static str>;
 
 #[cfg(test)]

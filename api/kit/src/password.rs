@@ -1,4 +1,5 @@
-//! Parses password policies and generates passwords from them. A policy sets the length, the character sets, and a minimum count for each set.
+//! Parses password policies and generates passwords from them. A policy sets the length, the
+//! character sets, and a minimum count for each set.
 //!
 //! ```text
 //! length = 20
@@ -8,7 +9,8 @@
 //! }
 //! ```
 //!
-//! Every password that a policy allows is equally likely: candidates are drawn from the union of the character sets until one meets the rules.
+//! Every password that a policy allows is equally likely: candidates are drawn from the union of
+//! the character sets until one meets the rules.
 
 use serde_json::Value;
 use zeroize::Zeroizing;
@@ -35,7 +37,8 @@ rule "charset" { charset = "-" min-chars = 1 }
 const ALLOWED_LENGTHS: std::ops::RangeInclusive<usize> = 4..=100;
 /// Far more than a list of all typeable characters needs.
 const MAX_POLICY_BYTES: usize = 64 * 1024;
-/// A policy is accepted only if it yields a password within this many attempts. One that barely passes almost never needs [`MAX_ATTEMPTS`].
+/// A policy is accepted only if it yields a password within this many attempts. One that barely
+/// passes almost never needs [`MAX_ATTEMPTS`].
 const MAX_VALIDATION_ATTEMPTS: u32 = 5_000;
 const MAX_ATTEMPTS: u32 = 100_000;
 /// Up to this many attempts are cheaper on the request's thread than in the CPU pool.
@@ -72,7 +75,8 @@ pub fn generate(policy: &str) -> Result<Secret, Failure> {
     parse(policy)?.generate(MAX_ATTEMPTS)
 }
 
-/// Like [`generate`], for request handlers. If the first few attempts fail, generation continues in the CPU pool.
+/// Like [`generate`], for request handlers. If the first few attempts fail, generation continues in
+/// the CPU pool.
 pub async fn generate_on_cpu_pool(policy: &str) -> Result<Secret, Failure> {
     let generator = parse(policy)?;
     if let Ok(password) = generator.generate(MAX_INLINE_ATTEMPTS) {
@@ -199,7 +203,8 @@ impl PasswordGenerator {
 /// Generates a string of `length` characters, each drawn uniformly from `characters`.
 fn random_string(characters: &[char], length: usize) -> Result<Zeroizing<String>, RandomError> {
     let count = u32::try_from(characters.len()).unwrap_or(u32::MAX).max(1);
-    // Numbers from the last multiple of `count` upwards are rejected, because they would cause modulo bias.
+    // Numbers from the last multiple of `count` upwards are rejected, because they would cause
+    // modulo bias.
     let unbiased_limit = u32::MAX - u32::MAX % count;
     let mut text = Zeroizing::new(String::with_capacity(length * 4));
     let mut random = Zeroizing::new([0_u8; 256]);

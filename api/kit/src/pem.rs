@@ -1,4 +1,5 @@
-//! Encodes and leniently decodes PEM (RFC 7468). The input may have text between the blocks, indentation, any line ending, or a whole block on one line.
+//! Encodes and leniently decodes PEM (RFC 7468). The input may have text between the blocks,
+//! indentation, any line ending, or a whole block on one line.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
@@ -42,7 +43,8 @@ pub enum PemError {
     NoPrivateKey,
 }
 
-/// Every block of `text`, in order, except the `EC PARAMETERS` that `openssl ecparam -genkey` writes before a key.
+/// Every block of `text`, in order, except the `EC PARAMETERS` that `openssl ecparam -genkey`
+/// writes before a key.
 pub fn blocks(text: &str) -> Result<Vec<PemBlock>, PemError> {
     decode_matching_blocks(text, |label| label != "EC PARAMETERS")
 }
@@ -94,7 +96,8 @@ pub fn encode(label: &str, der: &[u8]) -> Zeroizing<String> {
     out
 }
 
-/// Rejects PEM in a request's `field` that version 0.1.0 cannot read, unless `feature_level` allows it.
+/// Rejects PEM in a request's `field` that version 0.1.0 cannot read, unless `feature_level` allows
+/// it.
 pub(crate) fn require_level(field: &str, value: &Value, feature_level: u32) -> Result<(), Failure> {
     match value {
         Value::String(text) => {

@@ -25,7 +25,9 @@ pub type Augmentation = fn(&mut [u8]) -> bool;
 
 static AUGMENTATION: OnceLock<Augmentation> = OnceLock::new();
 
-/// Applies `mix` to all random bytes that this module generates from now on. While its source is unavailable, generation continues with the system's bytes alone. Only the first call in a process has an effect.
+/// Applies `mix` to all random bytes that this module generates from now on. While its source is
+/// unavailable, generation continues with the system's bytes alone. Only the first call in a
+/// process has an effect.
 pub fn augment_entropy(mix: Augmentation) {
     AUGMENTATION.get_or_init(|| mix);
 }
@@ -81,7 +83,8 @@ pub fn base62(len: usize) -> Result<Zeroizing<String>, RandomError> {
     Ok(text)
 }
 
-/// Formats the HMAC-SHA-256 of `text` as a UUID, which keeps 122 bits of it. `text` is trimmed first, as in Vault.
+/// Formats the HMAC-SHA-256 of `text` as a UUID, which keeps 122 bits of it. `text` is trimmed
+/// first, as in Vault.
 pub fn hmac_uuid(key: &str, text: &str) -> Result<String, Failure> {
     let hash = crate::crypto::HmacSha256::new(key.as_bytes()).sign(&[text.trim().as_bytes()]);
     let half = hash.first_chunk();

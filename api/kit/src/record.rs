@@ -1,10 +1,14 @@
 //! Strict decoding of stored JSON records.
 //!
-//! A field that this build does not know was written by a newer one and may be a restriction. Ignoring it would fail open, and the next update would erase it, so the record is rejected instead. Requests are not decoded here: see [`fields`](crate::fields).
+//! A field that this build does not know was written by a newer one and may be a restriction.
+//! Ignoring it would fail open, and the next update would erase it, so the record is rejected
+//! instead. Requests are not decoded here: see [`fields`](crate::fields).
 //!
 //! Invariants
-//! - The error contains nothing from the record, not even a field's name, because the keys of a map are user data.
-//! - `flatten`, `untagged` and `tag` buffer their input, which hides unknown fields from this decoder. The test of the `schema` crate rejects them in stored types.
+//! - The error contains nothing from the record, not even a field's name, because the keys of a map
+//!   are user data.
+//! - `flatten`, `untagged` and `tag` buffer their input, which hides unknown fields from this
+//!   decoder. The test of the `schema` crate rejects them in stored types.
 
 use serde::de::DeserializeOwned;
 
@@ -23,7 +27,8 @@ pub enum RecordError {
 pub fn decode<T: DeserializeOwned>(stored: &[u8]) -> Result<T, RecordError> {
     let mut json = serde_json::Deserializer::from_slice(stored);
     let mut has_unknown_field = false;
-    // One callback type for all records, so that the code for the types they share is generated once.
+    // One callback type for all records, so that the code for the types they share is generated
+    // once.
     let on_unknown: &mut dyn FnMut(serde_ignored::Path<'_>) = &mut |_| has_unknown_field = true;
     let record = serde_ignored::deserialize(&mut json, on_unknown);
     match (record, json.end()) {

@@ -1,6 +1,8 @@
-//! `?help=1` and OpenAPI, generated from the endpoint tables and the doc comments of their request and response types.
+//! `?help=1` and OpenAPI, generated from the endpoint tables and the doc comments of their request
+//! and response types.
 //!
-//! A field declares constraints that its type does not express with `#[schemars(extend("enum" = […], "default" = …, "format" = "duration"))]`.
+//! A field declares constraints that its type does not express with `#[schemars(extend("enum" =
+//! […], "default" = …, "format" = "duration"))]`.
 
 mod openapi;
 mod schema;

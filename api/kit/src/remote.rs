@@ -1,13 +1,20 @@
-//! Outbound HTTP requests, for example to identity providers, the Kubernetes API and CRL distribution points.
+//! Outbound HTTP requests, for example to identity providers, the Kubernetes API and CRL
+//! distribution points.
 //!
 //! Invariants
-//! - Callers ensure that the destination is configured by an operator, or named by a party that the operator trusts. A client can at most choose among a cloud's own endpoints, as in `auth/aws`.
-//! - With HTTPS, a server must present a certificate that the request's [`ServerTrust`] accepts. Verification cannot be disabled. Plain HTTP is accepted, unless the caller rejects it.
-//! - Redirects are followed only within the same origin, so that neither secrets nor queries reach another server.
-//! - Every attempt is limited to [`REQUEST_TIMEOUT`] and to a bounded response size. A request is retried only if it has a [`Retry`].
-//! - Proxies come from the environment: `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. As in Go, a loopback address is never reached through one.
+//! - Callers ensure that the destination is configured by an operator, or named by a party that the
+//!   operator trusts. A client can at most choose among a cloud's own endpoints, as in `auth/aws`.
+//! - With HTTPS, a server must present a certificate that the request's [`ServerTrust`] accepts.
+//!   Verification cannot be disabled. Plain HTTP is accepted, unless the caller rejects it.
+//! - Redirects are followed only within the same origin, so that neither secrets nor queries reach
+//!   another server.
+//! - Every attempt is limited to [`REQUEST_TIMEOUT`] and to a bounded response size. A request is
+//!   retried only if it has a [`Retry`].
+//! - Proxies come from the environment: `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. As in Go, a
+//!   loopback address is never reached through one.
 //!
-//! A handler may be called several times for one request, so it should fetch through a [`FetchCache`](super::fetch_cache::FetchCache).
+//! A handler may be called several times for one request, so it should fetch through a
+//! [`FetchCache`](super::fetch_cache::FetchCache).
 
 use std::{
     error::Error as _,
@@ -38,15 +45,19 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum response size, unless [`OutboundRequest::max_response_bytes`] sets another.
 const DEFAULT_MAX_RESPONSE_BYTES: usize = 1 << 20;
 const MAX_REDIRECTS: usize = 5;
-/// Maximum number of cached HTTP clients. Each has the connection pool for one trust and proxy configuration.
+/// Maximum number of cached HTTP clients. Each has the connection pool for one trust and proxy
+/// configuration.
 const MAX_CLIENTS: usize = 64;
-/// The delay before the first retry, which jitter shortens by up to half. It doubles up to [`MAX_BACKOFF`].
+/// The delay before the first retry, which jitter shortens by up to half. It doubles up to
+/// [`MAX_BACKOFF`].
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
-/// No retry starts later than this after the first attempt, so that the outbound request finishes well before the client's request times out.
+/// No retry starts later than this after the first attempt, so that the outbound request finishes
+/// well before the client's request times out.
 const RETRY_WINDOW: Duration = Duration::from_secs(12);
 
-/// Why an outbound request got no response. The messages are for operators and contain none of the request's data.
+/// Why an outbound request got no response. The messages are for operators and contain none of the
+/// request's data.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OutboundError {
     /// The URL is invalid, or its scheme is not HTTP or HTTPS.
@@ -72,7 +83,8 @@ pub enum OutboundError {
 /// How the server's TLS certificate is verified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerTrust {
-    /// Trusted CA certificates in PEM. A server's own certificate is accepted here too. Empty uses the system's CAs.
+    /// Trusted CA certificates in PEM. A server's own certificate is accepted here too. Empty uses
+    /// the system's CAs.
     pub ca_pem: String,
     /// If not empty, the certificate must match one of these names instead of the URL's host.
     pub server_names: Vec<String>,
@@ -80,7 +92,8 @@ pub struct ServerTrust {
     pub ignored_extensions: Vec<String>,
 }
 
-/// The policy for retrying after a connection error, a timeout or a transient response. Use it only for requests that are safe to repeat.
+/// The policy for retrying after a connection error, a timeout or a transient response. Use it only
+/// for requests that are safe to repeat.
 #[derive(Clone, Copy, Debug)]
 pub struct Retry {
     /// Attempts after the first.
@@ -294,7 +307,8 @@ impl<'a> OutboundRequest<'a> {
     }
 }
 
-/// Returns between half and all of `backoff`, so that requests that failed together are not retried together.
+/// Returns between half and all of `backoff`, so that requests that failed together are not retried
+/// together.
 fn with_jitter(backoff: Duration) -> Duration {
     backoff / 100 * (50 + getrandom::u32().unwrap_or_default() % 51)
 }
@@ -323,7 +337,8 @@ struct CachedClient {
     client: Client,
 }
 
-/// Returns a shared client, so that requests with the same trust and proxy configuration reuse connections.
+/// Returns a shared client, so that requests with the same trust and proxy configuration reuse
+/// connections.
 fn cached_client(trust: &ServerTrust, bypasses_proxy: bool) -> Result<Client, OutboundError> {
     static CLIENTS: Mutex<Vec<CachedClient>> = Mutex::new(Vec::new());
     let lock = || CLIENTS.lock().unwrap_or_else(PoisonError::into_inner);

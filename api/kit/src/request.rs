@@ -61,13 +61,15 @@ impl Operation {
 pub struct Capabilities(pub u16);
 
 impl Capabilities {
-    /// `deny`: forbids everything, whatever other policies grant. The core clears the other bits then, so [`Capabilities::contains`] need not test it.
+    /// `deny`: forbids everything, whatever other policies grant. The core clears the other bits
+    /// then, so [`Capabilities::contains`] need not test it.
     pub const DENY: Self = Self(1);
     /// `create`: a write to an object that does not exist, on an endpoint with an existence check.
     pub const CREATE: Self = Self(1 << 1);
     /// `read`.
     pub const READ: Self = Self(1 << 2);
-    /// `update`: a write to an existing object, and every write to an endpoint without an existence check.
+    /// `update`: a write to an existing object, and every write to an endpoint without an existence
+    /// check.
     pub const UPDATE: Self = Self(1 << 3);
     /// `delete`.
     pub const DELETE: Self = Self(1 << 4);
@@ -92,7 +94,8 @@ impl Capabilities {
         Self(self.0 | other.0)
     }
 
-    /// The capability that `operation` requires. A write that creates an object may require [`Capabilities::CREATE`] instead.
+    /// The capability that `operation` requires. A write that creates an object may require
+    /// [`Capabilities::CREATE`] instead.
     #[must_use]
     pub fn for_operation(operation: Operation) -> Self {
         match operation {
@@ -108,7 +111,9 @@ impl Capabilities {
 /// The token that authenticated a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller<'a> {
-    /// The token's cubbyhole ID: the name under which its private data is stored. Empty for a batch token, whose expiry the server does not track, and on every mount except the cubbyhole, which alone is cleared when the token expires or is revoked.
+    /// The token's cubbyhole ID: the name under which its private data is stored. Empty for a batch
+    /// token, whose expiry the server does not track, and on every mount except the cubbyhole,
+    /// which alone is cleared when the token expires or is revoked.
     pub owner: &'a str,
     /// The token's accessor.
     pub accessor: &'a str,
@@ -145,7 +150,8 @@ impl Default for LockoutConfig {
 /// The mount that a request was routed to.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestMount<'a> {
-    /// The mount's full path, including any namespace, with a trailing slash: `kv/` or `auth/approle/`.
+    /// The mount's full path, including any namespace, with a trailing slash: `kv/` or
+    /// `auth/approle/`.
     pub path: &'a str,
     /// The mount's permanent identifier.
     pub accessor: &'a str,
@@ -171,7 +177,8 @@ pub trait MountLookup: Send + Sync {
         "root"
     }
 
-    /// Whether the host's own files, sockets and credentials may be used. True only in the root namespace, whose operators run the host.
+    /// Whether the host's own files, sockets and credentials may be used. True only in the root
+    /// namespace, whose operators run the host.
     fn may_use_host(&self) -> bool {
         self.namespace_path().is_empty()
     }
@@ -182,20 +189,24 @@ pub trait MountLookup: Send + Sync {
     }
 }
 
-/// Gives handlers access to the identity store, mainly for templates such as `{{identity.entity.name}}`.
+/// Gives handlers access to the identity store, mainly for templates such as
+/// `{{identity.entity.name}}`.
 #[async_trait]
 pub trait IdentityLookup: Send + Sync {
-    /// Renders `template` for an entity. Returns `None` if the entity, or a value that the template refers to, does not exist.
+    /// Renders `template` for an entity. Returns `None` if the entity, or a value that the template
+    /// refers to, does not exist.
     async fn fill(&self, entity_id: &str, template: &str) -> Result<Option<String>, Failure>;
 
-    /// Reads `path` from the identity store of the nearest ancestor namespace that has a value there. Used for an inherited MFA method that is enforced in this namespace.
+    /// Reads `path` from the identity store of the nearest ancestor namespace that has a value
+    /// there. Used for an inherited MFA method that is enforced in this namespace.
     async fn inherited(&self, path: &str) -> Result<Option<ZeroizingVec>, Failure> {
         let _ = path;
         Ok(None)
     }
 }
 
-/// A request to one mount. Its path is decoded, its token is authenticated, and its body is in memory.
+/// A request to one mount. Its path is decoded, its token is authenticated, and its body is in
+/// memory.
 #[derive(Clone, Copy)]
 pub struct Request<'a> {
     /// The logical operation.
@@ -204,19 +215,24 @@ pub struct Request<'a> {
     pub path: &'a str,
     /// The fields of the body or the query.
     pub fields: &'a RequestFields,
-    /// The raw body for endpoints that [accept one](super::Endpoint::accepts_raw_body). Empty for all others.
+    /// The raw body for endpoints that [accept one](super::Endpoint::accepts_raw_body). Empty for
+    /// all others.
     pub body: &'a [u8],
-    /// The raw `Authorization` header, or empty if it is absent. For protocols whose clients send credentials other than a Strongroom token in it.
+    /// The raw `Authorization` header, or empty if it is absent. For protocols whose clients send
+    /// credentials other than a Strongroom token in it.
     pub authorization: &'a str,
-    /// Whether the client requested the endpoint's help (`?help=1`). The handler is then not called.
+    /// Whether the client requested the endpoint's help (`?help=1`). The handler is then not
+    /// called.
     pub wants_help: bool,
-    /// The capabilities of the caller's token on the path, or `None` if the request is unauthenticated.
+    /// The capabilities of the caller's token on the path, or `None` if the request is
+    /// unauthenticated.
     pub rights: Option<Capabilities>,
     /// The caller's token, or `None` if the request is unauthenticated.
     pub caller: Option<Caller<'a>>,
     /// The client's IP address.
     pub client: IpAddr,
-    /// The client's TLS certificate chain in DER, leaf first. The handshake has proved possession of the leaf's key. A handler must assume nothing else about the chain, and verify it itself.
+    /// The client's TLS certificate chain in DER, leaf first. The handshake has proved possession
+    /// of the leaf's key. A handler must assume nothing else about the chain, and verify it itself.
     pub certificates: &'a [Vec<u8>],
     /// The time of the request, in milliseconds since the Unix epoch.
     pub now_ms: u64,
@@ -266,7 +282,8 @@ impl<E> Cx<'_, E> {
         Page::from_fields(fields)
     }
 
-    /// Calculates the TTL, in seconds from now, of a lease with this `ttl` and `max_ttl` that the request issues or renews.
+    /// Calculates the TTL, in seconds from now, of a lease with this `ttl` and `max_ttl` that the
+    /// request issues or renews.
     pub fn lease_ttl(&self, ttl: u64, max_ttl: u64) -> Result<u64, Failure> {
         let mount = &self.request.mount;
         let renewal = self.request.renewal;

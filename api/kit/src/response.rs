@@ -12,13 +12,15 @@ pub use super::json_text::{
 };
 use super::{Failure, Lease, TokenSettings};
 
-/// How `data` is embedded in the HTTP response body. The envelope is the JSON object around it, with `request_id`, `lease_id` and so on; it has nothing to do with the envelopes of seal wrap.
+/// How `data` is embedded in the HTTP response body. The envelope is the JSON object around it,
+/// with `request_id`, `lease_id` and so on; it has nothing to do with the envelopes of seal wrap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Envelope {
     /// Vault's standard envelope, with the object under `data`.
     #[default]
     Usual,
-    /// The standard envelope, with the fields of `data` repeated at the top level, as old clients of `sys` expect.
+    /// The standard envelope, with the fields of `data` repeated at the top level, as old clients
+    /// of `sys` expect.
     AlsoAtTop,
     /// No envelope: the object is the whole body.
     None,
@@ -26,7 +28,8 @@ pub enum Envelope {
     Raw(&'static str),
 }
 
-/// A handler's response. The core adds the rest of the envelope: the request ID, the token and the lease ID.
+/// A handler's response. The core adds the rest of the envelope: the request ID, the token and the
+/// lease ID.
 #[derive(Debug, Default)]
 pub struct Response {
     /// A JSON object, or raw bytes with [`Envelope::Raw`]. A response without content is a 204.
@@ -47,11 +50,13 @@ pub struct Response {
     pub lease_id: String,
     /// Whether the issued lease is renewable. Set by the core, not by engines.
     pub renewable: bool,
-    /// In a response without a lease, the seconds after which the client should read the value again.
+    /// In a response without a lease, the seconds after which the client should read the value
+    /// again.
     pub lease_duration: u64,
     /// Warnings for the user.
     pub warnings: Vec<String>,
-    /// Fails the request with this error but still commits its writes, for example to count a failed login. See [`IntoResponse`] for `Result`.
+    /// Fails the request with this error but still commits its writes, for example to count a
+    /// failed login. See [`IntoResponse`] for `Result`.
     pub refusal: Option<Box<Failure>>,
 }
 
@@ -87,7 +92,8 @@ impl Response {
         self
     }
 
-    /// Adds a warning that names the ignored fields, if there are any. As in Vault, an empty response stays empty, because clients check for its 204 status.
+    /// Adds a warning that names the ignored fields, if there are any. As in Vault, an empty
+    /// response stays empty, because clients check for its 204 status.
     #[must_use]
     pub fn with_unknown_fields_warning(mut self, unknown_fields: &[String]) -> Self {
         let is_empty = self.data.is_none()
@@ -131,7 +137,8 @@ impl<R: IntoResponse> IntoResponse for Option<R> {
     }
 }
 
-/// A handler that returns `Ok(Err(failure))` fails the request but commits its writes. One that returns `Err(failure)` discards its buffered writes.
+/// A handler that returns `Ok(Err(failure))` fails the request but commits its writes. One that
+/// returns `Err(failure)` discards its buffered writes.
 impl<R: IntoResponse> IntoResponse for Result<R, Failure> {
     type Body = R::Body;
 
@@ -189,7 +196,8 @@ impl<T: Serialize + JsonSchema + Send + 'static> IntoResponse for PlainJson<T> {
     }
 }
 
-/// Responds with a content type and raw bytes as the whole body, such as a DER certificate or plain text.
+/// Responds with a content type and raw bytes as the whole body, such as a DER certificate or plain
+/// text.
 #[derive(Debug)]
 pub struct RawResponse(pub &'static str, pub Vec<u8>);
 
@@ -235,7 +243,8 @@ pub struct LoginAlias {
     pub metadata: BTreeMap<String, String>,
 }
 
-/// A successful login, from which the server creates a token. The auth method never sees that token.
+/// A successful login, from which the server creates a token. The auth method never sees that
+/// token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LoginGrant {
@@ -258,7 +267,8 @@ pub struct LoginGrant {
 pub struct TokenRenewalDecision {
     /// The token's new settings, or the reason why the renewal is rejected.
     pub settings: Result<TokenSettings, Failure>,
-    /// The user's current groups, if the method can look them up. They take effect even if the renewal is rejected.
+    /// The user's current groups, if the method can look them up. They take effect even if the
+    /// renewal is rejected.
     pub group_aliases: Option<Vec<String>>,
 }
 

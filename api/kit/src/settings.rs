@@ -5,13 +5,15 @@ use serde::{Deserialize, Serialize};
 
 use super::{Failure, Seconds, UnsupportedField, addresses, case::Case as _, fields::StringMap};
 
-/// OpenBao's token settings that are not implemented. Declare them on every row that writes a [`with_token_settings`](crate::with_token_settings) struct.
+/// OpenBao's token settings that are not implemented. Declare them on every row that writes a
+/// [`with_token_settings`](crate::with_token_settings) struct.
 pub const UNSUPPORTED: &[UnsupportedField] = &[UnsupportedField::refused(
     "token_strictly_bind_ip",
     "use token_bound_cidrs to bind tokens to IP addresses",
 )];
 
-/// Converts policy names to lower case, sorts them and removes duplicates, as Vault does for fields named `policies`.
+/// Converts policy names to lower case, sorts them and removes duplicates, as Vault does for fields
+/// named `policies`.
 pub fn normalize_policies(policies: &mut Vec<String>) {
     for name in policies.iter_mut() {
         *name = name.fold_if_unambiguous();
@@ -39,7 +41,8 @@ pub struct TokenSettings {
     pub num_uses: u64,
     /// Omits the `default` policy from the token.
     pub no_default_policy: bool,
-    /// Token type: `service`, `batch`, `default-service` or `default-batch`. Empty or `default` uses the mount's token type.
+    /// Token type: `service`, `batch`, `default-service` or `default-batch`. Empty or `default`
+    /// uses the mount's token type.
     pub r#type: String,
     /// IP addresses or CIDR blocks from which the token can be used. Empty allows any address.
     pub bound_cidrs: Vec<String>,
@@ -82,7 +85,9 @@ impl TokenSettings {
     }
 }
 
-/// Declares the struct for a role or user of an auth method: its own fields, plus the token fields that all auth methods share. The struct gets the methods `settle_at`, which normalizes and validates it and must be called before it is stored, and `token_settings`.
+/// Declares the struct for a role or user of an auth method: its own fields, plus the token fields
+/// that all auth methods share. The struct gets the methods `settle_at`, which normalizes and
+/// validates it and must be called before it is stored, and `token_settings`.
 #[macro_export]
 macro_rules! with_token_settings {
     (
@@ -94,20 +99,25 @@ macro_rules! with_token_settings {
         $(#[$attribute])*
         $visibility struct $name {
             $($(#[$field_attribute])* $field_visibility $field: $field_type,)*
-            /// The `custom_metadata` of an entity alias that a login creates. Existing aliases are not changed.
+            /// The `custom_metadata` of an entity alias that a login creates. Existing aliases are
+            /// not changed.
             #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
             pub alias_metadata: $crate::fields::StringMap,
-            /// IP addresses or CIDR blocks from which issued tokens can be used. Empty allows any address.
+            /// IP addresses or CIDR blocks from which issued tokens can be used. Empty allows any
+            /// address.
             pub token_bound_cidrs: Vec<String>,
-            /// Hard limit on the lifetime of issued tokens, which also applies to periodic tokens. 0 means no limit.
+            /// Hard limit on the lifetime of issued tokens, which also applies to periodic tokens.
+            /// 0 means no limit.
             pub token_explicit_max_ttl: $crate::Seconds,
-            /// Maximum lifetime of issued tokens, including renewals. 0 uses the mount's maximum TTL.
+            /// Maximum lifetime of issued tokens, including renewals. 0 uses the mount's maximum
+            /// TTL.
             pub token_max_ttl: $crate::Seconds,
             /// Omits the `default` policy from issued tokens.
             pub token_no_default_policy: bool,
             /// Number of requests that an issued token can make. 0 means unlimited.
             pub token_num_uses: u64,
-            /// Makes issued tokens periodic: each renewal resets the TTL to this value, so they can be renewed indefinitely. 0 means not periodic.
+            /// Makes issued tokens periodic: each renewal resets the TTL to this value, so they can
+            /// be renewed indefinitely. 0 means not periodic.
             pub token_period: $crate::Seconds,
             /// Policies of issued tokens, in addition to `default`.
             pub token_policies: Vec<String>,
@@ -119,7 +129,8 @@ macro_rules! with_token_settings {
         }
 
         impl $name {
-            /// Fills in the default token type, normalizes the bound CIDRs, and validates the token settings with Vault's error messages.
+            /// Fills in the default token type, normalizes the bound CIDRs, and validates the token
+            /// settings with Vault's error messages.
             $visibility fn settle(&mut self) -> Result<(), $crate::Failure> {
                 if self.token_type.is_empty() {
                     "default".clone_into(&mut self.token_type);
@@ -128,7 +139,8 @@ macro_rules! with_token_settings {
                 self.token_settings().check()
             }
 
-            /// Like `settle`, and also rejects settings that a cluster at `feature_level` must not store.
+            /// Like `settle`, and also rejects settings that a cluster at `feature_level` must not
+            /// store.
             $visibility fn settle_at(&mut self, feature_level: u32) -> Result<(), $crate::Failure> {
                 let is_set = !self.alias_metadata.is_empty();
                 $crate::Feature::RoleConstraints.require_for("alias_metadata", is_set, feature_level)?;

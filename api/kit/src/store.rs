@@ -2,8 +2,11 @@
 //!
 //! Invariants
 //! - No path can refer to data outside the mount.
-//! - A transaction's writes are committed atomically, and only if no value in its read set has changed. A request is one transaction, unless it calls [`Transaction::commit_now`] or [`Transaction::commit_provisional_lease`].
-//! - Untracked reads are not in the read set, and neither are listings, except for whole listings of a [versioned](StoredRecord::VERSIONED) folder.
+//! - A transaction's writes are committed atomically, and only if no value in its read set has
+//!   changed. A request is one transaction, unless it calls [`Transaction::commit_now`] or
+//!   [`Transaction::commit_provisional_lease`].
+//! - Untracked reads are not in the read set, and neither are listings, except for whole listings
+//!   of a [versioned](StoredRecord::VERSIONED) folder.
 
 mod pages;
 
@@ -41,20 +44,26 @@ pub struct StoredValue {
 
 /// A parsed value that requests share.
 pub type ParsedValue = Arc<dyn Any + Send + Sync>;
-/// Parses a stored value, and returns it with its size in memory in bytes. The error names the kind of entry that is malformed.
+/// Parses a stored value, and returns it with its size in memory in bytes. The error names the kind
+/// of entry that is malformed.
 pub type ParseFn = fn(&[u8]) -> Result<(ParsedValue, usize), &'static str>;
 
-/// The committed data of a mount, on which a [`Transaction`] is built. Paths are relative to the mount.
+/// The committed data of a mount, on which a [`Transaction`] is built. Paths are relative to the
+/// mount.
 #[async_trait]
 pub trait StorageView: Send + Sync {
-    /// Reads the value at `path`. `seal_wrap` says whether the engine marks the value for seal wrap, and must be the same as when it was written.
+    /// Reads the value at `path`. `seal_wrap` says whether the engine marks the value for seal
+    /// wrap, and must be the same as when it was written.
     ///
-    /// If it is set and the mount has always had seal wrap, the core rejects a value that lacks that layer. Otherwise it accepts the value with or without seal wrap.
+    /// If it is set and the mount has always had seal wrap, the core rejects a value that lacks
+    /// that layer. Otherwise it accepts the value with or without seal wrap.
     async fn get(&self, path: &str, seal_wrap: bool) -> Result<Option<StoredValue>, Failure>;
 
     /// Returns the parsed value at `path`, which must not be seal-wrapped, and its `mod_index`.
     ///
-    /// The result may be cached from an earlier request, so a path must always be read with the same `parse`. `is_fixed_path` means that no client has chosen the path, so the absence of a value is worth caching too.
+    /// The result may be cached from an earlier request, so a path must always be read with the
+    /// same `parse`. `is_fixed_path` means that no client has chosen the path, so the absence of a
+    /// value is worth caching too.
     async fn parsed(
         &self,
         path: &str,
@@ -69,7 +78,8 @@ pub trait StorageView: Send + Sync {
         Ok(Some((parsed, stored.written_at)))
     }
 
-    /// Lists the names directly under `folder` (`""` is the mount's root), sorted. A subfolder's name ends with a slash.
+    /// Lists the names directly under `folder` (`""` is the mount's root), sorted. A subfolder's
+    /// name ends with a slash.
     async fn list(&self, folder: &str) -> Result<Vec<String>, Failure>;
 
     /// Like [`StorageView::list`], for a request that has the folder's version in its read set.
@@ -82,7 +92,9 @@ pub trait StorageView: Send + Sync {
         Ok(page.select(self.list(folder).await?))
     }
 
-    /// A page of the sorted [labels](Labeled) of the records in `folder`, which must not be seal-wrapped. Labels may be cached from an earlier request, so a folder must always be read with the same `label`.
+    /// A page of the sorted [labels](Labeled) of the records in `folder`, which must not be
+    /// seal-wrapped. Labels may be cached from an earlier request, so a folder must always be read
+    /// with the same `label`.
     async fn labels_page(
         &self,
         folder: &str,
@@ -98,12 +110,14 @@ pub trait StorageView: Send + Sync {
         Ok(page.select_unsorted(labels))
     }
 
-    /// An untracked read: like [`StorageView::get`], for a value that is not a precondition of the request's commit.
+    /// An untracked read: like [`StorageView::get`], for a value that is not a precondition of the
+    /// request's commit.
     async fn glance(&self, path: &str, seal_wrap: bool) -> Result<Option<StoredValue>, Failure> {
         self.get(path, seal_wrap).await
     }
 
-    /// Returns the `mod_index` of the value at `path`. An implementation need not decrypt the value.
+    /// Returns the `mod_index` of the value at `path`. An implementation need not decrypt the
+    /// value.
     async fn written_at(&self, path: &str, seal_wrap: bool) -> Result<Option<u64>, Failure> {
         Ok(self
             .get(path, seal_wrap)
@@ -122,17 +136,22 @@ pub trait StorageView: Send + Sync {
         crate::feature::MIN_LEVEL
     }
 
-    /// Whether an engine may keep the mount's secrets in memory for later requests. False for a mount with direct seal wrap whose cache is off.
+    /// Whether an engine may keep the mount's secrets in memory for later requests. False for a
+    /// mount with direct seal wrap whose cache is off.
     fn may_cache_secrets(&self) -> bool {
         true
     }
 
-    /// Whether the data belongs to an import that is not yet activated (a "rehearsal"), while the source server is still in use. No key may be rotated then: the source lacks the new version, and discarding the import destroys it.
+    /// Whether the data belongs to an import that is not yet activated (a "rehearsal"), while the
+    /// source server is still in use. No key may be rotated then: the source lacks the new version,
+    /// and discarding the import destroys it.
     fn is_import_rehearsal(&self) -> bool {
         false
     }
 
-    /// Commits `read_write_set` before the request completes, together with a provisional `lease` if one is given: see [`Transaction::commit_now`] and [`Transaction::commit_provisional_lease`].
+    /// Commits `read_write_set` before the request completes, together with a provisional `lease`
+    /// if one is given: see [`Transaction::commit_now`] and
+    /// [`Transaction::commit_provisional_lease`].
     async fn commit(
         &self,
         read_write_set: ReadWriteSet,
@@ -144,7 +163,8 @@ pub trait StorageView: Send + Sync {
         ))
     }
 
-    /// Deletes the request's provisional lease without revoking its credential: see [`Transaction::discard_provisional_lease`].
+    /// Deletes the request's provisional lease without revoking its credential: see
+    /// [`Transaction::discard_provisional_lease`].
     async fn withdraw(&self) -> Result<(), Failure> {
         Ok(())
     }
@@ -157,14 +177,16 @@ pub struct StorageWrite {
     pub path: String,
     /// The new value, or `None` to delete it.
     pub value: Option<ZeroizingVec>,
-    /// Whether the value is seal-wrapped, if the mount has seal wrap enabled. Unrelated to response wrapping.
+    /// Whether the value is seal-wrapped, if the mount has seal wrap enabled. Unrelated to response
+    /// wrapping.
     pub wrapped: bool,
 }
 
 /// The reads and the buffered writes of a transaction.
 #[derive(Debug, Default)]
 pub struct ReadWriteSet {
-    /// The preconditions of the commit: each path that was read with its `mod_index`, or `None` if it had no value.
+    /// The preconditions of the commit: each path that was read with its `mod_index`, or `None` if
+    /// it had no value.
     pub reads: Vec<(String, Option<u64>)>,
     /// The writes, in the order in which they were made.
     pub writes: Vec<StorageWrite>,
@@ -176,17 +198,22 @@ pub struct Transaction<'a> {
     read_write_set: Mutex<ReadWriteSet>,
 }
 
-/// A record type that is stored as JSON in a folder of its own. Nothing else may be written to that folder.
+/// A record type that is stored as JSON in a folder of its own. Nothing else may be written to that
+/// folder.
 pub trait StoredRecord: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The folder's path, without a trailing slash.
     const FOLDER: &'static str;
-    /// Whether the records are seal-wrapped, if the mount has seal wrap enabled. Unrelated to response wrapping.
+    /// Whether the records are seal-wrapped, if the mount has seal wrap enabled. Unrelated to
+    /// response wrapping.
     const WRAPPED: bool = false;
-    /// Whether the folder has a version that every change rewrites, so that a listing can be a precondition of the commit. Use it for small folders whose content decides who may log in. A write request that lists any other folder is executed on the leader.
+    /// Whether the folder has a version that every change rewrites, so that a listing can be a
+    /// precondition of the commit. Use it for small folders whose content decides who may log in. A
+    /// write request that lists any other folder is executed on the leader.
     const VERSIONED: bool = false;
 }
 
-/// A type that a [`Transaction`] can store: every [`StoredRecord`], and the few types that are written so often that they have their own encoding.
+/// A type that a [`Transaction`] can store: every [`StoredRecord`], and the few types that are
+/// written so often that they have their own encoding.
 pub trait Storable: Sized + Send + Sync + 'static {
     /// See [`StoredRecord::FOLDER`].
     const FOLDER: &'static str;
@@ -198,10 +225,12 @@ pub trait Storable: Sized + Send + Sync + 'static {
     /// Encodes the value for storage.
     fn encode(&self) -> Result<ZeroizingVec, Failure>;
 
-    /// Decodes a stored value. Returns `None` if it is malformed, or has a field that this version does not know.
+    /// Decodes a stored value. Returns `None` if it is malformed, or has a field that this version
+    /// does not know.
     fn decode(stored: &[u8]) -> Option<Self>;
 
-    /// Estimates the bytes of memory that the value occupies, given that it was decoded from `stored_len` bytes.
+    /// Estimates the bytes of memory that the value occupies, given that it was decoded from
+    /// `stored_len` bytes.
     fn memory(&self, stored_len: usize) -> usize;
 }
 
@@ -223,9 +252,11 @@ impl<T: StoredRecord> Storable for T {
     }
 }
 
-/// A record that is listed by one of its fields, its *label*, and stored under another name. For example, an entity is stored under its ID and listed by its name.
+/// A record that is listed by one of its fields, its *label*, and stored under another name. For
+/// example, an entity is stored under its ID and listed by its name.
 pub trait Labeled: Storable {
-    /// Returns the field by which the record is listed. It must not be a secret, because it stays in memory while clients page through the list.
+    /// Returns the field by which the record is listed. It must not be a secret, because it stays
+    /// in memory while clients page through the list.
     fn label(self) -> String;
 }
 
@@ -289,28 +320,40 @@ impl<'a> Transaction<'a> {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Commits the writes so far, provided that nothing that was read has changed. On a follower it fails with [`Failure::NotLeader`], and the request is executed again on the leader.
+    /// Commits the writes so far, provided that nothing that was read has changed. On a follower it
+    /// fails with [`Failure::NotLeader`], and the request is executed again on the leader.
     ///
-    /// Call it before changing an external system, with a record of that intent among the writes, so that a crash leaves a trace for recovery. The rest of the request is a new transaction, and the handler finds the intent record if it is retried.
+    /// Call it before changing an external system, with a record of that intent among the writes,
+    /// so that a crash leaves a trace for recovery. The rest of the request is a new transaction,
+    /// and the handler finds the intent record if it is retried.
     pub async fn commit_now(&self) -> Result<(), Failure> {
         let read_write_set = std::mem::take(&mut *self.read_write_set());
         self.storage.commit(read_write_set, None).await
     }
 
-    /// Like [`Transaction::commit_now`], and also commits `lease` as a provisional lease: one whose credential may not exist yet. Call it at most once per request, before creating the credential in an external system.
+    /// Like [`Transaction::commit_now`], and also commits `lease` as a provisional lease: one whose
+    /// credential may not exist yet. Call it at most once per request, before creating the
+    /// credential in an external system.
     ///
-    /// Unless a response with this lease is committed within [`PROVISIONAL_LEASE_TIMEOUT`](super::lease::PROVISIONAL_LEASE_TIMEOUT), the lease is revoked. The credential must therefore be created within [`EXTERNAL_CALL_TIMEOUT`](super::lease::EXTERNAL_CALL_TIMEOUT), and revoking a credential that was never created must succeed.
+    /// Unless a response with this lease is committed within
+    /// [`PROVISIONAL_LEASE_TIMEOUT`](super::lease::PROVISIONAL_LEASE_TIMEOUT), the lease is
+    /// revoked. The credential must therefore be created within
+    /// [`EXTERNAL_CALL_TIMEOUT`](super::lease::EXTERNAL_CALL_TIMEOUT), and revoking a credential
+    /// that was never created must succeed.
     pub async fn commit_provisional_lease(&self, lease: &Lease) -> Result<(), Failure> {
         let read_write_set = std::mem::take(&mut *self.read_write_set());
         self.storage.commit(read_write_set, Some(lease)).await
     }
 
-    /// Deletes the [provisional lease](Transaction::commit_provisional_lease) without revoking its credential. Call it when the request knows that it has created nothing, because the revocation could hit another object of the same name.
+    /// Deletes the [provisional lease](Transaction::commit_provisional_lease) without revoking its
+    /// credential. Call it when the request knows that it has created nothing, because the
+    /// revocation could hit another object of the same name.
     pub async fn discard_provisional_lease(&self) -> Result<(), Failure> {
         self.storage.withdraw().await
     }
 
-    /// The cluster's active [feature level](crate::feature): nothing may be written that needs a higher one.
+    /// The cluster's active [feature level](crate::feature): nothing may be written that needs a
+    /// higher one.
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         self.storage.feature_level()
@@ -328,7 +371,8 @@ impl<'a> Transaction<'a> {
         self.storage.is_import_rehearsal()
     }
 
-    /// Generates a password from the named policy. If `policy` is empty, it uses Vault's default of 20 letters, digits and dashes.
+    /// Generates a password from the named policy. If `policy` is empty, it uses Vault's default of
+    /// 20 letters, digits and dashes.
     pub async fn generate_password(&self, policy: &str) -> Result<Secret, Failure> {
         if policy.is_empty() {
             return password::generate(password::DEFAULT_POLICY);
@@ -349,7 +393,8 @@ impl<'a> Transaction<'a> {
         last.map(|write| write.value.clone())
     }
 
-    /// Reads the value at `path` and adds it to the read set. The transaction's own writes are visible.
+    /// Reads the value at `path` and adds it to the read set. The transaction's own writes are
+    /// visible.
     pub async fn read(&self, path: &str, seal_wrap: bool) -> Result<Option<ZeroizingVec>, Failure> {
         if let Some(buffered) = self.buffered_write(path) {
             return Ok(buffered);
@@ -362,7 +407,8 @@ impl<'a> Transaction<'a> {
         Ok(stored.map(|stored| stored.value))
     }
 
-    /// Reads the committed value at `path` without adding it to the read set. Use it to scan many values.
+    /// Reads the committed value at `path` without adding it to the read set. Use it to scan many
+    /// values.
     pub async fn read_untracked(
         &self,
         path: &str,
@@ -372,7 +418,8 @@ impl<'a> Transaction<'a> {
         Ok(stored.map(|stored| stored.value))
     }
 
-    /// Whether there is a value at `path`. Adds the path to the read set, like [`Transaction::read`].
+    /// Whether there is a value at `path`. Adds the path to the read set, like
+    /// [`Transaction::read`].
     pub async fn exists(&self, path: &str, seal_wrap: bool) -> Result<bool, Failure> {
         if let Some(buffered) = self.buffered_write(path) {
             return Ok(buffered.is_some());
@@ -393,12 +440,14 @@ impl<'a> Transaction<'a> {
         });
     }
 
-    /// Lists the names directly under `folder` (`""` is the mount's root), sorted. A subfolder's name ends with a slash. The transaction's own writes are not visible.
+    /// Lists the names directly under `folder` (`""` is the mount's root), sorted. A subfolder's
+    /// name ends with a slash. The transaction's own writes are not visible.
     pub async fn list(&self, folder: &str) -> Result<Vec<String>, Failure> {
         self.storage.list(folder.trim_matches('/')).await
     }
 
-    /// A page of [`Transaction::list`]. After the first page of a folder, its cost does not depend on the folder's size.
+    /// A page of [`Transaction::list`]. After the first page of a folder, its cost does not depend
+    /// on the folder's size.
     pub async fn list_page(&self, folder: &str, page: &Page) -> Result<Vec<String>, Failure> {
         self.storage.list_page(folder.trim_matches('/'), page).await
     }
@@ -427,7 +476,8 @@ impl<'a> Transaction<'a> {
             .await
     }
 
-    /// Like [`Transaction::get`], for a record that is read far more often than written and holds no secret. The parsed record is cached until it is written again.
+    /// Like [`Transaction::get`], for a record that is read far more often than written and holds
+    /// no secret. The parsed record is cached until it is written again.
     pub async fn get_cached<T: Storable>(&self, name: &str) -> Result<Option<Arc<T>>, Failure> {
         const { assert!(!T::WRAPPED, "a secret must not stay in memory") };
         let path = RecordFolder::for_type::<T>().record_path(name);

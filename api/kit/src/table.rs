@@ -1,6 +1,8 @@
-//! An engine's table of endpoints: declaring them, routing requests to them, and the capability check in front of every handler.
+//! An engine's table of endpoints: declaring them, routing requests to them, and the capability
+//! check in front of every handler.
 //!
-//! A row is one operation on one path. Routing, authorization, help and documentation all read the row.
+//! A row is one operation on one path. Routing, authorization, help and documentation all read the
+//! row.
 
 mod call;
 
@@ -30,11 +32,16 @@ use super::{
 #[allow(deprecated)]
 pub use crate::compat::table::*;
 
-/// One operation on one path: its [`Row`] and its handler. Create it with [`read`], [`list`], [`write()`], [`patch`] or [`delete`].
+/// One operation on one path: its [`Row`] and its handler. Create it with [`read`], [`list`],
+/// [`write()`], [`patch`] or [`delete`].
 ///
-/// By default, an endpoint requires a token with the operation's capability ([`AuthRequirement::Capability`]), runs on any node ([`Placement::AnyNode`]), is idempotent, and has no effects outside its transaction. Reads and lists count as read-only.
+/// By default, an endpoint requires a token with the operation's capability
+/// ([`AuthRequirement::Capability`]), runs on any node ([`Placement::AnyNode`]), is idempotent, and
+/// has no effects outside its transaction. Reads and lists count as read-only.
 ///
-/// The order of some builder methods matters: [`Endpoint::runs_on`] and [`Endpoint::changes_mounts`] depend on whether the endpoint is read-only at that point, and [`Endpoint::atomic`] must follow `runs_on`.
+/// The order of some builder methods matters: [`Endpoint::runs_on`] and
+/// [`Endpoint::changes_mounts`] depend on whether the endpoint is read-only at that point, and
+/// [`Endpoint::atomic`] must follow `runs_on`.
 pub struct Endpoint<E = ()> {
     row: Row,
     handler: ErasedHandler<E, Response>,
@@ -66,7 +73,8 @@ macro_rules! operations {
 operations! {
     /// Declares a GET endpoint.
     read Read json_schema_for
-    /// Declares a LIST endpoint. It accepts `limit` and `after` in addition to the handler's fields: see [`page`](crate::page).
+    /// Declares a LIST endpoint. It accepts `limit` and `after` in addition to the handler's
+    /// fields: see [`page`](crate::page).
     list List paginated_schema
     /// Declares a PUT and POST endpoint.
     write Write json_schema_for
@@ -148,11 +156,16 @@ impl<E: Sync + 'static> Endpoint<E> {
         self.auth(AuthRequirement::Sudo)
     }
 
-    /// Declares that Vault lacks this endpoint, and which of Vault's `operations` have its effect: see [`equivalent`](crate::equivalent).
+    /// Declares that Vault lacks this endpoint, and which of Vault's `operations` have its effect:
+    /// see [`equivalent`](crate::equivalent).
     ///
-    /// `shared_prefix` is the prefix of the pattern that a policy rule for Vault's paths can also start with: `issue` for `issuers`, because of `issue/{role}`. A rule names the endpoint if it spells out the next character.
+    /// `shared_prefix` is the prefix of the pattern that a policy rule for Vault's paths can also
+    /// start with: `issue` for `issuers`, because of `issue/{role}`. A rule names the endpoint if
+    /// it spells out the next character.
     ///
-    /// In the path of an operation, `{name}` is a path parameter or, as the last segment, a request field. A final `+` stands for every entry of the folder. A final `?name` is a flag that the request to Vault would set.
+    /// In the path of an operation, `{name}` is a path parameter or, as the last segment, a request
+    /// field. A final `+` stands for every entry of the folder. A final `?name` is a flag that the
+    /// request to Vault would set.
     #[must_use]
     pub fn vault_equivalents(
         mut self,
@@ -167,7 +180,9 @@ impl<E: Sync + 'static> Endpoint<E> {
         self
     }
 
-    /// Replaces the default placement, [`Placement::AnyNode`]. An endpoint on the leader that is not read-only is assumed to have [side effects](Endpoint::with_side_effects), unless it is then declared [atomic](Endpoint::atomic).
+    /// Replaces the default placement, [`Placement::AnyNode`]. An endpoint on the leader that is
+    /// not read-only is assumed to have [side effects](Endpoint::with_side_effects), unless it is
+    /// then declared [atomic](Endpoint::atomic).
     #[must_use]
     pub fn runs_on(mut self, placement: Placement) -> Self {
         self.row.set_auth_and_placement(self.row.auth, placement);
@@ -175,55 +190,68 @@ impl<E: Sync + 'static> Endpoint<E> {
         self
     }
 
-    /// Declares effects outside the request's transaction: the handler commits by itself, changes the node, or calls an external system. For a token with a limited number of uses, the core therefore commits the decrement before the handler runs.
+    /// Declares effects outside the request's transaction: the handler commits by itself, changes
+    /// the node, or calls an external system. For a token with a limited number of uses, the core
+    /// therefore commits the decrement before the handler runs.
     #[must_use]
     pub fn with_side_effects(mut self) -> Self {
         self.row.has_effects = true;
         self
     }
 
-    /// Declares that the handler has no effect outside the request's transaction, although it runs on the leader. Call it after [`Endpoint::runs_on`].
+    /// Declares that the handler has no effect outside the request's transaction, although it runs
+    /// on the leader. Call it after [`Endpoint::runs_on`].
     #[must_use]
     pub fn atomic(mut self) -> Self {
         self.row.has_effects = false;
         self
     }
 
-    /// Declares that the transaction changes the mount table or the settings that are stored with it, so the leader serializes it with all other such changes. Has no effect on a read-only endpoint.
+    /// Declares that the transaction changes the mount table or the settings that are stored with
+    /// it, so the leader serializes it with all other such changes. Has no effect on a read-only
+    /// endpoint.
     #[must_use]
     pub fn changes_mounts(mut self) -> Self {
         self.row.changes_mounts = !self.row.only_reads;
         self
     }
 
-    /// Declares that the handler creates or rotates credentials in an external system. The endpoint is rejected while the data is that of an import that is not yet activated.
+    /// Declares that the handler creates or rotates credentials in an external system. The endpoint
+    /// is rejected while the data is that of an import that is not yet activated.
     #[must_use]
     pub fn changes_external_system(mut self) -> Self {
         self.row.changes_other_system = true;
         self
     }
 
-    /// Declares that the handler adds a version to a key. Like one that [changes an external system](Endpoint::changes_external_system), the endpoint is rejected while an import is not yet activated.
+    /// Declares that the handler adds a version to a key. Like one that [changes an external
+    /// system](Endpoint::changes_external_system), the endpoint is rejected while an import is not
+    /// yet activated.
     #[must_use]
     pub fn rotates_key(self) -> Self {
         self.changes_external_system()
     }
 
-    /// Declares that a write operation changes nothing, and is a POST only because its parameters do not belong in a URL. It still requires the capability of a write.
+    /// Declares that a write operation changes nothing, and is a POST only because its parameters
+    /// do not belong in a URL. It still requires the capability of a write.
     #[must_use]
     pub fn read_only(mut self) -> Self {
         self.row.only_reads = true;
         self
     }
 
-    /// Declares that the handler only looks up a few values in the mount's storage: it does not list, write, or call another system. It may therefore run as soon as its audit record is queued. The response is held back until that record is written.
+    /// Declares that the handler only looks up a few values in the mount's storage: it does not
+    /// list, write, or call another system. It may therefore run as soon as its audit record is
+    /// queued. The response is held back until that record is written.
     #[must_use]
     pub fn lookup_only(mut self) -> Self {
         self.row.looks_up = true;
         self
     }
 
-    /// Declares that a read operation creates a credential, also in an external system. The endpoint is not read-only, runs on the leader, and has [side effects](Endpoint::with_side_effects). It still requires only the `read` capability.
+    /// Declares that a read operation creates a credential, also in an external system. The
+    /// endpoint is not read-only, runs on the leader, and has [side
+    /// effects](Endpoint::with_side_effects). It still requires only the `read` capability.
     #[must_use]
     pub fn issues_credentials(mut self) -> Self {
         self.row.only_reads = false;
@@ -237,7 +265,8 @@ impl<E: Sync + 'static> Endpoint<E> {
         self
     }
 
-    /// Declares that the handler may change the capabilities of tokens. Its commit invalidates the cached capabilities on all nodes.
+    /// Declares that the handler may change the capabilities of tokens. Its commit invalidates the
+    /// cached capabilities on all nodes.
     #[must_use]
     pub fn changes_capabilities(mut self) -> Self {
         self.row.changes_rights = true;
@@ -251,7 +280,8 @@ impl<E: Sync + 'static> Endpoint<E> {
         self
     }
 
-    /// Declares that the handler stores PEM verbatim. At feature level 1, PEM that version 0.1.0 cannot read is rejected with a 400.
+    /// Declares that the handler stores PEM verbatim. At feature level 1, PEM that version 0.1.0
+    /// cannot read is rejected with a 400.
     #[must_use]
     pub fn stores_pem(mut self) -> Self {
         self.stores_pem = true;
@@ -272,35 +302,40 @@ impl<E: Sync + 'static> Endpoint<E> {
         self
     }
 
-    /// Accepts old field names. Each pair is an old name and the current name, which takes precedence if both are sent.
+    /// Accepts old field names. Each pair is an old name and the current name, which takes
+    /// precedence if both are sent.
     #[must_use]
     pub fn field_aliases(mut self, aliases: &'static [(&'static str, &'static str)]) -> Self {
         self.row.aliases = aliases;
         self
     }
 
-    /// Declares fields that Vault or OpenBao has on this endpoint and the handler does not implement. They are checked before the handler runs.
+    /// Declares fields that Vault or OpenBao has on this endpoint and the handler does not
+    /// implement. They are checked before the handler runs.
     #[must_use]
     pub fn unsupported(mut self, fields: &[UnsupportedField]) -> Self {
         self.row.unsupported.extend_from_slice(fields);
         self
     }
 
-    /// Omits the endpoint from the documentation. Use it for an endpoint that only reports a wrong or unsupported path.
+    /// Omits the endpoint from the documentation. Use it for an endpoint that only reports a wrong
+    /// or unsupported path.
     #[must_use]
     pub fn undocumented(mut self) -> Self {
         self.row.listed = false;
         self
     }
 
-    /// Documents `T` as the response's `data`, for a handler whose return type does not describe it.
+    /// Documents `T` as the response's `data`, for a handler whose return type does not describe
+    /// it.
     #[must_use]
     pub fn response_schema<T: JsonSchema>(mut self) -> Self {
         self.row.answer = json_schema_for::<T>;
         self
     }
 
-    /// Makes a write require `create` if `exists` returns false, and `update` if it returns true. Without an existence check, a write always requires `update`.
+    /// Makes a write require `create` if `exists` returns false, and `update` if it returns true.
+    /// Without an existence check, a write always requires `update`.
     #[must_use]
     pub fn existence_check<A: Params>(
         mut self,
@@ -312,7 +347,8 @@ impl<E: Sync + 'static> Endpoint<E> {
     }
 }
 
-/// The endpoint table of an engine or auth method, with its callbacks for leases, tokens and periodic work.
+/// The endpoint table of an engine or auth method, with its callbacks for leases, tokens and
+/// periodic work.
 pub struct Endpoints<E = ()> {
     /// The engine's type.
     pub name: &'static str,
@@ -354,7 +390,8 @@ impl<E: Sync + 'static> Endpoints<E> {
     /// Builds a table.
     ///
     /// # Panics
-    /// If two rows have the same operation and pattern, or their patterns conflict. Any test that builds the table finds this.
+    /// If two rows have the same operation and pattern, or their patterns conflict. Any test that
+    /// builds the table finds this.
     #[must_use]
     pub fn new(
         name: &'static str,
@@ -426,7 +463,8 @@ impl<E: Sync + 'static> Endpoints<E> {
             Some(_) if pattern.contains("{+") => insert(&pattern.replace("{+", "{*"), &route),
             Some((prefix, _, _)) => {
                 insert(pattern, &route);
-                // matchit's catch-all needs at least one character, but Vault lists the root of a mount with an empty one.
+                // matchit's catch-all needs at least one character, but Vault lists the root of a
+                // mount with an empty one.
                 if prefix.is_empty() {
                     self.root_route = Some(route);
                 } else {
@@ -439,7 +477,8 @@ impl<E: Sync + 'static> Endpoints<E> {
                     .get(Operation::List as usize)
                     .is_some_and(Option::is_some)
                 {
-                    // The path of a list request has a trailing slash, and that of other operations has none.
+                    // The path of a list request has a trailing slash, and that of other operations
+                    // has none.
                     insert(&format!("{pattern}/"), &route);
                 }
                 if pattern.is_empty() {
@@ -451,7 +490,9 @@ impl<E: Sync + 'static> Endpoints<E> {
         }
     }
 
-    /// Sets the handler that decides on the renewal of a token. It gets the `internal` data of the login's [`LoginGrant`](super::LoginGrant), and returns the token's current settings. Without it, a token is renewed with its original settings.
+    /// Sets the handler that decides on the renewal of a token. It gets the `internal` data of the
+    /// login's [`LoginGrant`](super::LoginGrant), and returns the token's current settings. Without
+    /// it, a token is renewed with its original settings.
     #[must_use]
     pub fn on_token_renewal<A: Params>(
         mut self,
@@ -469,7 +510,8 @@ impl<E: Sync + 'static> Endpoints<E> {
         self
     }
 
-    /// Like [`Endpoints::on_token_renewal`], for an auth method that also looks up the user's groups again.
+    /// Like [`Endpoints::on_token_renewal`], for an auth method that also looks up the user's
+    /// groups again.
     #[must_use]
     pub fn on_token_renewal_with_groups<A: Params>(
         mut self,
@@ -479,7 +521,8 @@ impl<E: Sync + 'static> Endpoints<E> {
         self
     }
 
-    /// Calls the [token renewal handler](Endpoints::on_token_renewal) with the login's `internal` data. Returns `None` if there is no handler.
+    /// Calls the [token renewal handler](Endpoints::on_token_renewal) with the login's `internal`
+    /// data. Returns `None` if there is no handler.
     pub async fn renew_token(
         &self,
         cx: Cx<'_, E>,
@@ -489,7 +532,8 @@ impl<E: Sync + 'static> Endpoints<E> {
         decision.map(|decision| decision.settings).transpose()
     }
 
-    /// Like [`Endpoints::renew_token`], and also returns the user's groups: see [`Endpoints::on_token_renewal_with_groups`].
+    /// Like [`Endpoints::renew_token`], and also returns the user's groups: see
+    /// [`Endpoints::on_token_renewal_with_groups`].
     pub async fn renew_token_with_groups(
         &self,
         cx: Cx<'_, E>,
@@ -501,7 +545,9 @@ impl<E: Sync + 'static> Endpoints<E> {
         renew(cx, &to_raw_fields(internal)).await.map(Some)
     }
 
-    /// Sets the handler that revokes a leased secret, given its [`Lease::internal`] data. It is called until it succeeds, and possibly once more, so it must succeed for a secret that no longer exists or never existed.
+    /// Sets the handler that revokes a leased secret, given its [`Lease::internal`] data. It is
+    /// called until it succeeds, and possibly once more, so it must succeed for a secret that no
+    /// longer exists or never existed.
     #[must_use]
     pub fn on_lease_revocation<A: Params>(
         mut self,
@@ -523,7 +569,9 @@ impl<E: Sync + 'static> Endpoints<E> {
         }
     }
 
-    /// Sets the handler that renews a lease. It gets the [`Lease::internal`] data and returns the updated lease, whose TTL [`Cx::lease_ttl`] calculates. Without it, a lease is renewed with its original settings.
+    /// Sets the handler that renews a lease. It gets the [`Lease::internal`] data and returns the
+    /// updated lease, whose TTL [`Cx::lease_ttl`] calculates. Without it, a lease is renewed with
+    /// its original settings.
     #[must_use]
     pub fn on_lease_renewal<A: Params>(
         mut self,
@@ -533,7 +581,8 @@ impl<E: Sync + 'static> Endpoints<E> {
         self
     }
 
-    /// Calls the [lease renewal handler](Endpoints::on_lease_renewal). Returns `None` if there is no handler.
+    /// Calls the [lease renewal handler](Endpoints::on_lease_renewal). Returns `None` if there is
+    /// no handler.
     pub async fn renew_lease(
         &self,
         cx: Cx<'_, E>,
@@ -545,7 +594,9 @@ impl<E: Sync + 'static> Endpoints<E> {
         }
     }
 
-    /// Sets a task that the leader runs for each mount: first soon after it is elected, and then every `interval`. The task must determine by itself what is due, and failed work is retried in the next run. It can commit several transactions with [`Transaction::commit_now`].
+    /// Sets a task that the leader runs for each mount: first soon after it is elected, and then
+    /// every `interval`. The task must determine by itself what is due, and failed work is retried
+    /// in the next run. It can commit several transactions with [`Transaction::commit_now`].
     #[must_use]
     pub fn with_periodic_task(
         mut self,
@@ -569,7 +620,8 @@ impl<E: Sync + 'static> Endpoints<E> {
         }
     }
 
-    /// Sets the handler that determines a login's role from its fields, for quotas per role. It returns an empty string if no existing role matches.
+    /// Sets the handler that determines a login's role from its fields, for quotas per role. It
+    /// returns an empty string if no existing role matches.
     #[must_use]
     pub fn with_role_resolver<A: Params>(
         mut self,
@@ -584,7 +636,8 @@ impl<E: Sync + 'static> Endpoints<E> {
         self.resolve_role.is_some()
     }
 
-    /// Calls the [role resolver](Endpoints::with_role_resolver). Returns an empty string if there is none.
+    /// Calls the [role resolver](Endpoints::with_role_resolver). Returns an empty string if there
+    /// is none.
     pub async fn resolve_role(&self, cx: Cx<'_, E>) -> Result<String, Failure> {
         let Some(resolver) = &self.resolve_role else {
             return Ok(String::new());
@@ -597,7 +650,8 @@ impl<E: Sync + 'static> Endpoints<E> {
         self.endpoints.iter().map(|endpoint| &endpoint.row)
     }
 
-    /// Returns the row that serves `operation` on `path`, or the error for an unsupported path or operation.
+    /// Returns the row that serves `operation` on `path`, or the error for an unsupported path or
+    /// operation.
     pub fn row(&self, operation: Operation, path: &str) -> Result<&Row, Failure> {
         Ok(&self.route(operation, path)?.0.row)
     }
@@ -608,7 +662,8 @@ impl<E: Sync + 'static> Endpoints<E> {
         endpoints.filter_map(|endpoint| Some((&endpoint.row, endpoint.equivalents.as_ref()?)))
     }
 
-    /// Returns Vault's equivalents of a request, if its row declares any. `fields` is `None` when only the capabilities on the path are queried.
+    /// Returns Vault's equivalents of a request, if its row declares any. `fields` is `None` when
+    /// only the capabilities on the path are queried.
     pub fn resolve_equivalents(
         &self,
         operation: Operation,
@@ -700,7 +755,9 @@ impl<E: Sync + 'static> Endpoints<E> {
 
     /// Authorizes the request and executes it. This is the only way to call an endpoint's handler.
     ///
-    /// The core must have authenticated the token and set [`Request::rights`]. The table checks those capabilities against the row's [`AuthRequirement`], and fails with [`Failure::Denied`] if they are insufficient.
+    /// The core must have authenticated the token and set [`Request::rights`]. The table checks
+    /// those capabilities against the row's [`AuthRequirement`], and fails with [`Failure::Denied`]
+    /// if they are insufficient.
     pub fn handle_request<'a>(
         &'a self,
         engine: &'a E,
@@ -735,11 +792,14 @@ impl<E: Sync + 'static> Endpoints<E> {
     /// Checks the caller's capabilities and starts the handler. The steps, in order:
     ///
     /// 1. Help for the whole mount is returned without any check here.
-    /// 2. The request is routed. A routing error is held back until step 5, and the request is meanwhile treated as [`AuthRequirement::Capability`].
+    /// 2. The request is routed. A routing error is held back until step 5, and the request is
+    ///    meanwhile treated as [`AuthRequirement::Capability`].
     /// 3. A request without a token is denied if the row requires one.
-    /// 4. For `Capability` and `Sudo`, the token needs the operation's capability, or `create` for a write. For `Sudo`, it also needs `sudo`. A help request skips this step.
+    /// 4. For `Capability` and `Sudo`, the token needs the operation's capability, or `create` for
+    ///    a write. For `Sudo`, it also needs `sudo`. A help request skips this step.
     /// 5. The routing error or the path's help is returned, or the feature level is checked.
-    /// 6. If a write's token has only one of `create` and `update`, the existence check decides which one is required. Without an existence check, `update` is required.
+    /// 6. If a write's token has only one of `create` and `update`, the existence check decides
+    ///    which one is required. Without an existence check, `update` is required.
     fn authorize_and_invoke<'a>(
         &'a self,
         cx: Cx<'a, E>,
@@ -761,14 +821,16 @@ impl<E: Sync + 'static> Endpoints<E> {
             self.route(request.operation, request.path)
         };
 
-        // An unknown path requires a capability too, so that an unauthorized caller cannot probe which paths exist.
+        // An unknown path requires a capability too, so that an unauthorized caller cannot probe
+        // which paths exist.
         let auth = matched
             .as_ref()
             .map_or(AuthRequirement::Capability, |(endpoint, _)| {
                 endpoint.row.auth
             });
 
-        // A row that requires no capability is checked with all capabilities, so that every check below passes. The handler still sees the token's real capabilities.
+        // A row that requires no capability is checked with all capabilities, so that every check
+        // below passes. The handler still sees the token's real capabilities.
         let (capabilities, also_required) = match (auth, request.rights) {
             (
                 AuthRequirement::None | AuthRequirement::ValidIfPresent | AuthRequirement::Optional,
@@ -785,7 +847,8 @@ impl<E: Sync + 'static> Endpoints<E> {
             (AuthRequirement::Sudo, Some(capabilities)) => (capabilities, Capabilities::SUDO),
         };
 
-        // For a write, `has_capability` means `update`. `create` alone passes provisionally, until the existence check.
+        // For a write, `has_capability` means `update`. `create` alone passes provisionally, until
+        // the existence check.
         let has_operation_capability =
             capabilities.contains(Capabilities::for_operation(request.operation));
         let can_create =
@@ -810,13 +873,16 @@ impl<E: Sync + 'static> Endpoints<E> {
 
         endpoint.row.add_fields(request.fields, &mut raw_fields);
         match &endpoint.existence_check {
-            // The check is skipped if the token has both `create` and `update`. It runs in the request's transaction, so its reads are preconditions of the commit, and can cause a write conflict even if the handler reads nothing.
+            // The check is skipped if the token has both `create` and `update`. It runs in the
+            // request's transaction, so its reads are preconditions of the commit, and can cause a
+            // write conflict even if the handler reads nothing.
             Some(exists)
                 if request.operation == Operation::Write
                     && has_operation_capability != can_create =>
             {
                 Ok(Box::pin(async move {
-                    // `update` alone requires that the object exists, and `create` alone that it does not.
+                    // `update` alone requires that the object exists, and `create` alone that it
+                    // does not.
                     if exists(cx, &raw_fields).await? != has_operation_capability {
                         return Err(Failure::Denied);
                     }
@@ -831,7 +897,8 @@ impl<E: Sync + 'static> Endpoints<E> {
 }
 
 impl<E: Sync + 'static> Endpoint<E> {
-    /// Validates the PEM, unsupported and pagination fields, and starts the handler. The request must already be authorized.
+    /// Validates the PEM, unsupported and pagination fields, and starts the handler. The request
+    /// must already be authorized.
     fn invoke<'a>(
         &self,
         cx: Cx<'a, E>,

@@ -4,7 +4,8 @@
 //! {{ if .DisplayName }}{{ .DisplayName }}{{ else }}v{{ end }}-{{ printf "%.8s-%s" .RoleName (random 20) | lowercase }}
 //! ```
 //!
-//! Pipelines, `if`, `with`, variables and comments are supported. `range` and nested templates are rejected, so rendering always terminates.
+//! Pipelines, `if`, `with`, variables and comments are supported. `range` and nested templates are
+//! rejected, so rendering always terminates.
 
 mod functions;
 mod parse;
@@ -87,13 +88,15 @@ impl UsernameTemplate {
         parse::parse_template(text, fields)
     }
 
-    /// Whether it has syntax that version 0.1.0 rejects. Storing it then needs [`Feature::VaultSettings`](crate::Feature).
+    /// Whether it has syntax that version 0.1.0 rejects. Storing it then needs
+    /// [`Feature::VaultSettings`](crate::Feature).
     #[must_use]
     pub fn is_extended(&self) -> bool {
         self.is_extended
     }
 
-    /// Renders the template with these field values. `now_ms` is the current time in milliseconds since the Unix epoch.
+    /// Renders the template with these field values. `now_ms` is the current time in milliseconds
+    /// since the Unix epoch.
     pub fn render(&self, fields: &[(&str, &str)], now_ms: u64) -> Result<String, Failure> {
         let mut renderer = TemplateRenderer {
             fields,

@@ -1,6 +1,8 @@
-//! An in-memory mount for testing endpoint tables. As in the server, a request runs in a transaction that is committed at its end.
+//! An in-memory mount for testing endpoint tables. As in the server, a request runs in a
+//! transaction that is committed at its end.
 //!
-//! The module is part of the library so that every crate with a table can use it. The server never does: nothing here is encrypted or outlives the test.
+//! The module is part of the library so that every crate with a table can use it. The server never
+//! does: nothing here is encrypted or outlives the test.
 
 mod mock_server;
 mod mutations;
@@ -31,7 +33,8 @@ use super::{
 #[allow(deprecated)]
 pub use crate::compat::testing::*;
 
-/// An in-memory mount, with the caller and the time of its requests. A test sets the fields that it needs.
+/// An in-memory mount, with the caller and the time of its requests. A test sets the fields that it
+/// needs.
 pub struct TestMount<'t, E: 'static = ()> {
     /// The endpoint table under test.
     pub table: &'t Endpoints<E>,
@@ -116,7 +119,8 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         }
     }
 
-    /// Executes a request and commits its writes. `body` is a JSON object, as text or as a [`Value`].
+    /// Executes a request and commits its writes. `body` is a JSON object, as text or as a
+    /// [`Value`].
     pub async fn run(
         &self,
         operation: Operation,
@@ -137,7 +141,8 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         Err(Failure::Overtaken)
     }
 
-    /// Executes a request without committing it, to inspect its writes or to test concurrent requests.
+    /// Executes a request without committing it, to inspect its writes or to test concurrent
+    /// requests.
     pub async fn run_uncommitted(
         &self,
         operation: Operation,
@@ -177,7 +182,8 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         self.table.renew_token(cx, &fields).await
     }
 
-    /// Runs `work` in a transaction outside any endpoint, and commits its writes. Use it to revoke or renew a lease, or to run the periodic task.
+    /// Runs `work` in a transaction outside any endpoint, and commits its writes. Use it to revoke
+    /// or renew a lease, or to run the periodic task.
     pub async fn with_transaction<T>(
         &self,
         internal: &RequestFields,
@@ -237,7 +243,8 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         }
     }
 
-    /// Like [`TestMount::run`], but without a runtime, for handlers that wait only for storage and the CPU pool.
+    /// Like [`TestMount::run`], but without a runtime, for handlers that wait only for storage and
+    /// the CPU pool.
     pub fn run_blocking(
         &self,
         operation: Operation,
@@ -253,7 +260,8 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
 
         let (sender, receiver) = mpsc::channel();
         let waker = Waker::from(Arc::new(ChannelWaker(sender)));
-        // Inside a runtime, an exhausted cooperative budget would wait for this blocked thread to yield.
+        // Inside a runtime, an exhausted cooperative budget would wait for this blocked thread to
+        // yield.
         let mut future = pin!(tokio::task::coop::unconstrained(
             self.run(operation, path, body)
         ));
@@ -329,7 +337,8 @@ impl MemoryStorageView {
             .collect()
     }
 
-    /// Applies all writes and returns true, or applies none and returns false if a value that was read has changed.
+    /// Applies all writes and returns true, or applies none and returns false if a value that was
+    /// read has changed.
     #[must_use]
     pub fn commit(&self, read_write_set: ReadWriteSet) -> bool {
         let mut state = self.state();

@@ -1,6 +1,7 @@
 //! Converts between Unix times and RFC 3339. Never reads the clock.
 //!
-//! Output is in UTC, ends in `Z`, and has no trailing zeros in the fraction. The supported range ends on 9999-12-30.
+//! Output is in UTC, ends in `Z`, and has no trailing zeros in the fraction. The supported range
+//! ends on 9999-12-30.
 
 use jiff::Timestamp;
 
@@ -17,7 +18,8 @@ pub fn rfc3339(ms: u64) -> String {
     checked_rfc3339(ms).unwrap_or_default()
 }
 
-/// Like [`checked_rfc3339`], but also returns `None` for 0, which records use for a time that is not set.
+/// Like [`checked_rfc3339`], but also returns `None` for 0, which records use for a time that is
+/// not set.
 #[must_use]
 pub fn format_timestamp(ms: u64) -> Option<String> {
     if ms == 0 { None } else { checked_rfc3339(ms) }

@@ -27,12 +27,15 @@ pub struct GenerateRandomRequest {
     /// Number of bytes to generate, from 1 to 10485760.
     #[schemars(extend("default" = DEFAULT_RANDOM_BYTES))]
     bytes: Option<i64>,
-    /// Number of bytes to generate, or the entropy source, given in the path. A number overrides `bytes`.
+    /// Number of bytes to generate, or the entropy source, given in the path. A number overrides
+    /// `bytes`.
     urlbytes: String,
-    /// Entropy source. Every source returns the operating system's random bytes, mixed with the HSM's if entropy augmentation is enabled.
+    /// Entropy source. Every source returns the operating system's random bytes, mixed with the
+    /// HSM's if entropy augmentation is enabled.
     #[schemars(extend("enum" = ["platform", "seal", "all"], "default" = "platform"))]
     source: String,
-    /// If set, the source seeds an HMAC-DRBG, which generates the bytes. Both values have this effect.
+    /// If set, the source seeds an HMAC-DRBG, which generates the bytes. Both values have this
+    /// effect.
     #[schemars(extend("enum" = ["auto", "hmacdrbg"]))]
     drbg: String,
     /// Encoding of the returned bytes.
@@ -169,7 +172,8 @@ fn compute_hash(params: &HashDataRequest) -> Result<HashDataResponse, Failure> {
     })
 }
 
-/// Hashes `input`. `algorithm` is Vault's name, such as `sha2-256`. Returns `None` for an unknown name.
+/// Hashes `input`. `algorithm` is Vault's name, such as `sha2-256`. Returns `None` for an unknown
+/// name.
 #[must_use]
 pub fn digest(algorithm: &str, input: &[u8]) -> Option<Vec<u8>> {
     crypto::digest(algorithm, input)

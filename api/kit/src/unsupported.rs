@@ -1,6 +1,8 @@
-//! Request fields that Vault or OpenBao has on an endpoint and Strongroom does not implement. None is dropped silently.
+//! Request fields that Vault or OpenBao has on an endpoint and Strongroom does not implement. None
+//! is dropped silently.
 //!
-//! Clients send every field that they know, so a default value is always accepted without a warning.
+//! Clients send every field that they know, so a default value is always accepted without a
+//! warning.
 
 use serde_json::Value;
 
@@ -9,7 +11,8 @@ use serde_json::Value;
 pub use crate::compat::unsupported::*;
 use crate::{Failure, RequestFields, duration, fields::parse_bool};
 
-/// A request field that is not implemented: see [`Endpoint::unsupported`](crate::Endpoint::unsupported).
+/// A request field that is not implemented: see
+/// [`Endpoint::unsupported`](crate::Endpoint::unsupported).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnsupportedField {
     /// The field's name in a request.
@@ -33,7 +36,8 @@ impl UnsupportedField {
         }
     }
 
-    /// A field that is harmless to ignore: setting it adds a warning, also to a response that would be empty.
+    /// A field that is harmless to ignore: setting it adds a warning, also to a response that would
+    /// be empty.
     #[must_use]
     pub const fn ignored(name: &'static str, reason: &'static str) -> Self {
         Self {
@@ -44,7 +48,9 @@ impl UnsupportedField {
         }
     }
 
-    /// Sets the value that describes Strongroom's behavior, if that is not `false`, 0 or empty. It can be a word, a number, a duration or `true`. An empty value is still accepted, and so are 0 and `false` unless `default` is `true`.
+    /// Sets the value that describes Strongroom's behavior, if that is not `false`, 0 or empty. It
+    /// can be a word, a number, a duration or `true`. An empty value is still accepted, and so are
+    /// 0 and `false` unless `default` is `true`.
     #[must_use]
     pub const fn with_default(mut self, default: &'static str) -> Self {
         self.default = Some(default);
@@ -74,7 +80,8 @@ impl UnsupportedField {
     }
 }
 
-/// Returns a warning for each ignored field in `unsupported` that has a non-default value in `fields`.
+/// Returns a warning for each ignored field in `unsupported` that has a non-default value in
+/// `fields`.
 ///
 /// # Errors
 /// `BadRequest` for the first refused field that has a non-default value.

@@ -5,7 +5,8 @@ use strongroom_kit::{
     Cx, Data, Failure, NamePath, StoredRecord, case::Case as _, table::is_generic_name,
 };
 
-/// Finds the record with this name, ignoring case. `name` may be untrusted: an invalid one finds nothing.
+/// Finds the record with this name, ignoring case. `name` may be untrusted: an invalid one finds
+/// nothing.
 pub(crate) async fn find<T: StoredRecord>(cx: Cx<'_>, name: &str) -> Result<Option<T>, Failure> {
     if !is_generic_name(name) {
         return Ok(None);

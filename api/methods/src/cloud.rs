@@ -1,9 +1,13 @@
-//! Code shared by `aws`, `azure` and `gcp`: the cloud provider identifies a client, and a role decides whether it may log in. A *bound* is one of a role's `bound_*` constraints.
+//! Code shared by `aws`, `azure` and `gcp`: the cloud provider identifies a client, and a role
+//! decides whether it may log in. A *bound* is one of a role's `bound_*` constraints.
 //!
 //! Invariants
-//! - A bound is compared with what the provider has reported or signed, never with the client's other request fields.
-//! - A bound that cannot be checked is never ignored: either the role is rejected, or every login with it is.
-//! - A token is renewed only while its role still admits the client and grants the same policies. [`renew`] checks the identity that was stored at login, and does not ask the provider again.
+//! - A bound is compared with what the provider has reported or signed, never with the client's
+//!   other request fields.
+//! - A bound that cannot be checked is never ignored: either the role is rejected, or every login
+//!   with it is.
+//! - A token is renewed only while its role still admits the client and grants the same policies.
+//!   [`renew`] checks the identity that was stored at login, and does not ask the provider again.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -53,10 +57,13 @@ pub(crate) const UNSUPPORTED_ENTERPRISE_FIELDS: &[UnsupportedField] = &[
     UnsupportedField::refused("rotation_schedule", NO_ROTATION_REASON),
     UnsupportedField::refused("rotation_window", NO_ROTATION_REASON),
 ];
-/// A deprecated field name that Vault does not have on every role, so it is accepted but never returned.
+/// A deprecated field name that Vault does not have on every role, so it is accepted but never
+/// returned.
 pub(crate) const NUM_USES_ALIAS: &[(&str, &str)] = &[("num_uses", "token_num_uses")];
 
-/// Keeps each deprecated field in sync with its replacement, as `renamed!` does. The deprecated fields are stored, and therefore returned, only with `Feature::VaultSettings` and only if they differ from their default.
+/// Keeps each deprecated field in sync with its replacement, as `renamed!` does. The deprecated
+/// fields are stored, and therefore returned, only with `Feature::VaultSettings` and only if they
+/// differ from their default.
 macro_rules! older_names {
     ($cx:ident, $change:ident, $settings:ident: $($old:ident $new:ident),+) => {
         renamed!($change, $settings: $($old $new),+);
@@ -75,7 +82,8 @@ pub(crate) fn has_vault_settings_feature(cx: Cx<'_>) -> bool {
     cx.store.feature_level() >= Feature::VaultSettings.level()
 }
 
-/// Without `Feature::VaultSettings`, clears `value` and adds a warning. Only for settings that restrict nothing and cannot be stored at feature level 1.
+/// Without `Feature::VaultSettings`, clears `value` and adds a warning. Only for settings that
+/// restrict nothing and cannot be stored at feature level 1.
 pub(crate) fn drop_unless_vault_settings_feature<T>(
     cx: Cx<'_>,
     name: &str,
@@ -98,7 +106,8 @@ pub(crate) fn merge_defaults(
     Ok(merged)
 }
 
-/// The response to reading a mount's settings, with the defaults of [`UNSUPPORTED_ENTERPRISE_FIELDS`].
+/// The response to reading a mount's settings, with the defaults of
+/// [`UNSUPPORTED_ENTERPRISE_FIELDS`].
 pub(crate) fn config_response(config: &Map<String, Value>) -> Result<Response, Failure> {
     let defaults = json!({
         "disable_automated_rotation": false,
@@ -124,7 +133,8 @@ pub(crate) async fn read_role<R: CloudRole + JsonSchema>(
     )?)
 }
 
-/// Returns the claims of `token` if a key of `source` signed it. An outage is a 5xx error (`Failure::Away`).
+/// Returns the claims of `token` if a key of `source` signed it. An outage is a 5xx error
+/// (`Failure::Away`).
 pub(crate) async fn verify_signature(
     source: &JwtKeySource<'_>,
     token: &UnverifiedJwt<'_>,
@@ -139,7 +149,8 @@ pub(crate) async fn verify_signature(
 
 /// A role of the AWS, Azure or Google Cloud auth method.
 pub(crate) trait CloudRole: StoredRecord + Default {
-    /// The client's identity as the provider reported it. It is stored with the token, so it must hold no secret.
+    /// The client's identity as the provider reported it. It is stored with the token, so it must
+    /// hold no secret.
     type Client: Serialize + DeserializeOwned;
 
     /// Fails with the first bound that does not hold.
@@ -173,7 +184,8 @@ pub(crate) async fn require_role<R: CloudRole>(cx: Cx<'_>, name: &str) -> Result
     role.ok_or_else(|| Failure::bad_request("invalid role name"))
 }
 
-/// Returns the name of the role that a login request is for, or an empty string if it does not exist.
+/// Returns the name of the role that a login request is for, or an empty string if it does not
+/// exist.
 pub(crate) async fn resolve_role_name<R: CloudRole>(
     cx: Cx<'_>,
     CloudJwtLoginRequest { role, .. }: CloudJwtLoginRequest,
@@ -182,7 +194,8 @@ pub(crate) async fn resolve_role_name<R: CloudRole>(
     Ok(stored_role.map_or_else(String::new, |_| role.fold_case()))
 }
 
-/// Checks the client's address and the bounds of the role `name`, and returns the grant. The auth method adds the display name, alias and metadata.
+/// Checks the client's address and the bounds of the role `name`, and returns the grant. The auth
+/// method adds the display name, alias and metadata.
 pub(crate) fn authorize_login<R: CloudRole>(
     cx: Cx<'_>,
     name: &str,
@@ -233,7 +246,8 @@ pub(crate) async fn renew<R: CloudRole>(
     Ok(token)
 }
 
-/// Rejects a `bound_*` field that neither this role nor Vault's has. A mere warning about a misspelled bound would leave the role open.
+/// Rejects a `bound_*` field that neither this role nor Vault's has. A mere warning about a
+/// misspelled bound would leave the role open.
 pub(crate) fn reject_unknown_bounds<R: CloudRole>(
     cx: Cx<'_>,
     change: &PartialUpdate<R>,

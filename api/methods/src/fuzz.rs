@@ -1,6 +1,8 @@
-//! Fuzz targets for `deploy/fuzz`: valid seed inputs, and the properties that must hold for any input.
+//! Fuzz targets for `deploy/fuzz`: valid seed inputs, and the properties that must hold for any
+//! input.
 
-/// A function that returns valid seed inputs, and one that checks an input and returns whether the parser accepted it.
+/// A function that returns valid seed inputs, and one that checks an input and returns whether the
+/// parser accepted it.
 pub type AuthFuzzTarget = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
 
 /// JWTs, key sets and PEM keys.

@@ -1,6 +1,8 @@
-//! Lets `strongroom operator import` store what no endpoint can: IDs, hashes, times, and settings whose endpoint calls another system.
+//! Lets `strongroom operator import` store what no endpoint can: IDs, hashes, times, and settings
+//! whose endpoint calls another system.
 //!
-//! Invariant: nothing here calls another system. Each `fields` parameter holds the endpoint's request fields, and must pass its other checks.
+//! Invariant: nothing here calls another system. Each `fields` parameter holds the endpoint's
+//! request fields, and must pass its other checks.
 
 use strongroom_kit::{
     Failure, Params, PartialUpdate, RequestFields, case::Case as _, fields::RawField,

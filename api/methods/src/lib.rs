@@ -1,6 +1,7 @@
 //! The auth methods of Strongroom: each is a table of endpoints, written with the kit.
 //!
-//! Input: requests below `auth/<mount>/`. Output: responses and, for a login, a [`LoginGrant`](strongroom_kit::LoginGrant) from which the API issues a token.
+//! Input: requests below `auth/<mount>/`. Output: responses and, for a login, a
+//! [`LoginGrant`](strongroom_kit::LoginGrant) from which the API issues a token.
 #![cfg_attr(
     test,
     allow(

@@ -1,6 +1,7 @@
 //! Supports the deprecated names of token settings.
 
-/// Keeps each deprecated field in sync with its replacement, given as `old new` pairs. See [`PartialUpdate::sync_renamed_field`](strongroom_kit::PartialUpdate::sync_renamed_field).
+/// Keeps each deprecated field in sync with its replacement, given as `old new` pairs. See
+/// [`PartialUpdate::sync_renamed_field`](strongroom_kit::PartialUpdate::sync_renamed_field).
 macro_rules! renamed {
     ($change:ident, $settings:ident: $($old:ident $new:ident),+) => {
         $($change.sync_renamed_field(

@@ -1,8 +1,13 @@
-//! Login checks that Vault has and version 0.2.0 lacked. They apply to what is created or imported by a later version, so that an upgrade locks no client out. The mount option `strict_logins` overrides that.
+//! Login checks that Vault has and version 0.2.0 lacked. They apply to what is created or imported
+//! by a later version, so that an upgrade locks no client out. The mount option `strict_logins`
+//! overrides that.
 //!
-//! There are two: an AppRole secret ID's `cidr_list` must still be within its role's, and a JWT mount with an OIDC client accepts no JWT logins. An empty marker entry says that they apply to an object: an AppRole role, or the JWT mount's `config`.
+//! There are two: an AppRole secret ID's `cidr_list` must still be within its role's, and a JWT
+//! mount with an OIDC client accepts no JWT logins. An empty marker entry says that they apply to
+//! an object: an AppRole role, or the JWT mount's `config`.
 //!
-//! The markers are separate storage entries, which version 0.2.0 never reads, so they are written at every feature level.
+//! The markers are separate storage entries, which version 0.2.0 never reads, so they are written
+//! at every feature level.
 
 use strongroom_kit::{Cx, Failure, store::empty_value};
 

@@ -1,6 +1,8 @@
-//! DER encoding of the parts of certificates, CSRs and CRLs: object identifiers, names, times and extensions.
+//! DER encoding of the parts of certificates, CSRs and CRLs: object identifiers, names, times and
+//! extensions.
 //!
-//! Invariant: `yasna` panics on a value that cannot be encoded, so every value that a client can choose is checked here first.
+//! Invariant: `yasna` panics on a value that cannot be encoded, so every value that a client can
+//! choose is checked here first.
 
 use std::net::IpAddr;
 
@@ -47,7 +49,8 @@ pub(crate) fn to_oid(id: StaticOid) -> ObjectIdentifier {
     ObjectIdentifier::from_slice(id)
 }
 
-/// Parses a dotted OID such as `1.3.6.1`. Returns `None` if it is malformed, or has more than 32 arcs or an arc of more than 32 bits.
+/// Parses a dotted OID such as `1.3.6.1`. Returns `None` if it is malformed, or has more than 32
+/// arcs or an arc of more than 32 bits.
 pub(crate) fn parse_oid(text: &str) -> Option<ObjectIdentifier> {
     let arcs: Option<Vec<u64>> = text.split('.').map(|arc| arc.parse().ok()).collect();
     let arcs = arcs?;
@@ -64,7 +67,8 @@ pub(crate) fn sequence(write: impl FnOnce(&mut DERWriterSeq<'_>)) -> Vec<u8> {
     construct_der(|der| der.write_sequence(write))
 }
 
-/// The attributes of a distinguished name, in the order in which they are encoded. Empty values are omitted.
+/// The attributes of a distinguished name, in the order in which they are encoded. Empty values are
+/// omitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DistinguishedName(pub(crate) Vec<(StaticOid, Vec<String>)>);
 
@@ -96,7 +100,8 @@ impl DistinguishedName {
         Self(attributes)
     }
 
-    /// Encodes the name. Values of one attribute type share a `SET`, as in certificates that Vault issues.
+    /// Encodes the name. Values of one attribute type share a `SET`, as in certificates that Vault
+    /// issues.
     pub(crate) fn to_der(&self) -> Vec<u8> {
         sequence(|name| {
             for (attribute_oid, values) in &self.0 {
@@ -134,7 +139,8 @@ fn write_directory_string(der: DERWriter<'_>, text: &str) {
 const YEAR_1950_UNIX_SECS: i64 = -631_152_000;
 const YEAR_2050_UNIX_SECS: i64 = 2_524_608_000;
 
-/// A time outside the range of `jiff`, which ends just before the last day of the year 9999, becomes the last second of that year. That means no expiration (RFC 5280 §4.1.2.5).
+/// A time outside the range of `jiff`, which ends just before the last day of the year 9999,
+/// becomes the last second of that year. That means no expiration (RFC 5280 §4.1.2.5).
 fn format_time(seconds: i64, pattern: &str) -> String {
     match Timestamp::from_second(seconds) {
         Ok(time) => time.strftime(pattern).to_string(),
@@ -142,7 +148,8 @@ fn format_time(seconds: i64, pattern: &str) -> String {
     }
 }
 
-/// Writes a time given in seconds since the Unix epoch. As RFC 5280 requires, it is a `UTCTime` from 1950 to 2049, and a `GeneralizedTime` otherwise.
+/// Writes a time given in seconds since the Unix epoch. As RFC 5280 requires, it is a `UTCTime`
+/// from 1950 to 2049, and a `GeneralizedTime` otherwise.
 pub(crate) fn write_time(der: DERWriter<'_>, seconds: i64) {
     if !(YEAR_1950_UNIX_SECS..YEAR_2050_UNIX_SECS).contains(&seconds) {
         return write_generalized_time(der, seconds);
@@ -197,7 +204,8 @@ pub(crate) fn encode_extensions(extensions: &[DerExtension]) -> Vec<u8> {
     })
 }
 
-/// Writes the `[0]` attributes of a CSR, with an `extensionRequest` attribute if there are extensions.
+/// Writes the `[0]` attributes of a CSR, with an `extensionRequest` attribute if there are
+/// extensions.
 pub(crate) fn write_extension_request(der: DERWriter<'_>, requested_extensions: &[DerExtension]) {
     der.write_tagged_implicit(Tag::context(0), |der| {
         der.write_set_of(|set| {
@@ -287,7 +295,8 @@ pub(crate) fn write_tagged_bytes(der: DERWriter<'_>, tag: u64, bytes: &[u8]) {
     der.write_tagged_implicit(Tag::context(tag), |der| der.write_bytes(bytes));
 }
 
-/// The key usage extension. Bit 0 of RFC 5280, `digitalSignature`, is the most significant bit of `usage`.
+/// The key usage extension. Bit 0 of RFC 5280, `digitalSignature`, is the most significant bit of
+/// `usage`.
 pub(crate) fn key_usage(usage: u16) -> DerExtension {
     let len = 16 - usize::try_from(usage.trailing_zeros()).unwrap_or_default();
     let [high, low] = usage.to_be_bytes();
@@ -296,7 +305,8 @@ pub(crate) fn key_usage(usage: u16) -> DerExtension {
     DerExtension::new(KEY_USAGE, true, value)
 }
 
-/// The basic constraints extension. `ca` is `None` for a leaf certificate; for a CA it holds the optional maximum path length.
+/// The basic constraints extension. `ca` is `None` for a leaf certificate; for a CA it holds the
+/// optional maximum path length.
 pub(crate) fn basic_constraints(ca: Option<Option<u32>>) -> DerExtension {
     let value = sequence(|der| {
         if let Some(path_length) = ca {
@@ -315,7 +325,8 @@ pub(crate) fn authority_key_id(id: &[u8]) -> DerExtension {
     DerExtension::new(AUTHORITY_KEY_ID, false, value)
 }
 
-/// The Authority Information Access (AIA) extension: URLs of OCSP responders and of the issuer's certificate.
+/// The Authority Information Access (AIA) extension: URLs of OCSP responders and of the issuer's
+/// certificate.
 pub(crate) fn authority_info_access(ocsp: &[String], issuers: &[String]) -> DerExtension {
     let value = sequence(|der| {
         for (access_method, urls) in [(OCSP_ACCESS, ocsp), (CA_ISSUERS_ACCESS, issuers)] {
@@ -330,7 +341,8 @@ pub(crate) fn authority_info_access(ocsp: &[String], issuers: &[String]) -> DerE
     DerExtension::new(AUTHORITY_INFO_ACCESS, false, value)
 }
 
-/// An extension with CRL URLs. `id` is [`CRL_DISTRIBUTION_POINTS`] for complete CRLs, or [`FRESHEST_CRL`] for delta CRLs.
+/// An extension with CRL URLs. `id` is [`CRL_DISTRIBUTION_POINTS`] for complete CRLs, or
+/// [`FRESHEST_CRL`] for delta CRLs.
 pub(crate) fn crl_distribution_points(id: StaticOid, urls: &[String]) -> DerExtension {
     let value = sequence(|der| {
         for url in urls {

@@ -1,9 +1,12 @@
 //! The stored issuers and keys of a mount, and the resolution of references to them.
 //!
 //! Invariants
-//! - A private key is a separate record, which is declared as seal-wrapped. The key's metadata is not secret.
-//! - Issuer names are unique, and so are key names: [`PkiRegistry`] holds all of them, and adding, renaming or removing an issuer or key writes it.
-//! - Loading a signing issuer reads three records, however many issuers, keys and certificates there are.
+//! - A private key is a separate record, which is declared as seal-wrapped. The key's metadata is
+//!   not secret.
+//! - Issuer names are unique, and so are key names: [`PkiRegistry`] holds all of them, and adding,
+//!   renaming or removing an issuer or key writes it.
+//! - Loading a signing issuer reads three records, however many issuers, keys and certificates
+//!   there are.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +58,8 @@ impl PkiRegistry {
         cx.store.put("", self)
     }
 
-    /// Resolves an ID, a name or `default` to an issuer ID. Fails with `BadRequest` if there is no such issuer.
+    /// Resolves an ID, a name or `default` to an issuer ID. Fails with `BadRequest` if there is no
+    /// such issuer.
     pub(crate) fn resolve_issuer(&self, issuer_ref: &str) -> Result<&str, Failure> {
         if matches!(issuer_ref, "" | DEFAULT_REF) {
             return match self.default_issuer.as_str() {
@@ -71,7 +75,8 @@ impl PkiRegistry {
         })
     }
 
-    /// Resolves an ID, a name or `default` to a key ID. Fails with `BadRequest` if there is no such key.
+    /// Resolves an ID, a name or `default` to a key ID. Fails with `BadRequest` if there is no such
+    /// key.
     pub(crate) fn resolve_key(&self, key_ref: &str) -> Result<&str, Failure> {
         if matches!(key_ref, "" | DEFAULT_REF) {
             return match self.default_key.as_str() {
@@ -92,7 +97,8 @@ fn find_id<'r>(names_by_id: &'r BTreeMap<String, String>, reference: &str) -> Op
     entry.map(|(id, _)| id.as_str())
 }
 
-/// Rejects a name that is reserved, invalid, or used by an entry other than `own_id`. `noun` is `issuer` or `key`, for error messages.
+/// Rejects a name that is reserved, invalid, or used by an entry other than `own_id`. `noun` is
+/// `issuer` or `key`, for error messages.
 pub(crate) fn check_name(
     names_by_id: &BTreeMap<String, String>,
     name: &str,
@@ -153,7 +159,8 @@ pub(crate) struct PkiIssuer {
     pub(crate) certificate: String,
     /// ID of the issuer's key. Empty if the key is not in this mount.
     pub(crate) key_id: String,
-    /// ID of the issuer's CRL, not the CRL itself. Issuers with the same subject and key share one: see [`compute_crl_id`].
+    /// ID of the issuer's CRL, not the CRL itself. Issuers with the same subject and key share one:
+    /// see [`compute_crl_id`].
     pub(crate) crl: String,
     /// Issuer IDs from this issuer up to its root, as far as the mount has them.
     pub(crate) chain: Vec<String>,
@@ -216,7 +223,8 @@ impl StoredRecord for PkiKeyMetadata {
 }
 
 impl PkiKeyMetadata {
-    /// The subject key identifier in colon-separated hexadecimal. Empty if the stored key is malformed.
+    /// The subject key identifier in colon-separated hexadecimal. Empty if the stored key is
+    /// malformed.
     pub(crate) fn subject_key_id(&self) -> String {
         let der = BASE64_STANDARD.decode(&self.public).unwrap_or_default();
         SubjectPublicKeyInfo::from_der(&der).map_or_else(
@@ -335,7 +343,8 @@ pub(crate) struct SigningIssuer {
 }
 
 impl SigningIssuer {
-    /// Loads the issuer that `issuer_ref` resolves to, if it has `usage` and its key is in this mount. The errors follow Vault's.
+    /// Loads the issuer that `issuer_ref` resolves to, if it has `usage` and its key is in this
+    /// mount. The errors follow Vault's.
     pub(crate) async fn load(cx: Cx<'_>, issuer_ref: &str, usage: &str) -> Result<Self, Failure> {
         let registry = PkiRegistry::load(cx).await?;
         let id = registry.resolve_issuer(issuer_ref).map_err(|reason| {
@@ -373,7 +382,8 @@ impl SigningIssuer {
             .unwrap_or_else(|| self.key.signature_scheme(0, false))
     }
 
-    /// The DER-encoded CA chain from this issuer up to its root, as far as the mount has it, or the `manual_chain` if one is set.
+    /// The DER-encoded CA chain from this issuer up to its root, as far as the mount has it, or the
+    /// `manual_chain` if one is set.
     pub(crate) async fn chain_der(&self, cx: Cx<'_>) -> Result<Vec<Vec<u8>>, Failure> {
         self.load_certificates(cx, chain_ids(&self.issuer)).await
     }
@@ -459,7 +469,8 @@ pub(crate) async fn store_issuer_if_new(
     Ok((id, true))
 }
 
-/// Marks an imported issuer as revoked if this mount has revoked its certificate before. `registry` must already contain the other issuers of the imported PEM bundle.
+/// Marks an imported issuer as revoked if this mount has revoked its certificate before. `registry`
+/// must already contain the other issuers of the imported PEM bundle.
 pub(crate) async fn apply_existing_revocation(
     cx: Cx<'_>,
     registry: &PkiRegistry,
@@ -520,7 +531,9 @@ pub(crate) fn compute_crl_id(certificate: &X509Certificate<'_>) -> String {
     )
 }
 
-/// Recomputes the key and the CA chain of every issuer, after issuers or keys were added or removed. `new_issuer_id` becomes the default issuer if there is none, or if the default follows the latest issuer.
+/// Recomputes the key and the CA chain of every issuer, after issuers or keys were added or
+/// removed. `new_issuer_id` becomes the default issuer if there is none, or if the default follows
+/// the latest issuer.
 pub(crate) async fn relink_issuers(
     cx: Cx<'_>,
     registry: &mut PkiRegistry,
@@ -609,7 +622,8 @@ fn build_chain(
     chain
 }
 
-/// The URLs for certificates of an issuer, with templates expanded: the issuer's own if it has any, otherwise the mount's.
+/// The URLs for certificates of an issuer, with templates expanded: the issuer's own if it has any,
+/// otherwise the mount's.
 pub(crate) async fn effective_urls(
     cx: Cx<'_>,
     id: &str,

@@ -39,7 +39,8 @@ pub(crate) async fn update_config(
         if old.revoked_safety_buffer == old.safety_buffer {
             config.revoked_safety_buffer = config.safety_buffer;
         } else if old.revoked_safety_buffer == PkiAutoTidyConfig::default().revoked_safety_buffer {
-            // Version 0.1.0 left it at its default, which cannot be told from an operator's choice of that value. So it may grow, but not shrink.
+            // Version 0.1.0 left it at its default, which cannot be told from an operator's choice
+            // of that value. So it may grow, but not shrink.
             config.revoked_safety_buffer = config.safety_buffer.max(old.revoked_safety_buffer);
         }
     }
@@ -56,7 +57,8 @@ pub(crate) async fn update_config(
     })
 }
 
-/// The start of the last poll in which automatic tidy finished, in milliseconds since the Unix epoch.
+/// The start of the last poll in which automatic tidy finished, in milliseconds since the Unix
+/// epoch.
 #[derive(Serialize, Deserialize)]
 struct LastAutoTidyTime(u64);
 
@@ -64,10 +66,13 @@ impl StoredRecord for LastAutoTidyTime {
     const FOLDER: &str = "auto-tidy";
 }
 
-/// How long one poll, a run of [`run_periodic_tasks`], may remove certificates. All its CRL changes carry the time of its start, and their `Last-Modified` may be up to 300 seconds later. They must be committed before that date is reached: see `next_last_modified` in `crl_log.rs`.
+/// How long one poll, a run of [`run_periodic_tasks`], may remove certificates. All its CRL changes
+/// carry the time of its start, and their `Last-Modified` may be up to 300 seconds later. They must
+/// be committed before that date is reached: see `next_last_modified` in `crl_log.rs`.
 const MAX_POLL_DURATION: Duration = Duration::from_secs(200);
 
-/// The leader's periodic task: removes expired ACME nonces, continues a tidy that a request left unfinished, and runs automatic tidy.
+/// The leader's periodic task: removes expired ACME nonces, continues a tidy that a request left
+/// unfinished, and runs automatic tidy.
 pub(crate) async fn run_periodic_tasks(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     let deadline = Instant::now() + MAX_POLL_DURATION;
     // A failure here must not hold up tidy, so it is returned at the end.
@@ -78,7 +83,8 @@ pub(crate) async fn run_periodic_tasks(cx: Cx<'_>, (): ()) -> Result<(), Failure
     nonce_result
 }
 
-/// Runs automatic tidy if it is due. A round that reaches the deadline continues [`POLL_INTERVAL`] later.
+/// Runs automatic tidy if it is due. A round that reaches the deadline continues [`POLL_INTERVAL`]
+/// later.
 async fn tidy_if_due(cx: Cx<'_>, deadline: Instant) -> Result<(), Failure> {
     // The startup backoff counts from this process's first poll, of any mount.
     static FIRST_POLL_MS: OnceLock<u64> = OnceLock::new();
@@ -92,7 +98,8 @@ async fn tidy_if_due(cx: Cx<'_>, deadline: Instant) -> Result<(), Failure> {
         return Ok(());
     }
     let last_run = cx.store.get::<LastAutoTidyTime>("").await?;
-    // The difference is absolute, so that a time recorded by a clock that was ahead does not delay tidy by that much.
+    // The difference is absolute, so that a time recorded by a clock that was ahead does not delay
+    // tidy by that much.
     if last_run
         .is_some_and(|last_run| last_run.0.abs_diff(now_ms) / 1000 < config.interval_duration.0)
     {

@@ -1,4 +1,5 @@
-//! Creates CAs: generates roots and the CSRs of intermediates, and signs the certificates of other CAs.
+//! Creates CAs: generates roots and the CSRs of intermediates, and signs the certificates of other
+//! CAs.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -21,7 +22,8 @@ use crate::{
     x509::{self, VerifiedCsr},
 };
 
-/// Like `with_names!`, and adds the subject and signature fields. A leaf certificate takes these from its role, a CA from the request.
+/// Like `with_names!`, and adds the subject and signature fields. A leaf certificate takes these
+/// from its role, a CA from the request.
 macro_rules! with_subject {
     (
         $(#[$attribute:meta])*
@@ -48,8 +50,8 @@ macro_rules! with_subject {
                 /// How far the start of the validity period is backdated, to allow for clock skew.
                 #[schemars(extend("default" = 30))]
                 not_before_duration: Option<strongroom_kit::Seconds>,
-                /// Size of the signature hash if the signing key is an RSA key: 256, 384 or 512. 0 selects 256. For EC keys the curve
-                /// determines the hash.
+                /// Size of the signature hash if the signing key is an RSA key: 256, 384 or 512. 0
+                /// selects 256. For EC keys the curve determines the hash.
                 signature_bits: u32,
                 /// Signs with RSA-PSS instead of PKCS#1 v1.5 if the signing key is an RSA key.
                 use_pss: bool,
@@ -90,7 +92,8 @@ macro_rules! with_ca_extensions {
             $(#[$attribute])*
             $name {
                 $($(#[$field_attribute])* $field: $field_type,)*
-                /// Maximum number of intermediate CAs below this CA. -1 means no limit other than that of the signing CA.
+                /// Maximum number of intermediate CAs below this CA. -1 means no limit other than
+                /// that of the signing CA.
                 #[serde(deserialize_with = "strongroom_kit::fields::null_as_empty")]
                 #[schemars(extend("default" = -1))]
                 max_path_length: Option<i64>,
@@ -112,8 +115,8 @@ macro_rules! with_ca_extensions {
                 excluded_uri_domains: Vec<String>,
                 /// Key usages to add to `CertSign` and `CRLSign`, such as `DigitalSignature`.
                 key_usage: Vec<String>,
-                /// Extended key usages to add, by name, such as `ServerAuth`, `ClientAuth`, `CodeSigning`, `TimeStamping` or `OCSPSigning`.
-                /// Unknown names are ignored.
+                /// Extended key usages to add, by name, such as `ServerAuth`, `ClientAuth`,
+                /// `CodeSigning`, `TimeStamping` or `OCSPSigning`. Unknown names are ignored.
                 ext_key_usage: Vec<String>,
                 /// Extended key usages to add, by OID.
                 ext_key_usage_oids: Vec<String>,
@@ -121,7 +124,8 @@ macro_rules! with_ca_extensions {
         }
 
         impl $name {
-            /// The key usage, basic constraints and name constraints of a CA certificate. `usage` is added to the requested key usage.
+            /// The key usage, basic constraints and name constraints of a CA certificate. `usage`
+            /// is added to the requested key usage.
             fn ca_extensions(
                 &self,
                 path_length: Option<u32>,
@@ -156,8 +160,9 @@ const CA_KEY_USAGE: u16 = 0x0600;
 with_ca_extensions! {
     /// A root CA to generate.
     GenerateRootRequest {
-        /// Source of the private key: `internal` generates one and never returns it, `exported` generates one and returns it once,
-        /// `existing` uses `key_ref`, and `kms` uses a managed key.
+        /// Source of the private key: `internal` generates one and never returns it, `exported`
+        /// generates one and returns it once, `existing` uses `key_ref`, and `kms` uses a managed
+        /// key.
         #[schemars(extend("enum" = ["internal", "exported", "existing", "kms"]))]
         exported: String,
         /// Name for the new issuer. Must be unique in the mount, and cannot be `default`.
@@ -174,7 +179,8 @@ with_ca_extensions! {
         /// Type of the key to generate.
         #[schemars(extend("enum" = ["rsa", "ec", "ed25519"], "default" = "rsa"))]
         key_type: String,
-        /// Key size in bits: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`. 0 selects 2048 or 256. Ignored for `ed25519`.
+        /// Key size in bits: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`. 0
+        /// selects 2048 or 256. Ignored for `ed25519`.
         key_bits: u32,
     }
 }
@@ -182,8 +188,9 @@ with_ca_extensions! {
 with_subject! {
     /// The CSR to generate for an intermediate CA.
     GenerateIntermediateRequest {
-        /// Source of the private key: `internal` generates one and never returns it, `exported` generates one and returns it once,
-        /// `existing` uses `key_ref`, and `kms` uses a managed key.
+        /// Source of the private key: `internal` generates one and never returns it, `exported`
+        /// generates one and returns it once, `existing` uses `key_ref`, and `kms` uses a managed
+        /// key.
         #[schemars(extend("enum" = ["internal", "exported", "existing", "kms"]))]
         exported: String,
         /// Name for the new key. Must be unique in the mount, and cannot be `default`.
@@ -198,7 +205,8 @@ with_subject! {
         /// Type of the key to generate.
         #[schemars(extend("enum" = ["rsa", "ec", "ed25519"], "default" = "rsa"))]
         key_type: String,
-        /// Key size in bits: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`. 0 selects 2048 or 256. Ignored for `ed25519`.
+        /// Key size in bits: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`. 0
+        /// selects 2048 or 256. Ignored for `ed25519`.
         key_bits: u32,
         /// Adds a Basic Constraints extension with `CA:TRUE` to the CSR, which some CAs require.
         add_basic_constraints: bool,
@@ -217,7 +225,8 @@ with_ca_extensions! {
         issuer_ref: String,
         /// Uses the subject, SANs, key usages and other extensions of the CSR.
         use_csr_values: bool,
-        /// Applies the issuer's `leaf_not_after_behavior`, instead of truncating the validity to the issuer's.
+        /// Applies the issuer's `leaf_not_after_behavior`, instead of truncating the validity to
+        /// the issuer's.
         enforce_leaf_not_after_behavior: bool,
         /// Subject key identifier, in hexadecimal. Empty computes it from the public key.
         skid: String,
@@ -264,7 +273,8 @@ impl GenerateIntermediateRequest {
     }
 }
 
-/// Finds or generates the key of a new CA, and stores it if it is new. Returns its ID, the key, and whether the response exports it.
+/// Finds or generates the key of a new CA, and stores it if it is new. Returns its ID, the key, and
+/// whether the response exports it.
 async fn resolve_ca_key(
     cx: Cx<'_>,
     registry: &mut PkiRegistry,
@@ -299,7 +309,8 @@ async fn resolve_ca_key(
     }
 }
 
-/// Converts `max_path_length`. `None` means no limit, which a request writes as -1. Any other value outside `u32` has the same effect.
+/// Converts `max_path_length`. `None` means no limit, which a request writes as -1. Any other value
+/// outside `u32` has the same effect.
 fn parse_path_length(requested: Option<i64>) -> Option<u32> {
     requested.and_then(|length| u32::try_from(length).ok())
 }
@@ -348,7 +359,8 @@ pub(crate) async fn generate_root(
     create_root(cx, params, None).await
 }
 
-/// Handles `root/rotate`: generates a root CA, named `next` by default, which `root/replace` can later make the default issuer.
+/// Handles `root/rotate`: generates a root CA, named `next` by default, which `root/replace` can
+/// later make the default issuer.
 pub(crate) async fn rotate_root(
     cx: Cx<'_>,
     params: GenerateRootRequest,
@@ -390,7 +402,8 @@ async fn create_root(
     let public_key_der = key.public_key_der()?;
     extensions.extend(root_key_extensions(&role, &public_key_der)?);
     let urls = cx.store.get::<PkiUrlsConfig>("").await?.unwrap_or_default();
-    // A URL template may contain the issuer ID, which does not exist yet, and a root certificate does not need these URLs.
+    // A URL template may contain the issuer ID, which does not exist yet, and a root certificate
+    // does not need these URLs.
     if !urls.enable_templating {
         extensions.extend(template::url_extensions(&urls));
     }
@@ -447,7 +460,8 @@ async fn create_root(
     Ok(response)
 }
 
-/// The extended key usage, subject key identifier and authority key identifier of a root certificate.
+/// The extended key usage, subject key identifier and authority key identifier of a root
+/// certificate.
 fn root_key_extensions(
     role: &PkiRole,
     public_key_der: &[u8],
@@ -678,7 +692,8 @@ fn intermediate_template(
     signer: &SigningIssuer,
 ) -> Result<CertificateTemplate, Failure> {
     let issuer = x509::parse_certificate(&signer.certificate_der)?;
-    // A CA certificate is truncated to its issuer's validity, unless the issuer or the request enforces the issuer's setting.
+    // A CA certificate is truncated to its issuer's validity, unless the issuer or the request
+    // enforces the issuer's setting.
     let behavior = match signer.issuer.leaf_not_after {
         configured
             if configured == LeafNotAfterBehavior::AlwaysEnforceErr
@@ -715,7 +730,8 @@ fn intermediate_template(
     Ok(template)
 }
 
-/// The maximum path length of a CA that `issuer` signs: the requested one, but less than the issuer's own.
+/// The maximum path length of a CA that `issuer` signs: the requested one, but less than the
+/// issuer's own.
 fn allowed_path_length(
     issuer: &x509_parser::certificate::X509Certificate<'_>,
     requested: Option<u32>,
@@ -753,7 +769,10 @@ pub(crate) struct SignSelfIssuedResponse {
     issuing_ca: String,
 }
 
-/// Cross-signs a self-issued CA certificate, so that relying parties that trust the issuer trust that CA too. Only the issuer's name, key identifier and URLs change, and the signature. The result is not stored, and is not checked against the issuer's validity period, path length or name constraints.
+/// Cross-signs a self-issued CA certificate, so that relying parties that trust the issuer trust
+/// that CA too. Only the issuer's name, key identifier and URLs change, and the signature. The
+/// result is not stored, and is not checked against the issuer's validity period, path length or
+/// name constraints.
 pub(crate) async fn sign_self_issued(
     cx: Cx<'_>,
     params: SignSelfIssuedRequest,

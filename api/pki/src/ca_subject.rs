@@ -1,6 +1,10 @@
 //! Keeps the exact subject of a CA that is renewed or cross-signed.
 //!
-//! Certificates name their issuer by its encoded subject, so the same attributes in another order, or in another string type, are another CA. Version 0.1.0 ordered attributes differently from Vault (the *legacy* order), and an imported CA may have any encoding. A new CA certificate therefore reuses the subject of its *predecessor*, the certificate that it renews or replaces, if there is one.
+//! Certificates name their issuer by its encoded subject, so the same attributes in another order,
+//! or in another string type, are another CA. Version 0.1.0 ordered attributes differently from
+//! Vault (the *legacy* order), and an imported CA may have any encoding. A new CA certificate
+//! therefore reuses the subject of its *predecessor*, the certificate that it renews or replaces,
+//! if there is one.
 
 use strongroom_kit::{Cx, Failure};
 use x509_parser::{
@@ -15,7 +19,8 @@ use crate::{
     x509::{self, VerifiedCsr},
 };
 
-/// If a mount stores more certificates than this, they are not searched for an earlier certificate of an intermediate CA.
+/// If a mount stores more certificates than this, they are not searched for an earlier certificate
+/// of an intermediate CA.
 const MAX_SEARCHED_CERTIFICATES: usize = 20_000;
 
 /// The DER-encoded subject for a new root or CSR with this `SubjectPublicKeyInfo`.
@@ -29,7 +34,8 @@ pub(crate) async fn subject_der_for_key(
     Ok(search.best.map_or(search.standard_subject, |(_, der)| der))
 }
 
-/// The DER-encoded subject for an intermediate CA. Its earlier certificate may not be an issuer of this mount, so stored certificates are searched too.
+/// The DER-encoded subject for an intermediate CA. Its earlier certificate may not be an issuer of
+/// this mount, so stored certificates are searched too.
 pub(crate) async fn subject_der_for_csr(
     cx: Cx<'_>,
     subject: &DistinguishedName,
@@ -55,7 +61,8 @@ pub(crate) async fn subject_der_for_csr(
     Ok(search.best.map_or(search.standard_subject, |(_, der)| der))
 }
 
-/// Whether two CAs have the same key and subject attributes, but encode the subject differently. Relying parties treat them as different CAs.
+/// Whether two CAs have the same key and subject attributes, but encode the subject differently.
+/// Relying parties treat them as different CAs.
 pub(crate) fn subjects_differ_in_encoding(
     first: &X509Certificate<'_>,
     second: &X509Certificate<'_>,
@@ -65,7 +72,8 @@ pub(crate) fn subjects_differ_in_encoding(
         && have_same_attributes(first.subject(), second.subject())
 }
 
-/// Orders the candidates for a predecessor. The fields are compared in this order, and the greatest rank wins.
+/// Orders the candidates for a predecessor. The fields are compared in this order, and the greatest
+/// rank wins.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct PredecessorRank {
     has_same_key: bool,
@@ -125,7 +133,8 @@ impl<'a> PredecessorSearch<'a> {
         Ok(true)
     }
 
-    /// Makes the certificate `der` the best candidate, if it is a predecessor and outranks the current one.
+    /// Makes the certificate `der` the best candidate, if it is a predecessor and outranks the
+    /// current one.
     fn consider(&mut self, der: &[u8], is_default: bool) -> Result<(), Failure> {
         let ca = x509::parse_certificate(der)?;
         let has_same_key = ca.public_key().raw == self.public_key_der;

@@ -29,7 +29,8 @@ pub(crate) async fn get(cx: Cx<'_>, serial: &str) -> Result<Option<Vec<u8>>, Fai
     Ok(stored.map(|der| der.to_vec()))
 }
 
-/// Like [`get`], for scans of many certificates: the transaction does not become conditional on the read.
+/// Like [`get`], for scans of many certificates: the transaction does not become conditional on the
+/// read.
 pub(crate) async fn get_untracked(cx: Cx<'_>, serial: &str) -> Result<Option<Vec<u8>>, Failure> {
     crate::cpu_work::yield_if_busy().await;
     let stored = cx
@@ -44,12 +45,14 @@ pub(crate) async fn list_serials(cx: Cx<'_>) -> Result<Vec<String>, Failure> {
     cx.store.list(FOLDER).await
 }
 
-/// Converts a serial number to its stored form: lowercase hexadecimal with colons. Clients may also write it with hyphens or in uppercase.
+/// Converts a serial number to its stored form: lowercase hexadecimal with colons. Clients may also
+/// write it with hyphens or in uppercase.
 pub(crate) fn normalize_serial(serial: &str) -> String {
     serial.trim().replace('-', ":").to_ascii_lowercase()
 }
 
-/// Marks the [backfill](crate::time_index) of the expiry indexes as complete if the mount has no certificates.
+/// Marks the [backfill](crate::time_index) of the expiry indexes as complete if the mount has no
+/// certificates.
 pub(crate) async fn skip_backfill_if_empty(cx: Cx<'_>) -> Result<(), Failure> {
     if time_index::is_enabled(cx)
         && TimeIndexBackfill::resume(cx, BACKFILL_NAME, 0)

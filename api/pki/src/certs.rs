@@ -59,7 +59,8 @@ async fn default_chain_pem(cx: Cx<'_>) -> Result<String, Failure> {
     Ok(trim_pem(chain.concat()))
 }
 
-/// Reads a certificate by serial number, or the default issuer's `ca`, `ca_chain`, `crl` or `delta-crl`.
+/// Reads a certificate by serial number, or the default issuer's `ca`, `ca_chain`, `crl` or
+/// `delta-crl`.
 pub(crate) async fn read_certificate(
     cx: Cx<'_>,
     PkiCertificatePath { serial }: PkiCertificatePath,
@@ -157,7 +158,8 @@ pub(crate) async fn read_certificate_pem(
     ))
 }
 
-/// Without a default issuer, `ca`, `ca/pem` and `ca_chain` return an empty body instead of an error.
+/// Without a default issuer, `ca`, `ca/pem` and `ca_chain` return an empty body instead of an
+/// error.
 async fn has_default_issuer(cx: Cx<'_>) -> Result<bool, Failure> {
     Ok(!PkiRegistry::load(cx).await?.default_issuer.is_empty())
 }

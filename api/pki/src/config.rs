@@ -22,7 +22,8 @@ pub(crate) async fn update_urls_config(
     Ok(Data(urls))
 }
 
-/// Rebuilds the CRLs after a change of URLs if delta CRLs are enabled, because a complete CRL contains the URLs of its delta.
+/// Rebuilds the CRLs after a change of URLs if delta CRLs are enabled, because a complete CRL
+/// contains the URLs of its delta.
 async fn rebuild_crls_after_url_change(cx: Cx<'_>) -> Result<(), Failure> {
     if CrlConfig::load(cx).await?.enable_delta {
         revocation::record_rebuild_of_all_crls(cx).await?;
@@ -156,7 +157,8 @@ async fn set_default_issuer(
         Failure::BadRequest(format!("Error resolving issuer reference: {reason}"))
     })?;
     if id != registry.default_issuer {
-        // The endpoint `crl` now returns another issuer's CRL. A rebuild gives it a new `Last-Modified`, so that `If-Modified-Since` does not keep a client on the old one.
+        // The endpoint `crl` now returns another issuer's CRL. A rebuild gives it a new
+        // `Last-Modified`, so that `If-Modified-Since` does not keep a client on the old one.
         revocation::record_crl_rebuild(cx, &cx.store.get_or_not_found::<PkiIssuer>(id).await?.crl)
             .await?;
         registry.default_issuer = id.to_owned();

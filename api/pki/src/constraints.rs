@@ -1,6 +1,8 @@
-//! Name constraints (RFC 5280 §4.2.1.10): the extension of a new CA, and their enforcement when a certificate is issued.
+//! Name constraints (RFC 5280 §4.2.1.10): the extension of a new CA, and their enforcement when a
+//! certificate is issued.
 //!
-//! Names match as in Go's `crypto/x509`, which Vault uses. Constraints on `directoryName` and `otherName` are left to relying parties.
+//! Names match as in Go's `crypto/x509`, which Vault uses. Constraints on `directoryName` and
+//! `otherName` are left to relying parties.
 
 use std::net::IpAddr;
 
@@ -60,7 +62,8 @@ pub(crate) fn name_constraints_extension(
 }
 
 impl NameConstraintSubtrees<'_> {
-    /// Rejects a wildcard or a URL in the place of an excluded domain: it matches no name, so it would exclude nothing.
+    /// Rejects a wildcard or a URL in the place of an excluded domain: it matches no name, so it
+    /// would exclude nothing.
     fn check_exclusions(self) -> Result<(), Failure> {
         for (field, values) in [
             ("dns_domains", self.dns_domains),
@@ -78,7 +81,8 @@ impl NameConstraintSubtrees<'_> {
         Ok(())
     }
 
-    /// The tag and content of each `GeneralName`. `prefix` is `permitted` or `excluded`, for error messages.
+    /// The tag and content of each `GeneralName`. `prefix` is `permitted` or `excluded`, for error
+    /// messages.
     fn to_general_names(self, prefix: &str) -> Result<Vec<(u64, Vec<u8>)>, Failure> {
         type Encode = fn(&str) -> Option<Vec<u8>>;
         let domain = "a domain in ASCII, such as example.com or .example.com";
@@ -153,7 +157,9 @@ fn encode_uri_domain(text: &str) -> Option<Vec<u8>> {
     encode_domain(text)
 }
 
-/// Checks the names of a new certificate against `chain`, which starts with its issuer. Cross-signed CAs give several certification paths, and it is enough that one of them allows all names.
+/// Checks the names of a new certificate against `chain`, which starts with its issuer.
+/// Cross-signed CAs give several certification paths, and it is enough that one of them allows all
+/// names.
 pub(crate) fn check_chain(
     chain: &[Vec<u8>],
     subject: &[u8],
@@ -261,7 +267,8 @@ enum ConstrainedName<'a> {
 enum SubtreeRelation {
     Inside,
     Outside,
-    /// A wildcard that covers a part of the subtree, or a name without a domain to compare. It counts as excluded, and not as permitted.
+    /// A wildcard that covers a part of the subtree, or a name without a domain to compare. It
+    /// counts as excluded, and not as permitted.
     Ambiguous,
 }
 

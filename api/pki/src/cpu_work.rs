@@ -1,4 +1,5 @@
-//! Decides which work runs in the CPU pool. Small inputs stay inline, so that they do not wait behind key generation.
+//! Decides which work runs in the CPU pool. Small inputs stay inline, so that they do not wait
+//! behind key generation.
 
 use strongroom_kit::{Failure, cpu_pool::run_on_cpu_pool};
 
@@ -7,7 +8,9 @@ pub(crate) const MIN_POOL_BYTES: usize = 32 << 10;
 /// The number of CRL entries from which parsing or encoding them runs in the pool.
 pub(crate) const MIN_POOL_CRL_ENTRIES: usize = 256;
 
-/// The queue of the CPU pool for signing certificates, CSRs and the CRLs that a client supplies. Signatures queue by purpose, so that unauthenticated OCSP requests cannot crowd out certificates and CRLs.
+/// The queue of the CPU pool for signing certificates, CSRs and the CRLs that a client supplies.
+/// Signatures queue by purpose, so that unauthenticated OCSP requests cannot crowd out certificates
+/// and CRLs.
 pub(crate) const CERTIFICATE_QUEUE: u8 = 0;
 pub(crate) const CRL_QUEUE: u8 = 1;
 pub(crate) const OCSP_QUEUE: u8 = 2;
@@ -24,7 +27,8 @@ pub(crate) async fn run_on_pool_if<T: Send + 'static>(
     }
 }
 
-/// Yields to other tasks periodically. For loops of storage reads, which may all complete without waiting.
+/// Yields to other tasks periodically. For loops of storage reads, which may all complete without
+/// waiting.
 pub(crate) async fn yield_if_busy() {
     tokio::task::coop::consume_budget().await;
 }

@@ -1,10 +1,14 @@
 //! Builds and serves an issuer's complete and delta CRLs.
 //!
-//! Signed CRLs are not stored. Storage has the revocations and each CRL's [state](crate::crl_log), and a node builds and signs a CRL when it is requested.
+//! Signed CRLs are not stored. Storage has the revocations and each CRL's [state](crate::crl_log),
+//! and a node builds and signs a CRL when it is requested.
 //!
 //! Invariants
-//! - The number, times and entries of a CRL are determined by stored data, so all nodes agree on them. The exception is a request that finds the complete CRL about to expire: it records a rebuild, and signs with the new number before that is committed.
-//! - A complete CRL lists the revocations up to its own time, and the delta CRL lists the later ones. With the setting `disable`, both are empty.
+//! - The number, times and entries of a CRL are determined by stored data, so all nodes agree on
+//!   them. The exception is a request that finds the complete CRL about to expire: it records a
+//!   rebuild, and signs with the new number before that is committed.
+//! - A complete CRL lists the revocations up to its own time, and the delta CRL lists the later
+//!   ones. With the setting `disable`, both are empty.
 
 use std::sync::Arc;
 
@@ -42,7 +46,8 @@ struct CrlBuildInputs {
 }
 
 impl CrlBuildInputs {
-    /// Reads the state and settings. If the complete CRL is about to expire, it records a rebuild in the request's transaction, even for a read request.
+    /// Reads the state and settings. If the complete CRL is about to expire, it records a rebuild
+    /// in the request's transaction, even for a read request.
     async fn load(cx: Cx<'_>, crl_id: &str, kind: CrlKind) -> Result<Self, Failure> {
         let (mut state, config) = load_state_and_config(cx, crl_id).await?;
         let validity_secs = duration_secs(&config.expiry);
@@ -50,7 +55,8 @@ impl CrlBuildInputs {
         let needs_rebuild =
             cx.request.now_ms >= add_seconds(state.complete_at, validity_secs - grace_secs);
 
-        // Take the entries from committed positions only, because this request's rebuild may fail to commit.
+        // Take the entries from committed positions only, because this request's rebuild may fail
+        // to commit.
         let complete_position = if needs_rebuild {
             state.delta_position()
         } else {
@@ -85,7 +91,8 @@ impl CrlBuildInputs {
     }
 }
 
-/// Reads the state and the settings as of one moment: a CRL number must never be signed with the settings of another number. Fails with a write conflict if the settings keep changing.
+/// Reads the state and the settings as of one moment: a CRL number must never be signed with the
+/// settings of another number. Fails with a write conflict if the settings keep changing.
 async fn load_state_and_config(
     cx: Cx<'_>,
     crl_id: &str,
@@ -112,7 +119,8 @@ pub(crate) async fn current_crl(cx: Cx<'_>, issuer_ref: &str, kind: CrlKind) -> 
     let cache_key = format!("{}/{crl_id}/{kind:?}", cx.request.mount.accessor);
     let mut cache = crl_cache::lock_slot(cache_key).await;
     if inputs.version.is_committed && cache.get(&inputs.version).is_none() {
-        // Reload under the lock, so that the newest version is built and also serves all waiting requests.
+        // Reload under the lock, so that the newest version is built and also serves all waiting
+        // requests.
         inputs = CrlBuildInputs::load(cx, crl_id, kind).await?;
     }
     if let Some(result) = cache.get(&inputs.version) {
@@ -159,7 +167,8 @@ async fn load_crl_signer(
     ))
 }
 
-/// Builds and signs a CRL. The caller caches an inner error, which would recur for this version, but not an outer one.
+/// Builds and signs a CRL. The caller caches an inner error, which would recur for this version,
+/// but not an outer one.
 async fn build_crl(
     cx: Cx<'_>,
     signer: &SigningIssuer,
@@ -255,7 +264,8 @@ async fn freshest_crl_extension(
     )))
 }
 
-/// The CRL that the request's path names. It is empty if the path names no issuer and the mount has no default.
+/// The CRL that the request's path names. It is empty if the path names no issuer and the mount has
+/// no default.
 async fn crl_for_request_path(cx: Cx<'_>) -> CrlBuildResult {
     let issuer_ref = issuer_in_path(cx).unwrap_or_default();
     if issuer_ref.is_empty() && PkiRegistry::load(cx).await?.default_issuer.is_empty() {
@@ -270,7 +280,9 @@ async fn crl_for_request_path(cx: Cx<'_>) -> CrlBuildResult {
     current_crl(cx, issuer_ref, kind).await
 }
 
-/// Adds `Last-Modified`, against which the core evaluates `If-Modified-Since`. The date may be in the future, because each version of a CRL gets a later second than the one before. The header is omitted until that date is reached.
+/// Adds `Last-Modified`, against which the core evaluates `If-Modified-Since`. The date may be in
+/// the future, because each version of a CRL gets a later second than the one before. The header is
+/// omitted until that date is reached.
 fn with_last_modified(cx: Cx<'_>, crl: &SignedCrl, mut response: Response) -> Response {
     if !crl.der.is_empty() && crl.last_modified <= time::ms_to_secs(cx.request.now_ms) {
         let date = time::secs_to_http_date(crl.last_modified);

@@ -2,8 +2,10 @@
 //!
 //! Invariants
 //! - Concurrent requests for one CRL wait for a single build.
-//! - A new version of a CRL replaces the old one, so a busy issuer does not evict the CRLs of others.
-//! - A request gets the version that it has read from storage, or a newer one that was read after the request arrived at the cache.
+//! - A new version of a CRL replaces the old one, so a busy issuer does not evict the CRLs of
+//!   others.
+//! - A request gets the version that it has read from storage, or a newer one that was read after
+//!   the request arrived at the cache.
 
 use std::{
     collections::BTreeMap,
@@ -58,7 +60,8 @@ pub(crate) type CrlBuildResult = Result<Arc<SignedCrl>, Failure>;
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct CrlVersion {
     pub(crate) position: CrlPosition,
-    /// Whether `position` is committed. If not, a concurrent change may commit other content with the same number and time.
+    /// Whether `position` is committed. If not, a concurrent change may commit other content with
+    /// the same number and time.
     pub(crate) is_committed: bool,
 }
 
@@ -155,7 +158,8 @@ fn lock_cache() -> MutexGuard<'static, CrlCache> {
 }
 
 impl CrlCache {
-    /// Returns the slot of `cache_key`, which it creates if necessary and marks as recently used, and the new tick.
+    /// Returns the slot of `cache_key`, which it creates if necessary and marks as recently used,
+    /// and the new tick.
     fn touch_slot(&mut self, cache_key: &str) -> (Arc<tokio::sync::Mutex<CrlCacheSlot>>, u64) {
         if !self.entries.contains_key(cache_key) && self.entries.len() >= MAX_CACHED_CRLS {
             self.evict_other_than(cache_key);
@@ -195,7 +199,8 @@ mod tests {
 
     use super::*;
 
-    /// Requests version `seen` of a CRL whose stored version is `stored` once the request has the lock.
+    /// Requests version `seen` of a CRL whose stored version is `stored` once the request has the
+    /// lock.
     async fn fetch(builds: &AtomicU32, cache_key: &str, seen: u64, stored: u64) {
         let version = |number| {
             let mut position = CrlPosition::default();

@@ -1,4 +1,6 @@
-//! The encoded entries of a CRL. A node lists all stored revocations once, and afterwards reads only the [logged changes](crate::crl_log), unless the log lacks them or another listing is cheaper.
+//! The encoded entries of a CRL. A node lists all stored revocations once, and afterwards reads
+//! only the [logged changes](crate::crl_log), unless the log lacks them or another listing is
+//! cheaper.
 
 use std::sync::Arc;
 
@@ -46,7 +48,8 @@ impl EncodedCrlEntries {
         self.der.capacity() + self.times_and_lengths.capacity() * size_of::<(u64, usize)>()
     }
 
-    /// Returns the entries of `span`. Applies the logged changes to `cached` or to an empty delta if possible, and lists all revocations otherwise.
+    /// Returns the entries of `span`. Applies the logged changes to `cached` or to an empty delta
+    /// if possible, and lists all revocations otherwise.
     pub(crate) async fn load(
         cx: Cx<'_>,
         crl_id: &str,
@@ -127,7 +130,8 @@ impl EncodedCrlEntries {
 
     fn with_changes(&self, changes: &[CrlChange], until: CrlPosition) -> Self {
         let removed = changes.iter().flat_map(|change| &change.removed);
-        // Imported revocations may have the same time, so an entry is identified by its time and its encoding.
+        // Imported revocations may have the same time, so an entry is identified by its time and
+        // its encoding.
         let mut removed: Vec<_> = removed
             .filter_map(|entry| Some((entry.at, entry_der(&entry.serial, entry.at)?)))
             .collect();

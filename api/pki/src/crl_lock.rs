@@ -1,4 +1,5 @@
-//! Queues a mount's revocations of certificates, and the batches in which tidy removes certificates, on the leader. They all rewrite the state of a CRL, and would conflict otherwise.
+//! Queues a mount's revocations of certificates, and the batches in which tidy removes
+//! certificates, on the leader. They all rewrite the state of a CRL, and would conflict otherwise.
 //!
 //! Correctness does not depend on the lock: each commit is still conditional on what it has read.
 
@@ -15,7 +16,8 @@ type CrlMountLock = tokio::sync::Mutex<()>;
 /// By mount accessor.
 static MOUNT_LOCKS: Mutex<BTreeMap<String, Weak<CrlMountLock>>> = Mutex::new(BTreeMap::new());
 
-/// Waits for earlier changes, in order of arrival. Hold the guard from before reading a CRL's state until the change is committed.
+/// Waits for earlier changes, in order of arrival. Hold the guard from before reading a CRL's state
+/// until the change is committed.
 pub(crate) async fn acquire(cx: Cx<'_>) -> OwnedMutexGuard<()> {
     lock_for_mount(cx.request.mount.accessor).lock_owned().await
 }

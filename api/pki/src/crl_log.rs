@@ -1,11 +1,17 @@
-//! The stored state of a CRL, and the log of its recent changes, from which a node updates the entries that it has in memory.
+//! The stored state of a CRL, and the log of its recent changes, from which a node updates the
+//! entries that it has in memory.
 //!
-//! A *change* is a revocation, a removal of revocations by tidy, or a *rebuild*, which advances the complete CRL to the latest change and so empties the delta CRL. Nothing is signed here.
+//! A *change* is a revocation, a removal of revocations by tidy, or a *rebuild*, which advances the
+//! complete CRL to the latest change and so empties the delta CRL. Nothing is signed here.
 //!
 //! Invariants
-//! - Every change of a CRL's entries is [recorded](record_change) in the same command, and takes the next CRL number. Only an import writes entries first, and the state [afterwards](start_imported_crl).
+//! - Every change of a CRL's entries is [recorded](record_change) in the same command, and takes
+//!   the next CRL number. Only an import writes entries first, and the state
+//!   [afterwards](start_imported_crl).
 //! - The times of a CRL's changes increase strictly, even if the clocks of the nodes disagree.
-//! - The log is only an optimization. It lacks changes made at feature level 1, and a restore may replace it with another history. So each change has a digest that covers all earlier ones, and [`changes_between`] returns changes only if they lead to exactly the requested position.
+//! - The log is only an optimization. It lacks changes made at feature level 1, and a restore may
+//!   replace it with another history. So each change has a digest that covers all earlier ones, and
+//!   [`changes_between`] returns changes only if they lead to exactly the requested position.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -13,9 +19,11 @@ use strongroom_kit::{Cx, Failure, Feature, Storable, StoredRecord};
 
 use crate::{cpu_work, time};
 
-/// The number of changes that the log retains for each CRL. It is a ring: a new change overwrites the oldest.
+/// The number of changes that the log retains for each CRL. It is a ring: a new change overwrites
+/// the oldest.
 const RETAINED_CHANGES: u64 = 1 << 16;
-/// Seconds by which `Last-Modified` may be later than a change. More than a request can be in flight, plus the clock skew between nodes.
+/// Seconds by which `Last-Modified` may be later than a change. More than a request can be in
+/// flight, plus the clock skew between nodes.
 const MAX_LAST_MODIFIED_LEAD_SECS: i64 = 300;
 
 /// The state of an issuer's complete and delta CRLs, stored under their CRL ID.
@@ -27,7 +35,8 @@ pub(crate) struct CrlStateRecord {
     changed_at: u64,
     /// CRL number of the complete CRL.
     complete: u64,
-    /// Time of the complete CRL, in milliseconds since the Unix epoch. It lists the revocations up to this time.
+    /// Time of the complete CRL, in milliseconds since the Unix epoch. It lists the revocations up
+    /// to this time.
     pub(crate) complete_at: u64,
     /// Stamp of the latest change. `None` at feature level 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -35,7 +44,8 @@ pub(crate) struct CrlStateRecord {
     /// Stamp of the complete CRL. `None` at feature level 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     complete_stamp: Option<CrlChangeStamp>,
-    /// The number of stored revocations. `None`: the CRL was changed at feature level 1, and they have not been counted since.
+    /// The number of stored revocations. `None`: the CRL was changed at feature level 1, and they
+    /// have not been counted since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) size: Option<u64>,
 }
@@ -92,7 +102,8 @@ impl CrlStateRecord {
         Ok(cx.store.get(crl_id).await?.unwrap_or_default())
     }
 
-    /// Records a rebuild of the complete CRL that follows exactly this state. Unlike [`record_change`], it does not read the state again.
+    /// Records a rebuild of the complete CRL that follows exactly this state. Unlike
+    /// [`record_change`], it does not read the state again.
     pub(crate) fn record_rebuild(self, cx: Cx<'_>, crl_id: &str) -> Result<Self, Failure> {
         append_change(cx, crl_id, self, None, Vec::new(), true)
     }
@@ -131,7 +142,10 @@ fn max_last_modified(changed_at_ms: u64) -> i64 {
     time::ms_to_secs(changed_at_ms).saturating_add(MAX_LAST_MODIFIED_LEAD_SECS)
 }
 
-/// HTTP dates have a resolution of one second, so each version gets a later second than the previous one. Versions share a date only at the limit of [`MAX_LAST_MODIFIED_LEAD_SECS`]. That is safe because a date is not sent before it is reached, and by then every change that shares it is committed.
+/// HTTP dates have a resolution of one second, so each version gets a later second than the
+/// previous one. Versions share a date only at the limit of [`MAX_LAST_MODIFIED_LEAD_SECS`]. That
+/// is safe because a date is not sent before it is reached, and by then every change that shares it
+/// is committed.
 fn next_last_modified(previous: i64, changed_at_ms: u64) -> i64 {
     let next = previous
         .max(time::ms_to_secs(changed_at_ms))
@@ -165,7 +179,8 @@ fn log_slot_path(crl_id: &str, number: u64) -> String {
     format!("{crl_id}/{}", number % RETAINED_CHANGES)
 }
 
-/// Records a change of a CRL, and returns its new state. `added` is the serial number that it revokes. With `rebuilds_complete`, the change is also a rebuild.
+/// Records a change of a CRL, and returns its new state. `added` is the serial number that it
+/// revokes. With `rebuilds_complete`, the change is also a rebuild.
 pub(crate) async fn record_change(
     cx: Cx<'_>,
     crl_id: &str,
@@ -183,7 +198,8 @@ pub(crate) async fn record_change(
     )
 }
 
-/// Initializes the state of a CRL whose `size` entries were imported. Its number is greater than `number`, and its time is later than `last_revoked_ms`.
+/// Initializes the state of a CRL whose `size` entries were imported. Its number is greater than
+/// `number`, and its time is later than `last_revoked_ms`.
 pub(crate) fn start_imported_crl(
     cx: Cx<'_>,
     crl_id: &str,
@@ -250,7 +266,8 @@ fn append_change(
     Ok(state)
 }
 
-/// The changes that lead from one committed position to another. `None`: the log does not have them.
+/// The changes that lead from one committed position to another. `None`: the log does not have
+/// them.
 pub(crate) async fn changes_between(
     cx: Cx<'_>,
     crl_id: &str,

@@ -1,4 +1,5 @@
-//! `resign-crls` and `sign-revocation-list`: CRLs whose entries come from the request. Nothing is stored.
+//! `resign-crls` and `sign-revocation-list`: CRLs whose entries come from the request. Nothing is
+//! stored.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -34,7 +35,8 @@ macro_rules! crl_request {
             issuer_ref: String,
             /// Value of the CRL number extension.
             crl_number: u64,
-            /// Number of the complete CRL on which this delta CRL is based. -1 creates a complete CRL.
+            /// Number of the complete CRL on which this delta CRL is based. -1 creates a complete
+            /// CRL.
             #[schemars(extend("default" = -1))]
             delta_crl_base_number: Option<i64>,
             /// Validity period of the CRL.
@@ -70,7 +72,8 @@ crl_request! {
 crl_request! {
     /// The contents of a CRL to sign.
     SignRevocationListRequest {
-        /// Entries of the CRL: objects with `serial_number`, `revocation_time` and optionally `extensions`.
+        /// Entries of the CRL: objects with `serial_number`, `revocation_time` and optionally
+        /// `extensions`.
         revoked_certs: Vec<RequestedCrlEntry>,
         /// Further extensions of the CRL: objects with `id`, `critical` and `value`.
         extensions: Vec<RequestedCrlExtension>,
@@ -122,7 +125,8 @@ pub(crate) async fn resign_crls(
     Ok(response)
 }
 
-/// Returns the encoded entries of all `crls`, and whether a serial number had several revocation times. The earliest time is used.
+/// Returns the encoded entries of all `crls`, and whether a serial number had several revocation
+/// times. The earliest time is used.
 fn merge_crls(crls: &[String], issuer: &[u8]) -> Result<(Vec<u8>, bool), Failure> {
     let mut merged = BTreeMap::new();
     let mut has_conflict = false;
@@ -153,7 +157,8 @@ fn merge_crls(crls: &[String], issuer: &[u8]) -> Result<(Vec<u8>, bool), Failure
     ))
 }
 
-/// Verifies that a PEM-encoded CRL was signed by the CA certificate `issuer`, and returns its entries.
+/// Verifies that a PEM-encoded CRL was signed by the CA certificate `issuer`, and returns its
+/// entries.
 fn verify_and_read_entries(
     text: &str,
     issuer: &[u8],

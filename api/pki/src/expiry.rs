@@ -1,4 +1,5 @@
-//! Removes expired certificates and their revocations, which it finds through the indexes by expiry.
+//! Removes expired certificates and their revocations, which it finds through the indexes by
+//! expiry.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -14,12 +15,15 @@ use crate::{
     x509,
 };
 
-/// The number of certificates in one step, which is one command. A revoked certificate adds about a kilobyte to the command.
+/// The number of certificates in one step, which is one command. A revoked certificate adds about a
+/// kilobyte to the command.
 const BATCH_SIZE: usize = 100;
-/// Maximum number of attempts to commit a step, which conflicts with a concurrent rebuild of the same CRL.
+/// Maximum number of attempts to commit a step, which conflicts with a concurrent rebuild of the
+/// same CRL.
 const MAX_COMMIT_ATTEMPTS: usize = 16;
 
-/// Indexes up to `limit` further certificates, and commits its progress. Returns whether all are indexed.
+/// Indexes up to `limit` further certificates, and commits its progress. Returns whether all are
+/// indexed.
 pub(crate) async fn backfill(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
     let Some(mut backfill) = TimeIndexBackfill::resume(cx, BACKFILL_NAME, limit).await? else {
         return Ok(true);
@@ -42,13 +46,16 @@ pub(crate) async fn backfill(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> 
 /// The removal of expired certificates in one [round](crate::tidy) of tidy.
 #[derive(Default)]
 pub(crate) struct ExpiredCertificateSweep {
-    /// Unrevoked certificates that expired before this time, in seconds since the Unix epoch, are removed; `None`: none are.
+    /// Unrevoked certificates that expired before this time, in seconds since the Unix epoch, are
+    /// removed; `None`: none are.
     cutoff: Option<i64>,
-    /// Like `cutoff`, for revoked certificates. They are kept as long as their revocation, because only the certificate records the expiry.
+    /// Like `cutoff`, for revoked certificates. They are kept as long as their revocation, because
+    /// only the certificate records the expiry.
     revoked_cutoff: Option<i64>,
     /// No candidate is accepted after this time.
     deadline: Option<Instant>,
-    /// The stored operation that this sweep continues in the background, if any. Each step commits only if that has not been cancelled or replaced.
+    /// The stored operation that this sweep continues in the background, if any. Each step commits
+    /// only if that has not been cancelled or replaced.
     background_operation: Option<TidyCutoffs>,
     is_cancelled: bool,
     candidate_count: u64,
@@ -89,7 +96,8 @@ impl ExpiredCertificateSweep {
         }
     }
 
-    /// Removes expired certificates within `limits`. Returns whether all that are due have been removed.
+    /// Removes expired certificates within `limits`. Returns whether all that are due have been
+    /// removed.
     pub(crate) async fn run(&mut self, cx: Cx<'_>, limits: TidyLimits) -> Result<bool, Failure> {
         if self.cutoff.or(self.revoked_cutoff).is_none() {
             return Ok(true);
@@ -148,7 +156,8 @@ impl ExpiredCertificateSweep {
         cutoff.is_some_and(|cutoff| not_after < cutoff)
     }
 
-    /// Adds a candidate to the step. Returns `false` if a limit prevents that (the step is then committed), or after a cancellation.
+    /// Adds a candidate to the step. Returns `false` if a limit prevents that (the step is then
+    /// committed), or after a cancellation.
     async fn add_candidate(
         &mut self,
         cx: Cx<'_>,
@@ -192,7 +201,8 @@ impl ExpiredCertificateSweep {
         Err(Failure::Overtaken)
     }
 
-    /// Removes the candidates that are due, indexes the others again, and records a rebuild of each CRL that loses entries. Returns the counts of removed certificates and revocations.
+    /// Removes the candidates that are due, indexes the others again, and records a rebuild of each
+    /// CRL that loses entries. Returns the counts of removed certificates and revocations.
     async fn write_batch(&self, cx: Cx<'_>) -> Result<(u64, u64), Failure> {
         let mut removed_certificates = 0;
         let mut removed_revocations = 0;

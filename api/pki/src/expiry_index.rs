@@ -1,6 +1,7 @@
 //! The two [time indexes](crate::time_index) of certificates by expiry.
 //!
-//! Revoked certificates have an index of their own, so that a tidy of one kind does not read the other.
+//! Revoked certificates have an index of their own, so that a tidy of one kind does not read the
+//! other.
 
 use strongroom_kit::{Cx, Failure};
 

@@ -1,4 +1,5 @@
-//! Fuzz targets for `deploy/fuzz`: valid seed inputs, and the properties that must hold for any input. The targets call the endpoints of an in-memory mount.
+//! Fuzz targets for `deploy/fuzz`: valid seed inputs, and the properties that must hold for any
+//! input. The targets call the endpoints of an in-memory mount.
 #![allow(clippy::unwrap_used, reason = "a panic is how a target reports")]
 
 use std::{
@@ -21,7 +22,8 @@ use crate::{
     x509::{self, TbsCertificate},
 };
 
-/// A fuzz target: a function that returns valid inputs, and one that checks an input and returns whether the parser accepted it.
+/// A fuzz target: a function that returns valid inputs, and one that checks an input and returns
+/// whether the parser accepted it.
 pub type Parser = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
 
 /// OCSP requests, CSRs and imported certificates.
@@ -77,7 +79,8 @@ static MOUNT: LazyLock<std::sync::Mutex<TestMount<'static>>> = LazyLock::new(|| 
     mount.into()
 });
 
-/// Runs a future that is ready at once. An in-memory mount never waits, nor does signing a small input with an Ed25519 key.
+/// Runs a future that is ready at once. An in-memory mount never waits, nor does signing a small
+/// input with an Ed25519 key.
 fn poll_once<T>(future: impl Future<Output = T>) -> T {
     let result = match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => Some(result),
@@ -90,7 +93,8 @@ fn unwrap_ready(future: impl Future<Output = Result<Vec<u8>, Failure>>) -> Vec<u
     poll_once(future).unwrap()
 }
 
-/// Sends a write request without committing it, and returns the body of a successful response. Asserts that bad input causes no internal error.
+/// Sends a write request without committing it, and returns the body of a successful response.
+/// Asserts that bad input causes no internal error.
 fn send_write(path: &str, fields: &Value, body: &[u8]) -> Option<Vec<u8>> {
     let mut mount = MOUNT.lock().unwrap();
     mount.body = body.to_vec();

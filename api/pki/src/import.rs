@@ -1,8 +1,10 @@
-//! Stores the keys, issuers, certificates and revocations that `strongroom operator import` reads from another server, with their IDs and times.
+//! Stores the keys, issuers, certificates and revocations that `strongroom operator import` reads
+//! from another server, with their IDs and times.
 //!
 //! Invariants
 //! - No CRL is built. The state of each is written once, by [`PkiMountImport::finish`].
-//! - Certificates and revocations are indexed as they are stored, and the import does not read them again.
+//! - Certificates and revocations are indexed as they are stored, and the import does not read them
+//!   again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +45,8 @@ pub struct ImportedPkiIssuer {
     pub leaf_not_after_behavior: &'static str,
     /// Value of the issuer setting `revocation_signature_algorithm`.
     pub revocation_signature_algorithm: &'static str,
-    /// CA chain in PEM format. It only determines the order of the chain, which is ambiguous if there are cross-signed or reissued issuers.
+    /// CA chain in PEM format. It only determines the order of the chain, which is ambiguous if
+    /// there are cross-signed or reissued issuers.
     pub ca_chain: Vec<String>,
     /// IDs of the issuers in the manual chain.
     pub manual_chain: Vec<String>,
@@ -65,7 +68,8 @@ struct ImportedIssuerSummary {
     ca_chain: Vec<Vec<u8>>,
 }
 
-/// The arguments of [`crl_log::start_imported_crl`] for one CRL, as far as they have been collected.
+/// The arguments of [`crl_log::start_imported_crl`] for one CRL, as far as they have been
+/// collected.
 #[derive(Default)]
 struct ImportedCrlState {
     number: u64,
@@ -73,7 +77,9 @@ struct ImportedCrlState {
     size: u64,
 }
 
-/// The import of one mount. Add keys and issuers, defaults, revocations and certificates in this order, and then call [`Self::finish`]. The stored keys and issuers must stay readable until then. A call that fails leaves this value unchanged.
+/// The import of one mount. Add keys and issuers, defaults, revocations and certificates in this
+/// order, and then call [`Self::finish`]. The stored keys and issuers must stay readable until
+/// then. A call that fails leaves this value unchanged.
 #[derive(Default)]
 pub struct PkiMountImport {
     registry: PkiRegistry,
@@ -168,7 +174,9 @@ impl PkiMountImport {
         }
     }
 
-    /// Adds a revoked certificate in DER. `issuer_id` may be empty or stale: the issuer is then searched for. If none is found, the certificate goes on the default issuer's CRL, unless it is itself an imported issuer.
+    /// Adds a revoked certificate in DER. `issuer_id` may be empty or stale: the issuer is then
+    /// searched for. If none is found, the certificate goes on the default issuer's CRL, unless it
+    /// is itself an imported issuer.
     pub fn add_revocation(
         &mut self,
         cx: Cx<'_>,
@@ -217,7 +225,9 @@ impl PkiMountImport {
         Ok(())
     }
 
-    /// Stores the IDs, names and defaults of issuers and keys, and the state of each CRL. Unless `has_all_revocations` is set, every issuer loses the usages `crl-signing` and `ocsp-signing`, because it would report revoked certificates as valid.
+    /// Stores the IDs, names and defaults of issuers and keys, and the state of each CRL. Unless
+    /// `has_all_revocations` is set, every issuer loses the usages `crl-signing` and
+    /// `ocsp-signing`, because it would report revoked certificates as valid.
     pub async fn finish(mut self, cx: Cx<'_>, has_all_revocations: bool) -> Result<(), Failure> {
         self.add_revoked_issuers_to_crls(cx)?;
         for (crl_id, state) in &self.crls {
@@ -299,7 +309,8 @@ impl PkiMountImport {
         Ok(())
     }
 
-    /// Finds the issuer of a certificate, other than itself. A matching key identifier suffices, because the signature algorithm may be obsolete.
+    /// Finds the issuer of a certificate, other than itself. A matching key identifier suffices,
+    /// because the signature algorithm may be obsolete.
     fn find_issuer_of(&self, der: &[u8]) -> Result<Option<&ImportedIssuerSummary>, Failure> {
         let certificate = x509::parse_certificate(der)?;
         let key_id = x509::authority_key_id(der)?;

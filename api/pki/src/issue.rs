@@ -1,8 +1,10 @@
 //! `issue`, `sign` and `sign-verbatim`: issues leaf certificates.
 //!
 //! Invariants
-//! - The role or the path selects the issuer, not a request field, which the paths in an ACL policy could not restrict. The exception is `sign-verbatim` without a role.
-//! - A certificate costs at most one write, one index entry and its lease, however many certificates exist.
+//! - The role or the path selects the issuer, not a request field, which the paths in an ACL policy
+//!   could not restrict. The exception is `sign-verbatim` without a role.
+//! - A certificate costs at most one write, one index entry and its lease, however many
+//!   certificates exist.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
@@ -22,7 +24,8 @@ use crate::{
     x509::{self, VerifiedCsr},
 };
 
-/// Declares a certificate request type: the given fields, plus the name, validity and format fields that all such requests share.
+/// Declares a certificate request type: the given fields, plus the name, validity and format fields
+/// that all such requests share.
 macro_rules! with_names {
     (
         $(#[$attribute:meta])*
@@ -43,23 +46,26 @@ macro_rules! with_names {
             pub(crate) uri_sans: Vec<String>,
             /// Other SANs, each as `OID;UTF8:value`.
             pub(crate) other_sans: Vec<String>,
-            /// Value of the subject's `serialNumber` attribute. This is not the serial number of the certificate.
+            /// Value of the subject's `serialNumber` attribute. This is not the serial number of
+            /// the certificate.
             pub(crate) serial_number: String,
             /// Does not add the common name to the DNS or email SANs.
             pub(crate) exclude_cn_from_sans: bool,
-            /// Validity period of the certificate, limited by the maximum TTL of the role or the mount. 0 uses their default TTL. Cannot be
-            /// combined with `not_after`.
+            /// Validity period of the certificate, limited by the maximum TTL of the role or the
+            /// mount. 0 uses their default TTL. Cannot be combined with `not_after`.
             pub(crate) ttl: strongroom_kit::Seconds,
-            /// Start of the validity period, in RFC 3339 format. Empty uses the current time minus `not_before_duration`.
+            /// Start of the validity period, in RFC 3339 format. Empty uses the current time minus
+            /// `not_before_duration`.
             pub(crate) not_before: String,
-            /// Expiration time of the certificate, in RFC 3339 format. Cannot be combined with `ttl`.
+            /// Expiration time of the certificate, in RFC 3339 format. Cannot be combined with
+            /// `ttl`.
             pub(crate) not_after: String,
-            /// Format of the response. `der` is base64-encoded, and `pem_bundle` concatenates the private key, the certificate or CSR, and
-            /// the CA chain.
+            /// Format of the response. `der` is base64-encoded, and `pem_bundle` concatenates the
+            /// private key, the certificate or CSR, and the CA chain.
             #[schemars(extend("enum" = ["pem", "der", "pem_bundle"], "default" = "pem"))]
             pub(crate) format: String,
-            /// Structure of a returned private key: `pkcs8` selects PKCS#8; `der` and `pem` select PKCS#1 for RSA and SEC 1 for EC.
-            /// `format` determines the encoding.
+            /// Structure of a returned private key: `pkcs8` selects PKCS#8; `der` and `pem` select
+            /// PKCS#1 for RSA and SEC 1 for EC. `format` determines the encoding.
             #[schemars(extend("enum" = ["der", "pem", "pkcs8"], "default" = "der"))]
             pub(crate) private_key_format: String,
         }
@@ -153,7 +159,8 @@ impl PkiOutputFormat {
         Ok(text.into())
     }
 
-    /// The response field `certificate`: the certificate alone or, with `pem_bundle`, the private key, the certificate and the CA chain.
+    /// The response field `certificate`: the certificate alone or, with `pem_bundle`, the private
+    /// key, the certificate and the CA chain.
     pub(crate) fn encode_bundle(
         self,
         key: Option<&Secret>,
@@ -191,7 +198,8 @@ pub(crate) struct IssueCertificateResponse {
     /// CA chain, starting with the issuing CA.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     ca_chain: Vec<String>,
-    /// Issued certificate in the requested format. With `pem_bundle`, it also contains the private key and the CA chain.
+    /// Issued certificate in the requested format. With `pem_bundle`, it also contains the private
+    /// key and the CA chain.
     certificate: Secret,
     /// Expiration time of the certificate, in seconds since the Unix epoch.
     expiration: i64,
@@ -218,10 +226,12 @@ with_names! {
         user_ids: Vec<String>,
         /// Omits self-signed root certificates from `ca_chain`.
         remove_roots_from_chain: bool,
-        /// Type of the key to generate. Required if the role's `key_type` is `any`, and ignored otherwise.
+        /// Type of the key to generate. Required if the role's `key_type` is `any`, and ignored
+        /// otherwise.
         #[schemars(extend("enum" = ["rsa", "ec", "ed25519"]))]
         key_type: String,
-        /// Size of the key to generate, in bits, if the role's `key_type` is `any`. 0 selects 2048 for `rsa` and 256 for `ec`.
+        /// Size of the key to generate, in bits, if the role's `key_type` is `any`. 0 selects 2048
+        /// for `rsa` and 256 for `ec`.
         key_bits: u32,
     }
 }
@@ -243,10 +253,11 @@ with_names! {
 with_names! {
     /// A CSR to sign verbatim.
     SignVerbatimRequest {
-        /// Name of a role that provides the issuer, the TTLs, `not_before_duration`, `no_store` and `generate_lease`. Its name restrictions
-        /// do not apply.
+        /// Name of a role that provides the issuer, the TTLs, `not_before_duration`, `no_store` and
+        /// `generate_lease`. Its name restrictions do not apply.
         role: String,
-        /// ID or name of the signing issuer. An issuer in the path, or the issuer of the role, takes precedence.
+        /// ID or name of the signing issuer. An issuer in the path, or the issuer of the role,
+        /// takes precedence.
         #[schemars(extend("default" = "default"))]
         issuer_ref: String,
         /// CSR to sign, in PEM format.
@@ -258,12 +269,13 @@ with_names! {
         /// Key usages of the certificate, if the CSR has no key usage extension.
         #[schemars(extend("default" = ["DigitalSignature", "KeyAgreement", "KeyEncipherment"]))]
         key_usage: Option<Vec<String>>,
-        /// Extended key usages by name, such as `ServerAuth`, if the CSR has no extended key usage extension.
+        /// Extended key usages by name, such as `ServerAuth`, if the CSR has no extended key usage
+        /// extension.
         ext_key_usage: Vec<String>,
         /// Extended key usages by OID, if the CSR has no extended key usage extension.
         ext_key_usage_oids: Vec<String>,
-        /// Size of the signature hash if the issuer has an RSA key: 256, 384 or 512. 0 selects 256. For EC keys the curve determines the
-        /// hash.
+        /// Size of the signature hash if the issuer has an RSA key: 256, 384 or 512. 0 selects 256.
+        /// For EC keys the curve determines the hash.
         signature_bits: u32,
         /// Signs with RSA-PSS instead of PKCS#1 v1.5 if the issuer has an RSA key.
         use_pss: bool,
@@ -460,7 +472,8 @@ fn csr_override_warnings(role: &PkiRole, requested: &RequestedCertificateFields)
         .collect()
 }
 
-/// Signs a CSR with its own subject and extensions. No role restricts the names, so access to this endpoint allows any name that the name constraints of the CA chain allow.
+/// Signs a CSR with its own subject and extensions. No role restricts the names, so access to this
+/// endpoint allows any name that the name constraints of the CA chain allow.
 pub(crate) async fn sign_verbatim(
     cx: Cx<'_>,
     params: SignVerbatimRequest,
@@ -535,7 +548,8 @@ pub(crate) async fn sign_verbatim(
     draft.sign_and_respond(cx, options).await
 }
 
-/// The extensions of a CSR that are copied unchanged: all but the authority key identifier, the basic constraints, and those that [`x509::copy_extension`] skips.
+/// The extensions of a CSR that are copied unchanged: all but the authority key identifier, the
+/// basic constraints, and those that [`x509::copy_extension`] skips.
 pub(crate) fn verbatim_extensions(csr: &VerifiedCsr<'_>) -> Vec<DerExtension> {
     let extensions = csr.extensions().iter().filter_map(x509::copy_extension);
     extensions
@@ -604,13 +618,15 @@ impl CertificateDraft<'_> {
         Ok(extensions)
     }
 
-    /// Signs the certificate, and stores it unless the role has `no_store`. Returns its serial number and DER.
+    /// Signs the certificate, and stores it unless the role has `no_store`. Returns its serial
+    /// number and DER.
     pub(crate) async fn sign_and_store(&self, cx: Cx<'_>) -> Result<(String, Vec<u8>), Failure> {
         self.sign_and_store_with_chain(cx, &self.signer.chain_der(cx).await?)
             .await
     }
 
-    /// Like [`CertificateDraft::sign_and_store`], for a caller that has loaded the signer's `chain`.
+    /// Like [`CertificateDraft::sign_and_store`], for a caller that has loaded the signer's
+    /// `chain`.
     pub(crate) async fn sign_and_store_with_chain(
         &self,
         cx: Cx<'_>,
@@ -660,7 +676,8 @@ impl CertificateDraft<'_> {
         Ok((serial, der))
     }
 
-    /// Signs and stores the certificate, and builds the response, with a lease if the role has `generate_lease`.
+    /// Signs and stores the certificate, and builds the response, with a lease if the role has
+    /// `generate_lease`.
     pub(crate) async fn sign_and_respond(
         self,
         cx: Cx<'_>,

@@ -151,7 +151,8 @@ pub(crate) struct GeneratePkiKeyRequest {
     /// Type of the key to generate.
     #[schemars(extend("enum" = ["rsa", "ec", "ed25519"], "default" = "rsa"))]
     key_type: String,
-    /// Key size in bits: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`. 0 selects 2048 or 256. Ignored for `ed25519`.
+    /// Key size in bits: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`. 0 selects
+    /// 2048 or 256. Ignored for `ed25519`.
     key_bits: u32,
     /// Name of the managed key to use with the type `kms`.
     managed_key_name: String,

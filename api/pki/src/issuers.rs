@@ -41,27 +41,32 @@ pub(crate) struct PkiIssuerSettings {
     crl_distribution_points: Vec<String>,
     /// URLs of the delta CRL, for the Freshest CRL extension.
     delta_crl_distribution_points: Vec<String>,
-    /// Expands `{{issuer_id}}`, `{{cluster_path}}` and `{{cluster_aia_path}}` in the AIA, CRL and OCSP URLs.
+    /// Expands `{{issuer_id}}`, `{{cluster_path}}` and `{{cluster_aia_path}}` in the AIA, CRL and
+    /// OCSP URLs.
     enable_aia_url_templating: bool,
     /// ID of the issuer. Read-only.
     issuer_id: String,
-    /// Name of the issuer. Must be unique in the mount, and cannot be `default`. Empty means no name.
+    /// Name of the issuer. Must be unique in the mount, and cannot be `default`. Empty means no
+    /// name.
     issuer_name: String,
-    /// URLs of the issuer's certificate, for the Authority Information Access (AIA) extension. If the issuer has no URLs of any kind, those
-    /// of `config/urls` apply.
+    /// URLs of the issuer's certificate, for the Authority Information Access (AIA) extension. If
+    /// the issuer has no URLs of any kind, those of `config/urls` apply.
     issuing_certificates: Vec<String>,
     /// ID of the issuer's key. Empty if the key is not in this mount. Read-only.
     key_id: String,
-    /// What happens if a certificate would expire after the issuer: `err` rejects it, `truncate` shortens it, and `permit` issues it.
-    /// `always_enforce_err` also rejects CA and ACME certificates, which are otherwise shortened.
+    /// What happens if a certificate would expire after the issuer: `err` rejects it, `truncate`
+    /// shortens it, and `permit` issues it. `always_enforce_err` also rejects CA and ACME
+    /// certificates, which are otherwise shortened.
     #[schemars(extend("enum" = ["err", "truncate", "permit", "always_enforce_err"], "default" = "err"))]
     leaf_not_after_behavior: String,
-    /// IDs or names of the issuers to return as the CA chain, starting with this issuer (`self`). Empty builds the chain automatically.
+    /// IDs or names of the issuers to return as the CA chain, starting with this issuer (`self`).
+    /// Empty builds the chain automatically.
     manual_chain: Option<Vec<String>>,
-    /// URLs of OCSP responders, for the Authority Information Access (AIA) extension of issued certificates.
+    /// URLs of OCSP responders, for the Authority Information Access (AIA) extension of issued
+    /// certificates.
     ocsp_servers: Vec<String>,
-    /// Signature algorithm for CRLs and OCSP responses, such as `SHA256WithRSA`, `SHA384WithRSAPSS`, `ECDSAWithSHA256` or `Ed25519`. Empty
-    /// selects one for the key.
+    /// Signature algorithm for CRLs and OCSP responses, such as `SHA256WithRSA`,
+    /// `SHA384WithRSAPSS`, `ECDSAWithSHA256` or `Ed25519`. Empty selects one for the key.
     revocation_signature_algorithm: String,
     /// Whether the issuer is revoked. Read-only.
     revoked: bool,
@@ -71,8 +76,8 @@ pub(crate) struct PkiIssuerSettings {
     /// Revocation time of the issuer, in RFC 3339 format. Read-only.
     #[serde(skip_serializing_if = "Option::is_none")]
     revocation_time_rfc3339: Option<String>,
-    /// Comma-separated operations that the issuer may perform: `read-only`, `issuing-certificates`, `crl-signing`, `ocsp-signing`. By
-    /// default, all that its certificate allows.
+    /// Comma-separated operations that the issuer may perform: `read-only`, `issuing-certificates`,
+    /// `crl-signing`, `ocsp-signing`. By default, all that its certificate allows.
     #[serde(deserialize_with = "list_or_text")]
     usage: String,
 }
@@ -139,7 +144,8 @@ async fn issuer_settings(
     })
 }
 
-/// Reads an issuer. For an unknown issuer it responds with status 500, as Vault does: clients rely on that to detect a deleted issuer.
+/// Reads an issuer. For an unknown issuer it responds with status 500, as Vault does: clients rely
+/// on that to detect a deleted issuer.
 pub(crate) async fn read_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<Response, Failure> {
     match load_issuer(cx, &params.issuer_ref).await {
         Ok((registry, id, issuer)) => {
@@ -318,7 +324,8 @@ async fn apply_issuer_settings(
     issuer_settings(cx, &registry, &id, &issuer).await.map(Data)
 }
 
-/// Whether an issuer may have the usage `crl-signing`. Version 0.1.0 gave it to every issuer, and removing it would stop a published CRL.
+/// Whether an issuer may have the usage `crl-signing`. Version 0.1.0 gave it to every issuer, and
+/// removing it would stop a published CRL.
 fn can_have_crl_signing(issuer: &PkiIssuer) -> Result<bool, Failure> {
     Ok(issuer.has_usage("crl-signing")
         || x509::may_sign_crls(&x509::parse_certificate(&issuer.certificate_der()?)?))
@@ -342,7 +349,8 @@ fn validate_usages(issuer: &PkiIssuer, text: &str) -> Result<Vec<String>, Failur
     Ok(requested)
 }
 
-/// Checks that the issuer's key supports a `revocation_signature_algorithm`, and returns the name in Vault's spelling.
+/// Checks that the issuer's key supports a `revocation_signature_algorithm`, and returns the name
+/// in Vault's spelling.
 fn validate_signature_algorithm(issuer: &PkiIssuer, name: &str) -> Result<String, Failure> {
     if name.is_empty() || name == issuer.revocation_signature_algorithm {
         return Ok(name.to_owned());
@@ -410,7 +418,8 @@ pub(crate) async fn delete_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<R
     })
 }
 
-/// Revokes an issuer: it can no longer issue certificates, and is added to its parent's CRL if the parent is in this mount.
+/// Revokes an issuer: it can no longer issue certificates, and is added to its parent's CRL if the
+/// parent is in this mount.
 pub(crate) async fn revoke_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<Response, Failure> {
     let (registry, id, mut issuer) = load_issuer(cx, &params.issuer_ref).await?;
     let mut warnings = Vec::new();
@@ -464,9 +473,11 @@ pub(crate) async fn revoke_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<R
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct ImportPkiIssuersRequest {
-    /// CA certificates and unencrypted private keys, in PEM format. `issuers/import/cert` and `intermediate/set-signed` reject keys.
+    /// CA certificates and unencrypted private keys, in PEM format. `issuers/import/cert` and
+    /// `intermediate/set-signed` reject keys.
     pem_bundle: Secret,
-    /// CA certificate, optionally followed by its chain, in PEM format. Used if `pem_bundle` is empty.
+    /// CA certificate, optionally followed by its chain, in PEM format. Used if `pem_bundle` is
+    /// empty.
     certificate: Secret,
 }
 

@@ -1,8 +1,10 @@
 //! Generates and parses private keys, signs with them, and verifies signatures.
 //!
-//! Keys are accepted as PKCS#8, PKCS#1 or SEC 1, and are stored as PKCS#8. aws-lc does all the cryptography, except signing with managed keys.
+//! Keys are accepted as PKCS#8, PKCS#1 or SEC 1, and are stored as PKCS#8. aws-lc does all the
+//! cryptography, except signing with managed keys.
 //!
-//! Invariant: RSA private keys are generated, parsed and used in the CPU pool, except that `import.rs` parses them on its own thread. No HSM call waits in that pool.
+//! Invariant: RSA private keys are generated, parsed and used in the CPU pool, except that
+//! `import.rs` parses them on its own thread. No HSM call waits in that pool.
 
 use std::sync::Arc;
 
@@ -140,7 +142,9 @@ impl PkiCurve {
         fips::ENABLED && hash == self.hash
     }
 
-    /// Hashes `message`, and truncates or left-pads the digest to the length of the curve's own hash. ECDSA uses only as many leading bits of a digest as the curve has, so any hash can take the place of the curve's own.
+    /// Hashes `message`, and truncates or left-pads the digest to the length of the curve's own
+    /// hash. ECDSA uses only as many leading bits of a digest as the curve has, so any hash can
+    /// take the place of the curve's own.
     fn digest_fitted_to_curve(
         &self,
         hash: &'static digest::Algorithm,
@@ -244,7 +248,8 @@ fn crypto_failure<E>(_: E) -> Failure {
 
 enum PkiKeyPair {
     Rsa(rsa::KeyPair),
-    /// The size in bits and the PKCS#8 encoding. Parsing validates the key, which is expensive, so it is deferred to the pool job that signs.
+    /// The size in bits and the PKCS#8 encoding. Parsing validates the key, which is expensive, so
+    /// it is deferred to the pool job that signs.
     UnparsedRsa(u32, PkiKeyBytes),
     Ec(&'static PkiCurve, EcdsaKeyPair),
     Ed25519(Ed25519KeyPair),
@@ -255,7 +260,8 @@ enum PkiKeyPair {
 /// A private key.
 pub(crate) struct PkiPrivateKey(Arc<PkiKeyPair>);
 
-/// A DER length that separates key types: every EC or Ed25519 key is shorter, and every supported RSA key is at least as long.
+/// A DER length that separates key types: every EC or Ed25519 key is shorter, and every supported
+/// RSA key is at least as long.
 const MIN_RSA_DER_LEN: usize = 600;
 
 /// A signature algorithm, as a certificate, CSR or CRL names it.
@@ -404,7 +410,8 @@ impl PkiPrivateKey {
         Some(Self::new(PkiKeyPair::Rsa(pair)))
     }
 
-    /// Restores a key of known type from the output of [`PkiPrivateKey::to_pkcs8`]. An RSA key is left unparsed.
+    /// Restores a key of known type from the output of [`PkiPrivateKey::to_pkcs8`]. An RSA key is
+    /// left unparsed.
     pub(crate) fn from_stored(key_type_name: &str, bits: u32, der: &[u8]) -> Result<Self, Failure> {
         let curve = CURVES
             .iter()
@@ -467,11 +474,13 @@ impl PkiPrivateKey {
         }))
     }
 
-    /// Returns the PEM label and the key in its type's own format: PKCS#1 for RSA, SEC 1 for EC, and PKCS#8 for Ed25519.
+    /// Returns the PEM label and the key in its type's own format: PKCS#1 for RSA, SEC 1 for EC,
+    /// and PKCS#8 for Ed25519.
     pub(crate) fn to_traditional_der(&self) -> Result<(&'static str, PkiKeyBytes), Failure> {
         match &*self.0 {
             PkiKeyPair::Rsa(_) | PkiKeyPair::UnparsedRsa(..) => {
-                // The PKCS#1 key follows a PKCS#8 header of 26 bytes: for the supported key sizes, each enclosing length takes three bytes.
+                // The PKCS#1 key follows a PKCS#8 header of 26 bytes: for the supported key sizes,
+                // each enclosing length takes three bytes.
                 let der = self.to_pkcs8()?;
                 let pkcs1_der = der.get(26..).ok_or(()).map_err(crypto_failure)?;
                 Ok(("RSA PRIVATE KEY", Zeroizing::new(pkcs1_der.to_vec())))
@@ -500,7 +509,8 @@ impl PkiPrivateKey {
         Ok(der.as_ref().to_vec())
     }
 
-    /// The signature scheme for this key. `bits` (the hash size, 0 for the default) and `pss` apply only to RSA keys.
+    /// The signature scheme for this key. `bits` (the hash size, 0 for the default) and `pss` apply
+    /// only to RSA keys.
     pub(crate) fn signature_scheme(&self, bits: u32, use_pss: bool) -> PkiSignatureScheme {
         match self.key_type() {
             PkiKeyType::Rsa(_) => {
@@ -576,7 +586,8 @@ impl PkiPrivateKey {
         }
     }
 
-    /// Signs `tbs`, the DER-encoded to-be-signed part of a certificate, CSR, CRL or OCSP response. Returns the `SEQUENCE` of `tbs`, the signature algorithm and the signature.
+    /// Signs `tbs`, the DER-encoded to-be-signed part of a certificate, CSR, CRL or OCSP response.
+    /// Returns the `SEQUENCE` of `tbs`, the signature algorithm and the signature.
     pub(crate) async fn sign_tbs(
         &self,
         scheme: PkiSignatureScheme,
@@ -586,7 +597,8 @@ impl PkiPrivateKey {
             .await
     }
 
-    /// Like [`Self::sign_tbs`], in the given queue of the CPU pool. The pool has a queue for each closure type, and so for each `QUEUE`.
+    /// Like [`Self::sign_tbs`], in the given queue of the CPU pool. The pool has a queue for each
+    /// closure type, and so for each `QUEUE`.
     pub(crate) async fn sign_tbs_in_queue<const QUEUE: u8>(
         &self,
         scheme: PkiSignatureScheme,
@@ -634,7 +646,8 @@ fn encode_signed(tbs: &[u8], scheme: PkiSignatureScheme, signature: &[u8]) -> Ve
     })
 }
 
-/// The key identifier of a public key: the SHA-1 hash of its bits, which is the common method (RFC 5280 §4.2.1.2).
+/// The key identifier of a public key: the SHA-1 hash of its bits, which is the common method (RFC
+/// 5280 §4.2.1.2).
 pub(crate) fn key_identifier(spki: &SubjectPublicKeyInfo<'_>) -> Vec<u8> {
     let key_bytes = &spki.subject_public_key.data;
     digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, key_bytes)
@@ -642,7 +655,8 @@ pub(crate) fn key_identifier(spki: &SubjectPublicKeyInfo<'_>) -> Vec<u8> {
         .to_vec()
 }
 
-/// Whether `signature` is a valid signature of `message` for the key `spki` and for `algorithm`. Always `false` for SHA-1 and for RSA keys of fewer than 2048 bits.
+/// Whether `signature` is a valid signature of `message` for the key `spki` and for `algorithm`.
+/// Always `false` for SHA-1 and for RSA keys of fewer than 2048 bits.
 pub(crate) fn verify_signature(
     spki: &SubjectPublicKeyInfo<'_>,
     algorithm: &AlgorithmIdentifier<'_>,
@@ -701,7 +715,8 @@ pub(crate) fn verify_signature(
     }
 }
 
-/// Like [`verify_signature`], for a CSR. Its signature only proves possession of the key, so SHA-1 is accepted too.
+/// Like [`verify_signature`], for a CSR. Its signature only proves possession of the key, so SHA-1
+/// is accepted too.
 pub(crate) fn verify_csr_signature(
     spki: &SubjectPublicKeyInfo<'_>,
     algorithm: &AlgorithmIdentifier<'_>,

@@ -26,11 +26,15 @@
 //! | `cpu_work.rs` | which work runs in the CPU pool |
 //! | `acme/` | the ACME server (RFC 8555) |
 //!
-//! Feature level 1 is the stored format of version 0.1.0. Level 2 adds [`Feature::VaultSettings`](strongroom_kit::Feature::VaultSettings), and with it the time indexes, the CRL log and some stored fields.
+//! Feature level 1 is the stored format of version 0.1.0. Level 2 adds
+//! [`Feature::VaultSettings`](strongroom_kit::Feature::VaultSettings), and with it the time
+//! indexes, the CRL log and some stored fields.
 //!
 //! Invariants
-//! - Stored private keys are seal-wrapped, whatever the mount's `seal_wrap` setting, unless the server's `disable_sealwrap` suspends seal wrap for all mounts.
-//! - Issuing a leaf certificate takes at most one command, can run on any node, and does not get slower as the number of certificates grows.
+//! - Stored private keys are seal-wrapped, whatever the mount's `seal_wrap` setting, unless the
+//!   server's `disable_sealwrap` suspends seal wrap for all mounts.
+//! - Issuing a leaf certificate takes at most one command, can run on any node, and does not get
+//!   slower as the number of certificates grows.
 #![cfg_attr(
     test,
     allow(

@@ -47,7 +47,8 @@ impl<'n> RequestedName<'n> {
             });
         }
 
-        // A name may have one wildcard, in its first label (RFC 6125 §6.4.3). An email address may have none.
+        // A name may have one wildcard, in its first label (RFC 6125 §6.4.3). An email address may
+        // have none.
         let (label, rest) = host.split_once('.').unwrap_or((host, ""));
         if is_email || rest.contains('*') || label.matches('*').count() != 1 {
             return None;

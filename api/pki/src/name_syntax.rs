@@ -1,6 +1,7 @@
 //! The syntax of host names and URIs.
 
-/// Whether `name` is a valid host name, optionally prefixed with `*.`. Underscores and a trailing dot are accepted.
+/// Whether `name` is a valid host name, optionally prefixed with `*.`. Underscores and a trailing
+/// dot are accepted.
 pub(crate) fn is_hostname(name: &str) -> bool {
     let name = name.strip_prefix("*.").unwrap_or(name);
     let name = name.strip_suffix('.').unwrap_or(name);

@@ -1,8 +1,10 @@
 //! The OCSP responder (RFC 6960).
 //!
-//! A request is DER in the body, or base64-encoded DER in the path. The issuer signs the response with its own key.
+//! A request is DER in the body, or base64-encoded DER in the path. The issuer signs the response
+//! with its own key.
 //!
-//! Invariant: clients are unauthenticated, so the work for a request is bounded, and only issuers with the usage `ocsp-signing` respond.
+//! Invariant: clients are unauthenticated, so the work for a request is bounded, and only issuers
+//! with the usage `ocsp-signing` respond.
 
 use aws_lc_rs::digest::{Algorithm, SHA1_FOR_LEGACY_USE_ONLY, SHA224, SHA256, SHA384, SHA512};
 use schemars::JsonSchema;
@@ -23,7 +25,8 @@ use crate::{
 };
 
 const NONCE_OID: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 48, 1, 2];
-/// Maximum number of certificates whose status one response reports. Further ones in the request are ignored.
+/// Maximum number of certificates whose status one response reports. Further ones in the request
+/// are ignored.
 const MAX_CERT_IDS: usize = 32;
 /// Maximum size of the nonce extension's value (RFC 9654). A longer nonce is ignored.
 const MAX_NONCE_BYTES: usize = 130;
@@ -201,7 +204,8 @@ async fn respond(cx: Cx<'_>, der: &[u8]) -> Result<Response, Failure> {
     let Some(first) = cert_ids.first() else {
         return OcspErrorStatus::Malformed.to_response();
     };
-    // The first certificate selects the issuer that responds. Those of other issuers are reported as unknown.
+    // The first certificate selects the issuer that responds. Those of other issuers are reported
+    // as unknown.
     let Some(signer) = find_responder(cx, first).await? else {
         return OcspErrorStatus::Unauthorized.to_response();
     };
@@ -215,7 +219,8 @@ async fn respond(cx: Cx<'_>, der: &[u8]) -> Result<Response, Failure> {
                 .await?;
             match revocation.filter(|revocation| revocation.crl == signer.issuer.crl) {
                 Some(revocation) => OcspCertStatus::Revoked(time::ms_to_secs(revocation.at)),
-                // A certificate that was never issued is also reported as good: it cannot be distinguished from one that was issued with `no_store`.
+                // A certificate that was never issued is also reported as good: it cannot be
+                // distinguished from one that was issued with `no_store`.
                 None => OcspCertStatus::Good,
             }
         } else {

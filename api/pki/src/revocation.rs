@@ -1,6 +1,7 @@
 //! Revokes certificates.
 //!
-//! A revocation writes a few small values and raises the issuer's CRL number. The CRL itself is built when a client requests it.
+//! A revocation writes a few small values and raises the issuer's CRL number. The CRL itself is
+//! built when a client requests it.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -51,7 +52,8 @@ pub(crate) async fn rotate_crls(cx: Cx<'_>, (): ()) -> Result<Data<RotateCrlResp
     Ok(Data(RotateCrlResponse { success: true }))
 }
 
-/// Handles `crl/rotate-delta`. It rebuilds nothing, because a delta CRL already includes every committed revocation.
+/// Handles `crl/rotate-delta`. It rebuilds nothing, because a delta CRL already includes every
+/// committed revocation.
 pub(crate) async fn rotate_delta_crls(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let response = Response::from_data(&RotateCrlResponse { success: true })?;
     if CrlConfig::load(cx).await?.enable_delta {
@@ -60,7 +62,8 @@ pub(crate) async fn rotate_delta_crls(cx: Cx<'_>, (): ()) -> Result<Response, Fa
     Ok(response.with_warning("Nothing was rebuilt, because delta CRLs are not enabled."))
 }
 
-/// Runs [`revoke_certificate`] under the mount's CRL lock, and commits the transaction. Must run on the leader.
+/// Runs [`revoke_certificate`] under the mount's CRL lock, and commits the transaction. Must run on
+/// the leader.
 pub(crate) async fn revoke_and_commit(cx: Cx<'_>, serial: &str, der: &[u8]) -> Result<(), Failure> {
     let _guard = crl_lock::acquire(cx).await;
     revoke_certificate(cx, serial, der).await?;
@@ -130,13 +133,15 @@ pub(crate) async fn add_to_crl(
     )
 }
 
-/// The number of revocations on a CRL, including the `added` ones of this request. If the CRL's state has no count, they are listed, and from feature level 2 on the count is stored.
+/// The number of revocations on a CRL, including the `added` ones of this request. If the CRL's
+/// state has no count, they are listed, and from feature level 2 on the count is stored.
 async fn count_revocations(cx: Cx<'_>, crl_id: &str, added: usize) -> Result<usize, Failure> {
     let mut state = CrlStateRecord::load(cx, crl_id).await?;
     if let Some(size) = state.size {
         return Ok(usize::try_from(size).unwrap_or(usize::MAX));
     }
-    // A commit cannot be conditional on a listing. But every change of this one also changes the CRL's state, on which this request is conditional.
+    // A commit cannot be conditional on a listing. But every change of this one also changes the
+    // CRL's state, on which this request is conditional.
     let size = cx
         .store
         .list(&revocation_store::crl_entries_folder(crl_id))
@@ -157,10 +162,12 @@ pub(crate) struct PkiLeaseData {
     serial_number: String,
 }
 
-/// Creates a lease that lasts until `not_after`, in seconds since the Unix epoch. It is not renewable, because a certificate cannot be extended.
+/// Creates a lease that lasts until `not_after`, in seconds since the Unix epoch. It is not
+/// renewable, because a certificate cannot be extended.
 ///
 /// # Errors
-/// If that exceeds the mount's maximum lease TTL: a shorter lease would revoke the certificate early.
+/// If that exceeds the mount's maximum lease TTL: a shorter lease would revoke the certificate
+/// early.
 pub(crate) fn certificate_lease(
     cx: Cx<'_>,
     serial_number: String,
@@ -190,13 +197,15 @@ pub(crate) async fn revoke_lease(cx: Cx<'_>, lease_data: PkiLeaseData) -> Result
         return Ok(());
     }
     match revoke_and_commit(cx, &lease_data.serial_number, &der).await {
-        // `BadRequest` means that the issuer was deleted. There is no CRL to add to, so a retry cannot succeed.
+        // `BadRequest` means that the issuer was deleted. There is no CRL to add to, so a retry
+        // cannot succeed.
         Ok(()) | Err(Failure::BadRequest(_)) => Ok(()),
         Err(other) => Err(other),
     }
 }
 
-/// Whether a certificate has expired, or will within two seconds, before a client would read the CRL.
+/// Whether a certificate has expired, or will within two seconds, before a client would read the
+/// CRL.
 fn is_expired_or_expiring(cx: Cx<'_>, der: &[u8]) -> Result<bool, Failure> {
     Ok(x509::not_after(der)? < time::ms_to_secs(cx.request.now_ms) + 2)
 }
@@ -205,9 +214,11 @@ fn is_expired_or_expiring(cx: Cx<'_>, der: &[u8]) -> Result<bool, Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct RevokeCertificateRequest {
-    /// Serial number of the stored certificate to revoke, in hexadecimal with colons or hyphens. Cannot be combined with `certificate`.
+    /// Serial number of the stored certificate to revoke, in hexadecimal with colons or hyphens.
+    /// Cannot be combined with `certificate`.
     serial_number: String,
-    /// Certificate to revoke, in PEM format. It does not have to be stored in this mount. Cannot be combined with `serial_number`.
+    /// Certificate to revoke, in PEM format. It does not have to be stored in this mount. Cannot be
+    /// combined with `serial_number`.
     certificate: String,
 }
 
@@ -215,9 +226,11 @@ pub(crate) struct RevokeCertificateRequest {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct RevokeWithKeyRequest {
-    /// Serial number of the stored certificate to revoke, in hexadecimal with colons or hyphens. Cannot be combined with `certificate`.
+    /// Serial number of the stored certificate to revoke, in hexadecimal with colons or hyphens.
+    /// Cannot be combined with `certificate`.
     serial_number: String,
-    /// Certificate to revoke, in PEM format. It does not have to be stored in this mount. Cannot be combined with `serial_number`.
+    /// Certificate to revoke, in PEM format. It does not have to be stored in this mount. Cannot be
+    /// combined with `serial_number`.
     certificate: String,
     /// Private key of the certificate, in PEM format, as proof of possession.
     private_key: strongroom_kit::Secret,
@@ -234,7 +247,8 @@ pub(crate) struct RevokeCertificateResponse {
     state: &'static str,
 }
 
-/// Returns the serial number and DER of the certificate that a request identifies by `serial` or by `pem`.
+/// Returns the serial number and DER of the certificate that a request identifies by `serial` or by
+/// `pem`.
 async fn resolve_certificate(
     cx: Cx<'_>,
     serial: &str,
@@ -271,7 +285,8 @@ async fn revoke_and_respond(
     Ok(response)
 }
 
-/// Buffers the writes of a revocation and builds the response. The caller holds the CRL lock, and commits.
+/// Buffers the writes of a revocation and builds the response. The caller holds the CRL lock, and
+/// commits.
 async fn buffer_revocation(
     cx: Cx<'_>,
     (serial, der): (String, Vec<u8>),
@@ -295,7 +310,8 @@ async fn buffer_revocation(
     if config.max_entries().is_some() && !config.auto_rebuild && !config.disable {
         let size = count_revocations(cx, &revocation.crl, usize::from(is_new)).await?;
         if let Err(reason) = config.check_entry_count(size) {
-            // As in Vault, the revocation is stored, and the client learns that it is not published: a response with a `refusal` is an error, but still commits.
+            // As in Vault, the revocation is stored, and the client learns that it is not
+            // published: a response with a `refusal` is an error, but still commits.
             let reason =
                 format!("the certificate is revoked, but the CRL cannot be published: {reason}");
             return Ok(Response {

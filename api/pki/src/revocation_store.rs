@@ -18,7 +18,8 @@ impl StoredRecord for CertificateRevocation {
     const FOLDER: &str = "revoked";
 }
 
-/// The folder of a CRL's entries. Their values are empty, and their names are `SERIAL,REVOKED_AT_MS`, so that one listing is enough to build the CRL.
+/// The folder of a CRL's entries. Their values are empty, and their names are
+/// `SERIAL,REVOKED_AT_MS`, so that one listing is enough to build the CRL.
 pub(crate) fn crl_entries_folder(crl_id: &str) -> String {
     ["listed/", crl_id].concat()
 }
@@ -49,7 +50,8 @@ pub(crate) async fn is_revoked_untracked(cx: Cx<'_>, serial: &str) -> Result<boo
     Ok(cx.store.read_untracked(&path, false).await?.is_some())
 }
 
-/// Removes the revocation of an expired certificate. The caller must record the returned entry as removed from its CRL.
+/// Removes the revocation of an expired certificate. The caller must record the returned entry as
+/// removed from its CRL.
 pub(crate) fn remove(cx: Cx<'_>, serial: &str, revocation: &CertificateRevocation) -> CrlLogEntry {
     cx.store.remove::<CertificateRevocation>(serial);
     let entry_path = format!(

@@ -17,13 +17,15 @@ use crate::{
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct PkiRole {
-    /// Allows any common name, DNS SAN and email SAN. `enforce_hostnames` and `allow_wildcard_certificates` still apply.
+    /// Allows any common name, DNS SAN and email SAN. `enforce_hostnames` and
+    /// `allow_wildcard_certificates` still apply.
     pub(crate) allow_any_name: bool,
     /// Allows the domains in `allowed_domains` themselves, such as `example.com`.
     pub(crate) allow_bare_domains: bool,
     /// Treats `*` in `allowed_domains` as a glob that matches any characters, including dots.
     pub(crate) allow_glob_domains: bool,
-    /// Allows values that identity templates insert into `allowed_domains` and `allowed_uri_sans` to contain `*`.
+    /// Allows values that identity templates insert into `allowed_domains` and `allowed_uri_sans`
+    /// to contain `*`.
     pub(crate) allow_globs_in_identity_templates: bool,
     /// Allows IP SANs.
     pub(crate) allow_ip_sans: bool,
@@ -35,13 +37,16 @@ pub(crate) struct PkiRole {
     pub(crate) allow_token_displayname: bool,
     /// Allows wildcard names, such as `*.example.com`.
     pub(crate) allow_wildcard_certificates: bool,
-    /// Domains for which certificates can be issued. Takes effect with `allow_bare_domains`, `allow_subdomains` or `allow_glob_domains`.
+    /// Domains for which certificates can be issued. Takes effect with `allow_bare_domains`,
+    /// `allow_subdomains` or `allow_glob_domains`.
     pub(crate) allowed_domains: Vec<String>,
-    /// Expands identity templates in `allowed_domains`, such as `{{identity.entity.name}}.example.com`.
+    /// Expands identity templates in `allowed_domains`, such as
+    /// `{{identity.entity.name}}.example.com`.
     pub(crate) allowed_domains_template: bool,
     /// CIDR ranges that IP SANs must be in. Empty allows all addresses.
     pub(crate) allowed_ip_sans_cidr: Vec<String>,
-    /// Allowed other SANs, each as `OID;UTF8:value`, where the value may contain `*` globs. A single `*` allows all, and empty allows none.
+    /// Allowed other SANs, each as `OID;UTF8:value`, where the value may contain `*` globs. A
+    /// single `*` allows all, and empty allows none.
     pub(crate) allowed_other_sans: Vec<String>,
     /// Allowed values of the subject's `serialNumber` attribute, with `*` globs. Empty allows none.
     pub(crate) allowed_serial_numbers: Vec<String>,
@@ -55,7 +60,8 @@ pub(crate) struct PkiRole {
     pub(crate) basic_constraints_valid_for_non_ca: bool,
     /// Adds the `ClientAuth` extended key usage, for TLS clients.
     pub(crate) client_flag: bool,
-    /// Allowed forms of the common name. `disabled` turns off all checks of the common name, and cannot be combined with other values.
+    /// Allowed forms of the common name. `disabled` turns off all checks of the common name, and
+    /// cannot be combined with other values.
     #[schemars(extend("items" = {"type": "string", "enum": ["email", "hostname", "disabled"]}))]
     pub(crate) cn_validations: Vec<String>,
     /// Adds the `CodeSigning` extended key usage.
@@ -66,40 +72,43 @@ pub(crate) struct PkiRole {
     pub(crate) email_protection_flag: bool,
     /// Requires the common name, DNS SANs and the domain of email SANs to be valid host names.
     pub(crate) enforce_hostnames: bool,
-    /// Extended key usages to add, by name, such as `ServerAuth`, `ClientAuth`, `CodeSigning`, `TimeStamping` or `OCSPSigning`. Unknown
-    /// names are ignored.
+    /// Extended key usages to add, by name, such as `ServerAuth`, `ClientAuth`, `CodeSigning`,
+    /// `TimeStamping` or `OCSPSigning`. Unknown names are ignored.
     pub(crate) ext_key_usage: Vec<String>,
     /// Extended key usages to add, by OID.
     pub(crate) ext_key_usage_oids: Vec<String>,
-    /// Creates a lease for each certificate. Revoking the lease, or the token that requested it, revokes the certificate.
+    /// Creates a lease for each certificate. Revoking the lease, or the token that requested it,
+    /// revokes the certificate.
     pub(crate) generate_lease: bool,
     /// ID or name of the issuer that signs the role's certificates.
     pub(crate) issuer_ref: String,
-    /// Size of generated keys in bits, and minimum size of keys in CSRs: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`. 0
-    /// selects 2048 or 256.
+    /// Size of generated keys in bits, and minimum size of keys in CSRs: 2048, 3072, 4096 or 8192
+    /// for `rsa`; 256, 384 or 521 for `ec`. 0 selects 2048 or 256.
     pub(crate) key_bits: u32,
-    /// Type of generated keys, and required type of keys in CSRs. `any` accepts every supported type.
+    /// Type of generated keys, and required type of keys in CSRs. `any` accepts every supported
+    /// type.
     #[schemars(extend("enum" = ["rsa", "ec", "ed25519", "any"]))]
     pub(crate) key_type: String,
-    /// Key usages of certificates: `DigitalSignature`, `ContentCommitment`, `KeyEncipherment`, `DataEncipherment`, `KeyAgreement`,
-    /// `CertSign`, `CRLSign`, `EncipherOnly`, `DecipherOnly`. Unknown names are ignored.
+    /// Key usages of certificates: `DigitalSignature`, `ContentCommitment`, `KeyEncipherment`,
+    /// `DataEncipherment`, `KeyAgreement`, `CertSign`, `CRLSign`, `EncipherOnly`, `DecipherOnly`.
+    /// Unknown names are ignored.
     pub(crate) key_usage: Vec<String>,
     /// Locality (L) values of the subject.
     pub(crate) locality: Vec<String>,
     /// Maximum TTL of certificates. 0 uses the mount's maximum lease TTL.
     pub(crate) max_ttl: Seconds,
-    /// Does not store issued certificates. They cannot be listed, and revoking one requires the certificate itself instead of its serial
-    /// number.
+    /// Does not store issued certificates. They cannot be listed, and revoking one requires the
+    /// certificate itself instead of its serial number.
     pub(crate) no_store: bool,
     /// Fixed expiration time of all certificates, in RFC 3339 format. Overrides the TTLs.
     pub(crate) not_after: String,
-    /// Restricts `not_after` in requests: `permit` allows any time, `forbid` rejects the field, `ttl-limited` allows times within the TTL,
-    /// and an RFC 3339 time sets the latest expiration.
+    /// Restricts `not_after` in requests: `permit` allows any time, `forbid` rejects the field,
+    /// `ttl-limited` allows times within the TTL, and an RFC 3339 time sets the latest expiration.
     pub(crate) not_after_bound: String,
     /// Fixed start of the validity period of all certificates, in RFC 3339 format.
     pub(crate) not_before: String,
-    /// Restricts `not_before` in requests: `permit` allows any time, `forbid` rejects the field, and `duration` allows backdating by at
-    /// most `not_before_duration`.
+    /// Restricts `not_before` in requests: `permit` allows any time, `forbid` rejects the field,
+    /// and `duration` allows backdating by at most `not_before_duration`.
     #[schemars(extend("enum" = ["permit", "forbid", "duration"]))]
     pub(crate) not_before_bound: String,
     /// How far the start of the validity period is backdated, to allow for clock skew.
@@ -116,14 +125,15 @@ pub(crate) struct PkiRole {
     pub(crate) province: Vec<String>,
     /// Requires a common name in each request.
     pub(crate) require_cn: bool,
-    /// Source of the subject's `serialNumber` attribute: `json-csr` uses the request's `serial_number` and falls back to the CSR; `json`
-    /// ignores the CSR.
+    /// Source of the subject's `serialNumber` attribute: `json-csr` uses the request's
+    /// `serial_number` and falls back to the CSR; `json` ignores the CSR.
     #[serde(skip_serializing_if = "String::is_empty")]
     #[schemars(extend("enum" = ["json-csr", "json"], "default" = "json-csr"))]
     pub(crate) serial_number_source: String,
     /// Adds the `ServerAuth` extended key usage, for TLS servers.
     pub(crate) server_flag: bool,
-    /// Size of the signature hash if the issuer has an RSA key: 256, 384 or 512. 0 selects 256. For EC keys the curve determines the hash.
+    /// Size of the signature hash if the issuer has an RSA key: 256, 384 or 512. 0 selects 256. For
+    /// EC keys the curve determines the hash.
     pub(crate) signature_bits: u32,
     /// Street address values of the subject.
     pub(crate) street_address: Vec<String>,
@@ -131,7 +141,8 @@ pub(crate) struct PkiRole {
     pub(crate) ttl: Seconds,
     /// When signing a CSR, uses its common name instead of the request's `common_name`.
     pub(crate) use_csr_common_name: bool,
-    /// When signing a CSR, uses its SANs instead of the request's `alt_names`, `ip_sans` and `uri_sans`.
+    /// When signing a CSR, uses its SANs instead of the request's `alt_names`, `ip_sans` and
+    /// `uri_sans`.
     pub(crate) use_csr_sans: bool,
     /// Signs with RSA-PSS instead of PKCS#1 v1.5 if the issuer has an RSA key.
     pub(crate) use_pss: bool,
@@ -207,7 +218,8 @@ impl Default for PkiRole {
 }
 
 impl PkiRole {
-    /// A role that allows any name and key type. It is the basis for endpoints that use no stored role: those for CAs, `sign-verbatim`, and ACME directories without a role.
+    /// A role that allows any name and key type. It is the basis for endpoints that use no stored
+    /// role: those for CAs, `sign-verbatim`, and ACME directories without a role.
     pub(crate) fn unrestricted() -> Self {
         let wildcard = || vec!["*".to_owned()];
         Self {
@@ -293,7 +305,8 @@ impl PkiRole {
         let feature = Feature::RoleConstraints;
         match self.serial_number_source.as_str() {
             "json" => feature.require_for("serial_number_source", true, feature_level)?,
-            // Clients send this default explicitly. Older nodes behave that way but cannot read the field, so it is not stored.
+            // Clients send this default explicitly. Older nodes behave that way but cannot read the
+            // field, so it is not stored.
             "json-csr" if feature_level < feature.level() => self.serial_number_source.clear(),
             "" | "json-csr" => {}
             _ => {
@@ -361,7 +374,8 @@ impl PkiRole {
 }
 
 impl PkiRole {
-    /// Expands the role's identity templates for the caller. A pattern that cannot be expanded is dropped.
+    /// Expands the role's identity templates for the caller. A pattern that cannot be expanded is
+    /// dropped.
     pub(crate) async fn expand_identity_templates(mut self, cx: Cx<'_>) -> Result<Self, Failure> {
         let allows_globs = self.allow_globs_in_identity_templates;
         for (is_template, patterns) in [
@@ -431,7 +445,8 @@ async fn validate_and_store_role(
     }
     role.normalize_and_validate()?;
     role.normalize_serial_number_source(cx.store.feature_level())?;
-    // A certificate that is not stored could not be revoked through its lease, which has only the serial number.
+    // A certificate that is not stored could not be revoked through its lease, which has only the
+    // serial number.
     let ignores_generate_lease = role.no_store && std::mem::take(&mut role.generate_lease);
     cx.store.put(name, &role)?;
 
@@ -478,7 +493,8 @@ pub(crate) async fn list_roles(cx: Cx<'_>, (): ()) -> Result<Data<KeyList>, Fail
     KeyList::or_not_found(cx.store.names_page::<PkiRole>("", &cx.page()?).await?)
 }
 
-/// Converts key usage names to bits, with bit 0 of RFC 5280 as the most significant. Unknown names are ignored.
+/// Converts key usage names to bits, with bit 0 of RFC 5280 as the most significant. Unknown names
+/// are ignored.
 pub(crate) fn key_usage_bits(names: &[String]) -> u16 {
     // RFC 5280 §4.2.1.3, in its order.
     const KEY_USAGE_NAMES: [&str; 9] = [
@@ -534,7 +550,8 @@ pub(crate) const CODE_SIGNING: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 3, 3];
 pub(crate) const EMAIL_PROTECTION: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 3, 4];
 pub(crate) const OCSP_SIGNING: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 3, 9];
 
-/// Parses a `policy_identifiers` that is JSON inside a string, as Terraform sends it. It must not be split at its commas. Returns `None` for any other form.
+/// Parses a `policy_identifiers` that is JSON inside a string, as Terraform sends it. It must not
+/// be split at its commas. Returns `None` for any other form.
 fn parse_json_policies(raw_field: &Value) -> Result<Option<Vec<String>>, Failure> {
     let text = match raw_field.as_array().map(Vec::as_slice) {
         Some([only]) => only.as_str(),

@@ -10,15 +10,18 @@ use crate::name_syntax::is_scheme;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct PkiUrlsConfig {
-    /// URLs of the issuer's certificate, for the Authority Information Access (AIA) extension of issued certificates.
+    /// URLs of the issuer's certificate, for the Authority Information Access (AIA) extension of
+    /// issued certificates.
     pub(crate) issuing_certificates: Vec<String>,
     /// URLs of the CRL, for the CRL Distribution Points extension of issued certificates.
     pub(crate) crl_distribution_points: Vec<String>,
     /// URLs of the delta CRL, for the Freshest CRL extension.
     pub(crate) delta_crl_distribution_points: Vec<String>,
-    /// URLs of OCSP responders, for the Authority Information Access (AIA) extension of issued certificates.
+    /// URLs of OCSP responders, for the Authority Information Access (AIA) extension of issued
+    /// certificates.
     pub(crate) ocsp_servers: Vec<String>,
-    /// Expands `{{issuer_id}}`, `{{cluster_path}}` and `{{cluster_aia_path}}` in the AIA, CRL and OCSP URLs.
+    /// Expands `{{issuer_id}}`, `{{cluster_path}}` and `{{cluster_aia_path}}` in the AIA, CRL and
+    /// OCSP URLs.
     pub(crate) enable_templating: bool,
 }
 
@@ -55,7 +58,8 @@ impl PkiUrlsConfig {
             .all(|(_, urls)| urls.iter().all(|url| url.is_ascii()))
     }
 
-    /// Rejects invalid URLs with Vault's error message. Templates are checked when they are expanded.
+    /// Rejects invalid URLs with Vault's error message. Templates are checked when they are
+    /// expanded.
     pub(crate) fn validate(&mut self) -> Result<(), Failure> {
         let is_template = self.enable_templating;
         for (field, urls) in self.lists_mut() {
@@ -83,11 +87,11 @@ pub(crate) fn is_url(text: &str) -> bool {
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct PkiClusterConfig {
-    /// External URL of this mount, such as `https://vault.example.com/v1/pki`. Required for ACME, and the value of `{{cluster_path}}` in
-    /// URL templates.
+    /// External URL of this mount, such as `https://vault.example.com/v1/pki`. Required for ACME,
+    /// and the value of `{{cluster_path}}` in URL templates.
     pub(crate) path: String,
-    /// URL of this mount for downloading certificates and CRLs, which may use plain HTTP. The value of `{{cluster_aia_path}}` in URL
-    /// templates.
+    /// URL of this mount for downloading certificates and CRLs, which may use plain HTTP. The value
+    /// of `{{cluster_aia_path}}` in URL templates.
     pub(crate) aia_path: String,
 }
 
@@ -114,14 +118,16 @@ pub(crate) struct CrlConfig {
     /// How long before its expiration a CRL is rebuilt. At most half of `expiry` is applied.
     #[schemars(extend("format" = "duration"))]
     pub(crate) auto_rebuild_grace_period: String,
-    /// Enables delta CRLs, which list every revocation since the last complete CRL. Requires `auto_rebuild`.
+    /// Enables delta CRLs, which list every revocation since the last complete CRL. Requires
+    /// `auto_rebuild`.
     pub(crate) enable_delta: bool,
     /// Accepted for compatibility with Vault. Has no effect: delta CRLs are built on request.
     #[schemars(extend("format" = "duration"))]
     pub(crate) delta_rebuild_interval: String,
     /// Allows expired certificates to be revoked.
     pub(crate) allow_expired_cert_revocation: bool,
-    /// Maximum number of entries in a CRL. A larger CRL is not built, and fetching it fails. -1 means no limit.
+    /// Maximum number of entries in a CRL. A larger CRL is not built, and fetching it fails. -1
+    /// means no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("default" = -1))]
     pub(crate) max_crl_entries: Option<i64>,

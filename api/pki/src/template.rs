@@ -1,6 +1,8 @@
 //! Combines a request and a role into the contents of a certificate.
 //!
-//! Invariant: the names and the validity period in a [`CertificateTemplate`] were checked against the role, or come from it. `sign-verbatim`, and `sign-intermediate` with `use_csr_values`, afterwards copy the CSR's subject and extensions without such a check.
+//! Invariant: the names and the validity period in a [`CertificateTemplate`] were checked against
+//! the role, or come from it. `sign-verbatim`, and `sign-intermediate` with `use_csr_values`,
+//! afterwards copy the CSR's subject and extensions without such a check.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -20,7 +22,8 @@ use crate::{
     x509::{self, VerifiedCsr},
 };
 
-/// The names and validity period in a request, common to all endpoints that create a certificate or CSR.
+/// The names and validity period in a request, common to all endpoints that create a certificate or
+/// CSR.
 #[derive(Clone, Default)]
 pub(crate) struct RequestedCertificateFields {
     pub(crate) common_name: String,
@@ -53,7 +56,8 @@ pub(crate) struct CertificateTemplate {
 }
 
 impl CertificateTemplate {
-    /// Checks the request against the role and builds the template. `issuer_certificate` is `None` for a root or a CSR, which its own key signs.
+    /// Checks the request against the role and builds the template. `issuer_certificate` is `None`
+    /// for a root or a CSR, which its own key signs.
     pub(crate) fn build(
         cx: Cx<'_>,
         role: &PkiRole,
@@ -294,7 +298,9 @@ fn resolve_not_before(
     Ok(not_before)
 }
 
-/// The end of the validity period, in seconds since the Unix epoch, and whether it was truncated to the issuer's expiry. The maximum TTL does not limit an explicit `not_after`, unless the role's `not_after_bound` is `ttl-limited`.
+/// The end of the validity period, in seconds since the Unix epoch, and whether it was truncated to
+/// the issuer's expiry. The maximum TTL does not limit an explicit `not_after`, unless the role's
+/// `not_after_bound` is `ttl-limited`.
 fn resolve_not_after(
     cx: Cx<'_>,
     role: &PkiRole,
@@ -365,7 +371,8 @@ fn resolve_not_after(
     Ok((not_after, not_after < untruncated_not_after))
 }
 
-/// The TTL of the request, or else of the role or the mount. It is capped at the maximum TTL, with a warning.
+/// The TTL of the request, or else of the role or the mount. It is capped at the maximum TTL, with
+/// a warning.
 fn resolve_ttl_secs(
     cx: Cx<'_>,
     role: &PkiRole,
@@ -413,7 +420,8 @@ pub(crate) fn ext_key_usage_oids(role: &PkiRole) -> Vec<ObjectIdentifier> {
     oids
 }
 
-/// The extensions that describe the issuer in each of its certificates: the authority key identifier and the URLs.
+/// The extensions that describe the issuer in each of its certificates: the authority key
+/// identifier and the URLs.
 pub(crate) fn issuer_extensions(
     signing_issuer: &SigningIssuer,
     urls: &PkiUrlsConfig,

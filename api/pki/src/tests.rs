@@ -33,7 +33,8 @@ impl Files {
         std::fs::read_to_string(self.0.path().join(name)).unwrap()
     }
 
-    /// The output of `openssl req` with this `string_mask`, for `key.pem` unless the arguments name a key.
+    /// The output of `openssl req` with this `string_mask`, for `key.pem` unless the arguments name
+    /// a key.
     fn request(&self, string_mask: &str, arguments: &str) -> String {
         if !self.0.path().join("key.pem").exists() {
             self.openssl("ecparam -genkey -name prime256v1 -out key.pem");

@@ -1,8 +1,12 @@
 //! `tidy`: removes expired records.
 //!
-//! An *operation* is what one tidy request or automatic tidy asks for. It runs in *rounds*, each bounded by [`TidyLimits`] or a deadline. A round commits in *steps*, each a command of its own, so that progress survives an interruption. A request runs the first round. From feature level 2 on, the periodic task continues the rest in the background.
+//! An *operation* is what one tidy request or automatic tidy asks for. It runs in *rounds*, each
+//! bounded by [`TidyLimits`] or a deadline. A round commits in *steps*, each a command of its own,
+//! so that progress survives an interruption. A request runs the first round. From feature level 2
+//! on, the periodic task continues the rest in the background.
 //!
-//! Invariant: tidy removes no certificate, revocation, issuer or ACME order before it has expired. ACME accounts do not expire, and are removed when they are unused.
+//! Invariant: tidy removes no certificate, revocation, issuer or ACME order before it has expired.
+//! ACME accounts do not expire, and are removed when they are unused.
 
 use std::time::{Duration, Instant};
 
@@ -41,18 +45,21 @@ const NO_LIMITS: TidyLimits = TidyLimits {
     max_backfill: usize::MAX,
 };
 
-/// How long a request may remove certificates. The limits alone do not bound that time, because each step waits for the CRL lock behind revocations.
+/// How long a request may remove certificates. The limits alone do not bound that time, because
+/// each step waits for the CRL lock behind revocations.
 const MAX_REQUEST_DURATION: Duration = Duration::from_secs(20);
 
 /// Result of the last tidy operation.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct PkiTidyStatus {
-    /// `Inactive` if tidy has never run, `Running` while it continues in the background, otherwise `Finished` or `Cancelled`.
+    /// `Inactive` if tidy has never run, `Running` while it continues in the background, otherwise
+    /// `Finished` or `Cancelled`.
     state: String,
     /// Start time of the last tidy operation, in RFC 3339 format.
     time_started: Option<String>,
-    /// Reported end time of the last tidy operation. Equal to `time_started` unless the operation continued in the background.
+    /// Reported end time of the last tidy operation. Equal to `time_started` unless the operation
+    /// continued in the background.
     time_finished: Option<String>,
     /// Always null. Returned for compatibility with Vault.
     error: Option<String>,
@@ -64,9 +71,11 @@ pub(crate) struct PkiTidyStatus {
     revoked_cert_deleted_count: Option<u64>,
     /// Always 0 after a tidy operation. Returned for compatibility with Vault.
     missing_issuer_cert_count: Option<u64>,
-    /// Number of stored certificates. Null unless `maintain_stored_certificate_counts` is set in `config/auto-tidy`.
+    /// Number of stored certificates. Null unless `maintain_stored_certificate_counts` is set in
+    /// `config/auto-tidy`.
     current_cert_store_count: Option<u64>,
-    /// Number of revocation entries. Null unless `maintain_stored_certificate_counts` is set in `config/auto-tidy`.
+    /// Number of revocation entries. Null unless `maintain_stored_certificate_counts` is set in
+    /// `config/auto-tidy`.
     current_revoked_cert_count: Option<u64>,
     /// Number of ACME orders deleted.
     acme_orders_deleted_count: Option<u64>,
@@ -133,7 +142,8 @@ pub(crate) async fn start_tidy(cx: Cx<'_>, options: PkiTidyOptions) -> Result<Re
     start_with_limits(cx, &options, limits).await
 }
 
-/// Tidies within `limits`, and leaves the rest to [`resume_background_operation`] if the feature level allows that.
+/// Tidies within `limits`, and leaves the rest to [`resume_background_operation`] if the feature
+/// level allows that.
 pub(crate) async fn start_with_limits(
     cx: Cx<'_>,
     options: &PkiTidyOptions,
@@ -176,7 +186,8 @@ fn accepted_response() -> Response {
 const UNFINISHED_MESSAGE: &str =
     "more certificates may have expired than one request removes: run tidy again";
 
-/// Tidies with no limit but `deadline`, and returns whether it finished. It does not overwrite the status of an operation that continues in the background.
+/// Tidies with no limit but `deadline`, and returns whether it finished. It does not overwrite the
+/// status of an operation that continues in the background.
 pub(crate) async fn run_unlimited(
     cx: Cx<'_>,
     options: &PkiTidyOptions,
@@ -241,7 +252,8 @@ impl PkiTidyRound {
         deadline: Instant,
         background_operation: Option<TidyCutoffs>,
     ) -> Result<Self, Failure> {
-        // Without the index there is no deadline, because the next round would start from the beginning.
+        // Without the index there is no deadline, because the next round would start from the
+        // beginning.
         let deadline = if time_index::is_enabled(cx) {
             Some(deadline)
         } else {
@@ -298,7 +310,8 @@ impl PkiTidyStatus {
     }
 }
 
-/// Continues the operation that a request left unfinished until `deadline`, unless it is cancelled or replaced meanwhile.
+/// Continues the operation that a request left unfinished until `deadline`, unless it is cancelled
+/// or replaced meanwhile.
 pub(crate) async fn resume_background_operation(
     cx: Cx<'_>,
     deadline: Instant,
@@ -306,7 +319,8 @@ pub(crate) async fn resume_background_operation(
     while Instant::now() < deadline
         && let Some(cutoffs) = cx.store.get::<TidyCutoffs>("").await?
     {
-        // End the transaction that read `TidyCutoffs`. Each step, and the update of the status, reads it again in its own.
+        // End the transaction that read `TidyCutoffs`. Each step, and the update of the status,
+        // reads it again in its own.
         cx.store.commit_now().await?;
         let round =
             PkiTidyRound::run(cx, cutoffs, CONTINUATION_LIMITS, deadline, Some(cutoffs)).await?;

@@ -1,4 +1,5 @@
-//! What a tidy operation removes: the fields of a request, and the stored settings of automatic tidy.
+//! What a tidy operation removes: the fields of a request, and the stored settings of automatic
+//! tidy.
 
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
@@ -37,7 +38,8 @@ pub(crate) struct PkiTidyOptions {
     pub(crate) revoked_safety_buffer: Option<Seconds>,
     /// How long an issuer is kept after it expires.
     pub(crate) issuer_safety_buffer: Seconds,
-    /// How long an ACME account is kept after it was created or revoked, and after its last certificate expired.
+    /// How long an ACME account is kept after it was created or revoked, and after its last
+    /// certificate expired.
     pub(crate) acme_account_safety_buffer: Seconds,
     /// Accepted for compatibility with Vault. Has no effect.
     #[schemars(extend("format" = "duration"))]
@@ -119,7 +121,8 @@ pub(crate) struct PkiAutoTidyConfig {
     pub(crate) enabled: bool,
     /// Interval between automatic tidy operations.
     pub(crate) interval_duration: Seconds,
-    /// Makes `tidy-status` report the numbers of stored and revoked certificates, which it counts on each read.
+    /// Makes `tidy-status` report the numbers of stored and revoked certificates, which it counts
+    /// on each read.
     pub(crate) maintain_stored_certificate_counts: bool,
     /// Accepted for compatibility with Vault. Has no effect.
     publish_stored_certificate_count_metrics: bool,
@@ -139,24 +142,26 @@ pub(crate) struct PkiAutoTidyConfig {
     tidy_acme: bool,
     /// How long a certificate is kept after it expires.
     pub(crate) safety_buffer: Seconds,
-    /// How long a revoked certificate is kept after it expires. Follows `safety_buffer` unless it is set to another value.
+    /// How long a revoked certificate is kept after it expires. Follows `safety_buffer` unless it
+    /// is set to another value.
     pub(crate) revoked_safety_buffer: Seconds,
     /// How long an issuer is kept after it expires.
     issuer_safety_buffer: Seconds,
-    /// How long an ACME account is kept after it was created or revoked, and after its last certificate expired.
+    /// How long an ACME account is kept after it was created or revoked, and after its last
+    /// certificate expired.
     acme_account_safety_buffer: Seconds,
     /// Accepted for compatibility with Vault. Has no effect.
     #[schemars(extend("format" = "duration"))]
     pause_duration: String,
     /// Accepted for compatibility with Vault. Has no effect.
     page_size: u64,
-    /// Minimum delay before the first automatic tidy after a node first becomes the leader. There is no delay unless this or
-    /// `max_startup_backoff_duration` is set.
+    /// Minimum delay before the first automatic tidy after a node first becomes the leader. There
+    /// is no delay unless this or `max_startup_backoff_duration` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("default" = 300))]
     min_startup_backoff_duration: Option<Seconds>,
-    /// Maximum delay before the first automatic tidy after a node first becomes the leader. There is no delay unless this or
-    /// `min_startup_backoff_duration` is set.
+    /// Maximum delay before the first automatic tidy after a node first becomes the leader. There
+    /// is no delay unless this or `min_startup_backoff_duration` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("default" = 900))]
     max_startup_backoff_duration: Option<Seconds>,
@@ -234,7 +239,9 @@ impl PkiAutoTidyConfig {
         )
     }
 
-    /// How long automatic tidy of a mount waits after this process's first poll, in seconds. A hash of the mount's `accessor` selects it from the configured range, which spreads the mounts out.
+    /// How long automatic tidy of a mount waits after this process's first poll, in seconds. A hash
+    /// of the mount's `accessor` selects it from the configured range, which spreads the mounts
+    /// out.
     pub(crate) fn startup_backoff_secs(&self, accessor: &str) -> u64 {
         if self
             .min_startup_backoff_duration
@@ -270,7 +277,8 @@ impl PkiAutoTidyConfig {
         Ok(())
     }
 
-    /// Clears the settings that need [`Feature::VaultSettings`], none of which is a restriction. Returns a warning for each that differed from its default.
+    /// Clears the settings that need [`Feature::VaultSettings`], none of which is a restriction.
+    /// Returns a warning for each that differed from its default.
     pub(crate) fn clear_feature_gated_settings(&mut self) -> Vec<String> {
         let clear_and_was_custom = |value: &mut Option<Seconds>, default| {
             value.take().is_some_and(|value| value.0 != default)

@@ -1,10 +1,16 @@
-//! Indexes of records by the time at which tidy must examine them. The *backfill* adds the entries of records that were stored before feature level 2.
+//! Indexes of records by the time at which tidy must examine them. The *backfill* adds the entries
+//! of records that were stored before feature level 2.
 //!
-//! An entry is an empty value at `expiry/INDEX/A/B/C/D/NAME,TIME`. The time is in seconds since the Unix epoch. A folder `A` spans about 12 days, a folder `B` about 68 minutes, and a folder `C` 16 seconds. Stored names are encrypted and have no order, so the folders are what limits a search to what is due. `D` is the first two characters of the name, which spreads records that have the same time.
+//! An entry is an empty value at `expiry/INDEX/A/B/C/D/NAME,TIME`. The time is in seconds since the
+//! Unix epoch. A folder `A` spans about 12 days, a folder `B` about 68 minutes, and a folder `C` 16
+//! seconds. Stored names are encrypted and have no order, so the folders are what limits a search
+//! to what is due. `D` is the first two characters of the name, which spreads records that have the
+//! same time.
 //!
 //! Invariants
 //! - From feature level 2 on, a new record's entry is written in the same command as the record.
-//! - An entry only marks a record as a candidate: tidy decides by the record itself. The exception is the index of ACME certificate owners, whose times cannot change.
+//! - An entry only marks a record as a candidate: tidy decides by the record itself. The exception
+//!   is the index of ACME certificate owners, whose times cannot change.
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Feature, StoredRecord, store::empty_value};
@@ -13,7 +19,8 @@ use crate::cpu_work;
 
 /// Changing it loses the stored entries.
 const FOLDER: &str = "expiry";
-/// The low bits of a time that each level of folders leaves out. Changing them loses the stored entries.
+/// The low bits of a time that each level of folders leaves out. Changing them loses the stored
+/// entries.
 const FORMAT_SHIFTS: [u32; 3] = [20, 12, 4];
 /// The number of records that one command of a backfill indexes.
 const BACKFILL_BATCH_SIZE: usize = 200;
@@ -132,7 +139,8 @@ pub(crate) struct TimeIndexBackfill {
 }
 
 impl TimeIndexBackfill {
-    /// Resumes the backfill of `index_name` for up to `limit` records. Returns `None` if it is complete.
+    /// Resumes the backfill of `index_name` for up to `limit` records. Returns `None` if it is
+    /// complete.
     pub(crate) async fn resume(
         cx: Cx<'_>,
         index_name: &'static str,

@@ -1,6 +1,7 @@
 //! Parses and builds certificates, CSRs and CRLs.
 //!
-//! Invariant: nothing here decides which names may be signed. [`name_rules`](crate::name_rules), [`template`](crate::template) and [`constraints`](crate::constraints) do that beforehand.
+//! Invariant: nothing here decides which names may be signed. [`name_rules`](crate::name_rules),
+//! [`template`](crate::template) and [`constraints`](crate::constraints) do that beforehand.
 
 pub(crate) use strongroom_kit::encoding::colon_hex;
 use strongroom_kit::{Failure, pem, random};
@@ -19,7 +20,8 @@ use crate::{
     keys::{self, PkiKeyType, PkiPrivateKey, PkiSignatureScheme},
 };
 
-/// Length of a serial number in bytes, the most that RFC 5280 allows. It has almost 159 random bits.
+/// Length of a serial number in bytes, the most that RFC 5280 allows. It has almost 159 random
+/// bits.
 const SERIAL_LEN: usize = 20;
 
 /// Encodes `der` as a PEM block.
@@ -40,7 +42,8 @@ pub(crate) fn first_certificate_der(text: &str) -> Option<Vec<u8>> {
 pub(crate) fn generate_serial() -> Result<Vec<u8>, Failure> {
     let mut serial = random::bytes(SERIAL_LEN)?.to_vec();
     if let Some(first) = serial.first_mut() {
-        // Clear the sign bit, and keep the first byte nonzero so that the encoding has its full length.
+        // Clear the sign bit, and keep the first byte nonzero so that the encoding has its full
+        // length.
         *first = (*first & 0x7f).max(1);
     }
     Ok(serial)
@@ -56,8 +59,8 @@ pub(crate) fn parse_certificate(der: &[u8]) -> Result<X509Certificate<'_>, Failu
 
 /// Rejects a subject or public key that cannot be copied into something that is signed.
 ///
-/// `x509_parser` ignores trailing bytes inside both, and returns their encoding without these bytes but with the original length. A copy
-/// would then extend into the fields that follow it.
+/// `x509_parser` ignores trailing bytes inside both, and returns their encoding without these bytes
+/// but with the original length. A copy would then extend into the fields that follow it.
 pub(crate) fn check_subject_and_key(
     subject: &X509Name<'_>,
     key: &SubjectPublicKeyInfo<'_>,
@@ -79,7 +82,8 @@ pub(crate) fn serial_number(certificate: &X509Certificate<'_>) -> String {
     colon_hex(serial.get(zeros..).unwrap_or_default())
 }
 
-/// The subject key identifier of a certificate: the one in its extension, or else the one computed from its key.
+/// The subject key identifier of a certificate: the one in its extension, or else the one computed
+/// from its key.
 pub(crate) fn subject_key_id(certificate: &X509Certificate<'_>) -> Vec<u8> {
     for extension in certificate.extensions() {
         if let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() {
@@ -89,7 +93,8 @@ pub(crate) fn subject_key_id(certificate: &X509Certificate<'_>) -> Vec<u8> {
     keys::key_identifier(certificate.public_key())
 }
 
-/// The authority key identifier of a certificate, in colon-separated hexadecimal; empty if it has none.
+/// The authority key identifier of a certificate, in colon-separated hexadecimal; empty if it has
+/// none.
 pub(crate) fn authority_key_id(der: &[u8]) -> Result<String, Failure> {
     for extension in parse_certificate(der)?.extensions() {
         if let ParsedExtension::AuthorityKeyIdentifier(authority) = extension.parsed_extension()
@@ -112,7 +117,8 @@ pub(crate) fn may_sign_crls(certificate: &X509Certificate<'_>) -> bool {
     usage.is_none_or(|usage| usage.value.crl_sign())
 }
 
-/// Whether `issuer` has signed `certificate`. `false` if [`keys::verify_signature`] does not support the algorithm, such as SHA-1.
+/// Whether `issuer` has signed `certificate`. `false` if [`keys::verify_signature`] does not
+/// support the algorithm, such as SHA-1.
 pub(crate) fn is_signed_by(
     certificate: &X509Certificate<'_>,
     issuer: &X509Certificate<'_>,
@@ -126,7 +132,8 @@ pub(crate) fn is_signed_by(
         )
 }
 
-/// The path length constraint of a CA. `None`: the certificate is not a CA's. `Some(None)`: the CA has no limit.
+/// The path length constraint of a CA. `None`: the certificate is not a CA's. `Some(None)`: the CA
+/// has no limit.
 pub(crate) fn ca_path_length(certificate: &X509Certificate<'_>) -> Option<Option<u32>> {
     let constraints = certificate.basic_constraints().ok()??.value;
     constraints.ca.then_some(constraints.path_len_constraint)
@@ -145,7 +152,8 @@ pub(crate) fn attribute_values(name: &X509Name<'_>, attribute_oid: StaticOid) ->
         .collect()
 }
 
-/// The value of an attribute in any string type of X.520. `None` if it is malformed or not a string.
+/// The value of an attribute in any string type of X.520. `None` if it is malformed or not a
+/// string.
 pub(crate) fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let bytes = attribute.as_slice();
     match attribute.attr_value().tag() {
@@ -171,7 +179,8 @@ fn decode_code_points(bytes: &[u8], width: usize) -> Option<String> {
     bytes.chunks(width).map(point).collect()
 }
 
-/// Collects the SANs in the extensions of a certificate or CSR. Name types that [`SubjectAltNames`] lacks are skipped, and so are malformed IP addresses.
+/// Collects the SANs in the extensions of a certificate or CSR. Name types that [`SubjectAltNames`]
+/// lacks are skipped, and so are malformed IP addresses.
 pub(crate) fn parse_sans<'a>(
     extensions: impl IntoIterator<Item = &'a ParsedExtension<'a>>,
 ) -> Result<SubjectAltNames, Failure> {
@@ -409,7 +418,8 @@ pub(crate) struct CrlHeader {
 }
 
 impl CrlHeader {
-    /// Encodes the `TBSCertList`. `entries` is the concatenated output of [`RevokedCertificateEntry::to_der`].
+    /// Encodes the `TBSCertList`. `entries` is the concatenated output of
+    /// [`RevokedCertificateEntry::to_der`].
     pub(crate) fn tbs_der(&self, scheme: PkiSignatureScheme, entries: &[u8]) -> Vec<u8> {
         sequence(|der| {
             // Version 2 is encoded as 1.

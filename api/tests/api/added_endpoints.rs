@@ -1,4 +1,5 @@
-//! A wildcard policy with exceptions, written for Vault, gains nothing through the endpoints that Vault lacks.
+//! A wildcard policy with exceptions, written for Vault, gains nothing through the endpoints that
+//! Vault lacks.
 
 use serde_json::{Value, json};
 use strongroom_api::ports::LocalNode as _;
@@ -8,7 +9,8 @@ use crate::support::lab::{Lab, token_in};
 
 const ALL: &str = "create read update patch delete list sudo";
 
-/// A policy from rules of the form `PATH CAPABILITY…`, separated by semicolons. `all` stands for every capability.
+/// A policy from rules of the form `PATH CAPABILITY…`, separated by semicolons. `all` stands for
+/// every capability.
 fn policy(rules: &str) -> String {
     let rules = rules.split(';').map(|rule| {
         let (path, capabilities) = rule.trim().split_once(' ').unwrap();

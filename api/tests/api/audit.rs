@@ -235,7 +235,8 @@ async fn a_look_up_without_a_record_of_its_answer_waits_for_that_of_its_request(
     let mount = json!({ "type": "kv", "options": { "version": "2" } });
     lab.set("sys/mounts/two", mount).await;
     lab.set("two/data/a", json!({ "data": { "v": 1 } })).await;
-    // A version whose data are gone is taken for overtaken, and that is no answer to be written down.
+    // A version whose data are gone is taken for overtaken, and that is no answer to be written
+    // down.
     {
         let mut state = lab.cluster.state.lock().unwrap();
         state.map.retain(|key, _| !key.ends_with(b"/versions/a.1"));

@@ -1,4 +1,5 @@
-//! Bulk revocations and deletions step over each stored key, live or deleted, only a few times, and outlive their requests.
+//! Bulk revocations and deletions step over each stored key, live or deleted, only a few times, and
+//! outlive their requests.
 
 use std::sync::atomic::Ordering;
 

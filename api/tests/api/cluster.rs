@@ -1,4 +1,5 @@
-//! Leadership, membership and autopilot through the API: who carries it out, what it checks, what it looks like.
+//! Leadership, membership and autopilot through the API: who carries it out, what it checks, what
+//! it looks like.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,5 @@
-//! The fields that the console decodes exist in the API's response schemas. A field that does not would silently have its default.
+//! The fields that the console decodes exist in the API's response schemas. A field that does not
+//! would silently have its default.
 
 use serde_json::{Map, Value, json};
 

@@ -1,4 +1,5 @@
-//! A leader that has been deposed and does not know it yet: it answers nothing from its old state, and asks no peer when it need not.
+//! A leader that has been deposed and does not know it yet: it answers nothing from its old state,
+//! and asks no peer when it need not.
 
 use std::sync::atomic::Ordering;
 

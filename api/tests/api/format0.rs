@@ -1,4 +1,5 @@
-//! Records that format 0 never wrote stop a conversion. Real data is converted in `node/tests/blackbox/format0.rs`.
+//! Records that format 0 never wrote stop a conversion. Real data is converted in
+//! `node/tests/blackbox/format0.rs`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Recovery shares make a root token: who may, what tells what, and what a client without a token can do. And the end of a token.
+//! Recovery shares make a root token: who may, what tells what, and what a client without a token
+//! can do. And the end of a token.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -83,7 +84,8 @@ async fn shares_alone_replace_a_lost_root_token() {
     let (_, nodes, lost) = Cluster::start(2).await;
     let revoked = request("PUT", "auth/token/revoke-self", &lost, "");
     assert_eq!(nodes[0].send(revoked).await.code(), 204);
-    // Through a follower, with the revoked token still in the client's configuration; by both ways that clients know.
+    // Through a follower, with the revoked token still in the client's configuration; by both ways
+    // that clients know.
     for (old, token) in [(false, lost.as_str()), (false, ""), (true, "")] {
         let caller = Caller {
             node: &nodes[1],

@@ -1,5 +1,5 @@
-//! Writes that a follower carries out itself: when it does, when it leaves it to the leader, and that each is applied
-//! once and answered once.
+//! Writes that a follower carries out itself: when it does, when it leaves it to the leader, and
+//! that each is applied once and answered once.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -136,7 +136,8 @@ async fn a_refusal_of_the_second_copy_says_nothing_about_the_first() {
             let answer = nodes[node].send(put()).await;
             assert_eq!(answer.code(), 500, "{node} {first:?}");
             assert!(answer.error().contains("outcome"), "{}", answer.error());
-            // A refusal of the only copy is one of the request. A follower's own attempt is refused too.
+            // A refusal of the only copy is one of the request. A follower's own attempt is refused
+            // too.
             let faults = vec![Fault::TooLarge; node + 1];
             cluster.fail_next_commits(&faults);
             assert_eq!(nodes[node].send(put()).await.code(), 413, "{node}");

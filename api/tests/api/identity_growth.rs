@@ -1,4 +1,5 @@
-//! What a change makes nodes read again does not grow with the number of groups, policies or mounts.
+//! What a change makes nodes read again does not grow with the number of groups, policies or
+//! mounts.
 
 use std::sync::atomic::Ordering;
 
@@ -25,7 +26,8 @@ async fn delete(lab: &Lab, path: &str) {
     assert!(answer.status.is_success(), "{path}: {answer:?}");
 }
 
-/// Nests an AppRole's entity in the groups `g0` to `g{depth}`, of which the last has the policy `kv`. Returns a token and the entity's ID.
+/// Nests an AppRole's entity in the groups `g0` to `g{depth}`, of which the last has the policy
+/// `kv`. Returns a token and the entity's ID.
 async fn nested(lab: &Lab, depth: usize) -> (String, String) {
     lab.role(json!({ "token_policies": "later" })).await;
     let login = lab.log_in(0).await.json();

@@ -1,4 +1,5 @@
-//! `sys/import`: an incomplete import never serves, a rehearsal changes no other system, and activation closes the way in.
+//! `sys/import`: an incomplete import never serves, a rehearsal changes no other system, and
+//! activation closes the way in.
 
 use serde_json::{Value, json};
 use strongroom_api::{

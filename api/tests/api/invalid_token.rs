@@ -1,4 +1,5 @@
-//! Only a token that is unknown, expired or revoked is called invalid: Vault Agent and Proxy log in again when they read that.
+//! Only a token that is unknown, expired or revoked is called invalid: Vault Agent and Proxy log in
+//! again when they read that.
 
 use serde_json::{Value, json};
 

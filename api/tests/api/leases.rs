@@ -1,6 +1,8 @@
-//! What an engine gives out for a time: it is revoked, whatever happens, and nothing is made that is never revoked.
+//! What an engine gives out for a time: it is revoked, whatever happens, and nothing is made that
+//! is never revoked.
 //!
-//! The engine of these tests makes things in the memory of the process, which stands for another system.
+//! The engine of these tests makes things in the memory of the process, which stands for another
+//! system.
 
 use std::{
     collections::BTreeMap,
@@ -40,7 +42,8 @@ fn outside<T>(accessor: &str, look: impl FnOnce(&mut Outside) -> T) -> T {
     look(outside.entry(accessor.to_owned()).or_default())
 }
 
-/// How many things the mount with this accessor has elsewhere, and how many rounds of regular work it has done.
+/// How many things the mount with this accessor has elsewhere, and how many rounds of regular work
+/// it has done.
 pub(crate) fn things_and_rounds(accessor: &str) -> (usize, usize) {
     outside(accessor, |outside| (outside.things.len(), outside.rounds))
 }

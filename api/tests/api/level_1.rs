@@ -1,4 +1,5 @@
-//! Text that is stored as it was sent must be readable by version 0.1.0 until the upgrade is finalized.
+//! Text that is stored as it was sent must be readable by version 0.1.0 until the upgrade is
+//! finalized.
 
 use serde_json::json;
 use strongroom_api::ports::LocalNode as _;

@@ -51,7 +51,8 @@ async fn requests_are_bounded_but_health_always_answers() {
     assert_eq!(answer.code(), 200, "a place is given back");
 }
 
-/// A request whose body says when somebody reads it, and never ends. Over HTTP/2, where nobody has to.
+/// A request whose body says when somebody reads it, and never ends. Over HTTP/2, where nobody has
+/// to.
 fn endless(method: &str, path: &str, token: &str) -> (Request<BodyStream>, Arc<AtomicUsize>) {
     let read = Arc::new(AtomicUsize::new(0));
     let reads = Arc::clone(&read);

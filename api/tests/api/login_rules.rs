@@ -15,7 +15,8 @@ fn mount(kind: &str) -> TestMount<'static> {
     TestMount::new(strongroom_methods::table(kind).unwrap())
 }
 
-/// Checks when `login` is refused with `refusal`: on a new mount, on one of version 0.2.0, and with the option `strict_logins`.
+/// Checks when `login` is refused with `refusal`: on a new mount, on one of version 0.2.0, and with
+/// the option `strict_logins`.
 async fn assert_strict(mut mount: TestMount<'_>, object: &str, login: Value, refusal: &str) {
     for (is_new, option, want) in [
         (true, "", true),

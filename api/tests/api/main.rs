@@ -1,4 +1,5 @@
-//! The API on a cluster in memory. One binary, so that `support` is compiled and the API is linked once.
+//! The API on a cluster in memory. One binary, so that `support` is compiled and the API is linked
+//! once.
 //!
 //! Under `cargo test` these tests share a process: none may depend on being alone in it.
 #![allow(

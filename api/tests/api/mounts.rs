@@ -264,7 +264,8 @@ async fn a_mount_gets_versions_and_keeps_its_secrets() {
     assert_eq!(back.error(), "cannot downgrade mount from version 2");
 }
 
-/// Of two copies of one request the first is held at its last step. Meanwhile the second finishes on another leader, and the mount is made anew.
+/// Of two copies of one request the first is held at its last step. Meanwhile the second finishes
+/// on another leader, and the mount is made anew.
 #[tokio::test]
 async fn a_late_copy_of_a_disable_spares_the_mount_that_came_after_it() {
     let (cluster, nodes, token) = Cluster::start(2).await;

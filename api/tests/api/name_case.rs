@@ -1,4 +1,5 @@
-//! Names are lowered as in Vault, and those that version 0.2.0 lowered differently keep their meaning.
+//! Names are lowered as in Vault, and those that version 0.2.0 lowered differently keep their
+//! meaning.
 
 use serde_json::{Value, json};
 use strongroom_api::ports::LocalNode as _;

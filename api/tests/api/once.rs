@@ -1,5 +1,5 @@
-//! What a request generates is given out once, and what it was answered is what is stored: while leaders change, answers get lost and
-//! requests pass one another.
+//! What a request generates is given out once, and what it was answered is what is stored: while
+//! leaders change, answers get lost and requests pass one another.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -198,7 +198,8 @@ async fn two_readers_with_the_same_token_do_not_get_in_each_others_way() {
     assert_eq!((first.code(), second.code()), (200, 200));
 }
 
-/// The first copy of a request was carried out, and nobody heard of it: the second finds its work done.
+/// The first copy of a request was carried out, and nobody heard of it: the second finds its work
+/// done.
 #[tokio::test]
 async fn a_request_whose_answer_was_lost_is_answered_as_it_was() {
     let create = may("kv/*", &["create"]);

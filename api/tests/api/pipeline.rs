@@ -1,5 +1,5 @@
-//! The request pipeline on a cluster in memory: who carries a request out, how often, and what a client gets to see
-//! when leaders, answers or the HSM are lost.
+//! The request pipeline on a cluster in memory: who carries a request out, how often, and what a
+//! client gets to see when leaders, answers or the HSM are lost.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -77,7 +77,8 @@ async fn a_forwarded_request_is_never_sent_on() {
     }
 }
 
-/// Polls `requests`, which must not finish, until the runtime is idle. Needs a paused clock, which advances only then.
+/// Polls `requests`, which must not finish, until the runtime is idle. Needs a paused clock, which
+/// advances only then.
 async fn assert_held(requests: impl Future) {
     let finished = tokio::time::timeout(Duration::from_millis(100), requests).await;
     assert!(finished.is_err(), "not held");
@@ -661,7 +662,8 @@ async fn every_answer_has_vaults_headers() {
         ] {
             assert_eq!(answer.headers[name], value, "{method} {path}");
         }
-        // Only the body of a request that was answered ends in a newline, as Go's encoder writes it.
+        // Only the body of a request that was answered ends in a newline, as Go's encoder writes
+        // it.
         assert!(answer.body.is_empty() || answer.body.ends_with(b"\n"));
     }
 }
@@ -690,7 +692,8 @@ proptest::proptest! {
     }
 }
 
-/// Somebody who has seen the barrier's keys in a node's memory, and can write to its disk, makes values without the HSM.
+/// Somebody who has seen the barrier's keys in a node's memory, and can write to its disk, makes
+/// values without the HSM.
 #[tokio::test]
 async fn a_value_without_the_layer_of_its_kind_is_not_accepted() {
     let (cluster, nodes, token) = Cluster::start(1).await;

@@ -1,4 +1,5 @@
-//! Shares replace themselves: which ones are valid at which moment, who may, and what becomes of it when something goes wrong.
+//! Shares replace themselves: which ones are valid at which moment, who may, and what becomes of it
+//! when something goes wrong.
 
 use std::sync::{Arc, atomic::Ordering};
 

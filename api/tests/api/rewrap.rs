@@ -1,4 +1,5 @@
-//! What old keys protect is encrypted anew while everybody goes on: nothing is lost, nothing is left.
+//! What old keys protect is encrypted anew while everybody goes on: nothing is lost, nothing is
+//! left.
 
 use std::{
     sync::atomic::Ordering,
@@ -122,7 +123,8 @@ async fn everything_is_encrypted_anew_in_the_same_layers() {
     assert_eq!(status(&lab).await["entries"]["succeeded"], 0);
 }
 
-/// Found under faults: such values looked young enough to the next walk, and were lost when their key was retired.
+/// Found under faults: such values looked young enough to the next walk, and were lost when their
+/// key was retired.
 #[tokio::test]
 async fn a_step_that_a_rotation_overtakes_writes_nothing_under_the_key_before() {
     let lab = Lab::new(1).await;

@@ -40,7 +40,8 @@ fn set_hsm_away(lab: &Lab, is_away: bool) {
     lab.cluster.hsm_away.store(is_away, Ordering::SeqCst);
 }
 
-/// The first byte of each stored wrapped response: `B`arrier, `W`rapped in an envelope, or `D`irect.
+/// The first byte of each stored wrapped response: `B`arrier, `W`rapped in an envelope, or
+/// `D`irect.
 fn forms(lab: &Lab) -> String {
     let stored = lab.cluster.stored().into_iter();
     let responses = stored.filter(|(key, _)| key.ends_with(b"/response"));

@@ -1,4 +1,5 @@
-//! What tokens may do and for how long: the same on every node, from the moment at which a change has been answered.
+//! What tokens may do and for how long: the same on every node, from the moment at which a change
+//! has been answered.
 
 use serde_json::{Value, json};
 
@@ -48,7 +49,8 @@ async fn who_may_change_some_names_may_not_choose_others_by_their_id() {
     }
 }
 
-/// Whatever ends, or changes, a token or something above it is seen by every node that has let it in a moment ago.
+/// Whatever ends, or changes, a token or something above it is seen by every node that has let it
+/// in a moment ago.
 #[tokio::test]
 async fn what_ends_a_token_ends_it_everywhere_at_once() {
     for (end, body) in [
@@ -345,7 +347,8 @@ async fn only_living_tokens_leave_traces() {
     assert_eq!(secrets.filter(|name| name.ends_with("/a")).count(), 1);
 }
 
-/// One write ends a token and all below it; what it leaves is cleared away in steps, whoever leads then.
+/// One write ends a token and all below it; what it leaves is cleared away in steps, whoever leads
+/// then.
 #[tokio::test]
 async fn a_revocation_that_is_cut_off_is_finished_by_the_next_leader() {
     let lab = Lab::new(2).await;

@@ -1,4 +1,5 @@
-//! A record with a field of a newer version is refused and left as it is, and holds up nothing else.
+//! A record with a field of a newer version is refused and left as it is, and holds up nothing
+//! else.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! A mount that only a newer version can serve is unavailable and left as it is, and other mounts keep working.
+//! A mount that only a newer version can serve is unavailable and left as it is, and other mounts
+//! keep working.
 
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,10 @@
 //! Replays recorded exchanges with the real server: one JSON file each in `tests/vectors/`.
 //!
-//! A file holds where its answer comes from, the node that is asked (`leader`, `standby`, `sealed`, `uninitialized`),
-//! what is sent before, the request and the answer. `"*"` stands for any value that differs from run to run; every
-//! other value, every key and the absence of further keys must be the same. Where Strongroom says more than the
-//! recording (Vault's own fields in `sys/health`) or has its own wording, the file holds what Strongroom says.
+//! A file holds where its answer comes from, the node that is asked (`leader`, `standby`, `sealed`,
+//! `uninitialized`), what is sent before, the request and the answer. `"*"` stands for any value
+//! that differs from run to run; every other value, every key and the absence of further keys must
+//! be the same. Where Strongroom says more than the recording (Vault's own fields in `sys/health`)
+//! or has its own wording, the file holds what Strongroom says.
 
 use std::{
     fs,

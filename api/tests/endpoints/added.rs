@@ -1,4 +1,5 @@
-//! Every endpoint is one of Vault's, declares its equivalents in Vault, or is listed here with the reason why it needs none.
+//! Every endpoint is one of Vault's, declares its equivalents in Vault, or is listed here with the
+//! reason why it needs none.
 
 use strongroom_api::reference::equivalents;
 use strongroom_kit::AuthRequirement;
@@ -8,7 +9,8 @@ use crate::{
     call::{Endpoint, endpoints, fill, method},
 };
 
-/// Patterns, in which a final `*` is any suffix, and why they give no power that a path of Vault guards.
+/// Patterns, in which a final `*` is any suffix, and why they give no power that a path of Vault
+/// guards.
 #[rustfmt::skip]
 const HARMLESS: &[(&str, &str)] = &[
     ("auth/approle/role/{name}/{setting}",  "serves only the settings that have a path in Vault"),

@@ -11,7 +11,8 @@ use strongroom_kit::{Operation, Row, reference::fields};
 
 use crate::fixture::Fixture;
 
-/// The planted secret. It is too long for a DNS label, so it is never looked up, whatever field takes it for a host name.
+/// The planted secret. It is too long for a DNS label, so it is never looked up, whatever field
+/// takes it for a host name.
 pub(crate) const SECRET: &str =
     "planted0secret0q7zk3vw9xj5hq2mfy8rtb6ndc4lgp1sa0eu7ik3ow9xj5hq2mfy8rtb6n";
 /// A secret that is a JSON number, as a PIN can be.
@@ -110,7 +111,8 @@ impl Endpoint {
         call
     }
 
-    /// For each field, and one that the endpoint does not have, the valid request with a secret in that field.
+    /// For each field, and one that the endpoint does not have, the valid request with a secret in
+    /// that field.
     pub(crate) fn planted_calls(&self, fixture: &Fixture) -> Vec<(&str, Call)> {
         let valid = self.valid_call(fixture);
         let planted = self.fields.iter().map(|(name, kind)| {

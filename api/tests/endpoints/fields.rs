@@ -1,4 +1,5 @@
-//! No request field of Vault or OpenBao is dropped silently: on an operation that we serve, each is implemented or declared as unsupported.
+//! No request field of Vault or OpenBao is dropped silently: on an operation that we serve, each is
+//! implemented or declared as unsupported.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,8 @@ use crate::{
     call::{Endpoint, endpoints},
 };
 
-/// Whether `pattern`, with `{name}` for a segment and `{*name}` or `{+name}` for several, covers `path`.
+/// Whether `pattern`, with `{name}` for a segment and `{*name}` or `{+name}` for several, covers
+/// `path`.
 fn covers(pattern: &str, path: &str) -> bool {
     let Some((literal, rest)) = pattern.split_once('{') else {
         return pattern == path;

@@ -1,4 +1,5 @@
-//! The data that requests need to succeed: every mount type, an object named `x` of every kind, and values for request fields.
+//! The data that requests need to succeed: every mount type, an object named `x` of every kind, and
+//! values for request fields.
 
 use std::sync::Arc;
 
@@ -80,8 +81,9 @@ impl Fixture {
         fixture
     }
 
-    /// Values for the fields and path parameters of an endpoint, by name. `null` leaves a field out. Three names are no fields: `TOKEN` and
-    /// `AUTHORIZATION` are sent as headers, and `BODY` has fields that are in no schema.
+    /// Values for the fields and path parameters of an endpoint, by name. `null` leaves a field
+    /// out. Three names are no fields: `TOKEN` and `AUTHORIZATION` are sent as headers, and `BODY`
+    /// has fields that are in no schema.
     pub(crate) fn values_for(&self, method: &str, pattern: &str) -> Map<String, Value> {
         let whole = format!("{method} {pattern}");
         let values = self.values.iter();
@@ -91,7 +93,8 @@ impl Fixture {
             .collect()
     }
 
-    /// Sets values for all endpoints whose pattern starts with `prefix`, which may start with a method. Later ones take precedence.
+    /// Sets values for all endpoints whose pattern starts with `prefix`, which may start with a
+    /// method. Later ones take precedence.
     fn values(&mut self, prefix: &'static str, values: Value) {
         self.values.push((prefix, values));
     }

@@ -1,4 +1,5 @@
-//! What must hold for every endpoint. The requests are generated from the tables, so a new row is covered as soon as it exists.
+//! What must hold for every endpoint. The requests are generated from the tables, so a new row is
+//! covered as soon as it exists.
 //!
 //! | Module | Shows |
 //! |---|---|
@@ -10,8 +11,8 @@
 //! | `sudo` | `sudo` is required wherever Vault's OpenAPI document says so |
 //! | `secrets` | no secret of a request or response reaches an audit record or the log |
 //!
-//! A request has only the fields that `fixture.rs` has values for. Add some there if a new endpoint needs them to succeed.
-//! Nothing leaves this machine: every address is that of a mock on loopback.
+//! A request has only the fields that `fixture.rs` has values for. Add some there if a new endpoint
+//! needs them to succeed. Nothing leaves this machine: every address is that of a mock on loopback.
 //!
 //! This is a program of its own because it captures the log of the whole process.
 #![allow(
@@ -37,7 +38,8 @@ mod sudo;
 #[path = "../api/support/mod.rs"]
 mod support;
 
-/// The rest of each line with this first word in what real Vault said about its endpoints. `deploy/record-oracle endpoints` regenerates it.
+/// The rest of each line with this first word in what real Vault said about its endpoints.
+/// `deploy/record-oracle endpoints` regenerates it.
 fn vault_says(word: &str) -> impl Iterator<Item = &'static str> {
     let lines = include_str!("../oracle/recordings/endpoints.txt").lines();
     lines.filter_map(move |line| line.strip_prefix(word)?.strip_prefix(' '))

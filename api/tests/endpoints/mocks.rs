@@ -34,7 +34,8 @@ impl Mocks {
         }
     }
 
-    /// Of the HTTP server: an OIDC provider, GitHub, Kubernetes, AWS STS, Azure and RabbitMQ in one.
+    /// Of the HTTP server: an OIDC provider, GitHub, Kubernetes, AWS STS, Azure and RabbitMQ in
+    /// one.
     pub(crate) fn url(&self) -> &str {
         &self.http.url
     }
@@ -80,7 +81,8 @@ fn http(request: &MockRequest, jwks: Option<&Value>) -> MockResponse {
     MockResponse::new(200, body)
 }
 
-/// Accepts every bind and change, and finds the entry `cn=x` in every search. Source: RFC 4511, section 4.
+/// Accepts every bind and change, and finds the entry `cn=x` in every search. Source: RFC 4511,
+/// section 4.
 fn ldap(request: &[u8]) -> Vec<u8> {
     let header = match request {
         [_, length @ 0x80..=0xff, ..] => 2 + usize::from(length & 0x7f),

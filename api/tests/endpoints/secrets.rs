@@ -15,12 +15,14 @@ use crate::{
     support::Answer,
 };
 
-/// The share of endpoints whose valid request must succeed, in per cent: one that fails returns no secret.
+/// The share of endpoints whose valid request must succeed, in per cent: one that fails returns no
+/// secret.
 const MIN_SUCCESSFUL: usize = 75;
 /// Shorter strings of a response may be in a record by chance.
 const MIN_RETURNED: usize = 16;
 
-/// Request fields that are names, which records show in clear text as Vault's do: path prefix and field.
+/// Request fields that are names, which records show in clear text as Vault's do: path prefix and
+/// field.
 const SHOWN: &[(&str, &str)] = &[
     // Part of a token's identity.
     ("auth/token/create", "display_name"),
@@ -35,7 +37,8 @@ const SHOWN: &[(&str, &str)] = &[
     ("auth/oidc/config", "unsupported_critical_cert_extensions"),
 ];
 
-/// Fields of a record that name things in clear text, as in Vault. A response may return the same names.
+/// Fields of a record that name things in clear text, as in Vault. A response may return the same
+/// names.
 const NAMES: &[&str] = &[
     "client_id",
     "creation_path",
@@ -97,7 +100,8 @@ fn strings<'v>(value: &'v Value, skipped: &[&str], found: &mut Vec<&'v str>) {
     }
 }
 
-/// Everything in a successful response that could be a secret; of a text with several lines, each line.
+/// Everything in a successful response that could be a secret; of a text with several lines, each
+/// line.
 fn returned(response: &Answer) -> Vec<String> {
     let raw = || String::from_utf8_lossy(&response.body).into();
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_else(|_| raw());
@@ -122,7 +126,8 @@ fn find<'s>(text: &str, secrets: &'s [String]) -> Option<&'s String> {
     secrets.iter().find(contains)
 }
 
-/// Where a secret of `sent`, or one of the response, has leaked to. `is_shown`: the request has sent the secret as a name.
+/// Where a secret of `sent`, or one of the response, has leaked to. `is_shown`: the request has
+/// sent the secret as a name.
 fn leak(
     sent: &[String],
     Outcome { response, records }: &Outcome,

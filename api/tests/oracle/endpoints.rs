@@ -1,4 +1,5 @@
-//! Records what the `endpoints` tests need to know about Vault: which endpoints need `sudo`, and which are not audited.
+//! Records what the `endpoints` tests need to know about Vault: which endpoints need `sudo`, and
+//! which are not audited.
 
 use std::{collections::BTreeSet, fs};
 

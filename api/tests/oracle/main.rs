@@ -1,7 +1,7 @@
 //! Real Vault as a test oracle: the same generated requests go to Vault and to Strongroom.
 //!
-//! The rule: Strongroom never allows what Vault denies. Where it is stricter, a row of "Stricter access control" in
-//! docs/reference/compatibility.md says so.
+//! The rule: Strongroom never allows what Vault denies. Where it is stricter, a row of "Stricter
+//! access control" in docs/reference/compatibility.md says so.
 //!
 //! | Test | Vault's outcomes come from | Run by |
 //! |---|---|---|
@@ -9,11 +9,12 @@
 //! | `NAME::live` | a Vault development server | `deploy/test oracle`; `deploy/record-oracle` rewrites the recording |
 //!
 //! To add a generator
-//! 1. Add a module that implements [`harness::Generator`], with a test `replay` that calls [`harness::replay`] and an ignored
-//!    test `live` that calls [`harness::live`].
-//! 2. Add its name to [`GENERATORS`], and a row to the list in the docs for each ID that its `compare` returns. The IDs start
-//!    with that name and a hyphen.
-//! 3. Run `deploy/record-oracle NAME` and commit the recording. Do so again whenever the cases or the outcomes' form change.
+//! 1. Add a module that implements [`harness::Generator`], with a test `replay` that calls
+//!    [`harness::replay`] and an ignored test `live` that calls [`harness::live`].
+//! 2. Add its name to [`GENERATORS`], and a row to the list in the docs for each ID that its
+//!    `compare` returns. The IDs start with that name and a hyphen.
+//! 3. Run `deploy/record-oracle NAME` and commit the recording. Do so again whenever the cases or
+//!    the outcomes' form change.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,11 +1,19 @@
-//! Measures what clients behind HAProxy see during failover. The load is open-loop: 80 requests per second, half of them writes, with a 10 s timeout. The run kills the leader, kills followers, stops every node in turn, and then kills and restarts every node in turn before HAProxy notices.
+//! Measures what clients behind HAProxy see during failover. The load is open-loop: 80 requests per
+//! second, half of them writes, with a 10 s timeout. The run kills the leader, kills followers,
+//! stops every node in turn, and then kills and restarts every node in turn before HAProxy notices.
 //!
 //! `failover [--kills N]` kills the leader N times (default 10).
 //!
-//! - `--fault hang` stops the leader with SIGSTOP instead. `--fault vanish` silently drops all its traffic, like an unplugged cable, and needs root, iproute2 and nftables. Peers get no notice of these two faults, so failover waits for the lease to expire, and a request that a node has already accepted may fail.
-//! - `--direct` omits HAProxy and runs the same number of clients against each node. Only requests to unaffected nodes count.
+//! - `--fault hang` stops the leader with SIGSTOP instead. `--fault vanish` silently drops all its
+//!   traffic, like an unplugged cable, and needs root, iproute2 and nftables. Peers get no notice
+//!   of these two faults, so failover waits for the lease to expire, and a request that a node has
+//!   already accepted may fail.
+//! - `--direct` omits HAProxy and runs the same number of clients against each node. Only requests
+//!   to unaffected nodes count.
 //!
-//! For each kind of event, the report has the time until the first acknowledged write sent after it, the slowest request measured from its due time, and the failed requests. The server is `strongroom` beside this program, or `$STRONGROOM_TEST_BIN`.
+//! For each kind of event, the report has the time until the first acknowledged write sent after
+//! it, the slowest request measured from its due time, and the failed requests. The server is
+//! `strongroom` beside this program, or `$STRONGROOM_TEST_BIN`.
 //!
 //! Exit codes: 0 if no request failed, 1 if one did, 3 if the harness failed.
 #![allow(
@@ -165,7 +173,8 @@ fn failover(times: usize) -> ExitCode {
         }
         cluster.wait_all();
 
-        // TCP retransmits a vanished node's pending data some seconds after its network returns. That data must not overlap with the next fault.
+        // TCP retransmits a vanished node's pending data some seconds after its network returns.
+        // That data must not overlap with the next fault.
         thread::sleep(Duration::from_millis(match event {
             Event::Vanish => 6000,
             Event::KillLeader
@@ -268,7 +277,8 @@ fn report(requests: &[Request], events: &[Met]) -> ExitCode {
         .collect();
     println!("{} requests, {} failed", requests.len(), failed.len());
     for request in failed.iter().take(20) {
-        // Show the last two events before the request ended, because the earlier one may be the cause.
+        // Show the last two events before the request ended, because the earlier one may be the
+        // cause.
         let near: Vec<String> = events
             .iter()
             .rev()

@@ -7,8 +7,8 @@ use strongroom_jepsen_tests::{dr, operator, run, suite};
 
 /// Breaks a real cluster while clients use it, and checks what they saw.
 ///
-/// The server is `strongroom` beside this program, or $STRONGROOM_TEST_BIN. Exit code 0: valid. 1: a violation.
-/// 2: no verdict, as when the cluster did not recover. 3: the run could not be set up.
+/// The server is `strongroom` beside this program, or $STRONGROOM_TEST_BIN. Exit code 0: valid. 1:
+/// a violation. 2: no verdict, as when the cluster did not recover. 3: the run could not be set up.
 #[derive(Parser)]
 #[command(name = "jepsen-tests")]
 enum Command {

@@ -1,8 +1,12 @@
-//! Checks that a login creates exactly one token during failover: clients log in 100 times per second through `HAProxy` while leaders are killed.
+//! Checks that a login creates exactly one token during failover: clients log in 100 times per
+//! second through `HAProxy` while leaders are killed.
 //!
-//! `logins [--kills N]` kills the leader N times (default 6). At the end, every issued token must work and none may have been issued twice. The number of stored tokens must equal the number issued, plus at most one for each login with an unknown outcome.
+//! `logins [--kills N]` kills the leader N times (default 6). At the end, every issued token must
+//! work and none may have been issued twice. The number of stored tokens must equal the number
+//! issued, plus at most one for each login with an unknown outcome.
 //!
-//! The server is `strongroom` beside this program, or `$STRONGROOM_TEST_BIN`. Exit codes: 0 if these conditions hold and no login failed, 1 otherwise, 3 if the harness failed.
+//! The server is `strongroom` beside this program, or `$STRONGROOM_TEST_BIN`. Exit codes: 0 if
+//! these conditions hold and no login failed, 1 otherwise, 3 if the harness failed.
 #![allow(
     clippy::expect_used,
     clippy::panic,

@@ -1,4 +1,6 @@
-//! Archives the data of a release for later releases to open: `make_fixture [--kind KIND] [ARCHIVE.tar.gz]`. See the README in `node/tests/fixtures`. The server is `strongroom` beside this program, or `$STRONGROOM_TEST_BIN`.
+//! Archives the data of a release for later releases to open:
+//! `make_fixture [--kind KIND] [ARCHIVE.tar.gz]`. See the README in `node/tests/fixtures`. The
+//! server is `strongroom` beside this program, or `$STRONGROOM_TEST_BIN`.
 
 use std::{
     path::{Path, PathBuf},
@@ -15,7 +17,8 @@ struct Arguments {
     /// What the archive holds.
     #[arg(long, value_enum, default_value_t = Kind::Estate)]
     kind: Kind,
-    /// The file to write, which must not exist. The default is named after this version, in `node/tests/fixtures`.
+    /// The file to write, which must not exist. The default is named after this version, in
+    /// `node/tests/fixtures`.
     archive: Option<PathBuf>,
 }
 

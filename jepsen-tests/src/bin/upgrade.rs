@@ -1,7 +1,8 @@
-//! A rolling upgrade between two real builds, with rollback and finalize: `upgrade --old OLD --new NEW [--short] [--dr-first SITE]`.
-//! Needs haproxy.
+//! A rolling upgrade between two real builds, with rollback and finalize:
+//! `upgrade --old OLD --new NEW [--short] [--dr-first SITE]`. Needs haproxy.
 //!
-//! Exit codes: 0 if no request failed and nothing was lost, 1 otherwise, 2 if the checkers are inconclusive, 3 if the run stopped early (the output says where).
+//! Exit codes: 0 if no request failed and nothing was lost, 1 otherwise, 2 if the checkers are
+//! inconclusive, 3 if the run stopped early (the output says where).
 
 use std::process::ExitCode;
 

@@ -1,4 +1,5 @@
-//! `Encrypt` and `Decrypt` of AWS KMS, and a container credentials endpoint. Signatures are checked by moto, in `node/tests/peers`.
+//! `Encrypt` and `Decrypt` of AWS KMS, and a container credentials endpoint. Signatures are checked
+//! by moto, in `node/tests/peers`.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! `cryptoKeys.encrypt` and `cryptoKeys.decrypt` of Google Cloud KMS, and the metadata server's token endpoint.
+//! `cryptoKeys.encrypt` and `cryptoKeys.decrypt` of Google Cloud KMS, and the metadata server's
+//! token endpoint.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde_json::{Value, json};
@@ -75,7 +76,8 @@ fn operate(state: &mut State, request: &Request) -> Result<Value, Refusal> {
     }
 }
 
-/// The CRC-32C of RFC 3720, section 12.1, as a decimal string, which is how the API encodes a 64-bit integer in JSON.
+/// The CRC-32C of RFC 3720, section 12.1, as a decimal string, which is how the API encodes a
+/// 64-bit integer in JSON.
 fn crc32c(bytes: &[u8]) -> String {
     let shift = |crc: u32, _| (crc >> 1) ^ ((crc & 1) * 0x82f6_3b78);
     let crc = bytes.iter().fold(u32::MAX, |crc, byte| {

@@ -1,6 +1,8 @@
-//! A loopback mock of AWS KMS, Google Cloud KMS or Azure Key Vault, with the endpoint that issues its credentials.
+//! A loopback mock of AWS KMS, Google Cloud KMS or Azure Key Vault, with the endpoint that issues
+//! its credentials.
 //!
-//! A key has versions, numbered from 1. In AWS each version is a separate key, and the key's name is an alias for the newest. A ciphertext is a random handle to a stored plaintext.
+//! A key has versions, numbered from 1. In AWS each version is a separate key, and the key's name
+//! is an alias for the newest. A ciphertext is a random handle to a stored plaintext.
 
 mod aws;
 mod azure;

@@ -1,4 +1,5 @@
-//! Every kind of record (`node/tests/estate`) must work on a promoted secondary after the primary and its HSM are deleted.
+//! Every kind of record (`node/tests/estate`) must work on a promoted secondary after the primary
+//! and its HSM are deleted.
 
 use std::thread;
 

@@ -1,4 +1,5 @@
-//! The faults of a run on two sites. Each ends with all nodes healthy, though the secondary may lag.
+//! The faults of a run on two sites. Each ends with all nodes healthy, though the secondary may
+//! lag.
 
 use rand::{RngExt as _, rngs::StdRng};
 use serde_json::json;
@@ -73,7 +74,8 @@ impl Fault {
                 rotate_seal_key(&mut sites.secondary, &token, random.random());
             }
             Self::PurgeLog => {
-                // An election at the wrong moment can let the secondary continue from another node's log.
+                // An election at the wrong moment can let the secondary continue from another
+                // node's log.
                 let forced = (0..3).any(|_| purge_log(sites, load));
                 assert!(forced, "a purged log did not cause a full copy");
             }
@@ -166,8 +168,8 @@ fn rotate_seal_key(cluster: &mut Cluster, token: &str, id: u32) {
     });
 }
 
-/// Nodes hold their log for a secondary, so this makes a node the leader that has just joined by a later Raft snapshot.
-/// Returns whether the secondary then received a full copy.
+/// Nodes hold their log for a secondary, so this makes a node the leader that has just joined by a
+/// later Raft snapshot. Returns whether the secondary then received a full copy.
 fn purge_log(sites: &mut Sites, load: &Load) -> bool {
     load.set_pause(FAST);
     sites.wait_caught_up();

@@ -1,4 +1,5 @@
-//! Concurrent writers whose history [`super::prefix`] can check, and the reading of what they wrote.
+//! Concurrent writers whose history [`super::prefix`] can check, and the reading of what they
+//! wrote.
 
 use std::{
     sync::{
@@ -33,7 +34,8 @@ const WRITERS: u64 = 3;
 const OPEN_KEYS: usize = 6;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A writer's pause between requests, in milliseconds, while a fault runs. It keeps the state small.
+/// A writer's pause between requests, in milliseconds, while a fault runs. It keeps the state
+/// small.
 pub(super) const SLOW: u64 = 80;
 /// The pause when writes should be in flight.
 pub(super) const FAST: u64 = 10;
@@ -222,7 +224,8 @@ impl Writer {
     }
 }
 
-/// Reads every secret through `node`, and logs in with every token of `history`. No writer may use that cluster meanwhile.
+/// Reads every secret through `node`, and logs in with every token of `history`. No writer may use
+/// that cluster meanwhile.
 pub(super) fn read_state(cluster: &Cluster, node: usize, history: &History) -> State {
     let mut session = Session::new(cluster.client(node));
     let mut state = State::new();

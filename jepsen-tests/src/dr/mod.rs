@@ -1,9 +1,12 @@
 //! Two sites with DR replication between them, and the operator's procedures over the HTTP API.
 //!
 //! Invariants
-//! - Each site has its own SoftHSM token. The two seal keys have the same label and different contents.
-//! - Each procedure waits for its result, and repeats a request that got no response or a 5xx status.
-//! - [`Cluster::wait_all`] and [`Cluster::wait_unsealed`] do not work on a secondary; [`wait_healthy`] does.
+//! - Each site has its own SoftHSM token. The two seal keys have the same label and different
+//!   contents.
+//! - Each procedure waits for its result, and repeats a request that got no response or a 5xx
+//!   status.
+//! - [`Cluster::wait_all`] and [`Cluster::wait_unsealed`] do not work on a secondary;
+//!   [`wait_healthy`] does.
 
 mod estate;
 mod faults;
@@ -37,7 +40,8 @@ pub struct Sites {
 }
 
 impl Sites {
-    /// Two clusters with no process started, on loopback or in the network that `network` makes for the nodes of both.
+    /// Two clusters with no process started, on loopback or in the network that `network` makes for
+    /// the nodes of both.
     pub fn prepare(options: &Options, network: impl FnOnce(usize) -> Option<Network>) -> Self {
         let (mut primary, mut secondary) = Cluster::prepare_pair(options, network);
         // Except on loopback, shares otherwise need a token too.
@@ -103,7 +107,8 @@ impl Sites {
         })
     }
 
-    /// Waits until every node of the secondary has every write that the primary acknowledged before this call.
+    /// Waits until every node of the secondary has every write that the primary acknowledged before
+    /// this call.
     pub fn wait_caught_up(&self) {
         let index = applied_index(&self.primary);
         let epoch = wait_mode(&self.primary, "primary")["epoch"].take();
@@ -116,7 +121,8 @@ impl Sites {
         let index = wait_mode(&self.secondary, "secondary")["last_wal"].as_u64();
         for node in 1..=self.secondary.len() {
             poll("the secondary's followers to catch up", || {
-                // A follower's DR status is its leader's, so it does not show what the follower has applied.
+                // A follower's DR status is its leader's, so it does not show what the follower has
+                // applied.
                 let own = get(&self.secondary, node, None, "sys/leader").unwrap_or_default();
                 match own["raft_applied_index"].as_u64() {
                     // A node that is down or sealed is not waited for.
@@ -138,7 +144,8 @@ impl Sites {
         });
     }
 
-    /// Promotes the secondary with an operation token or a batch token. The two fields then change places.
+    /// Promotes the secondary with an operation token or a batch token. The two fields then change
+    /// places.
     pub fn promote(&mut self, operator: &str) {
         let body = json!({ "dr_operation_token": operator });
         let path = "sys/replication/dr/secondary/promote";
@@ -165,7 +172,8 @@ impl Sites {
         send(&self.secondary, None, path, &body);
     }
 
-    /// A planned switchover with a [`batch_token`], until the former primary has caught up. The two fields change places.
+    /// A planned switchover with a [`batch_token`], until the former primary has caught up. The two
+    /// fields change places.
     pub fn switch_over(&mut self, operator: &str) {
         self.demote_and_drain();
         self.promote(operator);
@@ -256,7 +264,8 @@ fn get(cluster: &Cluster, node: usize, token: Option<&str>, path: &str) -> Resul
 /// Sends a PUT to the leader until it responds, and returns the body.
 ///
 /// # Panics
-/// If the request is rejected, unless an earlier attempt may have taken effect: the caller must check the result.
+/// If the request is rejected, unless an earlier attempt may have taken effect: the caller must
+/// check the result.
 #[track_caller]
 pub fn send(cluster: &Cluster, token: Option<&str>, path: &str, body: &Value) -> Value {
     let mut attempts = 0;
@@ -291,7 +300,8 @@ pub fn status_at(cluster: &Cluster, node: usize) -> Result<Value, String> {
 pub fn wait_status(cluster: &Cluster, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
     poll(what, || {
         let status = status_at(cluster, leader(cluster)?)?;
-        // A node that is still opening new keys reports only its mode, and defaults in the other fields.
+        // A node that is still opening new keys reports only its mode, and defaults in the other
+        // fields.
         let is_complete = status["mode"] == "disabled" || status["epoch"].as_u64() > Some(0);
         if is_complete && condition(&status) {
             Ok(status)
@@ -308,7 +318,8 @@ pub fn wait_mode(cluster: &Cluster, mode: &str) -> Value {
     wait_status(cluster, &what, |status| status["mode"] == mode)
 }
 
-/// Waits until every node passes its health check, as a primary or as a secondary, and there is a leader.
+/// Waits until every node passes its health check, as a primary or as a secondary, and there is a
+/// leader.
 #[track_caller]
 pub fn wait_healthy(cluster: &Cluster) {
     poll("a healthy cluster", || {
@@ -361,7 +372,8 @@ pub fn operation_token(secondary: &Cluster) -> String {
     })
 }
 
-/// Creates an orphan batch token for `sys/replication/dr/secondary/*`. It works on a secondary once that has caught up.
+/// Creates an orphan batch token for `sys/replication/dr/secondary/*`. It works on a secondary once
+/// that has caught up.
 #[must_use]
 pub fn batch_token(primary: &Cluster) -> String {
     let policy = r#"path "sys/replication/dr/secondary/*" { capabilities = ["update"] }"#;

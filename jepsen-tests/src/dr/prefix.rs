@@ -1,7 +1,8 @@
 //! The history of the writes to a primary, and the check that a state is a prefix of it.
 //!
-//! A write takes effect at one moment between its request and its response. One with an unknown outcome takes effect at any time after
-//! its request, or never. A state is a prefix if there is one moment, the *cut*, at which every key can have had its value in that state.
+//! A write takes effect at one moment between its request and its response. One with an unknown
+//! outcome takes effect at any time after its request, or never. A state is a prefix if there is
+//! one moment, the *cut*, at which every key can have had its value in that state.
 //!
 //! Invariants, which make the check exact
 //! - A key has one writer, which never retries, and leaves the key alone after an unknown outcome.
@@ -65,7 +66,8 @@ impl History {
         }
     }
 
-    /// Checks that `state` is a prefix that has every write acknowledged before `window`, and none requested after it.
+    /// Checks that `state` is a prefix that has every write acknowledged before `window`, and none
+    /// requested after it.
     pub(super) fn check(&self, state: &State, window: RangeInclusive<u64>) -> Result<(), String> {
         for (key, value) in state {
             let mut writes = self.keys.get(key).into_iter().flatten();

@@ -1,4 +1,5 @@
-//! `jepsen-tests dr`: two sites under load go through faults, switchovers, unplanned promotions and point-in-time restores.
+//! `jepsen-tests dr`: two sites under load go through faults, switchovers, unplanned promotions and
+//! point-in-time restores.
 //!
 //! In: a [`Plan`]. Out: a line for each step, and a verdict.
 
@@ -33,13 +34,15 @@ const BACKUP: &str = "sys/storage/raft/backup";
 /// What to run.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Plan {
-    /// The first seed. It decides the order of the faults and the points to restore, but not the timing
+    /// The first seed. It decides the order of the faults and the points to restore, but not the
+    /// timing
     #[arg(long, default_value_t = 0)]
     seed: u64,
     /// Number of runs, each on new clusters with the next seed. Stops at the first that fails
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
-    /// How often each fault runs. Every second round runs after the unplanned promotion, with the roles exchanged
+    /// How often each fault runs. Every second round runs after the unplanned promotion, with the
+    /// roles exchanged
     #[arg(long, default_value_t = 1)]
     rounds: usize,
     /// The faults of a round, separated by commas [default: all]
@@ -53,7 +56,8 @@ pub struct Plan {
 /// The error describes a violation.
 type Checked<T = ()> = Result<T, String>;
 
-/// The log through `index` has every write acknowledged before the tick `before`, and none requested after the tick `after`.
+/// The log through `index` has every write acknowledged before the tick `before`, and none
+/// requested after the tick `after`.
 #[derive(Clone, Copy)]
 struct Mark {
     before: u64,
@@ -144,7 +148,8 @@ impl Proof {
         }
     }
 
-    /// The roles change four times, so the site whose HSM the backup needs is the one that survives.
+    /// The roles change four times, so the site whose HSM the backup needs is the one that
+    /// survives.
     fn run(&mut self, plan: &Plan) -> Checked {
         self.first_copy();
         let backup = self.faults_with_backup(plan);
@@ -220,7 +225,8 @@ impl Proof {
         marks
     }
 
-    /// Clients write to both sites. No acknowledged write may be lost, and neither site may need a full copy.
+    /// Clients write to both sites. No acknowledged write may be lost, and neither site may need a
+    /// full copy.
     fn switch_over(&mut self) -> Checked {
         self.step("a planned switchover");
         self.sites.wait_caught_up();
@@ -343,7 +349,8 @@ impl Proof {
         Ok(())
     }
 
-    /// Returns false if `index` is in a gap, which a leader leaves if its log lacks the end of the chain.
+    /// Returns false if `index` is in a gap, which a leader leaves if its log lacks the end of the
+    /// chain.
     fn restore_index(&mut self, backup: &Backup, index: u64) -> Checked<bool> {
         self.step(&format!("a restore until index {index}"));
         let cluster = &mut self.sites.primary;
@@ -371,7 +378,8 @@ impl Proof {
         }
     }
 
-    /// Checks that the primary's state is a prefix of the history that ends in `window`, and returns it.
+    /// Checks that the primary's state is a prefix of the history that ends in `window`, and
+    /// returns it.
     fn check_primary(&mut self, when: &str, window: RangeInclusive<u64>) -> Checked<State> {
         let node = self.random.random_range(1..=NODES);
         let history = self.history.lock().unwrap();

@@ -1,11 +1,13 @@
-//! `jepsen-tests operator`: seeded random sequences of the documented procedures, mixed with `kill -9` and bit flips on one node.
+//! `jepsen-tests operator`: seeded random sequences of the documented procedures, mixed with
+//! `kill -9` and bit flips on one node.
 //!
 //! In: a [`Plan`]. Out: a line for each step, and a verdict.
 //!
 //! Invariants
 //! - Every seal key is destroyed as soon as the server says that it may be.
 //! - Each operation is refused without effect, or succeeds.
-//! - After each sequence all nodes restart cold, and every secret of the model reads back through every node.
+//! - After each sequence all nodes restart cold, and every secret of the model reads back through
+//!   every node.
 
 mod model;
 mod modes;
@@ -27,7 +29,8 @@ use crate::logs;
 /// What to run.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Plan {
-    /// The first seed. It decides the steps; how they meet the server's background work is up to the machine
+    /// The first seed. It decides the steps; how they meet the server's background work is up to
+    /// the machine
     #[arg(long, default_value_t = 0)]
     seed: u64,
     /// Number of sequences, each on a new cluster with the next seed. Stops at the first that fails
@@ -39,7 +42,8 @@ pub struct Plan {
     /// What the steps are drawn from, separated by commas [default: all]
     #[arg(long, value_delimiter = ',')]
     procedures: Vec<Procedure>,
-    /// Switches a safeguard off in a debug build of the server, to show that the workload then fails
+    /// Switches a safeguard off in a debug build of the server, to show that the workload then
+    /// fails
     #[arg(long, value_parser = ["restore-proof", "may-destroy", "corruption"])]
     disable_safeguard: Option<String>,
 }
@@ -53,7 +57,8 @@ enum Failure {
 
 type Outcome<T = ()> = Result<T, Failure>;
 
-/// Runs the sequences. Exit code 0: all are valid. 1: a violation. 2: a procedure did not finish, though nothing was lost.
+/// Runs the sequences. Exit code 0: all are valid. 1: a violation. 2: a procedure did not finish,
+/// though nothing was lost.
 #[must_use]
 pub fn run(plan: &Plan) -> ExitCode {
     let mut totals = [0; 3];

@@ -17,7 +17,8 @@ const MOUNTS: [(&str, Option<&str>); 4] = [
     ("direct", Some("direct")),
     ("uncached", Some("direct-uncached")),
 ];
-/// The initial number of secrets in each mount: enough that a rewrap or a conversion is sometimes caught in progress.
+/// The initial number of secrets in each mount: enough that a rewrap or a conversion is sometimes
+/// caught in progress.
 const INITIAL: usize = 70;
 /// A secret that changes at every step, and so identifies which of two states the cluster is in.
 const MARKER: &str = "plain/marker";
@@ -60,7 +61,8 @@ impl Model {
         }
     }
 
-    /// Adds a secret to each mount and overwrites one, through `node`. Each write is repeated until it is acknowledged.
+    /// Adds a secret to each mount and overwrites one, through `node`. Each write is repeated until
+    /// it is acknowledged.
     pub(super) fn write(&mut self, site: &mut Site, node: usize, round: usize) -> Outcome {
         let names = [format!("round-{round}"), (round % INITIAL).to_string()];
         let in_mount = |(mount, _)| names.iter().map(move |name| format!("{mount}/{name}"));
@@ -84,7 +86,8 @@ impl Model {
         Ok(marker["data"]["value"] == self.secrets[MARKER])
     }
 
-    /// Reads everything through `node`. An error is retried, since a repair may be in progress; a wrong result is not.
+    /// Reads everything through `node`. An error is retried, since a repair may be in progress; a
+    /// wrong result is not.
     pub(super) fn check(&self, site: &mut Site, node: usize) -> Outcome {
         let mut session = Session::new(site.cluster.client(node));
         let mut expect =

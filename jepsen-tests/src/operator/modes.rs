@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 
 pub(super) const MODES: [&str; 3] = ["envelope", "direct", "direct-uncached"];
 
-/// The path and body of each request that sets `mode`, as the cluster's default and on each seal-wrapped mount. The mount `wrapped` is omitted because it follows the default.
+/// The path and body of each request that sets `mode`, as the cluster's default and on each
+/// seal-wrapped mount. The mount `wrapped` is omitted because it follows the default.
 pub(super) fn requests(mode: &str) -> Vec<(String, Value)> {
     let default = (
         "sys/sealwrap/config".to_owned(),

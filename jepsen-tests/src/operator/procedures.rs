@@ -57,7 +57,8 @@ struct Snapshot {
 pub(super) struct Operator {
     pub(super) site: Site,
     pub(super) model: Model,
-    /// Reseeded for each step, so that the timing of one step does not change the choices of the next.
+    /// Reseeded for each step, so that the timing of one step does not change the choices of the
+    /// next.
     random: StdRng,
     snapshots: Vec<Snapshot>,
     bad_disk: usize,
@@ -145,7 +146,8 @@ impl Operator {
         self.site.wait_healthy()
     }
 
-    /// Sends a request to the leader. One time in three, kills a random node while the request is in flight. Returns the response and whether a node was killed.
+    /// Sends a request to the leader. One time in three, kills a random node while the request is
+    /// in flight. Returns the response and whether a node was killed.
     fn send_and_maybe_kill(
         &mut self,
         path: &str,
@@ -172,7 +174,8 @@ impl Operator {
         Ok((response, victim.is_some()))
     }
 
-    /// Restarts the nodes one by one with the new seals. Two times in three, saves a snapshot as soon as they take over.
+    /// Restarts the nodes one by one with the new seals. Two times in three, saves a snapshot as
+    /// soon as they take over.
     fn roll_out(&mut self) -> Outcome {
         println!("    {:?}", self.site.seals);
         self.site.epoch += 1;
@@ -199,7 +202,8 @@ impl Operator {
 
     fn change_key(&mut self) -> Outcome {
         let kind = self.site.seals.enabled.choose(&mut self.random).copied();
-        // A second HSM key may follow while the first is still being rolled out; a stanza has room for two static keys only.
+        // A second HSM key may follow while the first is still being rolled out; a stanza has room
+        // for two static keys only.
         if kind != Some(Kind::Pkcs11) || self.is_migrating() {
             self.site.settle()?;
         }

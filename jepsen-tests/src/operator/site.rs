@@ -1,4 +1,5 @@
-//! Operates the cluster: starts nodes, enters shares when a node needs them, and destroys keys as soon as the server allows it.
+//! Operates the cluster: starts nodes, enters shares when a node needs them, and destroys keys as
+//! soon as the server allows it.
 
 use std::{
     collections::BTreeSet,
@@ -18,7 +19,8 @@ pub(super) const NODES: [usize; 3] = [1, 2, 3];
 /// The timeout for steps that take a few seconds on an idle machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(50);
-/// Frequent Raft snapshots and a short log, so that the state is in table files and a new node gets it from another node's files.
+/// Frequent Raft snapshots and a short log, so that the state is in table files and a new node gets
+/// it from another node's files.
 const STORAGE: &str = "snapshot_interval = \"1s\"\n  snapshot_threshold = 20\n  trailing_logs = 1";
 
 pub(super) struct Site {
@@ -37,7 +39,8 @@ pub(super) struct Site {
     pub(super) wrongly_released: Option<String>,
     /// A node whose log was damaged. It may refuse to start, and is then replaced.
     pub(super) damaged_log: Option<usize>,
-    /// False if corruption handling is disabled. The workload must then fail from the effects of the damage, not from a rejected verification request.
+    /// False if corruption handling is disabled. The workload must then fail from the effects of
+    /// the damage, not from a rejected verification request.
     pub(super) can_verify: bool,
 }
 
@@ -101,7 +104,8 @@ impl Site {
         }
     }
 
-    /// Polls until `probe` succeeds, and calls [`Site::attend`] on each node between polls. A timeout reports the last error.
+    /// Polls until `probe` succeeds, and calls [`Site::attend`] on each node between polls. A
+    /// timeout reports the last error.
     pub(super) fn wait<T>(
         &mut self,
         what: &str,
@@ -123,7 +127,8 @@ impl Site {
         }
     }
 
-    /// Performs any operator action that a node needs: replaces it if it rejects its damaged log, and enters shares.
+    /// Performs any operator action that a node needs: replaces it if it rejects its damaged log,
+    /// and enters shares.
     fn attend(&mut self, node: usize) -> Outcome {
         if !self.cluster.runs(node) {
             if self.damaged_log.take_if(|it| *it == node).is_none() {
@@ -146,7 +151,8 @@ impl Site {
         Ok(())
     }
 
-    /// Tries the newest shares first. A node that was down during a rekey or a restore needs earlier ones once more.
+    /// Tries the newest shares first. A node that was down during a rekey or a restore needs
+    /// earlier ones once more.
     fn enter_shares(&self, node: usize, migrate: bool) {
         let put = |body: Value| self.call(node, "PUT", "sys/unseal", Some(&body));
         for shares in self.shares.iter().rev() {
@@ -249,7 +255,9 @@ impl Site {
         Ok(keys.map(key).collect())
     }
 
-    /// Destroys every key that `node` reports as safe to destroy, including in the HSMs of running nodes. A key that is needed only by a `previous_key` or a disabled stanza is dropped from [`Site::seals`], for [`Site::roll_out_removals`].
+    /// Destroys every key that `node` reports as safe to destroy, including in the HSMs of running
+    /// nodes. A key that is needed only by a `previous_key` or a disabled stanza is dropped from
+    /// [`Site::seals`], for [`Site::roll_out_removals`].
     pub(super) fn destroy_keys(&mut self, node: usize) {
         for key in self.keys(node).unwrap_or_default() {
             if self.seals.uses(&key.kind, &key.label) {
@@ -265,12 +273,14 @@ impl Site {
         }
     }
 
-    /// Destroys an HSM or cloud key. A static key only has to be omitted from every later configuration.
+    /// Destroys an HSM or cloud key. A static key only has to be omitted from every later
+    /// configuration.
     fn destroy(&mut self, key: &Key) {
         if key.kind == "pkcs11" {
             let golden = self.cluster.golden();
             golden.remove_key(&key.label);
-            // HSM replicas do not change at the same time: every second key stays in the leader's HSM until that node restarts.
+            // HSM replicas do not change at the same time: every second key stays in the leader's
+            // HSM until that node restarts.
             let late = self.cluster.find_leader();
             let late = late.filter(|_| self.destroyed.is_multiple_of(2));
             for node in NODES.into_iter().filter(|node| Some(*node) != late) {
@@ -320,7 +330,8 @@ impl Site {
         })
     }
 
-    /// Switches to envelope mode if the rewrap's `waits_for` requires it. The caller polls, so a failed request is retried.
+    /// Switches to envelope mode if the rewrap's `waits_for` requires it. The caller polls, so a
+    /// failed request is retried.
     pub(super) fn leave_direct_mode_if_asked(&self) {
         let status = self.get(1, "sys/sealwrap/rewrap").unwrap_or_default();
         let waits_for = status["data"]["waits_for"].as_str().unwrap_or_default();
@@ -337,7 +348,8 @@ impl Site {
         }
     }
 
-    /// Makes the running nodes drop the static keys and disabled seals that were removed from their configuration.
+    /// Makes the running nodes drop the static keys and disabled seals that were removed from their
+    /// configuration.
     pub(super) fn roll_out_removals(&mut self) -> Outcome {
         // Wait until no node is still reading its configuration.
         self.wait_healthy()?;

@@ -1,4 +1,5 @@
-//! The bugs that can be planted, either in the server's environment or between a client and the cluster.
+//! The bugs that can be planted, either in the server's environment or between a client and the
+//! cluster.
 
 use std::collections::HashMap;
 
@@ -10,9 +11,11 @@ use crate::{RequestError, Response};
 /// A change of the environment that makes the real server misbehave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ServerBug {
-    /// Syncs do nothing. `kill -9` cannot reveal that, because the kernel still writes a dead process's data.
+    /// Syncs do nothing. `kill -9` cannot reveal that, because the kernel still writes a dead
+    /// process's data.
     NoSyncs,
-    /// Nodes serve reads without contacting the leader, as they do for clients that allow stale reads.
+    /// Nodes serve reads without contacting the leader, as they do for clients that allow stale
+    /// reads.
     LocalReads,
 }
 

@@ -1,8 +1,10 @@
 //! A client that records each request with its times and its outcome.
 //!
 //! Invariants
-//! - An operation has *failed* only if it cannot have taken effect: it was not sent, or it was rejected with a 4xx.
-//! - All times come from one monotonic clock, read before the first byte is sent and after the last byte is received.
+//! - An operation has *failed* only if it cannot have taken effect: it was not sent, or it was
+//!   rejected with a 4xx.
+//! - All times come from one monotonic clock, read before the first byte is sent and after the last
+//!   byte is received.
 
 use std::{
     fmt,
@@ -153,7 +155,8 @@ impl<'a> Caller<'a> {
         self.random.random_range(0..limit)
     }
 
-    /// Sends `request` once and records it. `output` parses the status and body. If it returns `Some`, the operation succeeded and the body is returned.
+    /// Sends `request` once and records it. `output` parses the status and body. If it returns
+    /// `Some`, the operation succeeded and the body is returned.
     pub(super) fn call(
         &mut self,
         (f, key, input): (&'static str, u64, u64),

@@ -2,7 +2,8 @@
 //!
 //! Invariants
 //! - Every fault is injected before any is repeated. The same holds for the variants of a fault.
-//! - Data is destroyed on one node at a time, and only in a healthy cluster, because Raft guarantees no more.
+//! - Data is destroyed on one node at a time, and only in a healthy cluster, because Raft
+//!   guarantees no more.
 //! - A fault that leaves a quorum lasts until clients have been served despite it.
 
 use std::{
@@ -147,7 +148,8 @@ impl<'a> Nemesis<'a> {
         window.end = self.clock.now();
         self.wait_for_every_workload(4);
         if !self.bed.excused.is_empty() {
-            // The node has survived its disk fault, unless the writes above made it exit. Heal again for that case.
+            // The node has survived its disk fault, unless the writes above made it exit. Heal
+            // again for that case.
             self.bed.heal();
             self.bed.excused.clear();
         }
@@ -272,7 +274,8 @@ impl<'a> Nemesis<'a> {
         );
         let (nodes, _) = self.some(Fault::Hsm, node);
 
-        // A running node has its data keys and rarely needs the HSM, so force a restart or a key rotation.
+        // A running node has its data keys and rarely needs the HSM, so force a restart or a key
+        // rotation.
         let restarts = self.random.random_bool(0.5);
         if restarts {
             self.bed.kill(node);
@@ -372,7 +375,8 @@ impl<'a> Nemesis<'a> {
         (format!("machines {before:?} by {:?}", self.nodes), true)
     }
 
-    /// Flips a bit in a node's files. The node may refuse to start, exit later, or continue. It must not return wrong data, or spread the damage as leader.
+    /// Flips a bit in a node's files. The node may refuse to start, exit later, or continue. It
+    /// must not return wrong data, or spread the damage as leader.
     fn bit_flip(&mut self, node: usize) -> Done {
         self.bed.kill(node);
         let data = self.bed.cluster.data_dir(node);
@@ -414,7 +418,8 @@ impl<'a> Nemesis<'a> {
             (nodes, quorum) = (self.nodes.clone(), false);
             self.skip_syncs();
         }
-        // Freeze the nodes first. A sync that is in flight while ext4 shuts down may succeed although nothing was stored, and its caller must not act on that.
+        // Freeze the nodes first. A sync that is in flight while ext4 shuts down may succeed
+        // although nothing was stored, and its caller must not act on that.
         nodes.iter().for_each(|node| self.bed.cluster.freeze(*node));
         disk::power_off(
             &nodes
@@ -430,7 +435,8 @@ impl<'a> Nemesis<'a> {
         (format!("nodes {nodes:?}"), quorum)
     }
 
-    /// Disables syncs on all nodes at the same moment, so that they restart as a cluster that looks healthy. Only the history reveals the loss.
+    /// Disables syncs on all nodes at the same moment, so that they restart as a cluster that looks
+    /// healthy. Only the history reveals the loss.
     fn skip_syncs(&self) {
         self.nodes
             .iter()
@@ -478,7 +484,8 @@ impl<'a> Nemesis<'a> {
         }
     }
 
-    /// Selects all nodes, a minority or a majority, including `first`. Also returns whether the remaining nodes form a quorum.
+    /// Selects all nodes, a minority or a majority, including `first`. Also returns whether the
+    /// remaining nodes form a quorum.
     fn some(&self, fault: Fault, first: usize) -> (Vec<usize>, bool) {
         let all = self.nodes.len();
         let count = self.variant(fault, &[all, all / 2, all / 2 + 1]);

@@ -1,9 +1,12 @@
-//! `jepsen-tests run`: runs workloads and faults concurrently, then runs the checkers and writes a report.
+//! `jepsen-tests run`: runs workloads and faults concurrently, then runs the checkers and writes a
+//! report.
 //!
-//! In: a [`Plan`]. Out: a [`Report`], and a directory with its HTML form, the history and the nodes' logs.
+//! In: a [`Plan`]. Out: a [`Report`], and a directory with its HTML form, the history and the
+//! nodes' logs.
 //!
 //! Invariants
-//! - No verdict depends on speed. The run waits for enough operations, at most [`PATIENCE`] each time, so it only takes longer on a slow machine.
+//! - No verdict depends on speed. The run waits for enough operations, at most [`PATIENCE`] each
+//!   time, so it only takes longer on a slow machine.
 //! - An aborted run is still checked and reported, and is never valid.
 
 mod bugs;
@@ -55,7 +58,8 @@ pub struct Plan {
     /// For how long, as 90, 90s, 10m or 1h; in any case until every fault has had its turn
     #[arg(long, default_value = "60s", value_parser = duration)]
     time: Duration,
-    /// Decides the order and the kind of faults; how they meet requests is up to the machine [default: random]
+    /// Decides the order and the kind of faults; how they meet requests is up to the machine
+    /// [default: random]
     #[arg(long, default_value_t = rand::random::<u32>().into(), hide_default_value = true)]
     seed: u64,
     /// Size of the cluster
@@ -64,7 +68,8 @@ pub struct Plan {
     /// Operations per second of all clients together, roughly; fewer if the cluster is slower
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(10..=100_000))]
     rate: u32,
-    /// Directory for the report, the history and the nodes' logs [default: a new one among the temporary files]
+    /// Directory for the report, the history and the nodes' logs [default: a new one among the
+    /// temporary files]
     #[arg(long)]
     out: Option<PathBuf>,
     #[arg(skip)]
@@ -138,7 +143,8 @@ pub fn run(plan: &Plan) -> Report {
     report
 }
 
-/// Starts clients of every workload for every machine and for the load balancer. The clients of one workload act at nearly the same moments, so that their requests overlap even at low rates.
+/// Starts clients of every workload for every machine and for the load balancer. The clients of one
+/// workload act at nearly the same moments, so that their requests overlap even at low rates.
 fn start_clients<'a>(
     scope: &'a thread::Scope<'a, '_>,
     plan: &Plan,
@@ -149,7 +155,8 @@ fn start_clients<'a>(
     let mut roles = Vec::new();
     for (workload, at) in workloads.iter().zip(0..) {
         roles.push((workload, at, false));
-        // Add read-only clients. At a partitioned node the others soon block on a write, and would not observe its responses to reads.
+        // Add read-only clients. At a partitioned node the others soon block on a write, and would
+        // not observe its responses to reads.
         roles.extend(workload.has_readers.then_some((workload, at, true)));
     }
 

@@ -1,6 +1,8 @@
 //! `jepsen-tests planted`: bugs that the checkers must find. None of them is in the server's code.
 //!
-//! Most are injected between a workload and a real cluster, so that the cluster appears to have the bug. One seeded client runs a fixed number of steps, so speed is irrelevant. Two more bugs appear only under a fault, and therefore also test the nemesis.
+//! Most are injected between a workload and a real cluster, so that the cluster appears to have the
+//! bug. One seeded client runs a fixed number of steps, so speed is irrelevant. Two more bugs
+//! appear only under a fault, and therefore also test the nemesis.
 
 use std::{path::PathBuf, time::Duration};
 

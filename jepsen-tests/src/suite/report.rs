@@ -1,4 +1,5 @@
-//! Reports the result of a run: on the terminal, as one HTML page without scripts, and as a history in JSON lines.
+//! Reports the result of a run: on the terminal, as one HTML page without scripts, and as a history
+//! in JSON lines.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +24,8 @@ use crate::{logs, verdict::Window};
 const OUTCOMES: [Outcome; 3] = [Outcome::Ok, Outcome::Unknown, Outcome::Failed];
 /// The maximum number of findings, and of distinct errors, on the page.
 const SHOWN: usize = 50;
-// Timeline dimensions in pixels: the left margin, a bar's width, and the heights of a fault's lane and a node's lane.
+// Timeline dimensions in pixels: the left margin, a bar's width, and the heights of a fault's lane
+// and a node's lane.
 const MARGIN: u64 = 80;
 const BAR: u64 = 4;
 const THIN: usize = 16;
@@ -294,7 +296,8 @@ impl Report {
             bars.entry((event.node, event.end / step)).or_default()[place] += 1;
         }
 
-        // Scale to the 90th percentile, because the final reads run at full speed and would flatten the other bars.
+        // Scale to the 90th percentile, because the final reads run at full speed and would flatten
+        // the other bars.
         let mut totals: Vec<usize> = bars.values().map(|bar| bar.iter().sum()).collect();
         totals.sort_unstable();
         let full = totals.get(totals.len() * 9 / 10).copied().unwrap_or(1);

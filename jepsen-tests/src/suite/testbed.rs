@@ -34,7 +34,8 @@ use crate::{
 
 /// The clients' request timeout, which is long enough for a failover.
 const TIMEOUT: Duration = Duration::from_secs(8);
-/// Frequent snapshots and a short log, so that a node that was down for seconds may need a snapshot.
+/// Frequent snapshots and a short log, so that a node that was down for seconds may need a
+/// snapshot.
 const SNAPSHOTS: &str = "snapshot_interval = \"4s\"\nsnapshot_threshold = 128\ntrailing_logs = 32";
 
 /// The behavior of a node's syncs. The order matches `preload.c`.
@@ -55,7 +56,8 @@ pub(super) struct Testbed {
     hsms: Vec<Chaos>,
     dir: TempDir,
     has_network: bool,
-    /// The machine that is currently not a member. In a run without replacements, no machine has this number.
+    /// The machine that is currently not a member. In a run without replacements, no machine has
+    /// this number.
     pub(super) spare: Arc<AtomicUsize>,
     /// Nodes whose exit is not a crash, because they were stopped or given a reason to stop.
     pub(super) excused: BTreeSet<usize>,
@@ -179,7 +181,8 @@ impl Testbed {
         }
     }
 
-    /// Sends an operator's write. Retries it under one request ID at each member in turn until it succeeds.
+    /// Sends an operator's write. Retries it under one request ID at each member in turn until it
+    /// succeeds.
     pub(super) fn put(&self, path: &str, body: &Value) {
         let id = uuid::Uuid::new_v4().to_string();
         let began = Instant::now();
@@ -262,7 +265,8 @@ impl Testbed {
         self.crashes.push(format!("node {node} ended:\n{tail}"));
     }
 
-    /// Ends all faults and waits until the cluster is healthy. Nodes restart before the network heals.
+    /// Ends all faults and waits until the cluster is healthy. Nodes restart before the network
+    /// heals.
     pub(super) fn heal(&mut self) {
         self.note_crashes();
         self.disks.iter().for_each(Disk::make_room);
@@ -290,7 +294,8 @@ impl Testbed {
         self.excused.remove(&node);
     }
 
-    /// Waits until each of `nodes` serves reads from its own state, and exactly these nodes are members and voters.
+    /// Waits until each of `nodes` serves reads from its own state, and exactly these nodes are
+    /// members and voters.
     pub(super) fn settle(&mut self, nodes: &[usize]) {
         wait_for(
             &format!("nodes {nodes:?} to serve and vote"),

@@ -2,7 +2,8 @@
 //!
 //! Invariants
 //! - No request is retried.
-//! - A request is excused only if it was in flight during a `kill -9` and ended without a response or with a 5xx status.
+//! - A request is excused only if it was in flight during a `kill -9` and ended without a response
+//!   or with a 5xx status.
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +33,8 @@ pub(super) struct Request {
     token: Option<String>,
     headers: Vec<(&'static str, String)>,
     statuses: Vec<u16>,
-    /// JSON pointers into the response, each with a value and whether it must be equal to that or differ.
+    /// JSON pointers into the response, each with a value and whether it must be equal to that or
+    /// differ.
     fields: Vec<(&'static str, Value, bool)>,
 }
 
@@ -117,7 +119,8 @@ impl Request {
     }
 }
 
-/// A request did not get the expected response. The [`Tally`] has already counted it, and its effect is unknown.
+/// A request did not get the expected response. The [`Tally`] has already counted it, and its
+/// effect is unknown.
 #[derive(Debug)]
 pub(super) struct Unexpected;
 

@@ -1,4 +1,5 @@
-//! The nodes of an upgrade behind HAProxy, and the actions that an operator or an orchestrator performs on them.
+//! The nodes of an upgrade behind HAProxy, and the actions that an operator or an orchestrator
+//! performs on them.
 
 use std::{
     collections::BTreeMap,
@@ -19,9 +20,11 @@ use crate::{
     machine::wait_for,
 };
 
-/// The timeout for the cluster's automatic actions. The slowest is the removal of a dead server, after a minute.
+/// The timeout for the cluster's automatic actions. The slowest is the removal of a dead server,
+/// after a minute.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(180);
-/// The number of machines behind HAProxy. The first three form the cluster; the others replace them under new names.
+/// The number of machines behind HAProxy. The first three form the cluster; the others replace them
+/// under new names.
 pub(super) const MACHINES: usize = 6;
 /// Keeps the log so short that a node with an empty disk can catch up only through a Raft snapshot.
 const STORAGE: &str = "trailing_logs = 1\n  snapshot_threshold = 64\n  snapshot_interval = \"1s\"";
@@ -51,7 +54,8 @@ impl fmt::Display for Build {
     }
 }
 
-/// Starts the first `nodes` nodes of `cluster` with `binary`, initializes them, and waits until all vote.
+/// Starts the first `nodes` nodes of `cluster` with `binary`, initializes them, and waits until all
+/// vote.
 pub(super) fn initialize(cluster: &mut Cluster, nodes: usize, binary: &Path) {
     for node in 1..=nodes {
         cluster.set_binary(node, Some(binary));
@@ -66,7 +70,8 @@ pub(super) fn initialize(cluster: &mut Cluster, nodes: usize, binary: &Path) {
 #[derive(Debug)]
 pub(super) struct Fleet {
     haproxy: Haproxy,
-    /// The primary is this cluster. The secondary runs only with a [`Recovery`](super::recovery::Recovery).
+    /// The primary is this cluster. The secondary runs only with a
+    /// [`Recovery`](super::recovery::Recovery).
     pub(super) sites: Sites,
     pub(super) tally: Arc<Tally>,
     old: PathBuf,
@@ -122,7 +127,8 @@ impl Fleet {
         members.filter(|node| self.members[node] == build).collect()
     }
 
-    /// A client of HAProxy with the root token, for the operator's requests. They are not part of the load.
+    /// A client of HAProxy with the root token, for the operator's requests. They are not part of
+    /// the load.
     pub(super) fn operator(&self) -> Client {
         self.haproxy.client(&self.sites.primary)
     }
@@ -179,7 +185,8 @@ impl Fleet {
         self.sites.primary.spawn(node);
     }
 
-    /// Starts a node and waits only for status 200 from `sys/health`, as an orchestrator and its load balancer do.
+    /// Starts a node and waits only for status 200 from `sys/health`, as an orchestrator and its
+    /// load balancer do.
     pub(super) fn start_node(&mut self, node: usize, build: Build) {
         self.spawn(node, build);
         self.sites.primary.wait_listening(node);
@@ -224,7 +231,9 @@ impl Fleet {
         });
     }
 
-    /// Makes `node` the leader. Autopilot soon replaces a leader of the old build with one of the new build, unless a new node transferred leadership to it. An old node therefore gets leadership through a new one.
+    /// Makes `node` the leader. Autopilot soon replaces a leader of the old build with one of the
+    /// new build, unless a new node transferred leadership to it. An old node therefore gets
+    /// leadership through a new one.
     pub(super) fn make_leader(&self, node: usize) {
         let is_old = self.build_of(node) == Build::Old;
         let via = self.members_of(Build::New).pop().filter(|_| is_old);

@@ -22,7 +22,8 @@ use crate::{
 
 pub(super) const FEATURE_LEVEL: &str = "sys/storage/raft/feature-level";
 const SNAPSHOT: &str = "sys/storage/raft/snapshot";
-/// The old build's error must contain one of these, so that an unrelated failure is not mistaken for a rejection.
+/// The old build's error must contain one of these, so that an unrelated failure is not mistaken
+/// for a rejection.
 const CAUSES: [&str; 3] = [
     "this program knows version",
     "seal configuration",
@@ -35,7 +36,8 @@ fn status(fleet: &Fleet) -> Value {
     leader.get(FEATURE_LEVEL).expect(200).json()["data"].take()
 }
 
-/// Whether the new build has a higher level than the old one. Needs a mixed cluster with a leader of the new build.
+/// Whether the new build has a higher level than the old one. Needs a mixed cluster with a leader
+/// of the new build.
 pub(super) fn builds_differ(fleet: &Fleet) -> bool {
     let members = wait_for("every member to report its levels", TIMEOUT, || {
         let members = status(fleet)["members"].as_array()?.clone();
@@ -46,7 +48,8 @@ pub(super) fn builds_differ(fleet: &Fleet) -> bool {
     members.iter().any(differs)
 }
 
-/// Sends a finalize request to every member while one of them runs the old build, and asserts that it has no effect.
+/// Sends a finalize request to every member while one of them runs the old build, and asserts that
+/// it has no effect.
 pub(super) fn assert_finalize_is_refused(fleet: &Fleet, leading: Build) {
     for node in fleet.members() {
         let response = fleet
@@ -54,7 +57,8 @@ pub(super) fn assert_finalize_is_refused(fleet: &Fleet, leading: Build) {
             .primary
             .client(node)
             .put(FEATURE_LEVEL, &json!({}));
-        // An old node may lack the endpoint, or find its highest level already active. [`finalize`] checks that the level has not risen.
+        // An old node may lack the endpoint, or find its highest level already active. [`finalize`]
+        // checks that the level has not risen.
         let is_unchanged = leading == Build::Old && response.status == 200;
         assert!(
             is_unchanged || matches!(response.status, 400 | 404 | 405),
@@ -65,7 +69,8 @@ pub(super) fn assert_finalize_is_refused(fleet: &Fleet, leading: Build) {
     }
 }
 
-/// As [`assert_finalize_is_refused`] under a leader of the new build, which must name the old member.
+/// As [`assert_finalize_is_refused`] under a leader of the new build, which must name the old
+/// member.
 pub(super) fn assert_old_member_is_named(fleet: &Fleet) {
     let leader = fleet.sites.primary.client(fleet.sites.primary.leader());
     let refusal = leader.put(FEATURE_LEVEL, &json!({})).expect(400).text();
@@ -101,7 +106,8 @@ pub(super) fn finalize(fleet: &Fleet) -> (u64, u64) {
     (level(&before), level(&after))
 }
 
-/// Starts the old build on the data directory of `node`, which is stopped. It must exit and leave every file as it was.
+/// Starts the old build on the data directory of `node`, which is stopped. It must exit and leave
+/// every file as it was.
 pub(super) fn assert_old_build_does_not_start(fleet: &mut Fleet, node: usize) {
     let data = fleet.sites.primary.data_dir(node);
     let before = hashes(&data);
@@ -122,7 +128,8 @@ pub(super) fn assert_old_build_does_not_start(fleet: &mut Fleet, node: usize) {
     assert!(changed.is_empty(), "the old build has changed {changed:?}");
 }
 
-/// Starts the old build on `node`, which is not a member and has an empty disk. It must fail to join.
+/// Starts the old build on `node`, which is not a member and has an empty disk. It must fail to
+/// join.
 pub(super) fn assert_old_build_does_not_join(fleet: &mut Fleet, node: usize) {
     // Use one address, because with several only the last one's error is logged.
     let member = fleet.sites.primary.url(fleet.members()[0]);
@@ -147,8 +154,8 @@ pub(super) fn save_snapshot(fleet: &Fleet) -> Vec<u8> {
     fleet.operator().get(SNAPSHOT).expect(200).body
 }
 
-/// Initializes another cluster of the old build, with the same HSM key. It must refuse the snapshot taken after finalizing,
-/// and restore the one that the new build took before.
+/// Initializes another cluster of the old build, with the same HSM key. It must refuse the snapshot
+/// taken after finalizing, and restore the one that the new build took before.
 pub(super) fn assert_old_build_restores_only_before(
     fleet: &mut Fleet,
     before: &[u8],

@@ -1,8 +1,10 @@
-//! The continuous load: clients that create, check and change records, and the ledger of all acknowledged records.
+//! The continuous load: clients that create, check and change records, and the ledger of all
+//! acknowledged records.
 //!
 //! Invariants
 //! - A record is either in the ledger or held by one client, so its expected state is always known.
-//! - A record leaves the ledger permanently only after a request that the tally has counted as failed or interrupted.
+//! - A record leaves the ledger permanently only after a request that the tally has counted as
+//!   failed or interrupted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +23,8 @@ use super::{
 };
 use crate::history::Op;
 
-/// The pause between two steps of a client. It leaves the servers on a two-core machine time for health checks and heartbeats.
+/// The pause between two steps of a client. It leaves the servers on a two-core machine time for
+/// health checks and heartbeats.
 const PACE: Duration = Duration::from_millis(100);
 
 /// What a client does with a kind of record.
@@ -88,8 +91,8 @@ impl Load {
         self.shared.pending.lock().unwrap().0.clone()
     }
 
-    /// Creates a record of every kind through each node, and checks it through the others. The rare kinds are created once,
-    /// through `balancer`. `connect` returns a caller for each node.
+    /// Creates a record of every kind through each node, and checks it through the others. The rare
+    /// kinds are created once, through `balancer`. `connect` returns a caller for each node.
     pub(super) fn cross_check(&self, balancer: &mut Caller, connect: impl Fn() -> Vec<Caller>) {
         let shared = &self.shared;
         let mut nodes = connect();
@@ -139,7 +142,8 @@ impl Load {
         intact.load(Ordering::Relaxed)
     }
 
-    /// As [`Load::audit`] after [`Load::stop`]; it also adds a read of every register to the history.
+    /// As [`Load::audit`] after [`Load::stop`]; it also adds a read of every register to the
+    /// history.
     pub(super) fn final_audit(&self, nodes: &mut [Caller]) -> usize {
         // The tally has the error.
         let _ = self.shared.registers.read_all(&mut nodes[0]);
@@ -152,7 +156,8 @@ impl Load {
 }
 
 impl Drop for Load {
-    /// Stops the clients after a panic. They must exit before the cluster does, or they would report spurious failures.
+    /// Stops the clients after a panic. They must exit before the cluster does, or they would
+    /// report spurious failures.
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         for client in self.clients.drain(..) {

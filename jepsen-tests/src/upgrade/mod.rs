@@ -1,10 +1,12 @@
-//! A rolling upgrade between two real builds: forward, back, forward again and finalized, under a checked load.
+//! A rolling upgrade between two real builds: forward, back, forward again and finalized, under a
+//! checked load.
 //!
 //! In: the paths of two servers. Out: progress and a summary on standard output, and an exit code.
 //!
 //! Invariants
 //! - The load runs from the first phase to the last, and its clients never retry.
-//! - A phase is one mixture of builds under one leader. It lasts until the load has created, changed and checked a record of every kind, and each node has read what the others wrote.
+//! - A phase is one mixture of builds under one leader. It lasts until the load has created,
+//!   changed and checked a record of every kind, and each node has read what the others wrote.
 
 mod caller;
 mod fleet;
@@ -35,7 +37,8 @@ const CLIENTS: usize = 4;
 /// The maximum number of attempts at a phase, which is repeated if an election changes its leader.
 const PHASE_ATTEMPTS: usize = 5;
 
-/// Upgrades three nodes behind HAProxy from one build to another, rolls back, upgrades again and finalizes, under load.
+/// Upgrades three nodes behind HAProxy from one build to another, rolls back, upgrades again and
+/// finalizes, under load.
 #[derive(Debug, Parser)]
 #[command(name = "upgrade")]
 pub struct Plan {
@@ -45,14 +48,16 @@ pub struct Plan {
     /// Same as --old.
     #[arg(value_name = "OLD", conflicts_with = "old")]
     old_path: Option<PathBuf>,
-    /// Path of the newer server. The default is `$STRONGROOM_TEST_BIN`, or `strongroom` beside this program.
+    /// Path of the newer server. The default is `$STRONGROOM_TEST_BIN`, or `strongroom` beside this
+    /// program.
     #[arg(long)]
     new: Option<PathBuf>,
     /// Runs fewer mixed phases, and does not replace nodes under new names.
     #[arg(long)]
     short: bool,
-    /// Adds a continuous backup and a DR secondary, and names the site that is upgraded, rolled back and finalized first. The secondary
-    /// has three nodes, or one with --short. The older server must be 0.2.0 or later.
+    /// Adds a continuous backup and a DR secondary, and names the site that is upgraded, rolled
+    /// back and finalized first. The secondary has three nodes, or one with --short. The older
+    /// server must be 0.2.0 or later.
     #[arg(long, value_enum, value_name = "SITE")]
     dr_first: Option<First>,
 }
@@ -68,10 +73,12 @@ enum Method {
     EmptyDisk,
 }
 
-/// Executes `plan`. The exit code is 0 if it passes, 1 if a request failed or a history is not linearizable, and 2 if the checkers are inconclusive.
+/// Executes `plan`. The exit code is 0 if it passes, 1 if a request failed or a history is not
+/// linearizable, and 2 if the checkers are inconclusive.
 ///
 /// # Panics
-/// If the cluster does not reach a state that the plan needs, or the old build is not rejected where it must be.
+/// If the cluster does not reach a state that the plan needs, or the old build is not rejected
+/// where it must be.
 #[must_use]
 pub fn run(plan: &Plan) -> ExitCode {
     let old = plan.old.as_ref().or(plan.old_path.as_ref());
@@ -154,7 +161,8 @@ impl Upgrade {
         self.roll_secondary_if(First::Primary, to);
     }
 
-    /// Switches the secondary to the build `to`, if there is one and the order of the sites is `first`.
+    /// Switches the secondary to the build `to`, if there is one and the order of the sites is
+    /// `first`.
     fn roll_secondary_if(&mut self, first: First, to: Build) {
         if let Some(recovery) = self.recovery.as_ref().filter(|it| it.first == first) {
             self.say(&format!("the secondary gets the {to} build"));
@@ -162,7 +170,8 @@ impl Upgrade {
         }
     }
 
-    /// Switches each node to the build `to`. After each of the first `mixed` nodes, runs a phase under a leader of each build.
+    /// Switches each node to the build `to`. After each of the first `mixed` nodes, runs a phase
+    /// under a leader of each build.
     fn roll(&mut self, to: Build, methods: [Method; 3], mixed: usize) {
         for (at, (node, method)) in self.fleet.members().into_iter().zip(methods).enumerate() {
             self.say(&format!("node {node} gets the {to} build: {method:?}"));
@@ -189,7 +198,8 @@ impl Upgrade {
         self.fleet.start_node(node, build);
     }
 
-    /// Restarts `node` with `build` and an empty disk. A remaining node of the other build becomes the leader, so that the Raft snapshot crosses versions.
+    /// Restarts `node` with `build` and an empty disk. A remaining node of the other build becomes
+    /// the leader, so that the Raft snapshot crosses versions.
     fn replace_disk(&mut self, node: usize, build: Build) {
         self.fleet.stop(node);
         self.fleet.sites.primary.wipe(node);
@@ -207,7 +217,9 @@ impl Upgrade {
         }
     }
 
-    /// Replaces the nodes as an autoscaling group does: starts a machine, waits until it is healthy, and destroys an old one. The leader goes last, so the old build's autopilot decides for as long as possible.
+    /// Replaces the nodes as an autoscaling group does: starts a machine, waits until it is
+    /// healthy, and destroys an old one. The leader goes last, so the old build's autopilot decides
+    /// for as long as possible.
     fn replace_under_new_names(&mut self) {
         let cleanup = json!({
             "cleanup_dead_servers": true, "min_quorum": 3, "dead_server_last_contact_threshold": "1m",
@@ -295,7 +307,8 @@ impl Upgrade {
         });
     }
 
-    /// Checks that a mixed cluster refuses to finalize, if the builds have different feature levels.
+    /// Checks that a mixed cluster refuses to finalize, if the builds have different feature
+    /// levels.
     fn try_to_finalize(&mut self, leading: Build) {
         if leading == Build::New && self.has_higher_level.is_none() {
             self.has_higher_level = Some(level::builds_differ(&self.fleet));
@@ -313,7 +326,8 @@ impl Upgrade {
         self.say(&format!("audit: {intact} records are intact"));
     }
 
-    /// Checks every record in the restored backup and on the promoted secondary. Returns the corresponding part of the summary.
+    /// Checks every record in the restored backup and on the promoted secondary. Returns the
+    /// corresponding part of the summary.
     fn audit_recovery(&mut self) -> String {
         let Some(mut recovery) = self.recovery.take() else {
             return String::new();

@@ -1,6 +1,7 @@
 //! The records that the load stores: how each kind is created, checked and later changed.
 //!
-//! A record carries the requests that prove it intact, so it can be checked on any node of any version at any time.
+//! A record carries the requests that prove it intact, so it can be checked on any node of any
+//! version at any time.
 
 use std::collections::VecDeque;
 
@@ -386,7 +387,8 @@ fn new_namespace(new: &mut Creator<'_>) -> Result<Record, Unexpected> {
     Ok(new.record([Request::get(&path).field("/data/data/value", id)]))
 }
 
-/// A new root key, a new barrier key, and a secret under both. The leader re-encrypts older records in the background.
+/// A new root key, a new barrier key, and a secret under both. The leader re-encrypts older records
+/// in the background.
 fn key_rotation(new: &mut Creator<'_>) -> Result<Record, Unexpected> {
     let before = new.send(Request::get("sys/key-status"))?;
     new.post("sys/rotate/root", json!({}))?;

@@ -1,6 +1,7 @@
 //! The DR secondary and the continuous backup of the cluster that is upgraded.
 //!
-//! Invariant: every phase ends with a write that must reach both, so each mixture of builds has replicated and backed up.
+//! Invariant: every phase ends with a write that must reach both, so each mixture of builds has
+//! replicated and backed up.
 
 use std::path::PathBuf;
 
@@ -38,7 +39,8 @@ pub(super) struct Recovery {
     /// A DR operation token.
     operator: String,
     dir: PathBuf,
-    /// Log indexes that the backup has reported. At each, [`MARKER`] holds its position in this list.
+    /// Log indexes that the backup has reported. At each, [`MARKER`] holds its position in this
+    /// list.
     points: Vec<u64>,
     /// The last of `points` from before the primary was finalized.
     last_unfinalized: usize,
@@ -62,7 +64,8 @@ impl Recovery {
         }
     }
 
-    /// Writes [`MARKER`], and waits until the backup has it, and the secondary has received it without a full copy.
+    /// Writes [`MARKER`], and waits until the backup has it, and the secondary has received it
+    /// without a full copy.
     pub(super) fn add_point(&mut self, fleet: &Fleet) {
         fleet.sites.wait_caught_up();
         let copies = self.full_copies(fleet);
@@ -99,8 +102,9 @@ impl Recovery {
         }
     }
 
-    /// Finalizes both sites, and returns the levels before and after. If the primary is first, its secondary is still of the old build,
-    /// and must stop replicating until it is upgraded and finalized too.
+    /// Finalizes both sites, and returns the levels before and after. If the primary is first, its
+    /// secondary is still of the old build, and must stop replicating until it is upgraded and
+    /// finalized too.
     pub(super) fn finalize(&mut self, fleet: &mut Fleet) -> (u64, u64) {
         self.last_unfinalized = self.points.len() - 1;
         if self.first == First::Secondary {
@@ -130,7 +134,9 @@ impl Recovery {
         dr::send(secondary, Some(&self.operator), path, &json!({}));
     }
 
-    /// Restores three points into an empty node. The new build restores the old build's data, the old build restores the new build's data from before finalizing, and the new build restores the final point. The load must have stopped. Returns a caller for the last restore.
+    /// Restores three points into an empty node. The new build restores the old build's data, the
+    /// old build restores the new build's data from before finalizing, and the new build restores
+    /// the final point. The load must have stopped. Returns a caller for the last restore.
     pub(super) fn restore(&mut self, fleet: &mut Fleet) -> Caller {
         self.add_point(fleet);
         let node = fleet.add_separate_node();
@@ -150,7 +156,8 @@ impl Recovery {
         fleet.caller("the restored backup", fleet.sites.primary.anonymous(node))
     }
 
-    /// Stops the primary without demoting it, and promotes the secondary, which must have caught up. Returns a caller for each node.
+    /// Stops the primary without demoting it, and promotes the secondary, which must have caught
+    /// up. Returns a caller for each node.
     pub(super) fn fail_over(&self, fleet: &mut Fleet) -> Vec<Caller> {
         let lost = &mut fleet.sites.primary;
         (1..=lost.len()).for_each(|node| lost.kill9(node));

@@ -14,7 +14,8 @@ use super::caller::{Caller, Request, Unexpected};
 use crate::history::{ABSENT, Action, Op};
 
 pub(super) const KIND: &str = "register";
-/// The number of operations on one register before the next replaces it, which keeps the linearizability search fast.
+/// The number of operations on one register before the next replaces it, which keeps the
+/// linearizability search fast.
 const OPERATIONS_PER_REGISTER: u64 = 100;
 
 /// The register that the step `number` uses.
@@ -61,7 +62,8 @@ impl Registers {
         self.read(caller, number, key)
     }
 
-    /// Reads every register once more. The clients must have stopped. A copy of the data that lacks a write fails the checkers.
+    /// Reads every register once more. The clients must have stopped. A copy of the data that lacks
+    /// a write fails the checkers.
     pub(super) fn read_all(&self, caller: &mut Caller) -> Result<(), Unexpected> {
         let steps = self.sequence.load(Ordering::Relaxed);
         let last = key_of(steps.saturating_sub(1));

@@ -1,6 +1,7 @@
 //! Internal: the global allocator, jemalloc, and its options.
 //!
-//! The options are set here and not in `.cargo/config.toml`, which `cargo install --git` does not read.
+//! The options are set here and not in `.cargo/config.toml`, which `cargo install --git` does not
+//! read.
 
 use std::{
     alloc::{GlobalAlloc, Layout},
@@ -11,28 +12,32 @@ use std::{
 
 use tikv_jemallocator::Jemalloc;
 
-/// A background thread returns free memory to the kernel within half a second. It unmaps the memory (`retain:false`), because
-/// `madvise` does not release locked pages. Two arenas are enough for the few threads of a node.
+/// A background thread returns free memory to the kernel within half a second. It unmaps the memory
+/// (`retain:false`), because `madvise` does not release locked pages. Two arenas are enough for the
+/// few threads of a node.
 ///
 /// `MALLOC_CONF` in the environment overrides each setting.
 const JEMALLOC_OPTIONS: &CStr =
     c"background_thread:true,dirty_decay_ms:500,muzzy_decay_ms:0,narenas:2,retain:false";
 
-// SAFETY: the only other definition is jemalloc's weak `const char *malloc_conf`, which exists to be replaced. This one has the same
-// layout and points to a constant C string. The name has no prefix because of the feature `unprefixed_malloc_on_supported_platforms`.
+// SAFETY: the only other definition is jemalloc's weak `const char *malloc_conf`, which exists to
+// be replaced. This one has the same layout and points to a constant C string. The name has no
+// prefix because of the feature `unprefixed_malloc_on_supported_platforms`.
 #[unsafe(export_name = "malloc_conf")]
 static MALLOC_CONF: Option<&u8> = JEMALLOC_OPTIONS.to_bytes_with_nul().first();
 
 /// Sizes at which a block is resized by copying it.
 ///
-/// jemalloc first tries to grow a block above 14 KiB in place, which with `retain:false` costs an `mmap` and a `munmap` and usually
-/// fails. rustls grows its buffer from 16 to 32 KiB for every long record.
+/// jemalloc first tries to grow a block above 14 KiB in place, which with `retain:false` costs an
+/// `mmap` and a `munmap` and usually fails. rustls grows its buffer from 16 to 32 KiB for every
+/// long record.
 const REALLOC_BY_COPY_SIZES: Range<usize> = 14 * 1024 + 1..64 * 1024;
 
 /// jemalloc, except that it never resizes a block of 14 to 64 KiB in place.
 pub struct Allocator;
 
-// SAFETY: every block comes from `Jemalloc`, and returns to it with the layout that it was allocated with.
+// SAFETY: every block comes from `Jemalloc`, and returns to it with the layout that it was
+// allocated with.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

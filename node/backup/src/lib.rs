@@ -1,4 +1,5 @@
-//! Internal: the formats of snapshots and continuous backups, and the destinations that hold their files.
+//! Internal: the formats of snapshots and continuous backups, and the destinations that hold their
+//! files.
 #![allow(missing_docs, reason = "an internal crate")]
 #![cfg_attr(
     test,

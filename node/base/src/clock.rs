@@ -1,6 +1,7 @@
 //! The only place in the node's crates that reads the wall clock. `raft` has its own.
 //!
-//! A timestamp that all nodes must agree on is read here by the node that builds the command, and is replicated in that command.
+//! A timestamp that all nodes must agree on is read here by the node that builds the command, and
+//! is replicated in that command.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

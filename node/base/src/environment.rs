@@ -7,7 +7,8 @@ type VariableLookup = dyn Fn(&str) -> Option<String> + Send + Sync;
 
 const PREFIXES: [&str; 3] = ["STRONGROOM", "VAULT", "BAO"];
 
-/// A source of environment variables. It wraps a lookup function, so that tests need not modify the process environment.
+/// A source of environment variables. It wraps a lookup function, so that tests need not modify the
+/// process environment.
 #[derive(Clone)]
 pub struct Environment(Arc<VariableLookup>);
 
@@ -47,7 +48,8 @@ impl Environment {
         (self.0)(name).filter(|value| !value.is_empty())
     }
 
-    /// Returns the name and value of the first that is set of `STRONGROOM_<suffix>`, `VAULT_<suffix>` and `BAO_<suffix>`.
+    /// Returns the name and value of the first that is set of `STRONGROOM_<suffix>`,
+    /// `VAULT_<suffix>` and `BAO_<suffix>`.
     pub fn find_prefixed(&self, suffix: &str) -> Option<(String, String)> {
         PREFIXES.iter().find_map(|prefix| {
             let name = format!("{prefix}_{suffix}");

@@ -10,15 +10,19 @@ use std::{
 /// How [`write_atomically`] treats an existing file and other writers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteMode {
-    /// Replaces a file that has one writer. The temporary file is always `<name>.tmp`, so the next write removes one that a crash left.
+    /// Replaces a file that has one writer. The temporary file is always `<name>.tmp`, so the next
+    /// write removes one that a crash left.
     Replace,
-    /// Replaces a file that several processes may write at once. The temporary file has a random name.
+    /// Replaces a file that several processes may write at once. The temporary file has a random
+    /// name.
     ReplaceShared,
-    /// Fails with [`io::ErrorKind::AlreadyExists`] if the file exists. The temporary file has a random name.
+    /// Fails with [`io::ErrorKind::AlreadyExists`] if the file exists. The temporary file has a
+    /// random name.
     CreateNew,
 }
 
-/// Writes `content` to `path` with mode 0600. The file is durable on return. A symbolic link at `path` is never followed.
+/// Writes `content` to `path` with mode 0600. The file is durable on return. A symbolic link at
+/// `path` is never followed.
 ///
 /// # Errors
 /// A file operation fails. The temporary file is removed.

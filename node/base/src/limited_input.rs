@@ -2,7 +2,8 @@
 
 use std::io::{self, Read};
 
-/// Wraps `input` so that reading fails with [`io::ErrorKind::FileTooLarge`] if it has more than `max_bytes`, a whole number of KiB.
+/// Wraps `input` so that reading fails with [`io::ErrorKind::FileTooLarge`] if it has more than
+/// `max_bytes`, a whole number of KiB.
 pub fn limit_input(input: impl Read, max_bytes: u64) -> impl Read {
     LimitedInput {
         // The extra byte distinguishes input that ends at the limit from input that exceeds it.

@@ -2,7 +2,9 @@
 
 /// Exits immediately, without running the exit handlers of C and C++ libraries.
 ///
-/// Those handlers would tear down RocksDB and the PKCS#11 module while threads still use them (a hung call, a compaction), and would wait for other threads. The caller must flush standard output first.
+/// Those handlers would tear down RocksDB and the PKCS#11 module while threads still use them (a
+/// hung call, a compaction), and would wait for other threads. The caller must flush standard
+/// output first.
 pub fn exit(code: u8) -> ! {
     // A build with coverage instrumentation writes its counters only at an ordinary exit.
     if std::env::var_os("LLVM_PROFILE_FILE").is_some() {

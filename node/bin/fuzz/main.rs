@@ -1,7 +1,9 @@
-//! libFuzzer on the target that `FUZZ_TARGET` names, whose seeds go to the folder `FUZZ_CORPUS`; `deploy/fuzz` runs it.
+//! libFuzzer on the target that `FUZZ_TARGET` names, whose seeds go to the folder `FUZZ_CORPUS`;
+//! `deploy/fuzz` runs it.
 //!
-//! A target is a list of parsers, and the first byte of an input selects one. Seeds and checks are in the `fuzz` modules of the crates,
-//! whose unit tests run them. Keys are fixed, so a failing input fails again in the next process.
+//! A target is a list of parsers, and the first byte of an input selects one. Seeds and checks are
+//! in the `fuzz` modules of the crates, whose unit tests run them. Keys are fixed, so a failing
+//! input fails again in the next process.
 #![no_main]
 #![allow(
     clippy::unwrap_used,

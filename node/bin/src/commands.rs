@@ -58,8 +58,8 @@ enum TopLevelCommand {
     Read(WithServer<WithField<logical::LogicalReadCommand>>),
     /// Write data, configuration and secrets.
     ///
-    /// Pass data as KEY=VALUE pairs. KEY=@FILE reads the value from a file, and KEY=- from standard input. "@FILE" or "-" without a key
-    /// reads a JSON object.
+    /// Pass data as KEY=VALUE pairs. KEY=@FILE reads the value from a file, and KEY=- from standard
+    /// input. "@FILE" or "-" without a key reads a JSON object.
     #[command(after_help = "Example:\n  $ strongroom write kv/app password=x")]
     Write(WithServer<WithField<logical::LogicalWriteCommand>>),
     /// Delete secrets and configuration.
@@ -74,14 +74,15 @@ enum TopLevelCommand {
     List(WithServer<WithFormat<logical::LogicalListCommand>>),
     /// Authenticate and store the token for later commands.
     ///
-    /// The token is stored in ~/.vault-token, or by the token_helper that is set in ~/.vault. Without TOKEN, the command prompts for it;
-    /// "-" reads it from standard input.
+    /// The token is stored in ~/.vault-token, or by the token_helper that is set in ~/.vault.
+    /// Without TOKEN, the command prompts for it; "-" reads it from standard input.
     #[command(after_help = "Example:\n  $ strongroom login")]
     Login(WithServer<WithField<login::LoginCommand>>),
     /// Start a server.
     ///
-    /// The server auto-unseals if a seal is configured. An uninitialized server waits for "strongroom operator init", or joins the cluster
-    /// in retry_join. With -dev, it starts initialized and unsealed, and loses all data when it stops.
+    /// The server auto-unseals if a seal is configured. An uninitialized server waits for
+    /// "strongroom operator init", or joins the cluster in retry_join. With -dev, it starts
+    /// initialized and unsealed, and loses all data when it stops.
     #[command(
         after_help = "Examples:\n  $ strongroom server -dev\n  $ strongroom server -config=/etc/strongroom/strongroom.hcl"
     )]
@@ -111,9 +112,9 @@ enum TopLevelCommand {
     Completion(manual::CompletionCommand),
     /// Collect a support bundle from a server.
     ///
-    /// Records the configuration, status, metrics and log of the node at -address for -duration, and writes them to a tar.gz file. The
-    /// command reads no secrets and redacts tokens. A target that the token cannot read is reported and skipped. Ctrl-C stops the capture
-    /// early.
+    /// Records the configuration, status, metrics and log of the node at -address for -duration,
+    /// and writes them to a tar.gz file. The command reads no secrets and redacts tokens. A target
+    /// that the token cannot read is reported and skipped. Ctrl-C stops the capture early.
     #[command(
         after_help = "Example:\n  $ strongroom debug -duration=1m -target=metrics -target=log"
     )]
@@ -132,13 +133,14 @@ enum TopLevelCommand {
     Man(manual::ManCommand),
     /// Copy mounts, policies, roles and KV secrets from Vault or OpenBao.
     ///
-    /// The source is not modified. Its token is read from STRONGROOM_FROM_TOKEN or from a prompt. If some items cannot be migrated, they
-    /// are listed and the exit code is 3.
+    /// The source is not modified. Its token is read from STRONGROOM_FROM_TOKEN or from a prompt.
+    /// If some items cannot be migrated, they are listed and the exit code is 3.
     #[command(after_help = "Example:\n  $ strongroom migrate -from=https://vault.example.com:8200")]
     Migrate(WithServer<WithFormat<MigrateCommand>>),
     /// Stream the log of a server.
     ///
-    /// -log-level is independent of the server's own log level. The command runs until it is interrupted.
+    /// -log-level is independent of the server's own log level. The command runs until it is
+    /// interrupted.
     #[command(after_help = "Example:\n  $ strongroom monitor -log-level=debug")]
     Monitor(WithServer<MonitorCommand>),
     /// Interact with namespaces.

@@ -1,4 +1,5 @@
-//! `operator convert`: the flags and output of the offline conversion of format 0, the storage format of early builds. [`crate::format0`] does the work.
+//! `operator convert`: the flags and output of the offline conversion of format 0, the storage
+//! format of early builds. [`crate::format0`] does the work.
 
 use std::path::PathBuf;
 
@@ -15,13 +16,15 @@ use crate::format0::{self, ConvertOptions};
 pub(crate) struct ConvertCommand {
     #[command(flatten)]
     files: ConfigFlags,
-    /// Snapshot file, or data directory of a stopped node. For a cluster, repeat the flag for each node.
+    /// Snapshot file, or data directory of a stopped node. For a cluster, repeat the flag for each
+    /// node.
     #[arg(long, value_name = "PATH", required = true)]
     from: Vec<PathBuf>,
     /// The snapshot file or data directory to create. It must not exist.
     #[arg(long, value_name = "PATH")]
     to: PathBuf,
-    /// Convert without the directories of a majority of the voters. Acknowledged writes may be missing from the result.
+    /// Convert without the directories of a majority of the voters. Acknowledged writes may be
+    /// missing from the result.
     #[arg(long)]
     allow_data_loss: bool,
 }

@@ -1,4 +1,5 @@
-//! `server -dev`: the flags of a development server, the configuration generated from them, and the startup banner.
+//! `server -dev`: the flags of a development server, the configuration generated from them, and the
+//! startup banner.
 
 use std::{
     fs,
@@ -33,7 +34,8 @@ const KEY_FILE: &str = "vault-key.pem";
 /// Flags of development servers.
 #[derive(Args)]
 pub(crate) struct DevFlags {
-    /// Run in dev mode: initialized and unsealed, with temporary storage and a software seal. Never use it for real secrets.
+    /// Run in dev mode: initialized and unsealed, with temporary storage and a software seal. Never
+    /// use it for real secrets.
     #[arg(long)]
     dev: bool,
     /// Root token in dev mode. Environment: VAULT_DEV_ROOT_TOKEN_ID.
@@ -48,7 +50,8 @@ pub(crate) struct DevFlags {
     /// Run in dev mode with TLS, using a generated CA and certificate.
     #[arg(long)]
     dev_tls: bool,
-    /// Directory for the files that -dev-tls generates [default: a temporary directory that is removed on exit].
+    /// Directory for the files that -dev-tls generates [default: a temporary directory that is
+    /// removed on exit].
     #[arg(long, value_name = "PATH")]
     dev_tls_cert_dir: Option<PathBuf>,
     /// Mount KV version 1 at secret/ instead of version 2.
@@ -68,7 +71,8 @@ pub(crate) struct DevServerSettings {
     pub(crate) root_token: Option<Zeroizing<String>>,
     pub(crate) stores_token: bool,
     pub(crate) kv_version: &'static str,
-    /// `None`: TLS is disabled. Otherwise the directory for the files of `-dev-tls`, where `Some(None)` selects the server's temporary directory.
+    /// `None`: TLS is disabled. Otherwise the directory for the files of `-dev-tls`, where
+    /// `Some(None)` selects the server's temporary directory.
     tls_cert_dir: Option<Option<PathBuf>>,
 }
 
@@ -117,7 +121,8 @@ impl DevFlags {
 }
 
 impl DevServerSettings {
-    /// Returns the server's configuration as JSON. With TLS, it also generates the certificates: in `temp_dir`, unless a directory was specified.
+    /// Returns the server's configuration as JSON. With TLS, it also generates the certificates: in
+    /// `temp_dir`, unless a directory was specified.
     pub(crate) fn config_json(&self, temp_dir: &Path) -> Result<Zeroizing<String>, CliError> {
         let key = random_array::<32>().map_err(|error| CliError::Local(error.to_string()))?;
         let cert_dir = match &self.tls_cert_dir {
@@ -156,7 +161,8 @@ impl DevServerSettings {
         Ok(Zeroizing::new(settings.to_string()))
     }
 
-    /// Returns the text to print when the server is ready. It follows Vault's format, because programs wait for it.
+    /// Returns the text to print when the server is ready. It follows Vault's format, because
+    /// programs wait for it.
     pub(crate) fn startup_banner(
         &self,
         config: &ServerConfig,
@@ -231,7 +237,8 @@ enum DevCertificateError {
     },
 }
 
-/// Generates a CA and a server certificate for this machine, and writes them to `directory`. The CA's private key is discarded.
+/// Generates a CA and a server certificate for this machine, and writes them to `directory`. The
+/// CA's private key is discarded.
 fn generate_certificates(directory: &Path, host: &str) -> Result<(), DevCertificateError> {
     let ca_key = KeyPair::generate()?;
     let mut ca = certificate_params(Vec::new(), "Strongroom development CA")?;
@@ -267,7 +274,8 @@ fn generate_certificates(directory: &Path, host: &str) -> Result<(), DevCertific
     Ok(())
 }
 
-/// The certificate is valid for a year, as some clients require, and since yesterday, for clients whose clock is behind.
+/// The certificate is valid for a year, as some clients require, and since yesterday, for clients
+/// whose clock is behind.
 fn certificate_params(
     names: Vec<String>,
     common_name: &str,

@@ -1,6 +1,10 @@
-//! `operator storage inspect`: prints the data at rest in a stopped node's data directory, byte for byte.
+//! `operator storage inspect`: prints the data at rest in a stopped node's data directory, byte for
+//! byte.
 //!
-//! The output has every key of the replicated state with its encryption layer, length and a hex dump; then the puts of the log entries that are newer than any value in the state (after a crash, the committed ones are applied at the next start). Raft's own bookkeeping is left out. Nothing is decrypted, changed or replayed.
+//! The output has every key of the replicated state with its encryption layer, length and a hex
+//! dump; then the puts of the log entries that are newer than any value in the state (after a
+//! crash, the committed ones are applied at the next start). Raft's own bookkeeping is left out.
+//! Nothing is decrypted, changed or replayed.
 
 use std::{
     io::{self, Write},
@@ -25,7 +29,8 @@ enum StorageInspectError {
     Read(#[from] io::Error),
 }
 
-/// Prints the contents of `path`, as JSON for every `format` but a table. The exit code is 1 if the directory is in use, damaged or not a data directory.
+/// Prints the contents of `path`, as JSON for every `format` but a table. The exit code is 1 if the
+/// directory is in use, damaged or not a data directory.
 pub(crate) fn run(path: &Path, format: OutputFormat) -> ExitCode {
     let mut out = io::BufWriter::new(io::stdout().lock());
     let printed = Stores::open_read_only(path)
@@ -75,7 +80,8 @@ impl InspectedValue {
     }
 }
 
-/// Calls `visit` for every key-value pair of the state, then for every newer put in the log. Memory use does not depend on the size of the data.
+/// Calls `visit` for every key-value pair of the state, then for every newer put in the log. Memory
+/// use does not depend on the size of the data.
 fn for_each_value(
     stores: &ReadOnlyStores,
     mut visit: impl FnMut(InspectedValue) -> Result<(), StorageInspectError>,

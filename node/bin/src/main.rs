@@ -43,7 +43,8 @@ fn main() {
         eprintln!("{reason}");
         exit(1);
     }
-    // The TLS client and the TLS server both use the process's default provider. Installing it fails only if one is already set.
+    // The TLS client and the TLS server both use the process's default provider. Installing it
+    // fails only if one is already set.
     if provider.install_default().is_err() {
         eprintln!("the cryptography provider was set twice");
         exit(1);

@@ -1,6 +1,9 @@
 //! `operator storage snapshot`: saves a snapshot from the data directory of a stopped node.
 //!
-//! The checksums are not sealed (encrypted by the seal, which authenticates a snapshot), so the file must be restored with `-force`. Sealing would need a login to the HSM, whose PIN guard is in the data directory, which must not change; and it would vouch for files that anyone with access to the disk could have altered.
+//! The checksums are not sealed (encrypted by the seal, which authenticates a snapshot), so the
+//! file must be restored with `-force`. Sealing would need a login to the HSM, whose PIN guard is
+//! in the data directory, which must not change; and it would vouch for files that anyone with
+//! access to the disk could have altered.
 
 use std::{
     io::{self, Write as _},
@@ -17,7 +20,8 @@ use strongroom_server::{cluster_uuid, describe};
 /// `operator storage snapshot`.
 #[derive(Args)]
 pub(crate) struct OfflineSnapshotCommand {
-    /// Save the readable data even if the Raft log is missing or damaged. Acknowledged writes may be missing from the snapshot.
+    /// Save the readable data even if the Raft log is missing or damaged. Acknowledged writes may
+    /// be missing from the snapshot.
     #[arg(long)]
     allow_data_loss: bool,
     /// Data directory of the stopped node.
@@ -138,7 +142,8 @@ impl OfflineSnapshotCommand {
     }
 }
 
-/// Whether `file` is in `dir` or below it. Returns `false` for a path that cannot be resolved, which fails later when it is opened.
+/// Whether `file` is in `dir` or below it. Returns `false` for a path that cannot be resolved,
+/// which fails later when it is opened.
 fn is_inside(file: &Path, dir: &Path) -> bool {
     let parent = file
         .parent()

@@ -25,9 +25,10 @@ use super::{convert::ConvertCommand, diagnose::DiagnoseCommand, import::ImportCo
 pub(crate) enum OperatorCommand {
     /// Convert a data directory or a snapshot of format 0.
     ///
-    /// Format 0 stores the Raft log in RocksDB. The command runs offline, with the node's configuration and HSM, and does not modify the
-    /// original. Convert a cluster once, from the directories of a majority of its stopped nodes. The result is a single-node cluster,
-    /// which the other nodes join with empty data directories.
+    /// Format 0 stores the Raft log in RocksDB. The command runs offline, with the node's
+    /// configuration and HSM, and does not modify the original. Convert a cluster once, from the
+    /// directories of a majority of its stopped nodes. The result is a single-node cluster, which
+    /// the other nodes join with empty data directories.
     #[command(after_help = "Examples:
   $ strongroom operator convert -config=strongroom.hcl -from=data -to=data.new
   $ strongroom operator convert -config=strongroom.hcl -from=data -from=node-2 -from=node-3 -to=data.new
@@ -35,9 +36,9 @@ pub(crate) enum OperatorCommand {
     Convert(ConvertCommand),
     /// Check whether a node can start: configuration, TLS, disk, seal and peers.
     ///
-    /// Run it on the node's host, with the server's user and environment. If the server is stopped, the command logs in to the HSM under
-    /// the server's PIN guard; otherwise it reads the server's seal status. The exit code is 0 if all checks pass, 2 for warnings, and 1
-    /// for a failure.
+    /// Run it on the node's host, with the server's user and environment. If the server is stopped,
+    /// the command logs in to the HSM under the server's PIN guard; otherwise it reads the server's
+    /// seal status. The exit code is 0 if all checks pass, 2 for warnings, and 1 for a failure.
     #[command(
         after_help = "Example:\n  $ strongroom operator diagnose -config=/etc/strongroom/strongroom.hcl"
     )]
@@ -47,9 +48,10 @@ pub(crate) enum OperatorCommand {
     Dr(Dr),
     /// Generate a root token from recovery or unseal key shares.
     ///
-    /// Start with -init, then run the command once for each share until the threshold is reached. Without SHARE, the command prompts for
-    /// it; "-" reads it from standard input. A token is also required unless the listener allows unauthenticated root generation, which
-    /// loopback listeners do by default.
+    /// Start with -init, then run the command once for each share until the threshold is reached.
+    /// Without SHARE, the command prompts for it; "-" reads it from standard input. A token is also
+    /// required unless the listener allows unauthenticated root generation, which loopback
+    /// listeners do by default.
     #[command(after_help = "Example:
   $ strongroom operator generate-root -init
   $ strongroom operator generate-root
@@ -57,9 +59,10 @@ pub(crate) enum OperatorCommand {
     GenerateRoot(WithServer<WithFormat<GenerateRootCommand>>),
     /// Import a Raft snapshot of Vault or OpenBao into an empty cluster.
     ///
-    /// Requires a root token. The command prompts for the source's unseal key shares, or reads one from each line of standard input. The
-    /// cluster serves no clients until the import is loaded. It then serves them without revoking leases or rotating credentials in other
-    /// systems, until you activate the import. The exit code is 3 if something was not imported or is disabled.
+    /// Requires a root token. The command prompts for the source's unseal key shares, or reads one
+    /// from each line of standard input. The cluster serves no clients until the import is loaded.
+    /// It then serves them without revoking leases or rotating credentials in other systems, until
+    /// you activate the import. The exit code is 3 if something was not imported or is disabled.
     #[command(after_help = "Examples:
   $ strongroom operator import -dry-run vault.snap
   $ strongroom operator import vault.snap
@@ -67,8 +70,9 @@ pub(crate) enum OperatorCommand {
     Import(WithServer<WithFormat<ImportCommand>>),
     /// Initialize a cluster.
     ///
-    /// Generates the cluster's keys, protects them with the seal, and prints the key shares and the initial root token. These cannot be
-    /// displayed again. Run it on one node only; the other nodes join that one.
+    /// Generates the cluster's keys, protects them with the seal, and prints the key shares and the
+    /// initial root token. These cannot be displayed again. Run it on one node only; the other
+    /// nodes join that one.
     #[command(after_help = "Example:\n  $ strongroom operator init")]
     Init(WithServer<WithFormat<OperatorInitCommand>>),
     /// Print the term, install time and encryption count of the barrier key.
@@ -82,17 +86,19 @@ pub(crate) enum OperatorCommand {
     Rekey(WithServer<WithFormat<OperatorRekeyCommand>>),
     /// Replace nodes with new ones without downtime.
     ///
-    /// Starts the new nodes, then stops and removes each old node once its successor is a voter and has proved that it can unseal. The
-    /// command stops at the first problem; run it again to resume. -address must be a load balancer, or a node that is not being replaced.
+    /// Starts the new nodes, then stops and removes each old node once its successor is a voter and
+    /// has proved that it can unseal. The command stops at the first problem; run it again to
+    /// resume. -address must be a load balancer, or a node that is not being replaced.
     #[command(
         after_help = "Example:\n  $ strongroom operator replace -start='./up $NODE' -stop='./down $NODE' a1=b1 a2=b2 a3=b3"
     )]
     Replace(WithServer<OperatorReplaceCommand>),
     /// Replace the recovery or unseal key shares, or the root key.
     ///
-    /// Start with -init, then run the command once for each current share until the threshold is reached. Without SHARE, the command
-    /// prompts for it; "-" reads it from standard input. A token is also required unless the listener allows unauthenticated rekeying,
-    /// which loopback listeners do by default.
+    /// Start with -init, then run the command once for each current share until the threshold is
+    /// reached. Without SHARE, the command prompts for it; "-" reads it from standard input. A
+    /// token is also required unless the listener allows unauthenticated rekeying, which loopback
+    /// listeners do by default.
     #[command(after_help = "Example:
   $ strongroom operator rotate-keys -target=recovery -init -verify -key-shares=5 -key-threshold=3
   $ strongroom operator rotate-keys -target=recovery
@@ -100,22 +106,26 @@ pub(crate) enum OperatorCommand {
     RotateKeys(WithServer<WithFormat<OperatorRotateKeysCommand>>),
     /// Rotate the barrier encryption key.
     ///
-    /// All nodes encrypt new data with the new key. Data encrypted with older keys remains readable.
+    /// All nodes encrypt new data with the new key. Data encrypted with older keys remains
+    /// readable.
     #[command(after_help = "Example:\n  $ strongroom operator rotate")]
     Rotate(WithServer<WithFormat<OperatorRotateCommand>>),
     /// Seal the node at -address, or manage the seal keys with a subcommand.
     ///
-    /// The node discards its keys from memory and rejects requests until it is unsealed, or, with auto-unseal, restarted. The subcommands
-    /// manage the cluster's seal keys and do not seal the node.
+    /// The node discards its keys from memory and rejects requests until it is unsealed, or, with
+    /// auto-unseal, restarted. The subcommands manage the cluster's seal keys and do not seal the
+    /// node.
     Seal(WithServer<OperatorSealCommand>),
     /// Allow one more attempt with the HSM's PIN.
     ///
-    /// A few wrong PINs lock the token, so the PIN guard blocks a PIN that the HSM rejected, or whose result is unknown, even after a
-    /// restart. If the configured PIN is correct, run this command on the node's host.
+    /// A few wrong PINs lock the token, so the PIN guard blocks a PIN that the HSM rejected, or
+    /// whose result is unknown, even after a restart. If the configured PIN is correct, run this
+    /// command on the node's host.
     SealResetPinGuard(serve::ResetPinGuardCommand),
     /// Transfer leadership to another node.
     ///
-    /// Any node accepts the command, which returns when the new leader is elected. Requests wait during the transfer and do not fail.
+    /// Any node accepts the command, which returns when the new leader is elected. Requests wait
+    /// during the transfer and do not fail.
     #[command(after_help = "Example:\n  $ strongroom operator step-down -to=node-2")]
     StepDown(WithServer<OperatorStepDownCommand>),
     /// Inspect or snapshot the data directory of a stopped node.
@@ -123,8 +133,9 @@ pub(crate) enum OperatorCommand {
     Storage(StorageCommand),
     /// Provide an unseal key to a node.
     ///
-    /// With a Shamir seal, a node starts sealed and unseals when it has received the threshold of unseal keys, in any order. Without KEY,
-    /// the command prompts for it; "-" reads it from standard input.
+    /// With a Shamir seal, a node starts sealed and unseals when it has received the threshold of
+    /// unseal keys, in any order. Without KEY, the command prompts for it; "-" reads it from
+    /// standard input.
     #[command(after_help = "Example:\n  $ strongroom operator unseal")]
     Unseal(WithServer<WithFormat<OperatorUnsealCommand>>),
     /// Check and finalize a rolling upgrade.
@@ -132,8 +143,9 @@ pub(crate) enum OperatorCommand {
     Upgrade(OperatorUpgradeCommand),
     /// Validate configuration files.
     ///
-    /// Reads the files as "strongroom server" does, and prints the location of every error and of every setting that has no effect. The
-    /// exit code is 0 if the configuration is valid, and 1 otherwise.
+    /// Reads the files as "strongroom server" does, and prints the location of every error and of
+    /// every setting that has no effect. The exit code is 0 if the configuration is valid, and 1
+    /// otherwise.
     #[command(
         after_help = "Example:\n  $ strongroom operator validate-config -config=/etc/strongroom/strongroom.hcl"
     )]
@@ -173,14 +185,14 @@ impl RunCommand for OperatorCommand {
 pub(crate) enum StorageCommand {
     /// List the stored entries of a stopped node.
     ///
-    /// Prints every storage key with its encryption layer (plain, barrier or seal-wrapped), its length and a hex dump. Nothing is
-    /// decrypted.
+    /// Prints every storage key with its encryption layer (plain, barrier or seal-wrapped), its
+    /// length and a hex dump. Nothing is decrypted.
     #[command(after_help = "Example:\n  $ strongroom operator storage inspect /var/lib/strongroom")]
     Inspect(WithFormat<serve::StorageInspectCommand>),
     /// Save a snapshot from the data directory of a stopped node.
     ///
-    /// It includes the writes that are only in the Raft log. Needs no server and no seal, decrypts nothing, and does not change the directory.
-    /// Restore the file with -force.
+    /// It includes the writes that are only in the Raft log. Needs no server and no seal, decrypts
+    /// nothing, and does not change the directory. Restore the file with -force.
     #[command(
         after_help = "Example:\n  $ strongroom operator storage snapshot /var/lib/strongroom node.snap"
     )]

@@ -1,6 +1,9 @@
 //! Finds the command, reads its flags, runs it, and returns the exit code.
 //!
-//! Results go to standard output, everything else to standard error. Exit codes: 0 for success; 1 for an invalid command line or a local error; 2 if the server rejected the request, is unreachable or is sealed; 3 if `migrate` or `operator import` could not carry everything over; 127 for an unknown command. Some commands, such as `operator diagnose`, define their own.
+//! Results go to standard output, everything else to standard error. Exit codes: 0 for success; 1
+//! for an invalid command line or a local error; 2 if the server rejected the request, is
+//! unreachable or is sealed; 3 if `migrate` or `operator import` could not carry everything over;
+//! 127 for an unknown command. Some commands, such as `operator diagnose`, define their own.
 
 use std::io::{IsTerminal as _, Read, Write};
 

@@ -228,7 +228,8 @@ pub(super) fn init_logging(level: LogLevel, format: LogFormat) {
     let output = tracing_subscriber::fmt::layer()
         .with_writer(|| log_file::LogOutput)
         .with_ansi(std::io::stderr().is_terminal() && !log_file::is_configured())
-        // Otherwise the layer reports a failed write on standard error, and panics if that fails too. A closed log pipe must not stop a node.
+        // Otherwise the layer reports a failed write on standard error, and panics if that fails
+        // too. A closed log pipe must not stop a node.
         .log_internal_errors(false);
     let output = match format {
         LogFormat::Standard => output.boxed(),

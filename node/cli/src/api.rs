@@ -61,10 +61,12 @@ pub struct CliClient {
     address: String,
     token: Option<Zeroizing<String>>,
     headers: HeaderMap,
-    /// Minimum time between two requests, from `VAULT_RATE_LIMIT`. Transfers of files, streams and raw bytes ignore it.
+    /// Minimum time between two requests, from `VAULT_RATE_LIMIT`. Transfers of files, streams and
+    /// raw bytes ignore it.
     min_request_interval: Duration,
     last_sent_at: Option<Instant>,
-    /// Return [`CliRequestError::Preview`] instead of sending requests. `download`, `upload_stream` and `post_bytes` ignore this, so their callers must check it.
+    /// Return [`CliRequestError::Preview`] instead of sending requests. `download`, `upload_stream`
+    /// and `post_bytes` ignore this, so their callers must check it.
     pub preview_only: bool,
     preview: RequestPreview,
 }
@@ -89,7 +91,8 @@ pub enum CliRequestError {
     },
     /// The body is not JSON.
     NotJson { url: String },
-    /// The request was not sent because of `-output-curl-string` or `-output-policy`. Holds the text to print instead.
+    /// The request was not sent because of `-output-curl-string` or `-output-policy`. Holds the
+    /// text to print instead.
     Preview(String),
 }
 
@@ -143,7 +146,8 @@ impl std::fmt::Display for CliRequestError {
 }
 
 impl CliRequestError {
-    /// Converts this into a command's error, with `context` before the message, as in `Error reading x: …`.
+    /// Converts this into a command's error, with `context` before the message, as in
+    /// `Error reading x: …`.
     pub fn with_context(self, context: &str) -> CliError {
         match self {
             Self::Preview(preview) => CliError::Preview(preview),
@@ -250,7 +254,8 @@ impl CliClient {
         self.call(Method::GET, path, None)
     }
 
-    /// Sends a `GET` request that prepares the command's main request. It is sent even in preview mode, and its response is never wrapped.
+    /// Sends a `GET` request that prepares the command's main request. It is sent even in preview
+    /// mode, and its response is never wrapped.
     pub fn get_preflight(&mut self, path: &str) -> Result<Option<Value>, CliRequestError> {
         let preview_only = std::mem::take(&mut self.preview_only);
         let wrap_ttl = self.headers.remove(WRAP_TTL_HEADER);
@@ -261,7 +266,8 @@ impl CliClient {
         response
     }
 
-    /// Sends a request and parses the JSON response. `path` is relative to `/v1/` and not yet percent-encoded. Returns `None` for a success without a body.
+    /// Sends a request and parses the JSON response. `path` is relative to `/v1/` and not yet
+    /// percent-encoded. Returns `None` for a success without a body.
     pub fn call(
         &mut self,
         method: Method,
@@ -298,7 +304,8 @@ impl CliClient {
             })
     }
 
-    /// Sends a request to `target`, an encoded path with its query, and returns the body of a successful response.
+    /// Sends a request to `target`, an encoded path with its query, and returns the body of a
+    /// successful response.
     fn send_raw(
         &mut self,
         method: Method,
@@ -340,7 +347,8 @@ impl CliClient {
         self.send_raw(Method::GET, &request_target(path, query), None)
     }
 
-    /// Streams the response to a `GET` request into `sink`, until the server closes it or `stop` is cancelled.
+    /// Streams the response to a `GET` request into `sink`, until the server closes it or `stop` is
+    /// cancelled.
     pub fn tail(
         &mut self,
         path: &str,
@@ -416,7 +424,8 @@ impl CliClient {
         check_status(Method::POST, url.clone(), response.clone()).map(|()| response)
     }
 
-    /// Like [`CliClient::upload`], for a stream that `open` starts on the runtime. Calls `on_progress` periodically and at the end.
+    /// Like [`CliClient::upload`], for a stream that `open` starts on the runtime. Calls
+    /// `on_progress` periodically and at the end.
     pub(crate) fn upload_stream(
         &mut self,
         target: &str,

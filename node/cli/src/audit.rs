@@ -34,8 +34,8 @@ pub enum AuditCommand {
     List(WithServer<WithFormat<AuditListCommand>>),
     /// Verify the integrity of audit log files.
     ///
-    /// Pass the files of one device on one node, oldest first. No server or key is required. The exit code is 0 if no record is missing or
-    /// modified, and 2 otherwise.
+    /// Pass the files of one device on one node, oldest first. No server or key is required. The
+    /// exit code is 0 if no record is missing or modified, and 2 otherwise.
     #[command(
         after_help = "Example:\n  $ strongroom audit verify audit.log.2 audit.log.1 audit.log"
     )]

@@ -1,4 +1,5 @@
-//! The `operator raft autopilot` commands: read and change the autopilot configuration, and print the cluster's health.
+//! The `operator raft autopilot` commands: read and change the autopilot configuration, and print
+//! the cluster's health.
 
 use clap::{Args, Subcommand};
 use http::Method;
@@ -102,7 +103,8 @@ pub struct AutopilotSetConfigCommand {
     /// Time without contact with the leader after which a node is unhealthy.
     #[arg(long, value_name = "DURATION")]
     last_contact_threshold: Option<String>,
-    /// Time without contact with the leader after which a node is dead and can be removed; at least 1m.
+    /// Time without contact with the leader after which a node is dead and can be removed; at least
+    /// 1m.
     #[arg(long, value_name = "DURATION")]
     dead_server_last_contact_threshold: Option<String>,
     /// Number of log entries that a healthy node can be behind the leader.
@@ -151,7 +153,8 @@ impl ServerField {
     }
 }
 
-/// In Vault's order. `status` and `healthy` appear twice because their position depends on the output format.
+/// In Vault's order. `status` and `healthy` appear twice because their position depends on the
+/// output format.
 const SERVER_FIELDS: &[ServerField] = &[
     ServerField::new("id", "ID", ""),
     ServerField::new("name", "Name", "Name"),

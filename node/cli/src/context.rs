@@ -51,7 +51,8 @@ impl CommandContext<'_> {
             .map_err(|_| CliError::ExitCode(1))
     }
 
-    /// Returns the secret in `argument`, or prompts for it without echo. Reads standard input if the argument is `-`, or if it is absent and prompting is not possible.
+    /// Returns the secret in `argument`, or prompts for it without echo. Reads standard input if
+    /// the argument is `-`, or if it is absent and prompting is not possible.
     ///
     /// # Errors
     /// The terminal or standard input cannot be read.

@@ -5,7 +5,8 @@
 pub enum CliError {
     /// A usage error or a failure on this machine: exit code 1.
     Local(String),
-    /// A server or connection error: exit code 2. Some local failures use it too, such as an invalid environment variable.
+    /// A server or connection error: exit code 2. Some local failures use it too, such as an
+    /// invalid environment variable.
     Remote(String),
     /// The text for `-output-curl-string` or `-output-policy`, to be printed: exit code 0.
     Preview(String),

@@ -1,13 +1,18 @@
 //! Translates Vault-style flags into clap's form, and clap's messages back.
 //!
-//! A flag has one or two dashes, and its value follows `=` or is the next word. A boolean flag may be written `-name=false`. If a flag that takes a single value is repeated, the last one wins. Flags may come before or after positional arguments. Everything after `--` is positional, and so is a lone `-`, which stands for standard input.
+//! A flag has one or two dashes, and its value follows `=` or is the next word. A boolean flag may
+//! be written `-name=false`. If a flag that takes a single value is repeated, the last one wins.
+//! Flags may come before or after positional arguments. Everything after `--` is positional, and so
+//! is a lone `-`, which stands for standard input.
 //!
-//! Source: the rules of Go's `flag` package. Unlike Go, this does not stop parsing flags at the first positional argument.
+//! Source: the rules of Go's `flag` package. Unlike Go, this does not stop parsing flags at the
+//! first positional argument.
 
 use clap::{Arg, ArgAction, Command};
 use strongroom_base::environment::parse_bool;
 
-/// Translates `args` into clap's syntax. Flags that `root` does not define are passed on for clap to report.
+/// Translates `args` into clap's syntax. Flags that `root` does not define are passed on for clap
+/// to report.
 pub fn to_clap_args(root: &Command, args: &[String]) -> Vec<String> {
     let mut command = root;
     let mut translated: Vec<String> = Vec::new();
@@ -86,7 +91,8 @@ fn format_long_flag(name: &str, value: Option<&str>) -> String {
     }
 }
 
-/// Rewrites flags in clap's output with the single dash that the documentation uses, preserving column alignment.
+/// Rewrites flags in clap's output with the single dash that the documentation uses, preserving
+/// column alignment.
 pub fn to_single_dash(text: &str) -> String {
     let text = text.replace("-h, --help", "-h, -help ");
     let mut output = String::with_capacity(text.len());

@@ -5,7 +5,8 @@ use std::time::Duration;
 /// Longest accepted duration, about a hundred years, so that adding it cannot overflow.
 const MAX_DURATION: Duration = Duration::from_secs(100 * 366 * 86_400);
 
-/// Validates a duration that is passed on to the server as text, so that an error is reported against its flag.
+/// Validates a duration that is passed on to the server as text, so that an error is reported
+/// against its flag.
 pub(crate) fn validate_duration(text: &str) -> Result<String, &'static str> {
     parse_duration(text).map(|_| text.to_owned())
 }

@@ -1,6 +1,8 @@
 //! `operator generate-root`: generates a root token, or a DR operation token, from recovery shares.
 //!
-//! It uses `sys/generate-root/…`, which every server supports. The token never leaves the server in plaintext: it is encrypted with a PGP key, or masked with a one-time password that `-decode` removes locally.
+//! It uses `sys/generate-root/…`, which every server supports. The token never leaves the server in
+//! plaintext: it is encrypted with a PGP key, or masked with a one-time password that `-decode`
+//! removes locally.
 
 use clap::Args;
 use http::Method;
@@ -42,7 +44,8 @@ const DR_OPERATION_TOKEN: GeneratedTokenKind = GeneratedTokenKind {
 /// `operator generate-root`.
 #[derive(Args)]
 pub struct GenerateRootCommand {
-    /// Generate a DR operation token on a DR secondary, instead of a root token. Pass it at every step.
+    /// Generate a DR operation token on a DR secondary, instead of a root token. Pass it at every
+    /// step.
     #[arg(long)]
     dr_token: bool,
     /// Start a root token generation; only one can be in progress.
@@ -65,7 +68,8 @@ pub struct GenerateRootCommand {
     /// File with a PGP public key to encrypt the new token with, instead of a one-time password.
     #[arg(long, value_name = "FILE")]
     pgp_key: Option<String>,
-    /// With -init: when the new token is generated, revoke all other root tokens with their child tokens and leases.
+    /// With -init: when the new token is generated, revoke all other root tokens with their child
+    /// tokens and leases.
     #[arg(long)]
     revoke_others: bool,
     /// Decode and print the encoded root token; requires -otp.
@@ -136,7 +140,8 @@ fn read_status(api: &mut CliClient, kind: &GeneratedTokenKind) -> Result<Value, 
     Ok(status.unwrap_or_default())
 }
 
-/// Prints a random one-time password of the length that the server requires, which is that of its tokens.
+/// Prints a random one-time password of the length that the server requires, which is that of its
+/// tokens.
 fn generate_otp(cx: &mut CommandContext<'_>, kind: &GeneratedTokenKind) -> Result<(), CliError> {
     let mut api = cx.api()?;
     let length = read_status(&mut api, kind)?

@@ -1,6 +1,8 @@
-//! Formats HCL: two spaces of indentation, one space around `=`, one entry of a block per line, and an empty line between blocks.
+//! Formats HCL: two spaces of indentation, one space around `=`, one entry of a block per line, and
+//! an empty line between blocks.
 //!
-//! Invariant: only white space changes, and a byte order mark is removed, so comments stay in place and the meaning is preserved.
+//! Invariant: only white space changes, and a byte order mark is removed, so comments stay in place
+//! and the meaning is preserved.
 
 use strongroom_kit::hcl::syntax::{self, HclDialect, HclToken, SyntaxError};
 

@@ -27,22 +27,26 @@ pub struct OperatorInitCommand {
     /// Shamir seal only: number of shares required to unseal.
     #[arg(long, visible_alias = "t", value_name = "NUMBER")]
     key_threshold: Option<u32>,
-    /// Comma-separated PGP public key files, one for each recovery share, to encrypt the shares with.
+    /// Comma-separated PGP public key files, one for each recovery share, to encrypt the shares
+    /// with.
     #[arg(long, value_name = "FILES", value_delimiter = ',')]
     recovery_pgp_keys: Vec<String>,
-    /// Comma-separated PGP public key files, one for each unseal key share, to encrypt the shares with.
+    /// Comma-separated PGP public key files, one for each unseal key share, to encrypt the shares
+    /// with.
     #[arg(long, value_name = "FILES", value_delimiter = ',')]
     pgp_keys: Vec<String>,
     /// File with a PGP public key to encrypt the root token with.
     #[arg(long, value_name = "FILE")]
     root_token_pgp_key: Option<String>,
-    /// Also generate a break-glass key, split into this many shares. A threshold of them decrypts all data WITHOUT the HSM.
+    /// Also generate a break-glass key, split into this many shares. A threshold of them decrypts
+    /// all data WITHOUT the HSM.
     #[arg(long, value_name = "NUMBER", requires = "break_glass_threshold")]
     break_glass_shares: Option<u32>,
     /// Number of shares required to reconstruct the break-glass key.
     #[arg(long, value_name = "NUMBER", requires = "break_glass_shares")]
     break_glass_threshold: Option<u32>,
-    /// Comma-separated PGP public key files, one for each break-glass share, to encrypt the shares with.
+    /// Comma-separated PGP public key files, one for each break-glass share, to encrypt the shares
+    /// with.
     #[arg(
         long,
         value_name = "FILES",
@@ -50,7 +54,8 @@ pub struct OperatorInitCommand {
         requires = "break_glass_shares"
     )]
     break_glass_pgp_keys: Vec<String>,
-    /// Initial feature level; a lower level lets nodes of an older version join [default: the highest supported].
+    /// Initial feature level; a lower level lets nodes of an older version join [default: the
+    /// highest supported].
     #[arg(long, value_name = "NUMBER")]
     feature_level: Option<u32>,
     /// Has no effect, as in Vault.
@@ -88,7 +93,8 @@ impl RunCommand for OperatorInitCommand {
             .map_err(|error| error.with_context("Error initializing"))?
             .unwrap_or_default();
         let is_auto_unseal = seal_status.get("recovery_seal") == Some(&Value::Bool(true));
-        // The default split applies to the recovery key with auto-unseal, and otherwise to the unseal key.
+        // The default split applies to the recovery key with auto-unseal, and otherwise to the
+        // unseal key.
         let default_if = |applies: bool, number: u32| if applies { number } else { 0 };
         let shares = self.key_shares.unwrap_or(default_if(!is_auto_unseal, 5));
         let threshold = self.key_threshold.unwrap_or(default_if(!is_auto_unseal, 3));
@@ -211,7 +217,8 @@ fn render_init_response(
     text
 }
 
-/// Prints whether the server is initialized. The exit code is 0 if it is, 2 if not, and 1 for an error.
+/// Prints whether the server is initialized. The exit code is 0 if it is, 2 if not, and 1 for an
+/// error.
 fn print_init_status(cx: &mut CommandContext<'_>, api: &mut CliClient) -> Result<(), CliError> {
     let response = match api.get("sys/init") {
         Ok(response) => response.unwrap_or_default(),

@@ -1,6 +1,7 @@
 //! Parses the `key=value` arguments of commands such as `write` and `kv put`.
 //!
-//! The forms are `k=v`, `k=@file`, `k=-` (standard input), `@file.json`, `-` (JSON from standard input), and `k=\@v` for a value that starts with an at sign. A repeated key becomes a list.
+//! The forms are `k=v`, `k=@file`, `k=-` (standard input), `@file.json`, `-` (JSON from standard
+//! input), and `k=\@v` for a value that starts with an at sign. A repeated key becomes a list.
 
 use std::io::Read;
 

@@ -1,4 +1,5 @@
-//! Internal crate: the commands that only call a server, and the code that all commands share. The command table is in `node/bin`.
+//! Internal crate: the commands that only call a server, and the code that all commands share. The
+//! command table is in `node/bin`.
 //!
 //! The output follows that of Vault's and OpenBao's CLIs.
 #![allow(missing_docs, reason = "an internal crate")]

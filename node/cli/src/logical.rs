@@ -1,4 +1,5 @@
-//! The generic commands `read`, `write`, `patch`, `delete`, `list` and `unwrap`, which work on any API path without interpreting the response.
+//! The generic commands `read`, `write`, `patch`, `delete`, `list` and `unwrap`, which work on any
+//! API path without interpreting the response.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +22,8 @@ pub(crate) fn sanitize_path(path: &str) -> String {
     path.trim().trim_matches('/').to_owned()
 }
 
-/// Treats a 404 response to a read or list as a success: returns its body if that has content, and otherwise `None`.
+/// Treats a 404 response to a read or list as a success: returns its body if that has content, and
+/// otherwise `None`.
 ///
 /// # Errors
 /// Any other error is passed through.
@@ -369,7 +371,8 @@ impl RunCommand for UnwrapCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
         let body = match self.token {
-            // Without a client token, the wrapping token authenticates the request to unwrap itself.
+            // Without a client token, the wrapping token authenticates the request to unwrap
+            // itself.
             Some(token) if !api.has_token() => {
                 api.set_token(Zeroizing::new(token));
                 None

@@ -157,7 +157,8 @@ fn find_login_method(name: &str) -> Option<&'static LoginMethod> {
     LOGIN_METHODS.iter().find(|method| method.name == name)
 }
 
-/// Returns the login instructions for the auth method of type `name`; `None` if it is not supported.
+/// Returns the login instructions for the auth method of type `name`; `None` if it is not
+/// supported.
 pub(crate) fn login_help(name: &str) -> Option<String> {
     let method = find_login_method(name)?;
     let mut text = format!("Usage: strongroom login -method={name} [K=V...]\n\nParameters:\n");
@@ -211,7 +212,8 @@ impl RunCommand for LoginCommand {
         };
         response = complete_mfa(cx, &mut api, response)?;
 
-        // With -wrap-ttl the response is wrapped. Unwrap it, so that the client token is stored and not the wrapping token.
+        // With -wrap-ttl the response is wrapped. Unwrap it, so that the client token is stored and
+        // not the wrapping token.
         let wrapping_token = response.pointer("/wrap_info/token").and_then(Value::as_str);
         if should_store && let Some(wrapping_token) = wrapping_token {
             api.set_token(Zeroizing::new(wrapping_token.to_owned()));
@@ -258,7 +260,8 @@ impl RunCommand for LoginCommand {
     }
 }
 
-/// Prompts for passcodes and completes the login, if the response has an MFA requirement. One method satisfies an enforcement, so only the first method of each is prompted for.
+/// Prompts for passcodes and completes the login, if the response has an MFA requirement. One
+/// method satisfies an enforcement, so only the first method of each is prompted for.
 fn complete_mfa(
     cx: &mut CommandContext<'_>,
     api: &mut CliClient,
@@ -301,7 +304,8 @@ fn complete_mfa(
     Ok(response.unwrap_or_default())
 }
 
-/// Warns that a token in the environment overrides the stored one, which would make the login seem to have had no effect.
+/// Warns that a token in the environment overrides the stored one, which would make the login seem
+/// to have had no effect.
 fn warn_if_token_variable_set(cx: &mut CommandContext<'_>) {
     if let Some((name, _)) = cx.environment.find_prefixed("TOKEN") {
         cx.print_stderr(&format!(

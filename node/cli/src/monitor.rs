@@ -52,7 +52,8 @@ impl RunCommand for MonitorCommand {
     }
 }
 
-/// Copies the log to `sink` until `stop` is cancelled. Reconnects when a stream ends, as it does at `max_request_duration`.
+/// Copies the log to `sink` until `stop` is cancelled. Reconnects when a stream ends, as it does at
+/// `max_request_duration`.
 ///
 /// # Errors
 /// The server rejects the request or cannot be reached, or writing to `sink` fails.

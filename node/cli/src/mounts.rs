@@ -1,4 +1,5 @@
-//! The code that the `secrets` and `auth` commands share: enabling, tuning, moving, disabling and listing mounts.
+//! The code that the `secrets` and `auth` commands share: enabling, tuning, moving, disabling and
+//! listing mounts.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -42,7 +43,8 @@ impl MountCommandKind {
         }
     }
 
-    /// The mount's path as `sys/mounts` and `sys/remount` expect it: with `auth/` for an auth method.
+    /// The mount's path as `sys/mounts` and `sys/remount` expect it: with `auth/` for an auth
+    /// method.
     fn qualified_path(self, path: &str) -> String {
         match self {
             Self::Auth if !path.starts_with("auth/") => format!("auth/{path}"),
@@ -60,7 +62,8 @@ pub(crate) struct MountConfigArgs {
     /// Maximum TTL of the mount's leases and tokens [default: the server's max_lease_ttl].
     #[arg(long, value_name = "DURATION", value_parser = validate_duration)]
     max_lease_ttl: Option<String>,
-    /// How a seal-wrapped mount is encrypted: default, envelope, direct (by the HSM itself) or direct-uncached.
+    /// How a seal-wrapped mount is encrypted: default, envelope, direct (by the HSM itself) or
+    /// direct-uncached.
     #[arg(long, value_name = "MODE")]
     seal_wrap_mode: Option<String>,
     /// Whether the mount is listed for unauthenticated clients: unauth or hidden.
@@ -344,7 +347,8 @@ pub(crate) fn remount(
     }
 }
 
-/// Polls until the remount has finished, and returns its status. Each request has a timeout, but the total wait is unlimited: the user decides when to give up.
+/// Polls until the remount has finished, and returns its status. Each request has a timeout, but
+/// the total wait is unlimited: the user decides when to give up.
 fn wait_for_remount(api: &mut CliClient, id: &str, operation: &str) -> Result<String, CliError> {
     loop {
         let response = api

@@ -25,7 +25,8 @@ pub enum NamespaceCommand {
     Create(WithServer<WithField<NamespaceCreateCommand>>),
     /// Delete a namespace and all its contents.
     ///
-    /// The namespace stops serving requests immediately, and is removed after its leases are revoked.
+    /// The namespace stops serving requests immediately, and is removed after its leases are
+    /// revoked.
     Delete(WithServer<NamespaceDeleteCommand>),
     /// List child namespaces.
     List(WithServer<WithFormat<NamespaceListCommand>>),
@@ -53,7 +54,8 @@ impl RunCommand for NamespaceCommand {
     }
 }
 
-/// Sends a request to `path` below [`NAMESPACES_PATH`] and returns the response. `action`, such as "creating", is used in the error message.
+/// Sends a request to `path` below [`NAMESPACES_PATH`] and returns the response. `action`, such as
+/// "creating", is used in the error message.
 fn call_namespace_api(
     cx: &CommandContext<'_>,
     method: Method,
@@ -82,7 +84,8 @@ pub struct NamespaceCreateCommand {
 }
 
 impl NamespaceCreateCommand {
-    /// Builds the request body. `removed` are the custom metadata keys to remove, which are sent as null.
+    /// Builds the request body. `removed` are the custom metadata keys to remove, which are sent as
+    /// null.
     fn body(&self, removed: Vec<String>) -> Value {
         let added = self
             .custom_metadata
@@ -221,7 +224,8 @@ impl RunCommand for NamespaceLockCommand {
 /// `namespace unlock`.
 #[derive(Args)]
 pub struct NamespaceUnlockCommand {
-    /// Unlock key that "namespace lock" printed. Not required for a token with sudo in an ancestor namespace.
+    /// Unlock key that "namespace lock" printed. Not required for a token with sudo in an ancestor
+    /// namespace.
     #[arg(long, value_name = "KEY")]
     unlock_key: Option<String>,
     /// Descendant namespace to unlock [default: the current namespace].

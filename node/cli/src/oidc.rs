@@ -1,4 +1,5 @@
-//! `login -method=oidc`. Either the identity provider redirects the browser to a local listener, or the user logs in on another device while the command polls the server.
+//! `login -method=oidc`. Either the identity provider redirects the browser to a local listener, or
+//! the user logs in on another device while the command polls the server.
 
 use std::{
     io::{self, BufRead as _, BufReader, Read, Write as _},
@@ -105,7 +106,8 @@ fn auth_error(reason: &str) -> CliError {
     CliError::Remote(format!("Error authenticating: {reason}"))
 }
 
-/// Waits for the browser's callback for the login with `state`, forwards it to the server, and returns the login response.
+/// Waits for the browser's callback for the login with `state`, forwards it to the server, and
+/// returns the login response.
 fn wait_for_callback(
     cx: &mut CommandContext<'_>,
     api: &mut CliClient,
@@ -166,7 +168,8 @@ fn wait_for_callback(
     Err(auth_error("timed out waiting for response from provider"))
 }
 
-/// Polls the server, every `interval` seconds at first, until the user has logged in on the other device.
+/// Polls the server, every `interval` seconds at first, until the user has logged in on the other
+/// device.
 fn poll_until_authorized(
     api: &mut CliClient,
     mount: &str,
@@ -188,7 +191,8 @@ fn poll_until_authorized(
     }
 }
 
-/// Opens `url` in the desktop's browser. A failure is ignored, because the user can open the printed link.
+/// Opens `url` in the desktop's browser. A failure is ignored, because the user can open the
+/// printed link.
 fn open_browser(url: &str) {
     let mut browser = Command::new("xdg-open");
     browser
@@ -256,7 +260,8 @@ fn read_request(stream: impl Read) -> io::Result<Option<CallbackRequest>> {
     }))
 }
 
-/// Returns the method and parameters of the callback for the login with `state`. Any web page can make the browser call this listener, so any other request yields `None`.
+/// Returns the method and parameters of the callback for the login with `state`. Any web page can
+/// make the browser call this listener, so any other request yields `None`.
 fn parse_callback(
     request: CallbackRequest,
     state: &str,

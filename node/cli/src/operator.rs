@@ -1,4 +1,5 @@
-//! The `operator seal`, `members`, `key-status` and `rotate` commands. `operator seal` seals the node; its subcommands manage the seal key and seal nothing.
+//! The `operator seal`, `members`, `key-status` and `rotate` commands. `operator seal` seals the
+//! node; its subcommands manage the seal key and seal nothing.
 
 use clap::{Args, Subcommand};
 use http::Method;
@@ -24,13 +25,15 @@ pub struct OperatorSealCommand {
 pub(crate) enum SealKeyCommand {
     /// Rotate the seal key in the HSM.
     ///
-    /// The server generates the new key if generate_key is set, and every node must find it in its HSM. Data is then rewrapped in the
-    /// background. "strongroom operator seal may-destroy" reports when the old key can be destroyed.
+    /// The server generates the new key if generate_key is set, and every node must find it in its
+    /// HSM. Data is then rewrapped in the background. "strongroom operator seal may-destroy"
+    /// reports when the old key can be destroyed.
     #[command(after_help = "Example:\n  $ strongroom operator seal rotate")]
     Rotate(WithServer<SealRotateCommand>),
     /// Cancel a seal key rotation whose new key is not active yet.
     ///
-    /// If the nodes' configuration still specifies the new key, the command warns that the rotation will start again.
+    /// If the nodes' configuration still specifies the new key, the command warns that the rotation
+    /// will start again.
     #[command(after_help = "Example:\n  $ strongroom operator seal cancel")]
     Cancel(WithServer<seal_keys::SealCancelCommand>),
     /// List the seal keys, and whether each may be destroyed.
@@ -38,14 +41,16 @@ pub(crate) enum SealKeyCommand {
     Keys(WithServer<WithFormat<seal_keys::SealKeysListCommand>>),
     /// Check whether a seal key may be destroyed.
     ///
-    /// The exit code is 0 if it may, 2 if it must be kept, and 1 for an error or an unknown label. If several keys have the label, all must be
-    /// destroyable. Snapshots that were saved manually are not checked: "operator raft snapshot inspect" lists the keys that one needs.
+    /// The exit code is 0 if it may, 2 if it must be kept, and 1 for an error or an unknown label.
+    /// If several keys have the label, all must be destroyable. Snapshots that were saved manually
+    /// are not checked: "operator raft snapshot inspect" lists the keys that one needs.
     #[command(after_help = "Example:\n  $ strongroom operator seal may-destroy strongroom-2025")]
     MayDestroy(WithServer<seal_keys::SealMayDestroyCommand>),
     /// Report which layer, mechanism and key protect the stored data.
     ///
-    /// The report covers the cluster's own keys and every mount in every namespace, the attributes of the keys in the HSM, and the algorithms
-    /// that run outside it. The exit code is 0 without findings, 3 if a value lacks protection that it should have, and 1 or 2 for an error.
+    /// The report covers the cluster's own keys and every mount in every namespace, the attributes
+    /// of the keys in the HSM, and the algorithms that run outside it. The exit code is 0 without
+    /// findings, 3 if a value lacks protection that it should have, and 1 or 2 for an error.
     #[command(after_help = "Example:\n  $ strongroom operator seal report -format=json")]
     Report(WithServer<WithFormat<seal_report::SealReportCommand>>),
 }
@@ -187,7 +192,8 @@ impl RunCommand for SealRotateCommand {
     }
 }
 
-/// Prints the status of the barrier key that encrypts new values. `preamble` is printed first, in table format only.
+/// Prints the status of the barrier key that encrypts new values. `preamble` is printed first, in
+/// table format only.
 fn print_key_status(cx: &mut CommandContext<'_>, preamble: &str) -> Result<(), CliError> {
     let response = cx
         .api()?

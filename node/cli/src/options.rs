@@ -1,6 +1,8 @@
 //! Flags that commands share, and the wrappers that add them to a command.
 //!
-//! `WithServer<WithFormat<KvListCommand>>` is the command `kv list` with the connection flags and `-format`; `WithField` adds both `-format` and `-field`. The wrappers store the flags' values in the [`CommandContext`], where the functions that connect and print read them.
+//! `WithServer<WithFormat<KvListCommand>>` is the command `kv list` with the connection flags and
+//! `-format`; `WithField` adds both `-format` and `-field`. The wrappers store the flags' values in
+//! the [`CommandContext`], where the functions that connect and print read them.
 
 use clap::{Args, ValueEnum};
 use serde::Serialize;
@@ -21,7 +23,8 @@ pub trait RunCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError>;
 }
 
-/// Serializes flags into a request body. Flags that were not set, and empty lists and objects, are omitted, so that the server decides their values.
+/// Serializes flags into a request body. Flags that were not set, and empty lists and objects, are
+/// omitted, so that the server decides their values.
 pub(crate) fn flags_to_body(flags: &impl Serialize) -> Value {
     // Serializing strings, numbers and lists of them under string keys cannot fail.
     let mut body = serde_json::to_value(flags).unwrap_or_default();
@@ -39,7 +42,8 @@ pub(crate) fn flags_to_body(flags: &impl Serialize) -> Value {
 /// `-dr-token`.
 #[derive(Args)]
 pub(crate) struct DrTokenArgs {
-    /// DR operation token, or batch token of the primary, to authorize the request on a DR secondary.
+    /// DR operation token, or batch token of the primary, to authorize the request on a DR
+    /// secondary.
     #[arg(long, value_name = "TOKEN")]
     dr_token: Option<String>,
 }

@@ -1,4 +1,5 @@
-//! Renders results as tables, or as structured output (JSON and YAML), in the same layout as Vault's CLI.
+//! Renders results as tables, or as structured output (JSON and YAML), in the same layout as
+//! Vault's CLI.
 
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use serde_json::Value;
@@ -285,7 +286,8 @@ fn yaml_scalar(value: &Value) -> String {
     }
 }
 
-/// Leaves a string unquoted only if no YAML parser could read it as anything else. Otherwise uses JSON quoting, which is valid YAML.
+/// Leaves a string unquoted only if no YAML parser could read it as anything else. Otherwise uses
+/// JSON quoting, which is valid YAML.
 fn yaml_string(text: &str) -> String {
     let starts_plain = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/');
     let all_plain = text

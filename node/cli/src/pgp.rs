@@ -1,4 +1,5 @@
-//! Reads PGP public keys from files, and converts them to the form that servers expect: the binary key in base64.
+//! Reads PGP public keys from files, and converts them to the form that servers expect: the binary
+//! key in base64.
 
 use std::{fs, io::Read as _, path::Path};
 

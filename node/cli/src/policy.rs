@@ -55,7 +55,8 @@ impl RunCommand for PolicyCommand {
     }
 }
 
-/// Returns a policy's name and its API path. The name is in lowercase, as the server stores it, unless its lowercase form is ambiguous.
+/// Returns a policy's name and its API path. The name is in lowercase, as the server stores it,
+/// unless its lowercase form is ambiguous.
 fn name_and_path(name: &str) -> (String, String) {
     let name = name.trim().fold_if_unambiguous();
     let path = format!("sys/policies/acl/{name}");

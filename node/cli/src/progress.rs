@@ -1,4 +1,5 @@
-//! Prints progress on standard error: one updating line for each stage on a terminal, and periodic lines otherwise.
+//! Prints progress on standard error: one updating line for each stage on a terminal, and periodic
+//! lines otherwise.
 
 use std::{
     io::{IsTerminal as _, Write},
@@ -32,7 +33,8 @@ impl<'a> ProgressPrinter<'a> {
         }
     }
 
-    /// Reports the progress of a stage. Cheap to call often, because it prints only when the percentage has changed.
+    /// Reports the progress of a stage. Cheap to call often, because it prints only when the
+    /// percentage has changed.
     pub fn update(&mut self, stage: &'static str, done: u64, total: u64) {
         let percent = done.saturating_mul(100).checked_div(total);
         let percent = percent.unwrap_or(100).min(100);

@@ -22,13 +22,14 @@ pub enum OperatorRaftCommand {
     Autopilot(AutopilotCommand),
     /// Demote a voter to a non-voter.
     ///
-    /// The node keeps its data and continues to serve requests. If it is the leader, leadership is transferred first. "strongroom operator
-    /// raft promote" reverses this.
+    /// The node keeps its data and continues to serve requests. If it is the leader, leadership is
+    /// transferred first. "strongroom operator raft promote" reverses this.
     #[command(after_help = "Example:\n  $ strongroom operator raft demote node-3")]
     Demote(WithServer<RaftDemoteCommand>),
     /// Join a node to a cluster.
     ///
-    /// The node at -address joins the cluster of the node at LEADER-API-ADDR. Pass certificates and keys as PEM text or as "@FILE".
+    /// The node at -address joins the cluster of the node at LEADER-API-ADDR. Pass certificates and
+    /// keys as PEM text or as "@FILE".
     #[command(after_help = "Example:\n  $ strongroom operator raft join https://10.0.0.1:8200")]
     Join(WithServer<WithFormat<RaftJoinCommand>>),
     /// List the Raft peers with their state and voter status.
@@ -38,8 +39,9 @@ pub enum OperatorRaftCommand {
     Promote(WithServer<RaftPromoteCommand>),
     /// Remove a node from the cluster.
     ///
-    /// The node stops serving requests, and can rejoin only with an empty data directory. A removal that would break quorum is rejected. If
-    /// the node is the leader, leadership is transferred first.
+    /// The node stops serving requests, and can rejoin only with an empty data directory. A removal
+    /// that would break quorum is rejected. If the node is the leader, leadership is transferred
+    /// first.
     #[command(after_help = "Example:\n  $ strongroom operator raft remove-peer node-3")]
     RemovePeer(WithServer<WithFormat<RaftRemovePeerCommand>>),
     /// Save, restore and inspect snapshots of all data.
@@ -47,8 +49,9 @@ pub enum OperatorRaftCommand {
     Snapshot(SnapshotCommand),
     /// Verify the stored data of every node.
     ///
-    /// Each node verifies all its checksums, and the digests of their states are compared at one log index. A damaged node then repairs
-    /// itself from a healthy one. The exit code is 0 if every node is healthy, and 2 otherwise.
+    /// Each node verifies all its checksums, and the digests of their states are compared at one
+    /// log index. A damaged node then repairs itself from a healthy one. The exit code is 0 if
+    /// every node is healthy, and 2 otherwise.
     #[command(after_help = "Example:\n  $ strongroom operator raft verify")]
     Verify(WithServer<WithFormat<RaftVerifyCommand>>),
 }

@@ -1,6 +1,9 @@
-//! `operator rotate-keys` and the older `operator rekey`: replace key shares, authorized by the existing ones.
+//! `operator rotate-keys` and the older `operator rekey`: replace key shares, authorized by the
+//! existing ones.
 //!
-//! Both commands do the same. `rotate-keys` uses the newer paths under `sys/rotate/` and `rekey` the older ones, so that each also works with the Vault or OpenBao versions that have that command.
+//! Both commands do the same. `rotate-keys` uses the newer paths under `sys/rotate/` and `rekey`
+//! the older ones, so that each also works with the Vault or OpenBao versions that have that
+//! command.
 
 use clap::{Args, ValueEnum};
 use http::Method;
@@ -82,7 +85,8 @@ struct RekeyArgs {
     /// Print the progress of the operation.
     #[arg(long)]
     status: bool,
-    /// With -init: keep the old shares valid until a threshold of new shares is verified. Otherwise: act on the verification step.
+    /// With -init: keep the old shares valid until a threshold of new shares is verified.
+    /// Otherwise: act on the verification step.
     #[arg(long)]
     verify: bool,
     /// Key to replace: "recovery" for the recovery key, or "barrier" for the unseal key.

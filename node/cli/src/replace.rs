@@ -1,10 +1,16 @@
 //! `operator replace`: replaces nodes with new ones while the cluster stays available.
 //!
-//! The input is pairs of node IDs, and the operator's shell commands that start and stop a node. All new nodes are started first, because autopilot promotes the nodes of a new version to voters only when there are enough of them. The old nodes are then retired one by one.
+//! The input is pairs of node IDs, and the operator's shell commands that start and stop a node.
+//! All new nodes are started first, because autopilot promotes the nodes of a new version to voters
+//! only when there are enough of them. The old nodes are then retired one by one.
 //!
 //! Invariants
-//! - A node is stopped only when its successor has just passed its restart check (with auto-unseal, that proves that it can unseal), and every node that is not being replaced is healthy. The successor must also be a voter, unless the old node is a permanent non-voter (`read-replica` in the autopilot state).
-//! - The cluster's membership is the only record of progress, so the same command resumes an interrupted run.
+//! - A node is stopped only when its successor has just passed its restart check (with auto-unseal,
+//!   that proves that it can unseal), and every node that is not being replaced is healthy. The
+//!   successor must also be a voter, unless the old node is a permanent non-voter (`read-replica`
+//!   in the autopilot state).
+//! - The cluster's membership is the only record of progress, so the same command resumes an
+//!   interrupted run.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,8 +34,8 @@ pub struct OperatorReplaceCommand {
     /// Shell command that starts the node named in $NODE. It must be idempotent.
     #[arg(long, value_name = "COMMAND")]
     start: String,
-    /// Shell command that stops the node named in $NODE with SIGTERM and waits for it to exit. It must succeed if the node is already
-    /// stopped.
+    /// Shell command that stops the node named in $NODE with SIGTERM and waits for it to exit. It
+    /// must succeed if the node is already stopped.
     #[arg(long, value_name = "COMMAND")]
     stop: String,
     /// How long to wait for the cluster at each step.
@@ -105,7 +111,8 @@ impl OperatorReplaceCommand {
         Ok(())
     }
 
-    /// Checks that `old` may be stopped and removed. Whether `new` can unseal is checked separately.
+    /// Checks that `old` may be stopped and removed. Whether `new` can unseal is checked
+    /// separately.
     fn check_can_retire(
         &self,
         members: &ReplacementMemberMap,
@@ -180,7 +187,8 @@ fn read_members(api: &mut CliClient) -> Result<ReplacementMemberMap, String> {
         .map_err(|error| error.to_string())
 }
 
-/// Fails unless `node` has joined and passes its restart check. A node that is unsealed manually passes without proving that it can unseal.
+/// Fails unless `node` has joined and passes its restart check. A node that is unsealed manually
+/// passes without proving that it can unseal.
 fn check_restart(api: &mut CliClient, node: &str) -> Result<(), String> {
     if !read_members(api)?.contains_key(node) {
         return Err(format!("{node} has not joined; check its log"));

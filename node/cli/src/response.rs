@@ -1,6 +1,7 @@
 //! Prints a server's response: one field, a table, or all of it as JSON or YAML.
 //!
-//! In this file, the envelope is the JSON object around a response's `data`. It has nothing to do with seal wrap.
+//! In this file, the envelope is the JSON object around a response's `data`. It has nothing to do
+//! with seal wrap.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -49,7 +50,8 @@ const WRAP_INFO_FIELDS: &[&str] = &[
 /// Maximum line length of a warning, in characters.
 const WARNING_LINE_WIDTH: usize = 78;
 
-/// Orders a response's fields as Vault's CLI does. `auth` and `wrap_info` are included only if they are set.
+/// Orders a response's fields as Vault's CLI does. `auth` and `wrap_info` are included only if they
+/// are set.
 pub(crate) fn ordered_envelope(response: &Value) -> OrderedObject {
     let mut fields = OrderedObject::default();
     for name in ENVELOPE_FIELDS {
@@ -71,14 +73,16 @@ pub(crate) fn ordered_envelope(response: &Value) -> OrderedObject {
     fields
 }
 
-/// Whether the response has no `data`, `warnings`, `auth` or `wrap_info`. Vault treats such a response as absent.
+/// Whether the response has no `data`, `warnings`, `auth` or `wrap_info`. Vault treats such a
+/// response as absent.
 pub(crate) fn is_empty(response: &Value) -> bool {
     ["data", "warnings", "auth", "wrap_info"]
         .iter()
         .all(|name| response.get(name).is_none_or(Value::is_null))
 }
 
-/// Puts a response that has no envelope, such as that of `identity/oidc/introspect`, into one: its fields become the data.
+/// Puts a response that has no envelope, such as that of `identity/oidc/introspect`, into one: its
+/// fields become the data.
 pub(crate) fn with_envelope(response: Value) -> Value {
     let lacks_envelope = response.as_object().is_some_and(|fields| {
         let has = |name: &&str| fields.contains_key(*name);
@@ -187,7 +191,8 @@ pub(crate) fn print_field(
     }
 }
 
-/// The JSON pointer to `field` in the envelope. Unlike in Vault, a data field of the same name takes precedence, so that it stays readable.
+/// The JSON pointer to `field` in the envelope. Unlike in Vault, a data field of the same name
+/// takes precedence, so that it stays readable.
 fn envelope_pointer(field: &str) -> Option<&'static str> {
     Some(match field {
         "request_id" => "/request_id",
@@ -203,7 +208,8 @@ fn envelope_pointer(field: &str) -> Option<&'static str> {
     })
 }
 
-/// Prints a single value, with a trailing newline only on a terminal. A string is printed unquoted in table format.
+/// Prints a single value, with a trailing newline only on a terminal. A string is printed unquoted
+/// in table format.
 pub(crate) fn print_value(cx: &mut CommandContext<'_>, value: &Value) -> Result<(), CliError> {
     let format = cx.format;
     let text = match (format, value) {
@@ -232,7 +238,8 @@ pub fn print_structured<T: Serialize>(
     cx.print(&render_structured(value, format))
 }
 
-/// Formats a field for a table. A number is formatted as a duration if the field's name suggests one.
+/// Formats a field for a table. A number is formatted as a duration if the field's name suggests
+/// one.
 pub(crate) fn display_field_value(name: &str, value: &Value) -> String {
     let is_duration = matches!(name, "period" | "lease_max" | "ttl_max")
         || ["ttl", "duration", "period"].iter().any(|word| {

@@ -55,7 +55,8 @@ pub(crate) struct SealMayDestroyCommand {
     /// Only the key with this ID, if several have the label.
     #[arg(long, value_name = "ID")]
     id: Option<String>,
-    /// The label in the HSM, the ID of a static key, or the name of a transit or cloud key, as "operator seal keys" lists it.
+    /// The label in the HSM, the ID of a static key, or the name of a transit or cloud key, as
+    /// "operator seal keys" lists it.
     #[arg(value_name = "LABEL")]
     label: String,
 }

@@ -27,7 +27,8 @@ const KEY_ATTRIBUTE_COLUMNS: [(&str, &str); 5] = [
 /// `operator seal report`.
 #[derive(Args)]
 pub(crate) struct SealReportCommand {
-    /// The maximum number of stored values that one request examines. The report always covers all values.
+    /// The maximum number of stored values that one request examines. The report always covers all
+    /// values.
     #[arg(long, value_name = "NUMBER")]
     page_size: Option<u32>,
 }

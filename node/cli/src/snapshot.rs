@@ -35,20 +35,23 @@ const SNAPSHOT_VERIFY_PATH: &str = "sys/storage/raft/snapshot-verify";
 pub enum SnapshotCommand {
     /// Verify a snapshot file and print its metadata.
     ///
-    /// Shows the snapshot's index, its cluster, and the seal keys that it requires. No server is required, and nothing is decrypted.
+    /// Shows the snapshot's index, its cluster, and the seal keys that it requires. No server is
+    /// required, and nothing is decrypted.
     #[command(after_help = "Example:\n  $ strongroom operator raft snapshot inspect cluster.snap")]
     Inspect(WithFormat<SnapshotInspectCommand>),
     /// Restore a snapshot, replacing all data in the cluster.
     ///
-    /// Secrets, mounts and tokens are replaced; membership, addresses and the cluster ID are kept. On an uninitialized server, the command
-    /// creates a new cluster. Every node must first prove that it can use the seal keys that the snapshot requires.
+    /// Secrets, mounts and tokens are replaced; membership, addresses and the cluster ID are kept.
+    /// On an uninitialized server, the command creates a new cluster. Every node must first prove
+    /// that it can use the seal keys that the snapshot requires.
     #[command(
         after_help = "Example:\n  $ strongroom operator raft snapshot restore -verify-only cluster.snap\n  $ strongroom operator raft snapshot restore cluster.snap\n  $ strongroom operator raft snapshot restore -from=/var/backups/strongroom -until=2026-01-31T14:05:00Z"
     )]
     Restore(WithServer<WithFormat<SnapshotRestoreCommand>>),
     /// Save a snapshot of the cluster's data to a file.
     ///
-    /// Any node accepts the command. The data stays encrypted, and restoring it requires the cluster's seal key.
+    /// Any node accepts the command. The data stays encrypted, and restoring it requires the
+    /// cluster's seal key.
     #[command(after_help = "Example:\n  $ strongroom operator raft snapshot save cluster.snap")]
     Save(WithServer<WithFormat<SnapshotSaveCommand>>),
 }
@@ -97,7 +100,8 @@ impl RunCommand for SnapshotSaveCommand {
     }
 }
 
-/// The destination of a snapshot. A regular file is written as a new `NAME.part` with mode 0600, and renamed when it is complete; a character device, FIFO or socket is written directly.
+/// The destination of a snapshot. A regular file is written as a new `NAME.part` with mode 0600,
+/// and renamed when it is complete; a character device, FIFO or socket is written directly.
 pub struct SnapshotOutputFile {
     pub file: File,
     partial_path: Option<PathBuf>,
@@ -126,7 +130,8 @@ impl SnapshotOutputFile {
             .to_owned();
         name.push(".part");
         let partial_path = path.with_file_name(name);
-        // Always create a new file: an existing one would keep its owner and permissions, and a symlink would be followed.
+        // Always create a new file: an existing one would keep its owner and permissions, and a
+        // symlink would be followed.
         if let Err(error) = fs::remove_file(&partial_path)
             && error.kind() != io::ErrorKind::NotFound
         {
@@ -139,7 +144,8 @@ impl SnapshotOutputFile {
         })
     }
 
-    /// Verifies the written snapshot, syncs it and renames it to its final name. A special file is only flushed.
+    /// Verifies the written snapshot, syncs it and renames it to its final name. A special file is
+    /// only flushed.
     pub fn commit(mut self) -> Result<(), String> {
         self.file.flush().map_err(|error| error.to_string())?;
         let Some(partial_path) = self.partial_path.clone() else {
@@ -170,7 +176,8 @@ impl SnapshotOutputFile {
 impl Drop for SnapshotOutputFile {
     fn drop(&mut self) {
         if let Some(partial_path) = &self.partial_path {
-            // An incomplete snapshot is useless. If it cannot be removed, its `.part` suffix identifies it.
+            // An incomplete snapshot is useless. If it cannot be removed, its `.part` suffix
+            // identifies it.
             let _ = fs::remove_file(partial_path);
         }
     }
@@ -179,15 +186,18 @@ impl Drop for SnapshotOutputFile {
 /// `operator raft snapshot restore`.
 #[derive(Args)]
 pub struct SnapshotRestoreCommand {
-    /// Restore even if the snapshot's checksums were not sealed with this cluster's key, or a member cannot provide its proof.
+    /// Restore even if the snapshot's checksums were not sealed with this cluster's key, or a
+    /// member cannot provide its proof.
     ///
     /// The restore is still rejected if a node reports that it cannot use a required key.
     #[arg(long)]
     force: bool,
-    /// Run all checks of a restore, show the needed keys and each node's result, and change nothing.
+    /// Run all checks of a restore, show the needed keys and each node's result, and change
+    /// nothing.
     #[arg(long)]
     verify_only: bool,
-    /// Restore even if the seal key of some values is lost; those values stay unreadable. Requires an uninitialized node.
+    /// Restore even if the seal key of some values is lost; those values stay unreadable. Requires
+    /// an uninitialized node.
     #[arg(long)]
     allow_data_loss: bool,
     #[command(flatten)]
@@ -256,7 +266,8 @@ impl RunCommand for SnapshotRestoreCommand {
 }
 
 impl SnapshotRestoreCommand {
-    /// Uploads the snapshot file or the point-in-time backup. The outer error is a failure to prepare the request; the inner one is the request's.
+    /// Uploads the snapshot file or the point-in-time backup. The outer error is a failure to
+    /// prepare the request; the inner one is the request's.
     fn upload(
         &self,
         cx: &mut CommandContext<'_>,
@@ -348,7 +359,8 @@ fn render_needed_keys(keys: &Value) -> String {
     render_object_table(keys, &fields)
 }
 
-/// Renders a table with a row for each object in `items`. `fields` holds the heading and field name of each column.
+/// Renders a table with a row for each object in `items`. `fields` holds the heading and field name
+/// of each column.
 fn render_object_table(items: &Value, fields: &[(&str, &str)]) -> String {
     let line = |cell: &dyn Fn(&str, &str) -> String| {
         let cells = fields.iter().map(|(title, name)| cell(title, name));
@@ -391,7 +403,8 @@ impl RunCommand for SnapshotInspectCommand {
         let (snapshot, categories) =
             count_entries(file, &mut collector).map_err(|error| read_error(&error))?;
 
-        // The needed keys of a newer version's snapshot may be unknown, but the rest is still printed.
+        // The needed keys of a newer version's snapshot may be unknown, but the rest is still
+        // printed.
         let needs = collector.finish();
         let keys = json!(needs.as_ref().ok().map(SnapshotNeeds::report));
         match needs.map(|collected| collected.needs.without_key(&collected.config)) {
@@ -421,7 +434,8 @@ struct SnapshotEntryCategory {
     size: u64,
 }
 
-/// Reads and verifies the whole snapshot, and counts its entries by category. `collector` records which seal keys their values need.
+/// Reads and verifies the whole snapshot, and counts its entries by category. `collector` records
+/// which seal keys their values need.
 fn count_entries(
     file: File,
     collector: &mut Collector,

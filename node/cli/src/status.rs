@@ -1,4 +1,5 @@
-//! `status`: prints a node's seal status and its role in the cluster. The exit code is 0 if it is unsealed, 2 if sealed, and 1 for an error.
+//! `status`: prints a node's seal status and its role in the cluster. The exit code is 0 if it is
+//! unsealed, 2 if sealed, and 1 for an error.
 
 use clap::Args;
 use serde_json::Value;

@@ -1,4 +1,5 @@
-//! Stores the CLI's token between commands, in a token helper or in `~/.vault-token`. Both are shared with Vault's own tools.
+//! Stores the CLI's token between commands, in a token helper or in `~/.vault-token`. Both are
+//! shared with Vault's own tools.
 
 mod helper;
 
@@ -61,7 +62,8 @@ fn is_not_found(error: &std::io::Error) -> bool {
     )
 }
 
-/// Passes `token` to the helper or, if none is configured, stores it in a file that only its owner can read.
+/// Passes `token` to the helper or, if none is configured, stores it in a file that only its owner
+/// can read.
 ///
 /// # Errors
 /// The helper fails, or there is no home directory, or it cannot be written to.

@@ -39,8 +39,8 @@ pub enum TokenCommand {
     Renew(WithServer<WithField<TokenRenewCommand>>),
     /// Revoke a token and its children.
     ///
-    /// The tokens become invalid on all nodes immediately, and their cubbyholes are deleted. To replace the last root token, use
-    /// "strongroom operator generate-root".
+    /// The tokens become invalid on all nodes immediately, and their cubbyholes are deleted. To
+    /// replace the last root token, use "strongroom operator generate-root".
     #[command(
         after_help = "Example:\n  $ strongroom token revoke -accessor 9793c9b3-e04a-46f3-e7b8-748d7da248da"
     )]

@@ -46,7 +46,8 @@ mod tests {
 
     use super::*;
 
-    /// Records the prompt and then fails, so that the command stops before it reads from the terminal.
+    /// Records the prompt and then fails, so that the command stops before it reads from the
+    /// terminal.
     struct PromptRecorder(String);
 
     impl io::Write for PromptRecorder {

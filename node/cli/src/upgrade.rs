@@ -22,8 +22,8 @@ pub enum OperatorUpgradeCommand {
     Status(WithServer<WithFormat<UpgradeStatusCommand>>),
     /// Raise the feature level after every node has been upgraded.
     ///
-    /// This cannot be undone: afterwards older versions cannot start or join. Save a snapshot first. Every node, non-voters included, must
-    /// be running and support the new level.
+    /// This cannot be undone: afterwards older versions cannot start or join. Save a snapshot
+    /// first. Every node, non-voters included, must be running and support the new level.
     #[command(after_help = "Example:\n  $ strongroom operator upgrade finalize")]
     Finalize(WithServer<WithFormat<UpgradeFinalizeCommand>>),
 }

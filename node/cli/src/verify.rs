@@ -20,7 +20,8 @@ pub struct RaftVerifyCommand {
 
 impl RunCommand for RaftVerifyCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        // 90% of the client's timeout, so that the server reports its results before the client gives up.
+        // 90% of the client's timeout, so that the server reports its results before the client
+        // gives up.
         let timeout = api::client_timeout(cx.environment)?
             .as_secs()
             .saturating_mul(9)

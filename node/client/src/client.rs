@@ -1,8 +1,11 @@
 //! The HTTP client: adds deadlines, redirects and retries to the transport.
 //!
 //! Invariants
-//! - Every request of [`HttpClient::send`] completes or fails by its deadline, and its response body is at most [`MAX_BODY_BYTES`](crate::limits::MAX_BODY_BYTES) bytes. Streamed bodies (`transfer.rs`) have neither limit.
-//! - A redirect from HTTPS to HTTP is never followed, because it would expose the token and the body.
+//! - Every request of [`HttpClient::send`] completes or fails by its deadline, and its response
+//!   body is at most [`MAX_BODY_BYTES`](crate::limits::MAX_BODY_BYTES) bytes. Streamed bodies
+//!   (`transfer.rs`) have neither limit.
+//! - A redirect from HTTPS to HTTP is never followed, because it would expose the token and the
+//!   body.
 //! - A request that may have been executed is not sent again, unless it is a read.
 
 #[cfg(test)]
@@ -46,7 +49,8 @@ pub struct HttpClient {
     follows_redirects: bool,
 }
 
-/// Sends one request without headers, redirects or retries, through the proxy of [`OutboundProxies::from_process_env`].
+/// Sends one request without headers, redirects or retries, through the proxy of
+/// [`OutboundProxies::from_process_env`].
 ///
 /// # Errors
 /// See [`HttpClientError`].
@@ -184,7 +188,8 @@ pub(crate) fn parse_url(text: &str) -> Result<Url, HttpClientError> {
     if !matches!(uri.scheme_str(), Some("http" | "https")) {
         return Err(invalid());
     }
-    // `Url` would also resolve dot segments, so the request would reach a different path than the caller specified.
+    // `Url` would also resolve dot segments, so the request would reach a different path than the
+    // caller specified.
     if uri
         .path()
         .split('/')
@@ -195,7 +200,8 @@ pub(crate) fn parse_url(text: &str) -> Result<Url, HttpClientError> {
     text.parse().map_err(|_| invalid())
 }
 
-/// Whether the status is one that Vault's client retries. "Vault is sealed" is excluded: a sealed node stays sealed until an operator acts.
+/// Whether the status is one that Vault's client retries. "Vault is sealed" is excluded: a sealed
+/// node stays sealed until an operator acts.
 fn is_transient_failure(response: &Response<Bytes>) -> bool {
     let status = response.status();
     let is_transient = status == StatusCode::PRECONDITION_FAILED
@@ -209,7 +215,8 @@ fn contains_bytes(haystack: &[u8], needle: &[u8]) -> bool {
         .any(|window| window == needle)
 }
 
-/// Returns the URL to follow, if any. 307 and 308 are followed for every method, 301 and 302 only for reads.
+/// Returns the URL to follow, if any. 307 and 308 are followed for every method, 301 and 302 only
+/// for reads.
 fn resolve_redirect(
     from: &Url,
     method: &Method,

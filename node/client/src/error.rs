@@ -5,7 +5,8 @@ use std::{error::Error, io};
 use super::{ClientTlsError, tls};
 use crate::limits::{MAX_BODY_BYTES, MAX_REDIRECTS};
 
-/// A request failed without a usable response. After `Interrupted`, `Timeout`, `ResponseTooLarge` and `FileIo` the server may have executed the request.
+/// A request failed without a usable response. After `Interrupted`, `Timeout`, `ResponseTooLarge`
+/// and `FileIo` the server may have executed the request.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpClientError {
     /// The address is not an absolute HTTP or HTTPS URL.
@@ -14,7 +15,8 @@ pub enum HttpClientError {
     /// The path has a dot segment, so it would be normalized to a different path.
     #[error("a path must not have \".\" or \"..\" as a segment")]
     DotSegment,
-    /// The named variable is not a valid proxy URL. Its value is omitted, because it may contain a password.
+    /// The named variable is not a valid proxy URL. Its value is omitted, because it may contain a
+    /// password.
     #[error("{0} is not a valid http://, https:// or socks5:// address of a proxy")]
     InvalidProxy(String),
     /// The token is not a valid header value.

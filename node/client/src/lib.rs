@@ -1,6 +1,8 @@
-//! Internal: the HTTP client for the CLI, the transit seal and cluster joins. It adds deadlines, redirects and retries to reqwest.
+//! Internal: the HTTP client for the CLI, the transit seal and cluster joins. It adds deadlines,
+//! redirects and retries to reqwest.
 //!
-//! It takes a method, URL, headers and body, and returns the whole response, up to a size limit. `transfer.rs` streams larger bodies.
+//! It takes a method, URL, headers and body, and returns the whole response, up to a size limit.
+//! `transfer.rs` streams larger bodies.
 #![cfg_attr(
     test,
     allow(

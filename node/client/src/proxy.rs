@@ -1,8 +1,11 @@
 //! Chooses the proxy for a URL from environment variables, as Vault's client does.
 //!
-//! `VAULT_PROXY_ADDR` (formerly `VAULT_HTTP_PROXY`) applies to every request. Otherwise the URL's scheme selects `HTTPS_PROXY` or `HTTP_PROXY`, except for loopback addresses and hosts in `NO_PROXY`.
+//! `VAULT_PROXY_ADDR` (formerly `VAULT_HTTP_PROXY`) applies to every request. Otherwise the URL's
+//! scheme selects `HTTPS_PROXY` or `HTTP_PROXY`, except for loopback addresses and hosts in
+//! `NO_PROXY`.
 //!
-//! Source: the documentation of Go's `httpproxy` package. reqwest's own matcher supports neither ports nor `*.example.com`.
+//! Source: the documentation of Go's `httpproxy` package. reqwest's own matcher supports neither
+//! ports nor `*.example.com`.
 
 use std::net::IpAddr;
 
@@ -19,7 +22,8 @@ struct ProxyVariable {
     value: String,
 }
 
-/// The proxy settings. The default uses no proxy. It does not implement `Debug`, because a value may contain a password.
+/// The proxy settings. The default uses no proxy. It does not implement `Debug`, because a value
+/// may contain a password.
 #[derive(Clone, Default)]
 pub struct OutboundProxies {
     all_requests: Option<ProxyVariable>,
@@ -29,7 +33,9 @@ pub struct OutboundProxies {
 }
 
 impl OutboundProxies {
-    /// The settings for the server's own requests, which honor only `VAULT_PROXY_ADDR` and its aliases. Operators set `HTTPS_PROXY` on a server to reach identity providers, and a node that sent its seal's requests to that proxy would stay sealed.
+    /// The settings for the server's own requests, which honor only `VAULT_PROXY_ADDR` and its
+    /// aliases. Operators set `HTTPS_PROXY` on a server to reach identity providers, and a node
+    /// that sent its seal's requests to that proxy would stay sealed.
     pub fn from_process_env() -> Self {
         let all_requests = Self::from_variables(|name| std::env::var(name).ok()).all_requests;
         Self {

@@ -103,7 +103,8 @@ impl ClientTlsSettings {
         Ok(settings)
     }
 
-    /// Checks `ca` (but not `ca_dir`), the server name and the client identity, so that errors surface before the first connection.
+    /// Checks `ca` (but not `ca_dir`), the server name and the client identity, so that errors
+    /// surface before the first connection.
     ///
     /// # Errors
     /// The first setting that is unreadable or invalid.
@@ -128,7 +129,8 @@ impl ClientTlsSettings {
         Ok(config)
     }
 
-    /// A configuration for plain HTTP, where reqwest still requires one. It reads no file and trusts no server.
+    /// A configuration for plain HTTP, where reqwest still requires one. It reads no file and
+    /// trusts no server.
     pub(super) fn placeholder_config() -> Result<ClientConfig, ClientTlsError> {
         let verifier = ServerVerifier::new(ServerVerificationMode::Full, Vec::new())?;
         Ok(tls::client_config(Arc::new(verifier), None)?)

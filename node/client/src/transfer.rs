@@ -25,7 +25,8 @@ use crate::{HttpClient, HttpClientError, client::parse_url, transport::collect_b
 const CHUNK_BYTES: usize = 256 << 10;
 
 impl HttpClient {
-    /// `GET`s `url`. The body of a successful response is written to `sink`; that of an error response is returned.
+    /// `GET`s `url`. The body of a successful response is written to `sink`; that of an error
+    /// response is returned.
     ///
     /// # Errors
     /// See [`HttpClientError`].
@@ -53,7 +54,8 @@ impl HttpClient {
             .await
     }
 
-    /// `POST`s the content of `file` to `url`. There is no timeout for the response headers, because processing may take long.
+    /// `POST`s the content of `file` to `url`. There is no timeout for the response headers,
+    /// because processing may take long.
     ///
     /// # Errors
     /// See [`HttpClientError`].
@@ -79,7 +81,8 @@ impl HttpClient {
         Err(HttpClientError::TooManyRedirects)
     }
 
-    /// Like [`HttpClient::upload`], for a body of unknown length. `open_body` is called again after a redirect. An error in the stream aborts the request.
+    /// Like [`HttpClient::upload`], for a body of unknown length. `open_body` is called again after
+    /// a redirect. An error in the stream aborts the request.
     ///
     /// # Errors
     /// See [`HttpClientError`].

@@ -1,6 +1,8 @@
-//! Sends one request over one connection with reqwest: directly, through a proxy, or to a Unix socket.
+//! Sends one request over one connection with reqwest: directly, through a proxy, or to a Unix
+//! socket.
 //!
-//! Invariant: reqwest never retries, follows a redirect or reuses a connection. A write on a connection that the server has already closed would have an unknown outcome.
+//! Invariant: reqwest never retries, follows a redirect or reuses a connection. A write on a
+//! connection that the server has already closed would have an unknown outcome.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -25,7 +27,8 @@ const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, PartialEq)]
 enum ConnectionRoute {
     Direct,
-    /// Connects to this host instead of the URL's. reqwest takes the SNI name from the URL, so the URL carries the TLS server name.
+    /// Connects to this host instead of the URL's. reqwest takes the SNI name from the URL, so the
+    /// URL carries the TLS server name.
     SniOverride(String),
     Proxy(Url),
     UnixSocket(PathBuf),
@@ -55,7 +58,8 @@ impl HttpTransport {
             proxies: OutboundProxies::default(),
             socket: None,
             tls,
-            // Expires before the request's deadline, so that an unsent request is not reported as having an unknown outcome.
+            // Expires before the request's deadline, so that an unsent request is not reported as
+            // having an unknown outcome.
             connect_timeout: MAX_CONNECT_TIMEOUT.min(timeout - timeout / 10),
             cached_client: None,
         }

@@ -4,7 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSo
 
 use super::sockaddr;
 
-/// Expands the address templates in `text` and parses the result. A parse error includes the expansion.
+/// Expands the address templates in `text` and parses the result. A parse error includes the
+/// expansion.
 pub(super) fn expand_and_parse<T>(
     text: &str,
     parse: impl FnOnce(&str) -> Result<T, String>,
@@ -149,7 +150,8 @@ impl NodeUrl {
     }
 }
 
-/// The source address of this host's default route. It only queries the routing table and sends no packet.
+/// The source address of this host's default route. It only queries the routing table and sends no
+/// packet.
 pub(super) fn default_route_ip() -> Option<IpAddr> {
     // Documentation addresses (RFC 5737, RFC 3849) match the default route and belong to no host.
     let v4 = (

@@ -41,7 +41,8 @@ const TOKEN_FILE_VARIABLE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 pub(super) fn parse_stanza(reader: SealStanzaReader<'_>) -> Option<SealSettings> {
     let mut cloud = CloudSealReader::new(reader);
     let id = cloud.take_required_name(KMS_KEY_ID, "-_:/");
-    // A seal with a `name` reads `AWS_REGION_<name>`, but still falls back to the plain `AWS_REGION`. An ARN contains its own region.
+    // A seal with a `name` reads `AWS_REGION_<name>`, but still falls back to the plain
+    // `AWS_REGION`. An ARN contains its own region.
     let region = cloud.take_name(REGION, "-").or_else(|| {
         if id.starts_with("arn:") {
             return None;
@@ -59,7 +60,8 @@ pub(super) fn parse_stanza(reader: SealStanzaReader<'_>) -> Option<SealSettings>
     cloud.finish(CloudSealKey::Aws(key), ENDPOINT, &[])
 }
 
-/// Puts the stanza's credential source first in AWS's credential provider chain. Returns the role to assume with the resulting credentials.
+/// Puts the stanza's credential source first in AWS's credential provider chain. Returns the role
+/// to assume with the resulting credentials.
 fn configure_credentials(cloud: &mut CloudSealReader<'_>) -> Option<String> {
     let [access_key, secret_key, session_token] =
         [ACCESS_KEY, SECRET_KEY, SESSION_TOKEN].map(|setting| cloud.take_secret(setting));

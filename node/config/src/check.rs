@@ -1,4 +1,5 @@
-//! Builds a [`ServerConfig`] from the merged entries: parses the top-level settings and checks that the stanzas are consistent.
+//! Builds a [`ServerConfig`] from the merged entries: parses the top-level settings and checks that
+//! the stanzas are consistent.
 //!
 //! Parsing continues with a placeholder after an error, so that one run reports all errors.
 
@@ -22,20 +23,24 @@ use super::{
 
 settings! {
     table:
-    /// URL that clients use to reach this node, and that other nodes return in redirects. Can be a [template](#address-templates)
+    /// URL that clients use to reach this node, and that other nodes return in redirects. Can be a
+    /// [template](#address-templates)
     API_ADDR = Setting::described("api_addr", "the first listener's address").env("API_ADDR");
-    /// Size of the storage cache, in units of 512 bytes: Vault's default of 131072 is 64 MiB. Memory is allocated as values are read
+    /// Size of the storage cache, in units of 512 bytes: Vault's default of 131072 is 64 MiB.
+    /// Memory is allocated as values are read
     CACHE_SIZE = Setting::described("cache_size", "5% of the host's memory or of the cgroup limit");
     /// URL or `host:port` that other nodes use to reach this node. Can be a template
     CLUSTER_ADDR = Setting::described("cluster_addr", "`api_addr` with the port + 1").env("CLUSTER_ADDR");
     /// Name of the cluster, shown by `status`
     CLUSTER_NAME = Setting::described("cluster_name", "derived from the cluster ID").env("CLUSTER_NAME");
-    /// Threads that one kind of [CPU-intensive work](../operations/production.md#cpu) can use at a time, from 1 to 1024
+    /// Threads that one kind of [CPU-intensive work](../operations/production.md#cpu) can use at a
+    /// time, from 1 to 1024
     CPU_POOL_THREADS = Setting::described("cpu_pool_threads", "the number of processors minus one, and at least 1");
     /// Do not lock memory. Set it only if the host has no swap, or only encrypted swap
     DISABLE_MLOCK: bool = Setting::new("disable_mlock", false).env("DISABLE_MLOCK");
-    /// Allow [multi-seal](../hsm/migration.md). Each `seal` stanza then requires a `priority`, and a `name` if another has the same type.
-    /// The environment variables of a named seal end with `_NAME`
+    /// Allow [multi-seal](../hsm/migration.md). Each `seal` stanza then requires a `priority`, and
+    /// a `name` if another has the same type. The environment variables of a named seal end with
+    /// `_NAME`
     ENABLE_MULTISEAL: bool = Setting::new("enable_multiseal", false);
     /// Write mount data without [seal wrap](../concepts/seals.md). Use the same value on all nodes
     DISABLE_SEALWRAP: bool = Setting::new("disable_sealwrap", false);
@@ -49,7 +54,8 @@ settings! {
     DEFAULT_LEASE_TTL: Duration = Setting::new("default_lease_ttl", Duration::from_secs(LeaseLimits::DEFAULT.default));
     /// Maximum TTL of tokens and leases, unless the mount sets one. Use the same value on all nodes
     MAX_LEASE_TTL: Duration = Setting::new("max_lease_ttl", Duration::from_secs(LeaseLimits::DEFAULT.longest));
-    /// [Require](../concepts/policies.md#strict-policies) `sudo` to merge entities, and check wildcard rules over endpoints that Vault lacks. Use the same value on all nodes
+    /// [Require](../concepts/policies.md#strict-policies) `sudo` to merge entities, and check
+    /// wildcard rules over endpoints that Vault lacks. Use the same value on all nodes
     STRICT_POLICIES = Setting::described("strict_policies", "`true` from feature level 3, or after an import");
     /// File to write the process ID to at startup
     PID_FILE = Setting::described("pid_file", "none");
@@ -57,7 +63,8 @@ settings! {
     UI: bool = Setting::new("ui", false).env("UI");
 }
 
-/// Parses and validates all settings. Returns `None` only after reporting an error. A returned configuration is valid only if `report` has no errors.
+/// Parses and validates all settings. Returns `None` only after reporting an error. A returned
+/// configuration is valid only if `report` has no errors.
 pub(super) fn build_config(
     entries: Vec<ConfigEntry>,
     environment: &Environment,
@@ -192,7 +199,8 @@ fn reject_ha_storage(top: &mut ConfigSection, report: &mut ConfigReport) {
     }
 }
 
-/// Parses a setting with fixed values, which `expected` lists for the error message. Falls back to the default.
+/// Parses a setting with fixed values, which `expected` lists for the error message. Falls back to
+/// the default.
 fn take_enum<T: Copy>(
     top: &mut ConfigSection,
     setting: Setting<T>,
@@ -241,7 +249,8 @@ fn take_lease_limits(top: &mut ConfigSection, report: &mut ConfigReport) -> Leas
     limits
 }
 
-/// The URL advertised to clients. It defaults to the first listener's address, or to this host's address if that listener binds all interfaces.
+/// The URL advertised to clients. It defaults to the first listener's address, or to this host's
+/// address if that listener binds all interfaces.
 fn resolve_api_url(
     setting: Option<WithOrigin<String>>,
     listeners: &[ListenerConfig],
@@ -281,7 +290,8 @@ fn resolve_api_url(
     Some(url)
 }
 
-/// The URL advertised to other nodes. The setting is a URL or `host:port`; the result is always `https`.
+/// The URL advertised to other nodes. The setting is a URL or `host:port`; the result is always
+/// `https`.
 fn resolve_cluster_url(
     setting: Option<WithOrigin<String>>,
     api: Option<&NodeUrl>,

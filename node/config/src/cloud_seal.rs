@@ -1,6 +1,8 @@
 //! Parsing that the stanzas of the cloud seals share.
 //!
-//! The credential chain is the list of sources in which a cloud's client looks for credentials. It reads environment variables, so a stanza's credentials are passed to it as overrides of those; the process's environment is not changed.
+//! The credential chain is the list of sources in which a cloud's client looks for credentials. It
+//! reads environment variables, so a stanza's credentials are passed to it as overrides of those;
+//! the process's environment is not changed.
 //!
 //! Invariants
 //! - No message contains a secret.
@@ -17,7 +19,8 @@ use crate::{
     seal_reader::{SealStanzaReader, read_secret_file},
 };
 
-/// Maximum length of a key's full name. With the key's version, it must fit in the 255 bytes that the stored seal configuration allows.
+/// Maximum length of a key's full name. With the key's version, it must fit in the 255 bytes that
+/// the stored seal configuration allows.
 const MAX_KEY_NAME_BYTES: usize = 220;
 
 /// Reads the settings of a cloud seal.
@@ -102,7 +105,8 @@ impl<'a> CloudSealReader<'a> {
             .extend(value.map(|value| (name, Some(value.into()))));
     }
 
-    /// Hides process environment variables from the credential chain. A value from an earlier [`Self::override_variable`] stays visible.
+    /// Hides process environment variables from the credential chain. A value from an earlier
+    /// [`Self::override_variable`] stays visible.
     pub(super) fn hide_variables(&mut self, names: &[&'static str]) {
         self.variables
             .extend(names.iter().map(|name| (*name, None)));
@@ -133,7 +137,8 @@ impl<'a> CloudSealReader<'a> {
         Some(text)
     }
 
-    /// Returns `None` if an error was reported for this stanza. `ignored` lists Vault's settings that have no effect, with the reasons.
+    /// Returns `None` if an error was reported for this stanza. `ignored` lists Vault's settings
+    /// that have no effect, with the reasons.
     pub(super) fn finish(
         mut self,
         key: CloudSealKey,

@@ -30,7 +30,8 @@ pub struct ServerConfig {
     pub break_glass: bool,
     /// While this node is the leader, mount data is written without seal wrap.
     pub disable_sealwrap: bool,
-    /// Whether the rules of strict policies apply (`docs/concepts/policies.md`). If `None`, the feature level and the state of the import decide.
+    /// Whether the rules of strict policies apply (`docs/concepts/policies.md`). If `None`, the
+    /// feature level and the state of the import decide.
     pub strict_policies: Option<bool>,
     /// The URL that clients use: `scheme://host:port`, with an optional path and no trailing slash.
     pub api_addr: String,
@@ -40,9 +41,11 @@ pub struct ServerConfig {
     pub cluster_name: Option<String>,
     /// Least severe level that is logged.
     pub log_level: LogLevel,
-    /// Size of the storage cache, in entries that count as 512 bytes each. If `None`, it is derived from the available memory.
+    /// Size of the storage cache, in entries that count as 512 bytes each. If `None`, it is derived
+    /// from the available memory.
     pub cache_size: Option<u64>,
-    /// Threads for one kind of CPU-intensive work. If `None`, it is derived from the number of processors.
+    /// Threads for one kind of CPU-intensive work. If `None`, it is derived from the number of
+    /// processors.
     pub cpu_pool_threads: Option<usize>,
     /// Format of the log lines.
     pub log_format: LogFormat,

@@ -1,4 +1,5 @@
-//! Fuzz target for the syntax of configuration files. It skips validation of the settings, which opens files and resolves names.
+//! Fuzz target for the syntax of configuration files. It skips validation of the settings, which
+//! opens files and resolves names.
 
 use super::{
     report::ConfigReport,

@@ -1,4 +1,5 @@
-//! Vault and OpenBao settings that are accepted but have no effect, so that existing configuration files still load.
+//! Vault and OpenBao settings that are accepted but have no effect, so that existing configuration
+//! files still load.
 //!
 //! Each entry is a key and the reason that its warning gives.
 //!

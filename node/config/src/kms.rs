@@ -1,6 +1,7 @@
 //! `kms_library "pkcs11"`: the modules that managed keys may use.
 //!
-//! Invariant: only the configuration determines which modules are loaded. The API refers to a library only by name.
+//! Invariant: only the configuration determines which modules are loaded. The API refers to a
+//! library only by name.
 
 use std::path::Path;
 
@@ -14,7 +15,8 @@ use super::{
 
 settings! {
     table:
-    /// Name of the library in the API: letters, digits, `-` and `_`, case-insensitive. Use the same name on all nodes
+    /// Name of the library in the API: letters, digits, `-` and `_`, case-insensitive. Use the same
+    /// name on all nodes
     NAME = Setting::described("name", "required");
     /// Absolute path of the PKCS#11 module
     LIBRARY = Setting::described("library", "required");

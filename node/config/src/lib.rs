@@ -1,9 +1,13 @@
 //! Internal: loads and validates the node's configuration from files and environment variables.
 //!
-//! Names and defaults are Vault's, so that its configuration files work unchanged. All errors are reported together, each with its file, line and column and the key name that the operator wrote. A Vault setting that this server does not need is a warning, and an unknown setting is an error.
+//! Names and defaults are Vault's, so that its configuration files work unchanged. All errors are
+//! reported together, each with its file, line and column and the key name that the operator wrote.
+//! A Vault setting that this server does not need is a warning, and an unknown setting is an error.
 //!
 //! Invariants
-//! - Loading writes nothing and contacts no server, except to resolve a listener's host name. It reads the files that are specified, the stored node ID, and where a setting needs them, the host's users, groups, interfaces and routes.
+//! - Loading writes nothing and contacts no server, except to resolve a listener's host name. It
+//!   reads the files that are specified, the stored node ID, and where a setting needs them, the
+//!   host's users, groups, interfaces and routes.
 //! - No input causes a panic. The PIN is zeroized on drop, and no message contains it.
 //!
 //! Source: the configuration pages of Vault 1.21 and OpenBao 2.7.

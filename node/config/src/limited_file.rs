@@ -12,7 +12,8 @@ use zeroize::Zeroizing;
 /// Large enough for any key: growing the buffer would leave copies that are not zeroized.
 const INITIAL_CAPACITY: usize = 64 << 10;
 
-/// Reads the file at `path`, which may have up to `max_bytes`, a whole number of KiB. The error continues a sentence that starts with the file's name.
+/// Reads the file at `path`, which may have up to `max_bytes`, a whole number of KiB. The error
+/// continues a sentence that starts with the file's name.
 pub(crate) fn read_limited_file(path: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8>>, String> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(INITIAL_CAPACITY));
     match File::open(path).and_then(|file| limit_input(file, max_bytes).read_to_end(&mut bytes)) {

@@ -24,7 +24,8 @@ use super::{
 
 settings! {
     table:
-    /// Address to listen on for clients; `:8200` listens on all interfaces. Can be a [template](#address-templates)
+    /// Address to listen on for clients; `:8200` listens on all interfaces. Can be a
+    /// [template](#address-templates)
     ADDRESS: SocketAddr = Setting::new("address", SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8200));
     /// Address to listen on for other nodes. Can be a template
     CLUSTER_ADDRESS = Setting::described("cluster_address", "`address` with the port + 1");
@@ -38,52 +39,63 @@ settings! {
     TLS_MIN_VERSION: TlsVersion = Setting::new("tls_min_version", TlsVersion::Tls12);
     /// Maximum TLS version: `tls12` or `tls13`
     TLS_MAX_VERSION: TlsVersion = Setting::new("tls_max_version", TlsVersion::Tls13);
-    /// PEM file with the CA certificates for `tls_require_and_verify_client_cert` or `tls_verify_client_cert_if_given`. It has no effect without one of them
+    /// PEM file with the CA certificates for `tls_require_and_verify_client_cert` or
+    /// `tls_verify_client_cert_if_given`. It has no effect without one of them
     TLS_CLIENT_CA_FILE = Setting::described("tls_client_ca_file", "none");
     /// Reject connections without a valid client certificate
     TLS_REQUIRE_AND_VERIFY_CLIENT_CERT: bool = Setting::new("tls_require_and_verify_client_cert", false);
     /// Reject connections with an invalid client certificate, but accept those without one
     TLS_VERIFY_CLIENT_CERT_IF_GIVEN: bool = Setting::new("tls_verify_client_cert_if_given", false);
-    /// Do not request client certificates. By default they are requested but optional, for the [cert auth method](../auth/cert.md)
+    /// Do not request client certificates. By default they are requested but optional, for the
+    /// [cert auth method](../auth/cert.md)
     TLS_DISABLE_CLIENT_CERTS: bool = Setting::new("tls_disable_client_certs", false);
     /// Maximum size of a request body, in bytes; a negative value removes the limit
     MAX_REQUEST_SIZE: usize = Setting::new("max_request_size", 32 << 20);
     /// Request timeout, including any wait for a leader
     MAX_REQUEST_DURATION: Duration = Setting::new("max_request_duration", Duration::from_secs(90));
-    /// Timeout for reading a request's headers, from their first byte. A new connection must begin to send within the same time
+    /// Timeout for reading a request's headers, from their first byte. A new connection must begin
+    /// to send within the same time
     HTTP_READ_HEADER_TIMEOUT: Duration = Setting::new("http_read_header_timeout", Duration::from_secs(10));
     /// Timeout for reading a request's body, from the end of its headers. Snapshots are exempt
     HTTP_READ_TIMEOUT = Setting::described("http_read_timeout", "none");
-    /// Time from a request's headers after which it is aborted without a response. Snapshots and `sys/monitor` are exempt. Prefer `max_request_duration`, which returns an error
+    /// Time from a request's headers after which it is aborted without a response. Snapshots and
+    /// `sys/monitor` are exempt. Prefer `max_request_duration`, which returns an error
     HTTP_WRITE_TIMEOUT = Setting::described("http_write_timeout", "none");
-    /// Time after which a connection without requests is closed. Keep it above the [load balancer's](../operations/load-balancing.md#idle-connections)
+    /// Time after which a connection without requests is closed. Keep it above the [load
+    /// balancer's](../operations/load-balancing.md#idle-connections)
     HTTP_IDLE_TIMEOUT: Duration = Setting::new("http_idle_timeout", Duration::from_secs(300));
-    /// Require a valid token, in addition to the key shares, to [generate a root token](../operations/recovery-keys.md)
+    /// Require a valid token, in addition to the key shares, to [generate a root
+    /// token](../operations/recovery-keys.md)
     DISABLE_UNAUTHED_GENERATE_ROOT_ENDPOINTS =
         Setting::described("disable_unauthed_generate_root_endpoints", "`false` on a loopback address, else `true`");
-    /// Require a valid token, in addition to the key shares, to [replace the shares](../operations/recovery-keys.md)
+    /// Require a valid token, in addition to the key shares, to [replace the
+    /// shares](../operations/recovery-keys.md)
     DISABLE_UNAUTHED_REKEY_ENDPOINTS = Setting::described("disable_unauthed_rekey_endpoints", "`false` on a loopback address, else `true`");
-    /// Respond with 404 to `sys/replication/status` and `sys/replication/*/status`, which need no token and name the other site's addresses.
-    /// `operator dr` needs them
+    /// Respond with 404 to `sys/replication/status` and `sys/replication/*/status`, which need no
+    /// token and name the other site's addresses. `operator dr` needs them
     DISABLE_REPLICATION_STATUS_ENDPOINTS: bool = Setting::new("disable_replication_status_endpoints", false);
-    /// Addresses and CIDR blocks of the load balancers whose `X-Forwarded-For` header is trusted, as a list or a comma-separated string.
-    /// Enables the header
+    /// Addresses and CIDR blocks of the load balancers whose `X-Forwarded-For` header is trusted,
+    /// as a list or a comma-separated string. Enables the header
     X_FORWARDED_FOR_AUTHORIZED_ADDRS = Setting::described("x_forwarded_for_authorized_addrs", "none");
     /// Number of addresses to skip from the end of `X-Forwarded-For`, for chained load balancers
     X_FORWARDED_FOR_HOP_SKIPS: usize = Setting::new("x_forwarded_for_hop_skips", 0);
-    /// Return 400 for an `X-Forwarded-For` header from an unauthorized address, instead of ignoring the header
+    /// Return 400 for an `X-Forwarded-For` header from an unauthorized address, instead of ignoring
+    /// the header
     X_FORWARDED_FOR_REJECT_NOT_AUTHORIZED: bool = Setting::new("x_forwarded_for_reject_not_authorized", false);
     /// Return 400 for requests without `X-Forwarded-For`, including health checks
     X_FORWARDED_FOR_REJECT_NOT_PRESENT: bool = Setting::new("x_forwarded_for_reject_not_present", false);
-    /// Header in which the authorized load balancers forward client certificates. They must strip it from client requests
+    /// Header in which the authorized load balancers forward client certificates. They must strip
+    /// it from client requests
     X_FORWARDED_FOR_CLIENT_CERT_HEADER = Setting::described("x_forwarded_for_client_cert_header", "none");
     /// No effect: the header's encoding is detected automatically
     X_FORWARDED_FOR_CLIENT_CERT_HEADER_DECODERS = Setting::described("x_forwarded_for_client_cert_header_decoders", "none");
-    /// Enable the PROXY protocol, version 1 or 2. `use_always` trusts every source. `allow_authorized` trusts only
-    /// `proxy_protocol_authorized_addrs`, and `deny_unauthorized` also rejects connections from other sources. A connection without a PROXY
-    /// header is treated as direct
+    /// Enable the PROXY protocol, version 1 or 2. `use_always` trusts every source.
+    /// `allow_authorized` trusts only `proxy_protocol_authorized_addrs`, and `deny_unauthorized`
+    /// also rejects connections from other sources. A connection without a PROXY header is treated
+    /// as direct
     PROXY_PROTOCOL_BEHAVIOR = Setting::described("proxy_protocol_behavior", "none");
-    /// Addresses and CIDR blocks that are trusted to send PROXY headers. Required unless the behavior is `use_always`
+    /// Addresses and CIDR blocks that are trusted to send PROXY headers. Required unless the
+    /// behavior is `use_always`
     PROXY_PROTOCOL_AUTHORIZED_ADDRS = Setting::described("proxy_protocol_authorized_addrs", "none");
 }
 
@@ -242,7 +254,8 @@ enum Reachability {
     Network,
 }
 
-/// Parses the remaining settings of `section` into a listener at `address`. The result has no TLS, and `address` as its cluster address; a TCP listener replaces both.
+/// Parses the remaining settings of `section` into a listener at `address`. The result has no TLS,
+/// and `address` as its cluster address; a TCP listener replaces both.
 fn parse_http_settings(
     mut section: ConfigSection,
     address: SocketAddr,
@@ -273,7 +286,8 @@ fn parse_http_settings(
     let hides_replication_status = section.take_bool(DISABLE_REPLICATION_STATUS_ENDPOINTS, report);
     section.finish(ignored_settings::LISTENER, report);
 
-    // By default, shares are accepted without a token only if all clients are on this host, which rules out a load balancer. Unauthenticated clients could otherwise disrupt the share holders.
+    // By default, shares are accepted without a token only if all clients are on this host, which
+    // rules out a load balancer. Unauthenticated clients could otherwise disrupt the share holders.
     let is_behind_load_balancer =
         proxy_protocol.is_some() || !forwarded_for.authorized_addrs.is_empty();
     let has_only_local_clients =
@@ -416,7 +430,8 @@ fn parse_network(text: &str) -> Option<IpNet> {
         .or_else(|| Some(text.parse::<SocketAddr>().ok()?.ip().into()))
 }
 
-/// The header in which load balancers forward client certificates. The encoding is detected automatically, so the decoders are only validated.
+/// The header in which load balancers forward client certificates. The encoding is detected
+/// automatically, so the decoders are only validated.
 fn take_client_cert_header(
     section: &mut ConfigSection,
     report: &mut ConfigReport,
@@ -445,7 +460,8 @@ fn take_client_cert_header(
     header.ok()
 }
 
-/// Takes the `x_forwarded_for_*` settings. As in Vault's code, but contrary to its documentation, no request is rejected unless that is configured.
+/// Takes the `x_forwarded_for_*` settings. As in Vault's code, but contrary to its documentation,
+/// no request is rejected unless that is configured.
 fn take_forwarded_for(section: &mut ConfigSection, report: &mut ConfigReport) -> ForwardedFor {
     let settings = ForwardedFor {
         authorized_addrs: take_networks(section, X_FORWARDED_FOR_AUTHORIZED_ADDRS, report),
@@ -681,7 +697,8 @@ fn take_client_auth(
         }
         (_, None) if client_certs_disabled => TlsClientAuth::Off,
         (Some(ca), None) if verify_if_given.is_none() => {
-            // Warn, because version 0.2.0 did verify client certificates in this case. An operator may rely on that to block some roles of the cert auth method on this listener.
+            // Warn, because version 0.2.0 did verify client certificates in this case. An operator
+            // may rely on that to block some roles of the cert auth method on this listener.
             let message = "tls_client_ca_file alone has no effect; to reject certificates of \
                 other CAs, set tls_verify_client_cert_if_given or \
                 tls_require_and_verify_client_cert";

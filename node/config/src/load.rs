@@ -31,7 +31,8 @@ pub struct LoadedConfig {
     pub warnings: Vec<ConfigWarning>,
 }
 
-/// Loads the configuration from `paths`. A directory contributes its `*.hcl` and `*.json` files, sorted by name.
+/// Loads the configuration from `paths`. A directory contributes its `*.hcl` and `*.json` files,
+/// sorted by name.
 ///
 /// # Errors
 /// All errors in the configuration.
@@ -51,7 +52,8 @@ pub fn load(
     Ok(loaded)
 }
 
-/// Like [`load`], for a development server. The JSON in `settings` is read first, and the files are merged over it.
+/// Like [`load`], for a development server. The JSON in `settings` is read first, and the files are
+/// merged over it.
 ///
 /// # Errors
 /// All errors in the configuration.
@@ -80,7 +82,8 @@ pub fn load_development(
         });
     }
 
-    // Drop warnings about the built-in settings: `-dev` requested them, and the server's output already describes them.
+    // Drop warnings about the built-in settings: `-dev` requested them, and the server's output
+    // already describes them.
     loaded.warnings.retain(|warning| match &warning.origin {
         SettingOrigin::File { file, .. } => **file != *DEV_SOURCE_NAME,
         SettingOrigin::Env(_) | SettingOrigin::Unlocated => true,
@@ -225,7 +228,8 @@ fn read_text(path: &Path) -> Result<Zeroizing<String>, String> {
     }
 }
 
-/// Merges a file's entries, which replace earlier entries of the same name except for [`REPEATABLE_STANZAS`]. `backend` is Vault's old name for `storage`.
+/// Merges a file's entries, which replace earlier entries of the same name except for
+/// [`REPEATABLE_STANZAS`]. `backend` is Vault's old name for `storage`.
 fn merge(merged: &mut Vec<ConfigEntry>, mut entries: Vec<ConfigEntry>) {
     for entry in &mut entries {
         if entry.name == "backend" {

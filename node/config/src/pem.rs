@@ -15,7 +15,8 @@ use crate::limited_file::read_limited_file;
 /// Far more than a bundle of all public CAs.
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
-/// Errors in a certificate and its key, separated so that each is reported at the setting that specifies its file.
+/// Errors in a certificate and its key, separated so that each is reported at the setting that
+/// specifies its file.
 #[derive(Default)]
 pub struct KeyPairErrors {
     pub cert: Option<String>,
@@ -75,7 +76,8 @@ fn describe_pem_error(path: &Path, error: PemError) -> String {
     }
 }
 
-/// Decodes lossily, because text between PEM blocks, such as bag attributes, may be in any encoding.
+/// Decodes lossily, because text between PEM blocks, such as bag attributes, may be in any
+/// encoding.
 fn read_pem_file(path: &Path) -> Result<Zeroizing<String>, String> {
     let bytes = read_limited_file(path, MAX_FILE_BYTES)
         .map_err(|reason| format!("{} {reason}", path.display()))?;

@@ -1,4 +1,5 @@
-//! Parses `seal "pkcs11"`, including its environment variables and its `file://` and `env://` references.
+//! Parses `seal "pkcs11"`, including its environment variables and its `file://` and `env://`
+//! references.
 //!
 //! Invariants
 //! - The environment takes precedence over the file.
@@ -136,7 +137,8 @@ fn take_rsa_encrypt_local(reader: &mut SealStanzaReader<'_>) -> Option<bool> {
     local.or(software_encryption_disabled.map(|disabled| !disabled))
 }
 
-/// Returns the helper process's memory limit in bytes, or `None` if the node loads the module itself.
+/// Returns the helper process's memory limit in bytes, or `None` if the node loads the module
+/// itself.
 fn take_helper_memory_limit(reader: &mut SealStanzaReader<'_>) -> Option<u64> {
     let isolation = reader.take_parsed(ISOLATION, "none or process", |text| {
         ["none", "process"].into_iter().find(|kind| *kind == text)
@@ -150,7 +152,8 @@ fn take_helper_memory_limit(reader: &mut SealStanzaReader<'_>) -> Option<u64> {
     Some(mib.unwrap_or(HELPER_MAX_MEMORY_MB.default) << 20)
 }
 
-/// Rejects a bare file name: the dynamic loader would look for it in its search path, where someone else may have placed a library.
+/// Rejects a bare file name: the dynamic loader would look for it in its search path, where someone
+/// else may have placed a library.
 fn take_module_path(reader: &mut SealStanzaReader<'_>) -> Option<PathBuf> {
     let configured = reader.take_required(LIB)?;
     if !configured.value.contains('/') {
@@ -226,7 +229,8 @@ fn take_pin(reader: &mut SealStanzaReader<'_>) -> Option<Zeroizing<String>> {
     }
 }
 
-/// Detects characters that an editor or script probably added by accident. This is only a warning, because the token may have been initialized with them.
+/// Detects characters that an editor or script probably added by accident. This is only a warning,
+/// because the token may have been initialized with them.
 fn pin_format_warning(pin: &str) -> Option<&'static str> {
     let is_quoted_by =
         |quote: char| pin.len() > 1 && pin.starts_with(quote) && pin.ends_with(quote);
@@ -241,7 +245,8 @@ fn pin_format_warning(pin: &str) -> Option<&'static str> {
     }
 }
 
-/// Strips trailing line breaks, which editors add and which are never part of a PIN. Sending them would cost a login attempt.
+/// Strips trailing line breaks, which editors add and which are never part of a PIN. Sending them
+/// would cost a login attempt.
 fn read_pin_file(path: &Path) -> Result<Zeroizing<String>, String> {
     let bytes = read_secret_file(PIN.key, path)?;
     let text = std::str::from_utf8(&bytes)

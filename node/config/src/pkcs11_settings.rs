@@ -11,7 +11,8 @@ settings! {
     table:
     /// Path of the PKCS#11 module, with at least one `/`
     LIB = Setting::described("lib", "required").env("HSM_LIB");
-    /// Label of the token. One of `token_label`, `serial` and `slot` is required, and all that are set must match
+    /// Label of the token. One of `token_label`, `serial` and `slot` is required, and all that are
+    /// set must match
     TOKEN_LABEL = Setting::described("token_label", "none").env("HSM_TOKEN_LABEL");
     /// Serial number of the token
     SERIAL = Setting::described("serial", "none").env("HSM_SERIAL");
@@ -23,8 +24,8 @@ settings! {
     TOKEN_MODEL = Setting::described("token_model", "any").env("HSM_TOKEN_MODEL");
     /// PKCS#11 URI that supplies several of these settings; see below
     URI = Setting::described("uri", "none").env("HSM_URI");
-    /// User PIN, or `file://PATH`, `env://NAME` or `string://PIN`. It is [used verbatim](../hsm/pin.md), except for a file's byte order
-    /// mark and trailing newline
+    /// User PIN, or `file://PATH`, `env://NAME` or `string://PIN`. It is [used
+    /// verbatim](../hsm/pin.md), except for a file's byte order mark and trailing newline
     PIN = Setting::described("pin", "required").env("HSM_PIN");
     /// Label of the seal key
     KEY_LABEL = Setting::described("key_label", "required").env("HSM_KEY_LABEL");
@@ -34,8 +35,8 @@ settings! {
     HMAC_KEY_LABEL = Setting::described("hmac_key_label", "`key_label` + `-hmac`").env("HSM_HMAC_KEY_LABEL");
     /// `CKA_ID` of the HMAC key, in hexadecimal
     HMAC_KEY_ID = Setting::described("hmac_key_id", "none").env("HSM_HMAC_KEY_ID");
-    /// Encryption mechanism, by name or number: `CKM_AES_GCM` (0x1087), `CKM_AES_CBC_PAD` (0x1085, with HMAC) or `CKM_RSA_PKCS_OAEP`
-    /// (0x0009)
+    /// Encryption mechanism, by name or number: `CKM_AES_GCM` (0x1087), `CKM_AES_CBC_PAD` (0x1085,
+    /// with HMAC) or `CKM_RSA_PKCS_OAEP` (0x0009)
     MECHANISM = Setting::described("mechanism", "the best that the HSM supports").env("HSM_MECHANISM");
     /// HMAC mechanism. Only `CKM_SHA256_HMAC` is supported
     HMAC_MECHANISM = Setting::described("hmac_mechanism", "0x0251").env("HSM_HMAC_MECHANISM");
@@ -45,7 +46,8 @@ settings! {
     RSA_ENCRYPT_LOCAL = Setting::described("rsa_encrypt_local", "`true` if the HSM cannot encrypt").env("HSM_RSA_ENCRYPT_LOCAL");
     /// Inverse of `rsa_encrypt_local`. From OpenBao
     DISABLE_SOFTWARE_ENCRYPTION = Setting::described("disable_software_encryption", "none").env("HSM_DISABLE_SOFTWARE_ENCRYPTION");
-    /// Allow the server to generate seal keys in the HSM, as `operator init` and `operator seal rotate` do
+    /// Allow the server to generate seal keys in the HSM, as `operator init` and
+    /// `operator seal rotate` do
     GENERATE_KEY: bool = Setting::new("generate_key", false).env("HSM_GENERATE_KEY");
     /// Open read-write sessions, for modules that require them
     FORCE_RW_SESSION: bool = Setting::new("force_rw_session", false).env("HSM_FORCE_RW_SESSION");
@@ -57,7 +59,8 @@ settings! {
     ISOLATION: &str = Setting::new("isolation", "none").env("HSM_ISOLATION");
     /// Memory use, in MiB, above which the helper process is restarted; 128 to 65536
     HELPER_MAX_MEMORY_MB: u64 = Setting::new("helper_max_memory_mb", 512).env("HSM_HELPER_MAX_MEMORY_MB");
-    /// String to pass to `C_Initialize`, for a module that expects one, such as [NSS](../hsm/vendors/software.md)
+    /// String to pass to `C_Initialize`, for a module that expects one, such as
+    /// [NSS](../hsm/vendors/software.md)
     MODULE_PARAMETERS = Setting::described("module_parameters", "none").env("HSM_MODULE_PARAMETERS");
     /// Log in even if the token's flags report failed [PIN attempts](../hsm/pin.md)
     IGNORE_PIN_FLAGS: bool = Setting::new("ignore_pin_flags", false).env("HSM_IGNORE_PIN_FLAGS");

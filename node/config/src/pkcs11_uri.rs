@@ -2,7 +2,8 @@
 //!
 //! Invariants
 //! - An unknown attribute is an error, because it could be the one that distinguishes two tokens.
-//! - No message quotes the URI, which may include the PIN. Only the paths in `module-path` and `pin-source` can appear, in errors about those files.
+//! - No message quotes the URI, which may include the PIN. Only the paths in `module-path` and
+//!   `pin-source` can appear, in errors about those files.
 //!
 //! Source: RFC 7512.
 
@@ -13,7 +14,8 @@ use super::{pkcs11_settings as settings, seal_reader::SealStanzaReader, setting:
 
 type UriSetting = (Setting, Zeroizing<String>);
 
-/// Adds the settings in `uri` to the stanza. A setting that is already present is later reported as set twice.
+/// Adds the settings in `uri` to the stanza. A setting that is already present is later reported as
+/// set twice.
 pub(super) fn expand_into_settings(reader: &mut SealStanzaReader<'_>) {
     let Some(uri) = reader.take_secret(settings::URI) else {
         return;

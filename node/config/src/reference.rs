@@ -1,4 +1,5 @@
-//! Tests that the tables of `docs/reference/configuration.md` match the declared settings, and that the parser reads every setting.
+//! Tests that the tables of `docs/reference/configuration.md` match the declared settings, and that
+//! the parser reads every setting.
 
 use std::{any::Any, fmt::Debug, path::Path, time::Duration};
 
@@ -143,7 +144,8 @@ fn the_tables_of_the_page_are_the_declarations() {
     );
 }
 
-/// No setting accepts a list of numbers, so the parser reports a type error for every setting that it reads. An environment variable must not hide that error.
+/// No setting accepts a list of numbers, so the parser reports a type error for every setting that
+/// it reads. An environment variable must not hide that error.
 #[test]
 fn every_declared_setting_is_read() {
     for StanzaDoc {

@@ -1,6 +1,7 @@
 //! Errors and warnings about a configuration, with their locations.
 //!
-//! Invariant: a message never contains a value that may be secret. It may quote other values, such as paths and addresses.
+//! Invariant: a message never contains a value that may be secret. It may quote other values, such
+//! as paths and addresses.
 
 use std::{fmt, sync::Arc};
 

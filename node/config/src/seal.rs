@@ -11,7 +11,8 @@ use super::{
 };
 use super::{pkcs11_seal, pkcs11_settings::LIB};
 
-/// Parses one `seal` stanza of the type `seal_type`. `data_dir` is the directory for the PIN guard; without it, a PKCS#11 seal yields `None` and no error of its own.
+/// Parses one `seal` stanza of the type `seal_type`. `data_dir` is the directory for the PIN guard;
+/// without it, a PKCS#11 seal yields `None` and no error of its own.
 pub(super) fn parse_by_type(
     seal_type: &str,
     section: ConfigSection,
@@ -40,7 +41,8 @@ pub(super) fn parse_by_type(
     }
 }
 
-/// The seal when there is no stanza. As in Vault, environment variables alone can configure one; the default is Shamir.
+/// The seal when there is no stanza. As in Vault, environment variables alone can configure one;
+/// the default is Shamir.
 pub(super) fn from_environment(
     top: &ConfigSection,
     data_dir: Option<&Path>,

@@ -20,7 +20,8 @@ settings! {
     table:
     /// Name that distinguishes seals of the same type: letters, digits, `-` and `_`
     NAME = Setting::described("name", "the seal type");
-    /// Order in which seals are tried, lowest first. Required with [multi-seal](../hsm/migration.md)
+    /// Order in which seals are tried, lowest first. Required with
+    /// [multi-seal](../hsm/migration.md)
     PRIORITY = Setting::described("priority", "none");
     /// Marks the old seal during a [seal migration](../hsm/migration.md)
     DISABLED: bool = Setting::new("disabled", false);
@@ -74,7 +75,8 @@ struct ParsedSealStanza {
     origin: SettingOrigin,
 }
 
-/// Returns `None` if a stanza cannot be parsed; errors in their combination are only added to `report`. `data_dir` is the directory for the PIN guards.
+/// Returns `None` if a stanza cannot be parsed; errors in their combination are only added to
+/// `report`. `data_dir` is the directory for the PIN guards.
 pub(super) fn parse_stanzas(
     top: &mut ConfigSection,
     data_dir: Option<&Path>,
@@ -108,7 +110,8 @@ pub(super) fn parse_stanzas(
     let mut named = stanzas.into_iter().map(|stanza| stanza.named).peekable();
     let first = match named.next_if(|named| !named.disabled) {
         Some(first) => first,
-        // All stanzas are disabled: this is a migration to the Shamir seal. Any environment variables refer to the old seal.
+        // All stanzas are disabled: this is a migration to the Shamir seal. Any environment
+        // variables refer to the old seal.
         None if named.peek().is_some() => with_default_name(SealSettings::Shamir),
         None => with_default_name(from_environment(top, data_dir, report)?),
     };
@@ -237,7 +240,8 @@ fn find_conflict(first: &ParsedSealStanza, second: &ParsedSealStanza) -> Option<
     }
 }
 
-/// Whether both seals load the same module into the server process. The dynamic loader identifies a library by its device and inode, regardless of links.
+/// Whether both seals load the same module into the server process. The dynamic loader identifies a
+/// library by its device and inode, regardless of links.
 fn share_a_library(first: &HsmSeal, second: &HsmSeal) -> bool {
     if first.helper_max_memory_bytes.is_some() || second.helper_max_memory_bytes.is_some() {
         return false;

@@ -1,6 +1,8 @@
 //! Reads the declared settings of one block from the file and the environment.
 //!
-//! Every `take_*` method reports an invalid value and returns `None`, so that validation continues and finds all errors in one run. [`ConfigSection::finish`] then reports the remaining keys: a warning for a Vault setting that has no effect, and an error for an unknown one.
+//! Every `take_*` method reports an invalid value and returns `None`, so that validation continues
+//! and finds all errors in one run. [`ConfigSection::finish`] then reports the remaining keys: a
+//! warning for a Vault setting that has no effect, and an error for an unknown one.
 
 use std::time::Duration;
 
@@ -33,7 +35,8 @@ pub(super) struct ConfigSection {
     pub(super) title: String,
     pub(super) origin: SettingOrigin,
     pub(super) environment: Environment,
-    /// The name of a named seal, which is appended to its environment variables: one HSM's PIN must never be sent to another.
+    /// The name of a named seal, which is appended to its environment variables: one HSM's PIN must
+    /// never be sent to another.
     pub(super) seal_name: Option<String>,
     entries: Vec<ConfigEntry>,
     supported_keys: Vec<&'static str>,
@@ -112,7 +115,8 @@ impl ConfigSection {
         taken
     }
 
-    /// Removes the entry called `key`, and reports any duplicate as an error. `null` counts as unset.
+    /// Removes the entry called `key`, and reports any duplicate as an error. `null` counts as
+    /// unset.
     fn take_entry(&mut self, key: &'static str, report: &mut ConfigReport) -> Option<ConfigEntry> {
         let mut matching = self.take_all(key).into_iter();
         let first = matching.next();
@@ -197,7 +201,8 @@ impl ConfigSection {
         }
     }
 
-    /// Takes a possibly secret string from the file or the environment. Both are always read, so that neither hides an error in the other.
+    /// Takes a possibly secret string from the file or the environment. Both are always read, so
+    /// that neither hides an error in the other.
     pub(super) fn take_secret_text(
         &mut self,
         setting: Setting<impl Copy>,
@@ -316,7 +321,8 @@ impl ConfigSection {
         )
     }
 
-    /// Takes every unlabelled block called `key`, such as `retry_join { … }` or a JSON list of objects.
+    /// Takes every unlabelled block called `key`, such as `retry_join { … }` or a JSON list of
+    /// objects.
     pub(super) fn take_blocks(
         &mut self,
         key: &'static str,
@@ -342,7 +348,8 @@ impl ConfigSection {
         blocks
     }
 
-    /// Takes every block called `key` with one label, such as `listener "tcp" { … }`. `type = "tcp"` inside the block also serves as the label.
+    /// Takes every block called `key` with one label, such as `listener "tcp" { … }`.
+    /// `type = "tcp"` inside the block also serves as the label.
     pub(super) fn take_labelled(
         &mut self,
         key: &'static str,
@@ -380,7 +387,8 @@ impl ConfigSection {
         blocks
     }
 
-    /// Reports the keys that were not taken: a warning for those in `ignored`, with the reason listed there, and an error for all others.
+    /// Reports the keys that were not taken: a warning for those in `ignored`, with the reason
+    /// listed there, and an error for all others.
     pub(super) fn finish(self, ignored: &[(&'static str, &str)], report: &mut ConfigReport) {
         let mut candidates = self.supported_keys.clone();
         candidates.extend(ignored.iter().map(|(name, _)| *name));

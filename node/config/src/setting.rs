@@ -10,7 +10,8 @@ pub(super) struct Setting<T = DefaultDescription> {
     pub(super) default: T,
     /// The environment variable, without its prefix: `STRONGROOM_`, `VAULT_` or `BAO_`.
     pub(super) variable: Option<&'static str>,
-    /// Variables without a prefix, such as a cloud provider's own. They take precedence over `variable`.
+    /// Variables without a prefix, such as a cloud provider's own. They take precedence over
+    /// `variable`.
     pub(super) unprefixed_variables: &'static [&'static str],
     /// Whether the file takes precedence over the environment.
     file_takes_precedence: bool,
@@ -62,7 +63,8 @@ impl<T: Copy> Setting<T> {
         self
     }
 
-    /// Adds a variable that clients also read. The file takes precedence, because the variable may be meant for a user's CLI on this host.
+    /// Adds a variable that clients also read. The file takes precedence, because the variable may
+    /// be meant for a user's CLI on this host.
     pub(super) const fn client_env(mut self, variable: &'static str) -> Self {
         self.file_takes_precedence = true;
         self.env(variable)
@@ -82,7 +84,8 @@ impl<T: Copy> Setting<T> {
     }
 }
 
-/// Declares a constant for each setting, and for tests a function `$table` that lists them. A setting's doc comment is its description in the reference page.
+/// Declares a constant for each setting, and for tests a function `$table` that lists them. A
+/// setting's doc comment is its description in the reference page.
 macro_rules! settings {
     ($table:ident: $($(#[doc = $help:literal])+ $name:ident $(: $type:ty)? = $setting:expr;)+) => {
         $($(#[doc = $help])+ pub(super) const $name: Setting$(<$type>)? = $setting;)+

@@ -31,7 +31,8 @@ const CLIENT_VARIABLES: &[&str] = &[
 const TRANSIT_HINT: &str = "\nVAULT_ADDR, VAULT_TOKEN and the other client variables are for the \
     target, and are not used for this seal";
 
-/// Loads the seal of type `seal_type` from the file or directory at `path`. An enabled stanza is preferred to a disabled one.
+/// Loads the seal of type `seal_type` from the file or directory at `path`. An enabled stanza is
+/// preferred to a disabled one.
 pub fn load_source_seal(
     path: &Path,
     seal_type: &str,

@@ -1,10 +1,12 @@
-//! `seal "static"`: the seal key is in the configuration, a file or an environment variable, instead of in an HSM.
+//! `seal "static"`: the seal key is in the configuration, a file or an environment variable,
+//! instead of in an HSM.
 //!
 //! Invariants
 //! - It is never selected implicitly: it must be configured, and a warning explains the risk.
 //! - No message contains a key.
 //!
-//! Source: the settings, environment variables and key encodings follow OpenBao's seal of the same name.
+//! Source: the settings, environment variables and key encodings follow OpenBao's seal of the same
+//! name.
 
 use std::{path::Path, sync::Arc};
 
@@ -19,7 +21,8 @@ settings! {
     table:
     /// Permanent identifier of `current_key`
     CURRENT_KEY_ID = Setting::described("current_key_id", "required").env("STATIC_SEAL_CURRENT_KEY_ID");
-    /// 32-byte key in hexadecimal or base64, or `file://PATH` or `env://NAME`. A file can also contain the raw bytes
+    /// 32-byte key in hexadecimal or base64, or `file://PATH` or `env://NAME`. A file can also
+    /// contain the raw bytes
     CURRENT_KEY = Setting::described("current_key", "required").env("STATIC_SEAL_CURRENT_KEY");
     /// Identifier of `previous_key`
     PREVIOUS_KEY_ID = Setting::described("previous_key_id", "none").env("STATIC_SEAL_PREVIOUS_KEY_ID");

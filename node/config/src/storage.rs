@@ -1,4 +1,5 @@
-//! Parses `storage "raft"` and its `retry_join` blocks. `storage "file"` is treated as single-node Raft storage, and `storage "inmem"` as temporary Raft storage for testing.
+//! Parses `storage "raft"` and its `retry_join` blocks. `storage "file"` is treated as single-node
+//! Raft storage, and `storage "inmem"` as temporary Raft storage for testing.
 
 use std::{
     ops::RangeInclusive,
@@ -31,38 +32,45 @@ settings! {
     PATH = Setting::described("path", "required").env("RAFT_PATH");
     /// Name of this node, unique in the cluster
     NODE_ID = Setting::described("node_id", "generated once and stored in `path`/node-id").env("RAFT_NODE_ID");
-    /// Multiplier for election timeouts, 1 to 10. Vault's default is 5, which slows failover on a local network
+    /// Multiplier for election timeouts, 1 to 10. Vault's default is 5, which slows failover on a
+    /// local network
     PERFORMANCE_MULTIPLIER: u64 = Setting::new("performance_multiplier", 1);
     /// Maximum size of a Raft log entry, in bytes; at most 4194304
     MAX_ENTRY_SIZE: u64 = Setting::new("max_entry_size", 1 << 20);
-    /// Disk space to keep free, in bytes. Below it, the node [rejects writes](../operations/troubleshooting.md). Strongroom only
+    /// Disk space to keep free, in bytes. Below it, the node [rejects
+    /// writes](../operations/troubleshooting.md). Strongroom only
     DISK_RESERVE = Setting::described("disk_reserve", "2% of the disk, between 96 MiB and 1 GiB");
     /// Join as a non-voter. Afterwards, use `operator raft promote` and `demote`
     RETRY_JOIN_AS_NON_VOTER: bool = Setting::new("retry_join_as_non_voter", false).env("RAFT_RETRY_JOIN_AS_NON_VOTER");
-    /// Avoid leadership while another voter can lead: the node is never the target of a transfer, waits 10 election timeouts before it
-    /// campaigns, and transfers leadership if elected
+    /// Avoid leadership while another voter can lead: the node is never the target of a transfer,
+    /// waits 10 election timeouts before it campaigns, and transfers leadership if elected
     LEADER_INELIGIBLE: bool = Setting::new("leader_ineligible", false);
-    /// [Leave the cluster](../operations/membership.md) at every graceful shutdown, and rejoin at the next start
+    /// [Leave the cluster](../operations/membership.md) at every graceful shutdown, and rejoin at
+    /// the next start
     LEAVE_ON_SHUTDOWN: bool = Setting::new("leave_on_shutdown", false);
     /// Version, such as `1.2.3`, that this node reports for automated upgrades
     AUTOPILOT_UPGRADE_VERSION = Setting::described("autopilot_upgrade_version", "the server's version");
-    /// Redundancy zone of this node. One node in each zone is a voter, and the others are non-voting standbys
+    /// Redundancy zone of this node. One node in each zone is a voter, and the others are
+    /// non-voting standbys
     AUTOPILOT_REDUNDANCY_ZONE = Setting::described("autopilot_redundancy_zone", "none");
     /// How often the leader polls the state of the other nodes; at most `1h`
     AUTOPILOT_UPDATE_INTERVAL = Setting::described("autopilot_update_interval", "0.2s");
     /// Minimum time between two membership changes by autopilot; at most `1h`
     AUTOPILOT_RECONCILE_INTERVAL = Setting::described("autopilot_reconcile_interval", "0");
-    /// How often the node checks whether to take a Raft snapshot, 5ms to 24h. Each wait is random, between one and two times this value
+    /// How often the node checks whether to take a Raft snapshot, 5ms to 24h. Each wait is random,
+    /// between one and two times this value
     SNAPSHOT_INTERVAL: Duration = Setting::new("snapshot_interval", SnapshotOptions::DEFAULT.interval);
-    /// Number of log entries since the last Raft snapshot that triggers a new one. 256 MiB of log always triggers one
+    /// Number of log entries since the last Raft snapshot that triggers a new one. 256 MiB of log
+    /// always triggers one
     SNAPSHOT_THRESHOLD: u64 = Setting::new("snapshot_threshold", SnapshotOptions::DEFAULT.threshold);
-    /// Number of log entries to keep after a Raft snapshot. A node that is further behind receives the snapshot. The default is capped at
-    /// 128 MiB; an explicit value is not
+    /// Number of log entries to keep after a Raft snapshot. A node that is further behind receives
+    /// the snapshot. The default is capped at 128 MiB; an explicit value is not
     TRAILING_LOGS: u64 = Setting::new("trailing_logs", SnapshotOptions::DEFAULT.trailing_logs);
-    /// How often the node [verifies its data](../operations/integrity.md) and state digests are compared; 1s to 8760h, or 0 to disable.
-    /// Strongroom only
+    /// How often the node [verifies its data](../operations/integrity.md) and state digests are
+    /// compared; 1s to 8760h, or 0 to disable. Strongroom only
     SCRUB_INTERVAL = Setting::described("scrub_interval", "24h");
-    /// Read rate limit of a periodic scrub, in bytes per second; at least 65536, or 0 for no limit. Strongroom only
+    /// Read rate limit of a periodic scrub, in bytes per second; at least 65536, or 0 for no limit.
+    /// Strongroom only
     SCRUB_RATE: u64 = Setting::new("scrub_rate", ScrubOptions::DEFAULT.bytes_per_second);
     /// Legacy form of the top-level `api_addr`, which takes precedence
     REDIRECT_ADDR = Setting::described("redirect_addr", "none");
@@ -114,7 +122,8 @@ const MIN_SCRUB_BYTES_PER_SECOND: u64 = 64 << 10;
 const ENTRY_SIZE_LIMIT_BYTES: u64 = 4 << 20;
 
 impl RaftStorageConfig {
-    /// Stores a newly generated node ID for the next start. Creates the data directory if necessary.
+    /// Stores a newly generated node ID for the next start. Creates the data directory if
+    /// necessary.
     ///
     /// # Errors
     /// The directory or the file cannot be written.
@@ -464,7 +473,8 @@ fn parse_retry_join(mut section: ConfigSection, report: &mut ConfigReport) -> Op
     if report.errors.len() > initial_error_count {
         return None;
     }
-    // Nodes that are found in DNS are contacted by IP address. By default, their certificates are verified against the DNS name.
+    // Nodes that are found in DNS are contacted by IP address. By default, their certificates are
+    // verified against the DNS name.
     if let Some(RetryJoinTarget::AutoJoin { provider, .. }) = &target
         && let AutoJoinProvider::Dns(name) = &**provider
     {
@@ -525,7 +535,8 @@ fn take_join_target(
     None
 }
 
-/// The CA, the client certificate and its key can each be given as a file or as inline PEM, but not both.
+/// The CA, the client certificate and its key can each be given as a file or as inline PEM, but not
+/// both.
 fn take_join_tls(section: &mut ConfigSection, report: &mut ConfigReport) -> ClientTlsSettings {
     let server_name = section.take_string(LEADER_TLS_SERVERNAME, report);
     // Only a warning, because a node that has already joined no longer uses this setting.

@@ -1,6 +1,7 @@
 //! Parses HCL and JSON into one tree with source locations.
 //!
-//! An HCL block `listener "tcp" { … }` and the JSON object `"listener": {"tcp": {…}}` become the same tree, so that the rest of the crate is independent of the language.
+//! An HCL block `listener "tcp" { … }` and the JSON object `"listener": {"tcp": {…}}` become the
+//! same tree, so that the rest of the crate is independent of the language.
 //!
 //! Invariants
 //! - Any input yields entries or errors, never a panic.
@@ -106,7 +107,8 @@ pub(super) fn parse(source: &ConfigSource<'_>, report: &mut ConfigReport) -> Vec
     }
 }
 
-/// Converts the tree of the HCL 1 parser. Numbers, `$${` and objects get the meaning that they have in HCL 2, for which existing files were written.
+/// Converts the tree of the HCL 1 parser. Numbers, `$${` and objects get the meaning that they have
+/// in HCL 2, for which existing files were written.
 struct HclTreeConverter<'a, 's> {
     source: &'a ConfigSource<'s>,
     report: &'a mut ConfigReport,
@@ -160,7 +162,8 @@ impl HclTreeConverter<'_, '_> {
         ConfigNode { origin, value }
     }
 
-    /// Resolves `$${` and `%%{`. As in Vault, nothing is interpolated. A placeholder that a deployment tool left in a PIN is an error, because it would cost a login attempt.
+    /// Resolves `$${` and `%%{`. As in Vault, nothing is interpolated. A placeholder that a
+    /// deployment tool left in a PIN is an error, because it would cost a login attempt.
     fn unescape_text(
         &mut self,
         name: &str,
@@ -191,7 +194,8 @@ impl HclTreeConverter<'_, '_> {
     }
 }
 
-/// Rewrites a decimal number without leading zeros or an exponent. Returns `None` for anything else, such as `0x1087`.
+/// Rewrites a decimal number without leading zeros or an exponent. Returns `None` for anything
+/// else, such as `0x1087`.
 fn normalize_number(literal: &str) -> Option<String> {
     if let Some(digits) = literal.strip_prefix('-') {
         return normalize_number(digits).map(|number| format!("-{number}"));

@@ -14,7 +14,8 @@ use super::{
 
 settings! {
     table:
-    /// 0 disables the Prometheus format. With any other value, series are kept until the process exits
+    /// 0 disables the Prometheus format. With any other value, series are kept until the process
+    /// exits
     PROMETHEUS_RETENTION_TIME: Duration = Setting::new("prometheus_retention_time", Duration::from_secs(24 * 3600));
     /// Prefix of the Vault-compatible metric names
     METRICS_PREFIX: &str = Setting::new("metrics_prefix", "vault");
@@ -22,9 +23,11 @@ settings! {
     ENABLE_HOSTNAME_LABEL: bool = Setting::new("enable_hostname_label", false);
     /// Metric names never include the host name; `false` is ignored with a warning
     DISABLE_HOSTNAME: bool = Setting::new("disable_hostname", true);
-    /// Pause between two collections of the usage gauges, such as tokens by policy and KV secrets by mount. `none` or 0 disables them
+    /// Pause between two collections of the usage gauges, such as tokens by policy and KV secrets
+    /// by mount. `none` or 0 disables them
     USAGE_GAUGE_PERIOD: Duration = Setting::new("usage_gauge_period", Duration::from_secs(600));
-    /// Series of one usage gauge that keep their labels. The smaller ones are added up in one more series
+    /// Series of one usage gauge that keep their labels. The smaller ones are added up in one more
+    /// series
     MAXIMUM_GAUGE_CARDINALITY: usize = Setting::new("maximum_gauge_cardinality", 500);
 }
 
@@ -76,7 +79,8 @@ pub(super) fn parse_stanza(top: &mut ConfigSection, report: &mut ConfigReport) -
 
     let mut section = top.subsection("telemetry", block.origin, block.value);
     if let Some(retention) = section.take_duration(PROMETHEUS_RETENTION_TIME, report) {
-        // Series are retained until the process exits, so the only distinction is between zero and any other time.
+        // Series are retained until the process exits, so the only distinction is between zero and
+        // any other time.
         telemetry.prometheus_enabled = retention.value > Duration::ZERO;
     }
     if let Some(prefix) = section.take_string(METRICS_PREFIX, report) {
@@ -106,7 +110,8 @@ pub(super) fn parse_stanza(top: &mut ConfigSection, report: &mut ConfigReport) -
     telemetry
 }
 
-/// Version 0.1.0 accepted any value for these settings, so an invalid one is only a warning: an upgrade must not stop a node from starting.
+/// Version 0.1.0 accepted any value for these settings, so an invalid one is only a warning: an
+/// upgrade must not stop a node from starting.
 fn take_usage_gauges(
     section: &mut ConfigSection,
     telemetry: &mut TelemetryConfig,

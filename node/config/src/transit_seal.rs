@@ -22,7 +22,8 @@ settings! {
     table:
     /// Address of the transit server, `https://host:port`
     ADDRESS = Setting::described("address", "required").client_env("ADDR");
-    /// Token for the transit server, or `file://PATH` or `env://NAME`. A file is reread for every request
+    /// Token for the transit server, or `file://PATH` or `env://NAME`. A file is reread for every
+    /// request
     TOKEN = Setting::described("token", "required").client_env("TOKEN");
     /// Name of the transit key
     KEY_NAME = Setting::described("key_name", "required").env("TRANSIT_SEAL_KEY_NAME");

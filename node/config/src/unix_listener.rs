@@ -1,4 +1,5 @@
-//! `listener "unix"`: the socket's path, mode and owner. Its HTTP settings are those of `listener "tcp"`.
+//! `listener "unix"`: the socket's path, mode and owner. Its HTTP settings are those of
+//! `listener "tcp"`.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -31,12 +32,14 @@ const MAX_SOCKET_PATH_BYTES: usize = 107;
 #[derive(Clone, Debug)]
 pub struct UnixListenerConfig {
     pub socket: SocketFile,
-    /// The HTTP settings. They have no TLS, and their addresses are [`UnixListenerConfig::CLIENT_IP`].
+    /// The HTTP settings. They have no TLS, and their addresses are
+    /// [`UnixListenerConfig::CLIENT_IP`].
     pub http: ListenerConfig,
 }
 
 impl UnixListenerConfig {
-    /// The address that clients of a Unix socket are recorded with. It is not a loopback address, so that credentials bound to loopback do not work here.
+    /// The address that clients of a Unix socket are recorded with. It is not a loopback address,
+    /// so that credentials bound to loopback do not work here.
     pub const CLIENT_IP: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 }
 

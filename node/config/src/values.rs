@@ -1,4 +1,5 @@
-//! Parses scalars as Vault accepts them: numbers with or without quotes, and durations as `30s`, `1h30m`, `1d` or seconds.
+//! Parses scalars as Vault accepts them: numbers with or without quotes, and durations as `30s`,
+//! `1h30m`, `1d` or seconds.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Runs the converters in order, then accounts for every record of the snapshot: it is converted, unneeded, or named in a finding (an entry of the report).
+//! Runs the converters in order, then accounts for every record of the snapshot: it is converted,
+//! unneeded, or named in a finding (an entry of the report).
 
 use crate::{
     ConversionReport, FindingEffect, ImportError, ImportRecordCounts, ImportSink, SourceSnapshot,
@@ -18,7 +19,8 @@ pub struct ConversionOptions {
     pub now_ms: u64,
 }
 
-/// Converts all records of `source` and sends the resulting items, which the server stores, to `sink`. It blocks, and must not run inside an async runtime.
+/// Converts all records of `source` and sends the resulting items, which the server stores, to
+/// `sink`. It blocks, and must not run inside an async runtime.
 pub fn convert(
     source: &SourceSnapshot,
     options: ConversionOptions,

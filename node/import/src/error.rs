@@ -26,7 +26,8 @@ pub enum ImportError {
 /// Why a record was not converted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ConversionError {
-    /// The import continues without the record. The text is for the report, and contains no secret value.
+    /// The import continues without the record. The text is for the report, and contains no secret
+    /// value.
     Skipped(String),
     /// The import stops.
     Fatal(ImportError),

@@ -1,14 +1,20 @@
-//! Converts a Raft snapshot of Vault or OpenBao into Strongroom's records. Only `strongroom operator import` uses it.
+//! Converts a Raft snapshot of Vault or OpenBao into Strongroom's records. Only
+//! `strongroom operator import` uses it.
 //!
-//! In: a snapshot, and the key of its seal. Out: [`ImportItem`]s for the server, and a [`ConversionReport`].
+//! In: a snapshot, and the key of its seal. Out: [`ImportItem`]s for the server, and a
+//! [`ConversionReport`].
 //!
-//! The *source* is the Vault or OpenBao server that wrote the snapshot, and a *record* is one key-value pair of its storage. A *finding* is an entry of the report: a difference from the source.
+//! The *source* is the Vault or OpenBao server that wrote the snapshot, and a *record* is one
+//! key-value pair of its storage. A *finding* is an entry of the report: a difference from the
+//! source.
 //!
 //! Invariants
 //! - Every record of the snapshot is converted, known to be unneeded, or reported.
-//! - A restriction that cannot be carried over disables what it guards, or stops the import. The few exceptions, such as the quota of a moved mount, are reported.
+//! - A restriction that cannot be carried over disables what it guards, or stops the import. The
+//!   few exceptions, such as the quota of a moved mount, are reported.
 //! - No decrypted value is written to disk, and no report or error contains a secret value.
-//! - Once the snapshot is open, converting needs no cluster and calls no other system, so a dry run reports the same as an import.
+//! - Once the snapshot is open, converting needs no cluster and calls no other system, so a dry run
+//!   reports the same as an import.
 #![cfg_attr(
     test,
     allow(

@@ -22,7 +22,8 @@ pub struct ImportRecordCounts {
     pub converted: u64,
     /// Indexes, caches, expired entries, and the source's own cluster state.
     pub unneeded: u64,
-    /// Records that are left out or disabled. A finding covers each, or the mount, namespace or token that it belongs to.
+    /// Records that are left out or disabled. A finding covers each, or the mount, namespace or
+    /// token that it belongs to.
     pub reported: u64,
 }
 

@@ -51,7 +51,8 @@ pub(crate) struct ConvertedTestMount {
     pub(crate) pending_paths: Vec<String>,
 }
 
-/// Converts the mount `target`, which owns all records of `source` and whose `backend_aware_uuid` is `"uuid"`. `others` are further mounts of its namespace.
+/// Converts the mount `target`, which owns all records of `source` and whose `backend_aware_uuid`
+/// is `"uuid"`. `others` are further mounts of its namespace.
 pub(crate) fn convert_mount(
     source: &SourceSnapshot,
     target: Mount,

@@ -4,7 +4,8 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use quote::ToTokens;
 use syn::{Attribute, Meta};
 
-/// The options in all attributes of one name. `#[serde(a, b = "x", c(d = "y"))]` has `a`, `b` with the value `x`, and `c.d` with `y`.
+/// The options in all attributes of one name. `#[serde(a, b = "x", c(d = "y"))]` has `a`, `b` with
+/// the value `x`, and `c.d` with `y`.
 pub(crate) struct AttributeOptions(pub(crate) Vec<(String, String)>);
 
 impl AttributeOptions {
@@ -65,7 +66,8 @@ pub(crate) fn is_punct(token: &TokenTree, expected: char) -> bool {
     matches!(token, TokenTree::Punct(punct) if punct.as_char() == expected)
 }
 
-/// Returns the tokens of a node without attributes, doc comments and commas. Commas are dropped because their presence depends on formatting.
+/// Returns the tokens of a node without attributes, doc comments and commas. Commas are dropped
+/// because their presence depends on formatting.
 pub(crate) fn flat_tokens(node: &impl ToTokens) -> Vec<String> {
     let mut flat = Vec::new();
     let mut stream = node.to_token_stream().into_iter();
@@ -84,7 +86,8 @@ pub(crate) fn flat_tokens(node: &impl ToTokens) -> Vec<String> {
     flat
 }
 
-/// Formats a node as one line of text. The spacing is defined here, so that it does not change with a library's version.
+/// Formats a node as one line of text. The spacing is defined here, so that it does not change with
+/// a library's version.
 pub(crate) fn source_text(node: &impl ToTokens) -> String {
     let mut line = String::new();
     let mut follows_word = false;

@@ -1,4 +1,5 @@
-//! Compares the schema of the sources with the level files: `level-N.txt` declares how feature level N differs from the one before.
+//! Compares the schema of the sources with the level files: `level-N.txt` declares how feature
+//! level N differs from the one before.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,8 @@ const REMOVED: &str = "removed";
 
 type SchemaSections = BTreeMap<String, SectionItems>;
 
-/// Returns every difference that is not declared, and every declaration that breaks a rule. `levels` holds the text of each level's file, from level 1 up.
+/// Returns every difference that is not declared, and every declaration that breaks a rule.
+/// `levels` holds the text of each level's file, from level 1 up.
 #[must_use]
 pub fn check(
     actual: &StoredFormatSchema,
@@ -76,7 +78,8 @@ fn gate_violation(
     }
 }
 
-/// Returns the compatibility rule that `declaration` breaks, if any. `declared` holds all declarations of its level, and `earlier` the schema of the levels before.
+/// Returns the compatibility rule that `declaration` breaks, if any. `declared` holds all
+/// declarations of its level, and `earlier` the schema of the levels before.
 fn rule_violation(
     declaration: &LevelDeclaration<'_>,
     declared: &[LevelDeclaration<'_>],
@@ -86,7 +89,8 @@ fn rule_violation(
     let items = earlier.get(declaration.section)?;
     if let Some(old) = items.get(declaration.item) {
         let without_name = |value: &str| value.rsplit_once(" (").map(|(ty, _)| ty.to_owned());
-        // The Rust name of a prost field is not encoded. It must not move to another tag, which would change what both tags mean.
+        // The Rust name of a prost field is not encoded. It must not move to another tag, which
+        // would change what both tags mean.
         let is_renamed = kind == "proto"
             && without_name(old) == without_name(declaration.value)
             && !items.iter().any(|(item, value)| {
@@ -110,7 +114,8 @@ fn rule_violation(
         return None;
     }
 
-    // The flags that `json.rs` writes: `default` (may be absent when read), `omitted` (has `skip_serializing_if`) and `read-only` (never written).
+    // The flags that `json.rs` writes: `default` (may be absent when read), `omitted` (has
+    // `skip_serializing_if`) and `read-only` (never written).
     let has_flag = |flag| {
         declaration
             .value
@@ -157,7 +162,9 @@ fn differences(expected: &SchemaSections, actual: &StoredFormatSchema) -> Vec<St
             }
         };
 
-    // A section that was renamed or moved is recognized by its content; its name is only for readers. The passes go from the strictest match to the loosest, which needs more than two thirds of the items to be equal.
+    // A section that was renamed or moved is recognized by its content; its name is only for
+    // readers. The passes go from the strictest match to the loosest, which needs more than two
+    // thirds of the items to be equal.
     pair_sections(&|name, items, other_name, other_items| {
         name == other_name && items == other_items
     });

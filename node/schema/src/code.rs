@@ -1,4 +1,5 @@
-//! Extracts the formats that no derive describes: `const` sections for constants, `words` for lists of names, and `code` for hand-written encodings.
+//! Extracts the formats that no derive describes: `const` sections for constants, `words` for lists
+//! of names, and `code` for hand-written encodings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -128,7 +129,8 @@ fn is_encoding(function: &ItemDefinition, body: &[String]) -> bool {
         || (matches_rule && !function.is_listed(scope::EXCLUDED_ENCODINGS))
 }
 
-/// Hashes a function's body and the values of the constants that it uses. The names of modules and of the workspace's types are left out, so that renaming them changes nothing.
+/// Hashes a function's body and the values of the constants that it uses. The names of modules and
+/// of the workspace's types are left out, so that renaming them changes nothing.
 fn fingerprint(
     workspace: &ParsedWorkspace,
     function: &ItemDefinition,

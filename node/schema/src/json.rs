@@ -1,4 +1,5 @@
-//! Extracts the `json` sections: serde types, with their nested types expanded so that no Rust name is part of the format.
+//! Extracts the `json` sections: serde types, with their nested types expanded so that no Rust name
+//! is part of the format.
 
 use std::ptr;
 
@@ -11,7 +12,9 @@ use crate::{
     workspace::{DefinitionBody, ItemDefinition, ParsedWorkspace},
 };
 
-/// serde options whose effect the schema shows. Others are rejected: the strict decoder of records (`api/kit/src/record.rs`) cannot find unknown fields behind `flatten`, `untagged` or `tag`, and would refuse what `skip_deserializing` writes.
+/// serde options whose effect the schema shows. Others are rejected: the strict decoder of records
+/// (`api/kit/src/record.rs`) cannot find unknown fields behind `flatten`, `untagged` or `tag`, and
+/// would refuse what `skip_deserializing` writes.
 const SUPPORTED_SERDE_OPTIONS: &[&str] = &[
     "alias",
     "default",
@@ -44,7 +47,8 @@ pub(crate) fn extract(
         nested: Vec::new(),
     };
 
-    // First the types that declare a storage folder, then all other types that are stored or sent between nodes.
+    // First the types that declare a storage folder, then all other types that are stored or sent
+    // between nodes.
     let mut stored_records = Vec::new();
     for candidate in &workspace.definitions {
         let Some((record, mut items)) = stored_record(workspace, candidate)? else {
@@ -96,7 +100,9 @@ pub(crate) fn contains_definition(
         .any(|candidate| ptr::eq(*candidate, target))
 }
 
-/// If `folder_constant` is the `FOLDER` of an `impl StoredRecord` (`Kept` in earlier releases) or `impl Storable`, returns the type, and two items: `folder`, its storage folder, and `wrapped`, whether it is seal-wrapped.
+/// If `folder_constant` is the `FOLDER` of an `impl StoredRecord` (`Kept` in earlier releases) or
+/// `impl Storable`, returns the type, and two items: `folder`, its storage folder, and `wrapped`,
+/// whether it is seal-wrapped.
 fn stored_record<'w>(
     workspace: &'w ParsedWorkspace,
     folder_constant: &ItemDefinition,
@@ -138,7 +144,8 @@ fn stored_record<'w>(
     Ok(Some((record, items.into())))
 }
 
-/// Returns the types in which renewal and revocation handlers receive the data that was stored with a token or a lease.
+/// Returns the types in which renewal and revocation handlers receive the data that was stored with
+/// a token or a lease.
 fn handler_data_types(workspace: &ParsedWorkspace) -> Vec<&ItemDefinition> {
     #[derive(Default)]
     struct HandlerPathCollector(Vec<Vec<String>>);
@@ -183,7 +190,8 @@ fn handler_data_types(workspace: &ParsedWorkspace) -> Vec<&ItemDefinition> {
     types
 }
 
-/// Describes types. Each `describe_*` method returns a description, and adds the type's fields and variants to `items` below `path`.
+/// Describes types. Each `describe_*` method returns a description, and adds the type's fields and
+/// variants to `items` below `path`.
 struct JsonSectionWriter<'w> {
     workspace: &'w ParsedWorkspace,
     items: SectionItems,
@@ -407,7 +415,8 @@ fn describe_conversions(options: &AttributeOptions) -> String {
     used.map(|name| format!(", {name}")).collect()
 }
 
-/// The name under which a field or variant is written, and a description of the other names under which it is read.
+/// The name under which a field or variant is written, and a description of the other names under
+/// which it is read.
 fn serialized_names(
     owner: &ItemDefinition,
     ident: &syn::Ident,

@@ -1,10 +1,13 @@
-//! The schema of everything that Strongroom stores or sends between nodes. `README.md` describes how to change a format.
+//! The schema of everything that Strongroom stores or sends between nodes. `README.md` describes
+//! how to change a format.
 //!
-//! In: the sources of a workspace, and one checked-in file for each feature level. Out: the changes that are not allowed.
+//! In: the sources of a workspace, and one checked-in file for each feature level. Out: the changes
+//! that are not allowed.
 //!
 //! Invariants
 //! - No product code is compiled, so the sources of any commit can be read.
-//! - The text that is extracted from unchanged sources never changes, because released levels are compared with it.
+//! - The text that is extracted from unchanged sources never changes, because released levels are
+//!   compared with it.
 #![allow(
     clippy::wildcard_enum_match_arm,
     reason = "only a few of the many variants of a syntax node matter here"

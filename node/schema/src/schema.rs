@@ -1,4 +1,5 @@
-//! The schema and its text format: `[kind name]` opens a section, and each `item = value` line after it belongs to that section.
+//! The schema and its text format: `[kind name]` opens a section, and each `item = value` line
+//! after it belongs to that section.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -8,7 +9,8 @@ pub(crate) type SectionItems = BTreeMap<String, String>;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct StoredFormatSchema {
     pub(crate) sections: BTreeMap<String, SectionItems>,
-    /// Types that are part of another section. Such a type is also compared on its own if an earlier level lists it.
+    /// Types that are part of another section. Such a type is also compared on its own if an
+    /// earlier level lists it.
     pub(crate) nested: BTreeMap<String, SectionItems>,
 }
 
@@ -68,7 +70,8 @@ pub(crate) struct LevelDeclaration<'t> {
     pub(crate) value: &'t str,
 }
 
-/// Parses the file of a level. A `feature:` or `compatible:` line applies to all sections up to the next such line.
+/// Parses the file of a level. A `feature:` or `compatible:` line applies to all sections up to the
+/// next such line.
 pub(crate) fn parse_declarations(text: &str) -> Result<Vec<LevelDeclaration<'_>>, String> {
     let mut gate = CompatibilityGate::None;
     let mut section = None;

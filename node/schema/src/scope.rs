@@ -1,10 +1,15 @@
-//! What belongs to the schema. Most of it is found by the rules at the top; the lists below add what the rules miss and exclude what they find wrongly. An exclusion cannot hide an item that a level file declares: the item is then reported as removed.
+//! What belongs to the schema. Most of it is found by the rules at the top; the lists below add
+//! what the rules miss and exclude what they find wrongly. An exclusion cannot hide an item that a
+//! level file declares: the item is then reported as removed.
 //!
-//! An entry of a list is a path prefix, or `CRATE NAME`. `CRATE` is the last part of the crate's directory, or the part before any `/` of a name in [`SECTION_OWNERS`]. `NAME` may be `Type::name`.
+//! An entry of a list is a path prefix, or `CRATE NAME`. `CRATE` is the last part of the crate's
+//! directory, or the part before any `/` of a name in [`SECTION_OWNERS`]. `NAME` may be
+//! `Type::name`.
 
 /// Workspace members that are not part of the server.
 pub(crate) const NON_SERVER_MEMBERS: &[&str] = &["jepsen-tests", "node/schema"];
-/// Pairs of a path prefix and the crate, or crate and engine, under which the level files list its formats.
+/// Pairs of a path prefix and the crate, or crate and engine, under which the level files list its
+/// formats.
 pub(crate) const SECTION_OWNERS: &[(&str, &str)] = &[
     ("api/cloud/", "methods"),
     ("api/core/", "api"),
@@ -14,7 +19,8 @@ pub(crate) const SECTION_OWNERS: &[(&str, &str)] = &[
 ];
 /// Crates in which each top-level module is an engine or auth method with storage of its own.
 pub(crate) const MULTI_ENGINE_CRATES: &[&str] = &["engines", "methods"];
-/// Methods of `Endpoints` that register a handler which gets data that was stored with a token or a lease.
+/// Methods of `Endpoints` that register a handler which gets data that was stored with a token or a
+/// lease.
 pub(crate) const HANDLER_REGISTRATION_METHODS: &[&str] = &[
     "on_lease_renewal",
     "on_lease_revocation",
@@ -28,7 +34,8 @@ pub(crate) const HANDLER_REGISTRATION_METHODS: &[&str] = &[
 ];
 /// A constant with one of these words in its name is part of a format.
 pub(crate) const CONSTANT_NAME_WORDS: &[&str] = &["ALPN", "FORMAT", "MAGIC", "PROTOCOL", "VERSION"];
-/// A constant whose string starts with one of these is part of a format: storage paths, and headers between nodes.
+/// A constant whose string starts with one of these is part of a format: storage paths, and headers
+/// between nodes.
 pub(crate) const CONSTANT_VALUE_PREFIXES: &[&str] = &["core/", "sys/", "x-strongroom-"];
 /// A function with one of these names is a hand-written encoding.
 pub(crate) const ENCODER_NAMES: &[&str] = &["decode", "deserialize", "encode", "serialize"];
@@ -42,7 +49,8 @@ pub(crate) const BYTE_CONVERSIONS: &[&str] = &[
     "to_be_bytes",
     "to_le_bytes",
 ];
-/// RocksDB options that change its table files, which are sent in Raft snapshots. Those that are not set have the defaults of the version in `Cargo.lock`.
+/// RocksDB options that change its table files, which are sent in Raft snapshots. Those that are
+/// not set have the defaults of the version in `Cargo.lock`.
 pub(crate) const ROCKSDB_OPTIONS: &[&str] = &[
     "set_checksum_type",
     "set_comparator",
@@ -64,7 +72,8 @@ pub(crate) const EXCLUDED_PATHS: &[&str] = &[
     // Read-only types for format 0, the data of commit effacab. Test fixtures pin them.
     "api/core/src/format0/",
     "raft/src/disk/format0/",
-    // The formats of Vault and OpenBao, and what `operator import` sends to a server of its own version.
+    // The formats of Vault and OpenBao, and what `operator import` sends to a server of its own
+    // version.
     "api/core/src/import/",
     "api/core/src/state/import/item.rs",
     "api/core/src/state/import/credentials.rs",
@@ -73,10 +82,12 @@ pub(crate) const EXCLUDED_PATHS: &[&str] = &[
     "seal/src/pkcs11/helper/",
 ];
 
-/// Types that derive only one of `Serialize` and `Deserialize`, and are stored or sent between nodes.
+/// Types that derive only one of `Serialize` and `Deserialize`, and are stored or sent between
+/// nodes.
 pub(crate) const EXTRA_JSON_TYPES: &[&str] = &["raft IdentityFileVersion"];
 
-/// Types that derive both `Serialize` and `Deserialize`, and are neither stored nor sent between nodes.
+/// Types that derive both `Serialize` and `Deserialize`, and are neither stored nor sent between
+/// nodes.
 pub(crate) const NOT_STORED: &[&str] = &[
     // Requests, responses and values in memory.
     "api NamespaceUnlockKey",
@@ -243,7 +254,8 @@ pub(crate) const EXCLUDED_ENCODINGS: &[&str] = &[
 /// The entry of [`WORD_LISTS`] that also gets the mount type in every `Endpoints::new`.
 pub(crate) const MOUNT_TYPES_LIST: &str = "mount types and options";
 
-/// Lists of names that are stored as strings. Each has a title, and the functions and constants whose one-word string literals are its names.
+/// Lists of names that are stored as strings. Each has a title, and the functions and constants
+/// whose one-word string literals are its names.
 pub(crate) const WORD_LISTS: &[(&str, &[&str])] = &[
     (
         MOUNT_TYPES_LIST,

@@ -17,7 +17,8 @@ use crate::{
 /// A crate's name, then the names of modules.
 pub(crate) type ModulePath = Vec<String>;
 
-/// The maximum number of imports that are followed for one path, because glob imports may form cycles.
+/// The maximum number of imports that are followed for one path, because glob imports may form
+/// cycles.
 const MAX_IMPORT_DEPTH: usize = 8;
 
 pub(crate) enum DefinitionBody {
@@ -50,7 +51,8 @@ pub(crate) struct DefinitionLocation {
 }
 
 impl DefinitionLocation {
-    /// The entry of [`scope::SECTION_OWNERS`] for the file, or else the last part of the crate's directory.
+    /// The entry of [`scope::SECTION_OWNERS`] for the file, or else the last part of the crate's
+    /// directory.
     fn section_owner(&self) -> &str {
         let listed = scope::SECTION_OWNERS
             .iter()
@@ -92,7 +94,8 @@ impl ItemDefinition {
         }
     }
 
-    /// The crate's name in the level files, with the engine or auth method if the crate has several: `engines/transit`.
+    /// The crate's name in the level files, with the engine or auth method if the crate has
+    /// several: `engines/transit`.
     pub(crate) fn crate_and_engine(&self) -> String {
         let owner = self.location.section_owner();
         match self.location.module.get(1) {
@@ -184,7 +187,8 @@ impl ParsedWorkspace {
         Ok(workspace)
     }
 
-    /// Parses the file of a module and adds its items. `directory` holds the files of the module's children.
+    /// Parses the file of a module and adds its items. `directory` holds the files of the module's
+    /// children.
     fn add_file(
         &mut self,
         sources: &WorkspaceSources,
@@ -233,7 +237,8 @@ impl ParsedWorkspace {
             }
         }
 
-        // An item that is declared inside a function counts as an item of its module. If the module has one of the same name, paths resolve to that one.
+        // An item that is declared inside a function counts as an item of its module. If the module
+        // has one of the same name, paths resolve to that one.
         let mut local = LocalItemCollector::default();
         for definition in self.definitions.iter().skip(first) {
             if let DefinitionBody::Fn(_, block) = &definition.body
@@ -348,7 +353,8 @@ impl ParsedWorkspace {
         Ok(())
     }
 
-    /// Returns the definition that `path` names in `module`, or `None` if it is outside the workspace.
+    /// Returns the definition that `path` names in `module`, or `None` if it is outside the
+    /// workspace.
     pub(crate) fn resolve(&self, module: &[String], path: &[String]) -> Option<&ItemDefinition> {
         let full = self.full_path(module, path, MAX_IMPORT_DEPTH)?;
         self.definitions.get(*self.by_path.get(&full)?)
@@ -417,7 +423,8 @@ fn add_imports(tree: &UseTree, mut path: Vec<String>, imports: &mut Vec<Import>)
     });
 }
 
-/// Finds `struct $name { $(…)* FIELDS }` among the tokens of a `macro_rules!`, and returns the fields.
+/// Finds `struct $name { $(…)* FIELDS }` among the tokens of a `macro_rules!`, and returns the
+/// fields.
 fn appended_fields(rules: TokenStream, crate_name: &str) -> Option<syn::FieldsNamed> {
     let mut follows_struct = false;
     for token in rules {

@@ -1,4 +1,5 @@
-//! Internal: the server. It runs a node from a configuration until the node stops, and returns an exit code.
+//! Internal: the server. It runs a node from a configuration until the node stops, and returns an
+//! exit code.
 #![allow(missing_docs, reason = "an internal crate")]
 #![cfg_attr(
     test,

@@ -1,4 +1,6 @@
-//! Keeps Raft from purging log entries that a reader of the change stream (the effects of committed commands) still needs. Raft has a single such hold, so the needs of continuous backup and DR replication are combined here.
+//! Keeps Raft from purging log entries that a reader of the change stream (the effects of committed
+//! commands) still needs. Raft has a single such hold, so the needs of continuous backup and DR
+//! replication are combined here.
 
 use std::sync::{Mutex, PoisonError};
 

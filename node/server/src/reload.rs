@@ -1,10 +1,13 @@
 //! On SIGHUP, rereads the configuration and applies its `seal` stanzas.
 //!
-//! The consequences for the cluster are decided in [`seal_key`](super::rotation::seal_key), as after a restart.
+//! The consequences for the cluster are decided in [`seal_key`](super::rotation::seal_key), as
+//! after a restart.
 //!
 //! Invariants
-//! - Either all stanzas are applied or none, and the log says which. If they are unchanged, no seal is touched.
-//! - A reload cannot change whether the node is unsealed manually, with unseal keys or break-glass shares.
+//! - Either all stanzas are applied or none, and the log says which. If they are unchanged, no seal
+//!   is touched.
+//! - A reload cannot change whether the node is unsealed manually, with unseal keys or break-glass
+//!   shares.
 
 use std::sync::Arc;
 
@@ -65,7 +68,8 @@ async fn reload_seals(shared: &SharedNodeState) -> Result<(), ReloadError> {
     if is_manual_unseal(&before) || is_manual_unseal(&after) {
         return Err(ReloadError::ManualUnseal);
     }
-    // PIN guards are stored in the data directory, so another directory would have no record of rejected PINs.
+    // PIN guards are stored in the data directory, so another directory would have no record of
+    // rejected PINs.
     if config.storage.path != shared.config.storage.path {
         return Err(ReloadError::OtherDataDirectory);
     }
@@ -80,7 +84,8 @@ async fn reload_seals(shared: &SharedNodeState) -> Result<(), ReloadError> {
         .map(|new| new.name.as_str())
         .collect();
     let mut seals = build_seals(&after, &shared.config);
-    // A new or changed HSM always gets a helper process. In this process its library may already be logged in, and would accept any PIN.
+    // A new or changed HSM always gets a helper process. In this process its library may already be
+    // logged in, and would accept any PIN.
     for named in &mut seals {
         if let hsm::Seal::Hsm(hsm) = &mut named.seal {
             hsm.helper.get_or_insert_with(|| {

@@ -1,6 +1,9 @@
 //! The process: its runtime, listeners and signals.
 //!
-//! Startup order, after the caller has read the configuration: harden the process, start connecting to the HSM in the background, open the client port (so that health checks get a response from the start), then proceed according to the data directory (see [`lifecycle`]). Shutdown order: transfer leadership, drain clients, stop Raft, close the HSM.
+//! Startup order, after the caller has read the configuration: harden the process, start connecting
+//! to the HSM in the background, open the client port (so that health checks get a response from
+//! the start), then proceed according to the data directory (see [`lifecycle`]). Shutdown order:
+//! transfer leadership, drain clients, stop Raft, close the HSM.
 
 use std::{
     io,
@@ -48,9 +51,14 @@ use crate::{
     stop,
 };
 
-/// The minimum number of threads for requests and Raft: one may block on the disk while the other serves requests (the log is written on its own thread). More threads than cores cost time: with three on two cores, a request takes 5% longer.
+/// The minimum number of threads for requests and Raft: one may block on the disk while the other
+/// serves requests (the log is written on its own thread). More threads than cores cost time: with
+/// three on two cores, a request takes 5% longer.
 const MIN_WORKERS: usize = 2;
-/// How long an idle blocking thread lives. These threads take turns at Raft's check of the disk, every 200 ms, so as many survive as there are checks in this period, each with its stack and allocator caches. At least one must survive: work fails if there is no thread and none can be started.
+/// How long an idle blocking thread lives. These threads take turns at Raft's check of the disk,
+/// every 200 ms, so as many survive as there are checks in this period, each with its stack and
+/// allocator caches. At least one must survive: work fails if there is no thread and none can be
+/// started.
 const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(500);
 /// How long requests in flight may take to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -74,7 +82,8 @@ enum ServeError {
     Panicked,
 }
 
-/// Runs a node until a signal stops it; with `development`, a development server that is ready for use. The exit code is 0 after a requested stop, and 1 if the node could not start or continue.
+/// Runs a node until a signal stops it; with `development`, a development server that is ready for
+/// use. The exit code is 0 after a requested stop, and 1 if the node could not start or continue.
 pub fn run(config: Arc<ServerConfig>, development: Option<DevServerOptions<'_>>) -> ExitCode {
     strongroom_telemetry::install();
     strongroom_raft::set_cache_size(memory::cache_bytes(config.cache_size));
@@ -158,7 +167,8 @@ async fn serve(
         }
     };
 
-    // Clients are disconnected first. After a requested stop, leadership has been transferred by now if that was possible.
+    // Clients are disconnected first. After a requested stop, leadership has been transferred by
+    // now if that was possible.
     stop_listeners.cancel();
     let drained = tokio::time::timeout(drain_timeout, async {
         while listener_tasks.join_next().await.is_some() {}
@@ -198,7 +208,8 @@ fn build_shared_state(
     }))
 }
 
-/// Binds each TCP listener and spawns it into `tasks`. Returns their certificates, to be reloaded on SIGHUP.
+/// Binds each TCP listener and spawns it into `tasks`. Returns their certificates, to be reloaded
+/// on SIGHUP.
 async fn start_tcp_listeners(
     shared: &Arc<SharedNodeState>,
     tasks: &mut JoinSet<()>,
@@ -267,10 +278,12 @@ async fn start_unix_listeners(
     Ok(())
 }
 
-/// The phase that `sys/seal-status` reports until the data directory has been opened, which takes a while after a crash.
+/// The phase that `sys/seal-status` reports until the data directory has been opened, which takes a
+/// while after a crash.
 fn initial_phase(config: &ServerConfig) -> NodePhase {
     let dir = &config.storage.path;
-    // After an interrupted join, or after leaving, a node may have a seal file without being a member. The lifecycle task reports files that do not parse.
+    // After an interrupted join, or after leaving, a node may have a seal file without being a
+    // member. The lifecycle task reports files that do not parse.
     let is_member =
         matches!(RaftIdentity::load(dir), Ok(Some(_))) && matches!(leave::has_left(dir), Ok(false));
     match SealBundle::load_file(dir) {
@@ -283,7 +296,8 @@ fn initial_phase(config: &ServerConfig) -> NodePhase {
     }
 }
 
-/// The first SIGTERM or SIGINT starts a graceful shutdown, and a second exits immediately. SIGHUP reloads the TLS certificates and reopens the log and audit files.
+/// The first SIGTERM or SIGINT starts a graceful shutdown, and a second exits immediately. SIGHUP
+/// reloads the TLS certificates and reopens the log and audit files.
 async fn watch_signals(
     stop: CancellationToken,
     certificates: Vec<Arc<ReloadableCert>>,
@@ -298,7 +312,8 @@ async fn watch_signals(
         return;
     };
 
-    // Report readiness only once the handlers are installed, because the service manager may respond with a signal.
+    // Report readiness only once the handlers are installed, because the service manager may
+    // respond with a signal.
     systemd::notify_ready().await;
     loop {
         tokio::select! {

@@ -63,11 +63,14 @@ pub(crate) const STARTING_MESSAGE: &str = "starting";
 
 /// The node's position in its lifecycle.
 pub(crate) enum NodePhase {
-    /// The data directory has not been opened, and its files alone do not show whether this node is in a cluster: it may be new, or its init or join was interrupted.
+    /// The data directory has not been opened, and its files alone do not show whether this node is
+    /// in a cluster: it may be new, or its init or join was interrupted.
     Starting,
-    /// The node is in no cluster yet. `reason` says why a join is not progressing, for `sys/seal-status`.
+    /// The node is in no cluster yet. `reason` says why a join is not progressing, for
+    /// `sys/seal-status`.
     Uninitialized { reason: Option<String> },
-    /// The node can join a cluster, or create one from a snapshot, as soon as operators have provided that cluster's unseal keys. Nothing of the cluster is on disk yet.
+    /// The node can join a cluster, or create one from a snapshot, as soon as operators have
+    /// provided that cluster's unseal keys. Nothing of the cluster is on disk yet.
     Joining {
         config: SealConfig,
         source: JoinSource,
@@ -134,11 +137,13 @@ pub(crate) struct SharedNodeState {
     pub(crate) unseal_attempt: SharedUnsealAttempt,
     /// Allows only one restore and one verification at a time, in any phase.
     pub(crate) restore_coordinator: Arc<RestoreCoordinator>,
-    /// Identifies this node's attempt to initialize a cluster, while it runs and after it has succeeded.
+    /// Identifies this node's attempt to initialize a cluster, while it runs and after it has
+    /// succeeded.
     pub(crate) init_attempt_id: ArcSwapOption<String>,
     /// Whether this process has joined a cluster, as opposed to having started as a member.
     pub(crate) has_joined: AtomicBool,
-    /// Set after a stop was requested, if the cluster has other voters: the node still serves, but fails its health check, so that clients go elsewhere.
+    /// Set after a stop was requested, if the cluster has other voters: the node still serves, but
+    /// fails its health check, so that clients go elsewhere.
     pub(crate) shutting_down: AtomicBool,
     /// Cancelled when a stop is requested or the node cannot continue.
     pub(crate) stop: CancellationToken,
@@ -176,7 +181,8 @@ impl SharedNodeState {
         }
     }
 
-    /// Returns the handles with which this node proves that it can decrypt a snapshot from which it will create a cluster.
+    /// Returns the handles with which this node proves that it can decrypt a snapshot from which it
+    /// will create a cluster.
     pub(crate) fn prover(&self) -> KeyProver {
         KeyProver {
             host: Arc::new(self.host()),
@@ -208,7 +214,8 @@ impl SharedNodeState {
             .unwrap_or_else(|_| Err(InitError::Failed("the node is shutting down".to_owned())))
     }
 
-    /// Whether the node may be in no cluster, so that the lifecycle task must decide on an init, join or restore request.
+    /// Whether the node may be in no cluster, so that the lifecycle task must decide on an init,
+    /// join or restore request.
     pub(crate) fn may_be_uninitialized(&self) -> bool {
         let phase = self.phase.load();
         matches!(
@@ -217,7 +224,8 @@ impl SharedNodeState {
         )
     }
 
-    /// Whether a core is expected shortly without an operator's action, so that requests should wait for it.
+    /// Whether a core is expected shortly without an operator's action, so that requests should
+    /// wait for it.
     pub(crate) fn expects_core_soon(&self) -> bool {
         if self.stop.is_cancelled() {
             return false;
@@ -287,12 +295,14 @@ impl SharedNodeState {
         }
     }
 
-    /// The reason if this unsealed node's seal responds, but does not decrypt with the cluster's key (a *failed proof*).
+    /// The reason if this unsealed node's seal responds, but does not decrypt with the cluster's
+    /// key (a *failed proof*).
     pub(crate) fn seal_proof_failure(&self) -> Option<String> {
         self.unsealed()?.key_store.seal_proof_failure()
     }
 
-    /// The warnings for `sys/seal-status`: what keeps the node from serving, and the state of its seals.
+    /// The warnings for `sys/seal-status`: what keeps the node from serving, and the state of its
+    /// seals.
     pub(crate) fn warnings(&self, phase: &NodePhase) -> Vec<String> {
         let mut warnings = Vec::new();
         match phase {
@@ -381,9 +391,12 @@ impl SharedNodeState {
     }
 }
 
-/// How long after startup requests may be held for a node that is about to serve. A load balancer that has not noticed the restart still sends requests. Clients with a shorter timeout have given up by then.
+/// How long after startup requests may be held for a node that is about to serve. A load balancer
+/// that has not noticed the restart still sends requests. Clients with a shorter timeout have given
+/// up by then.
 const STARTUP_HOLD_TIMEOUT: Duration = Duration::from_secs(15);
-/// Replaces [`STARTUP_HOLD_TIMEOUT`] during a failure that may be brief, such as an HSM that still counts the previous process's sessions.
+/// Replaces [`STARTUP_HOLD_TIMEOUT`] during a failure that may be brief, such as an HSM that still
+/// counts the previous process's sessions.
 const DEGRADED_HOLD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a snapshot of a cluster with a Shamir seal cannot be restored into an empty node yet.
@@ -395,7 +408,8 @@ pub(crate) const SNAPSHOT_NEEDS_UNSEAL_KEYS: &str = "the snapshot is from a clus
 pub(crate) const ALREADY_IN_CLUSTER: &str =
     "the node has joined a cluster or has been initialized in the meantime";
 
-/// Requests that the lifecycle task create a new cluster from a snapshot, on a node that is in no cluster.
+/// Requests that the lifecycle task create a new cluster from a snapshot, on a node that is in no
+/// cluster.
 pub(crate) async fn create_cluster_from_snapshot(
     shared: &SharedNodeState,
     upload: BodyStream,

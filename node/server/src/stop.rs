@@ -12,7 +12,8 @@ use crate::{cluster::leave, shared::SharedNodeState, unsealed_node::UnsealedNode
 
 /// Closing the stores takes longer than this only on a hung disk.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long requests are still accepted after the health check starts to fail: two checks of a load balancer that polls every half second, plus a margin.
+/// How long requests are still accepted after the health check starts to fail: two checks of a load
+/// balancer that polls every half second, plus a margin.
 const LOAD_BALANCER_GRACE: Duration = Duration::from_millis(1500);
 /// Time a planned leadership transfer may take at shutdown.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -20,7 +21,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const SEALED_BY_REQUEST: &str =
     "this node was sealed by request (`operator seal`); restart it to auto-unseal";
 
-/// Transfers leadership, makes the node discard its keys, and waits until it no longer serves with them.
+/// Transfers leadership, makes the node discard its keys, and waits until it no longer serves with
+/// them.
 pub(crate) async fn seal(shared: &SharedNodeState, unsealed: &UnsealedNode) {
     if has_other_voters(unsealed) {
         transfer_leadership(&unsealed.raft).await;
@@ -48,7 +50,9 @@ pub(crate) async fn shut_down_raft(unsealed: &UnsealedNode) {
     }
 }
 
-/// Prepares the rest of the cluster for this node's shutdown: fails the health check, transfers leadership, and keeps serving until every load balancer has noticed. A node without other voters skips these steps.
+/// Prepares the rest of the cluster for this node's shutdown: fails the health check, transfers
+/// leadership, and keeps serving until every load balancer has noticed. A node without other voters
+/// skips these steps.
 pub(crate) async fn prepare_shutdown(shared: &SharedNodeState) {
     let Some(unsealed) = shared.unsealed() else {
         return;

@@ -1,4 +1,5 @@
-//! An unsealed node: its handles, and the state of each of its subsystems (backup, restore, rotation, DR replication, tasks). The subsystems do not depend on this type.
+//! An unsealed node: its handles, and the state of each of its subsystems (backup, restore,
+//! rotation, DR replication, tasks). The subsystems do not depend on this type.
 
 use std::sync::Arc;
 
@@ -50,7 +51,8 @@ pub(crate) struct UnsealedNode {
     pub(crate) usage_counts: Arc<LeaderUsageCounts>,
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) join_gate: JoinGate,
-    /// Cancelled to seal this node. It then waits for unseal keys or, with auto-unseal, for a restart.
+    /// Cancelled to seal this node. It then waits for unseal keys or, with auto-unseal, for a
+    /// restart.
     pub(crate) seal_signal: CancellationToken,
 }
 

@@ -1,4 +1,5 @@
-//! Metrics that are also exported under a second name: Vault's, or one in standard terms. Aliases are computed only when metrics are read.
+//! Metrics that are also exported under a second name: Vault's, or one in standard terms. Aliases
+//! are computed only when metrics are read.
 
 use super::{MetricSeries, MetricsSnapshot};
 
@@ -89,7 +90,8 @@ const COUNTER_ALIASES: &[MetricAlias] = &[
     ),
 ];
 
-/// A counter of the source histogram's samples. Vault counts writes only on the leader, so that the sum over all nodes is the cluster's total.
+/// A counter of the source histogram's samples. Vault counts writes only on the leader, so that the
+/// sum over all nodes is the cluster's total.
 const RAFT_APPLY_ALIAS: MetricAlias = alias(
     "strongroom.commit_seconds",
     "vault.raft.apply",
@@ -115,7 +117,8 @@ const RENAMED_METRICS: &[MetricAlias] = &[
     ),
 ];
 
-/// Pairs of old and new label names, and of old and new label values, for the series of [`RENAMED_METRICS`].
+/// Pairs of old and new label names, and of old and new label values, for the series of
+/// [`RENAMED_METRICS`].
 const RENAMED_LABELS: &[(&str, &str)] = &[
     ("why", "reason"),
     ("strangers", "unauthenticated_requests"),

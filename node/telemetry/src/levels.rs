@@ -5,7 +5,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tracing::Level;
 use tracing_subscriber::{EnvFilter, reload};
 
-/// Loggers that have their own level. The first covers all other Strongroom crates; `strongroom_api` also covers `strongroom_core`.
+/// Loggers that have their own level. The first covers all other Strongroom crates;
+/// `strongroom_api` also covers `strongroom_core`.
 const LOGGERS: [&str; 4] = [
     "strongroom",
     "strongroom_api",
@@ -33,7 +34,8 @@ pub fn filter(level: Level) -> EnvFilter {
     build_filter(level, &[level; LOGGERS.len()])
 }
 
-/// The upper bound on what `sys/monitor` may stream: all of Strongroom's events, and warnings and errors from libraries.
+/// The upper bound on what `sys/monitor` may stream: all of Strongroom's events, and warnings and
+/// errors from libraries.
 pub(super) fn monitor_filter() -> EnvFilter {
     build_filter(Level::INFO, &[Level::TRACE; LOGGERS.len()])
 }
@@ -46,7 +48,11 @@ fn build_filter(configured: Level, current: &[Level; LOGGERS.len()]) -> EnvFilte
         "ERROR" => "error",
         _ => "warn",
     };
-    // Two libraries are too noisy. cryptoki logs an error for every mechanism that it has no name for. openraft warns about every missed heartbeat, which the transport already reports once. It also logs an error for every membership change that conflicts with another one, although the change is planned again, and for every message that arrives after it has stopped, even in a graceful shutdown. The reason why it stopped is still logged.
+    // Two libraries are too noisy. cryptoki logs an error for every mechanism that it has no name
+    // for. openraft warns about every missed heartbeat, which the transport already reports once.
+    // It also logs an error for every membership change that conflicts with another one, although
+    // the change is planned again, and for every message that arrives after it has stopped, even in
+    // a graceful shutdown. The reason why it stopped is still logged.
     let mut directives = format!(
         "{library_level},cryptoki::mechanism=off,openraft=error,openraft::raft=off,\
          openraft::core::heartbeat=off,openraft::core::sm::handle=off"
@@ -60,7 +66,8 @@ fn build_filter(configured: Level, current: &[Level; LOGGERS.len()]) -> EnvFilte
     EnvFilter::new(directives)
 }
 
-/// Enables level changes. `handle` replaces the filter that logging was initialized with, at level `configured`.
+/// Enables level changes. `handle` replaces the filter that logging was initialized with, at level
+/// `configured`.
 pub fn register_reload_handle<S: 'static>(configured: Level, handle: reload::Handle<EnvFilter, S>) {
     *lock() = Some(LogFilterState {
         configured,
@@ -76,7 +83,8 @@ pub fn current_levels() -> Vec<(&'static str, Level)> {
     LOGGERS.into_iter().zip(current).collect()
 }
 
-/// Sets the level of one logger, or of all if `logger` is `None`. A `level` of `None` restores the configured level.
+/// Sets the level of one logger, or of all if `logger` is `None`. A `level` of `None` restores the
+/// configured level.
 pub fn set_level(logger: Option<&str>, level: Option<Level>) -> Result<(), String> {
     let mut levels = lock();
     let levels = levels.as_mut().ok_or("the log was not started")?;

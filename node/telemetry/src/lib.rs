@@ -1,6 +1,10 @@
 //! Internal: the node's metrics (`sys/metrics`) and its log.
 //!
-//! Events are recorded through the `metrics` facade into the [`registry`]. Current values (indexes, roles, sizes) are passed in as [`GaugeSample`]s. A metric that Vault also has uses Vault's name, so that its dashboards work (`vault.…`, summaries in milliseconds). The others have native names (`strongroom.…`, histograms in seconds). Every duration is recorded in seconds and converted when rendered. `docs/reference/metrics.md` lists all metrics.
+//! Events are recorded through the `metrics` facade into the [`registry`]. Current values (indexes,
+//! roles, sizes) are passed in as [`GaugeSample`]s. A metric that Vault also has uses Vault's name,
+//! so that its dashboards work (`vault.…`, summaries in milliseconds). The others have native names
+//! (`strongroom.…`, histograms in seconds). Every duration is recorded in seconds and converted
+//! when rendered. `docs/reference/metrics.md` lists all metrics.
 #![allow(missing_docs, reason = "an internal crate")]
 #![cfg_attr(
     test,
@@ -42,7 +46,8 @@ pub struct GaugeSample {
     pub help: &'static str,
 }
 
-/// The time of the first call, in milliseconds since the Unix epoch. [`install`] makes that call, so this is when recording started.
+/// The time of the first call, in milliseconds since the Unix epoch. [`install`] makes that call,
+/// so this is when recording started.
 pub fn process_start_ms() -> u64 {
     static START: LazyLock<u64> = LazyLock::new(clock::now_ms);
     *START

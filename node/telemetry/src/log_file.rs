@@ -1,8 +1,10 @@
 //! Copies the server's log to a file, and rotates the file by age and size.
 //!
 //! Invariants
-//! - An unwritable file never stops the node: every line still goes to standard error, and the file is retried later.
-//! - No line is split across two files, and only files that match the name pattern of rotated logs are deleted.
+//! - An unwritable file never stops the node: every line still goes to standard error, and the file
+//!   is retried later.
+//! - No line is split across two files, and only files that match the name pattern of rotated logs
+//!   are deleted.
 //!
 //! Source: the file names and mode follow Vault's `log_file`.
 
@@ -17,7 +19,8 @@ use std::{
 
 use strongroom_base::clock;
 
-/// The file name if `log_file` is a directory. It is Vault's, so that existing log collectors find the file.
+/// The file name if `log_file` is a directory. It is Vault's, so that existing log collectors find
+/// the file.
 const DEFAULT_FILE_NAME: &str = "vault.log";
 /// Delay before retrying after a failure to open or rotate the file.
 const RETRY_DELAY_MS: u64 = 10_000;
@@ -50,7 +53,8 @@ pub fn is_configured() -> bool {
     LOG_FILE.get().is_some()
 }
 
-/// Opens the file immediately, and logs any failure. Called at startup, and after another program has rotated the file.
+/// Opens the file immediately, and logs any failure. Called at startup, and after another program
+/// has rotated the file.
 pub fn reopen() {
     let Some(file) = LOG_FILE.get() else { return };
     let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);

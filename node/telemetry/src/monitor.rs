@@ -1,9 +1,12 @@
-//! The tracing layer behind `sys/monitor`: copies log events to subscribers, in the formats of Vault's logger.
+//! The tracing layer behind `sys/monitor`: copies log events to subscribers, in the formats of
+//! Vault's logger.
 //!
 //! Invariants
 //! - Logging never waits for a subscriber. One that is too slow loses lines, and is told how many.
-//! - Memory is bounded: [`MAX_SUBSCRIBERS`] buffers of [`BUFFERED_LINES`] lines, whose values are truncated.
-//! - Libraries are streamed only at `warn` and above, whatever level is requested, because their debug output can contain secrets.
+//! - Memory is bounded: [`MAX_SUBSCRIBERS`] buffers of [`BUFFERED_LINES`] lines, whose values are
+//!   truncated.
+//! - Libraries are streamed only at `warn` and above, whatever level is requested, because their
+//!   debug output can contain secrets.
 //! - Without a subscriber the layer enables no event, so it costs nothing.
 
 use std::{
@@ -40,12 +43,14 @@ const BUFFERED_LINES: usize = 512;
 const MAX_VALUE_CHARS: usize = 4096;
 
 static SUBSCRIBERS: Mutex<Vec<MonitorSubscription>> = Mutex::new(Vec::new());
-/// The most verbose level of all subscribers. It has its own lock, because `tracing` reads it while it holds locks of its own.
+/// The most verbose level of all subscribers. It has its own lock, because `tracing` reads it while
+/// it holds locks of its own.
 static MAX_SUBSCRIBED_LEVEL: RwLock<LevelFilter> = RwLock::new(LevelFilter::OFF);
 /// Serializes rebuilds of the callsite cache. Concurrent rebuilds could leave a stale level in it.
 static CALLSITE_REBUILD_LOCK: Mutex<()> = Mutex::new(());
 
-/// Creates the layer. The node's own log must also use a per-layer filter, because a global one would hide events from this layer.
+/// Creates the layer. The node's own log must also use a per-layer filter, because a global one
+/// would hide events from this layer.
 pub fn layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
     let filter = FilterExt::<S>::and(SubscribedLevelFilter, levels::monitor_filter());
     Layer::<S>::with_filter(MonitorLayer, filter)

@@ -1,10 +1,15 @@
-//! Stores the counters, gauges and histograms of the process as atomics. The maps are used only to register and to read them.
+//! Stores the counters, gauges and histograms of the process as atomics. The maps are used only to
+//! register and to read them.
 //!
 //! Invariants
 //! - Recording through a handle takes no lock and does not allocate.
-//! - A name has at most [`MAX_SERIES_PER_NAME`] series, plus one overflow series for all further labels, so that labels for mounts or namespaces cannot crowd out other metrics.
-//! - A route timer measures one operation on one mount, and has the mount's path in its name. There are at most [`MAX_ROUTE_TIMERS`], plus one overflow timer for each operation. A timer without a live handle is dropped at the end of an interval.
-//! - Once a metric type has [`MAX_SERIES`] series, further ones are not recorded, except for route timers.
+//! - A name has at most [`MAX_SERIES_PER_NAME`] series, plus one overflow series for all further
+//!   labels, so that labels for mounts or namespaces cannot crowd out other metrics.
+//! - A route timer measures one operation on one mount, and has the mount's path in its name. There
+//!   are at most [`MAX_ROUTE_TIMERS`], plus one overflow timer for each operation. A timer without
+//!   a live handle is dropped at the end of an interval.
+//! - Once a metric type has [`MAX_SERIES`] series, further ones are not recorded, except for route
+//!   timers.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -63,7 +68,8 @@ impl MetricSeries {
     }
 }
 
-/// A histogram with logarithmic buckets, so that quantiles are accurate to a quarter of a power of two.
+/// A histogram with logarithmic buckets, so that quantiles are accurate to a quarter of a power of
+/// two.
 struct HistogramBuckets {
     counts: [AtomicU64; BUCKET_COUNT],
     /// The bits of an `f64`.
@@ -79,7 +85,8 @@ impl Default for HistogramBuckets {
     }
 }
 
-/// Bucket `i` holds the values above the upper bound of bucket `i - 1`, up to and including its own.
+/// Bucket `i` holds the values above the upper bound of bucket `i - 1`, up to and including its
+/// own.
 fn bucket_index(value: f64) -> usize {
     if value.is_nan() || value <= 0.0 {
         return 0;
@@ -163,13 +170,15 @@ impl HistogramSnapshot {
         }
     }
 
-    /// The number of samples up to and including `limit`, which must be a bucket bound. Every power of two is one.
+    /// The number of samples up to and including `limit`, which must be a bucket bound. Every power
+    /// of two is one.
     pub(crate) fn count_up_to(&self, limit: f64) -> u64 {
         let included = self.counts.iter().take(bucket_index(limit) + 1);
         included.sum()
     }
 
-    /// The upper bound of the bucket that contains the quantile `fraction`, or `None` if there are no samples.
+    /// The upper bound of the bucket that contains the quantile `fraction`, or `None` if there are
+    /// no samples.
     pub fn quantile(&self, fraction: f64) -> Option<f64> {
         #[expect(
             clippy::cast_precision_loss,
@@ -239,7 +248,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Returns the metric for `key`, registering it if necessary, or `None` if [`MAX_SERIES`] is reached.
+/// Returns the metric for `key`, registering it if necessary, or `None` if [`MAX_SERIES`] is
+/// reached.
 fn get_or_register<T: Default>(
     metrics: &Mutex<BTreeMap<MetricSeries, Arc<T>>>,
     key: &Key,
@@ -273,7 +283,8 @@ pub(super) fn prometheus_chars(name: &str) -> impl Iterator<Item = char> {
     name.chars().map(sanitize)
 }
 
-/// Returns the route timer for `name`, registering it if necessary. Names that are equal in the Prometheus format share a timer, because a duplicate would fail the scrape.
+/// Returns the route timer for `name`, registering it if necessary. Names that are equal in the
+/// Prometheus format share a timer, because a duplicate would fail the scrape.
 fn get_or_register_route(
     metrics: &mut BTreeMap<MetricSeries, Arc<HistogramBuckets>>,
     name: &str,
@@ -332,7 +343,8 @@ impl MetricsRegistry {
         lock(&self.distributions).retain(is_in_use);
         let snapshot = self.snapshot(now_ms);
         let mut history = lock(&self.history);
-        // Remove dropped timers from the history too, because a new mount at the same path starts at zero.
+        // Remove dropped timers from the history too, because a new mount at the same path starts
+        // at zero.
         for earlier in &mut *history {
             let distributions = &mut earlier.distributions;
             distributions.retain(|series, _| snapshot.distributions.contains_key(series));
@@ -343,7 +355,8 @@ impl MetricsRegistry {
         }
     }
 
-    /// The snapshots at the start and the end of the last complete interval. The first interval starts at `started_ms`.
+    /// The snapshots at the start and the end of the last complete interval. The first interval
+    /// starts at `started_ms`.
     pub(crate) fn last_interval(
         &self,
         started_ms: u64,

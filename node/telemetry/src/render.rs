@@ -65,7 +65,8 @@ fn is_summary(series: &MetricSeries) -> bool {
     series.name.starts_with("vault.")
 }
 
-/// The factor from recorded to exported values. Durations are recorded in seconds, and Vault's are exported in milliseconds.
+/// The factor from recorded to exported values. Durations are recorded in seconds, and Vault's are
+/// exported in milliseconds.
 fn unit_scale(series: &MetricSeries) -> f64 {
     if is_summary(series) && series.name != BATCH_SIZE_METRIC {
         1000.0
@@ -87,7 +88,8 @@ struct PrometheusPage<'a> {
 }
 
 impl PrometheusPage<'_> {
-    /// Adds a sample line for `series`, with `suffix` appended to its name and `extra_label` to its labels.
+    /// Adds a sample line for `series`, with `suffix` appended to its name and `extra_label` to its
+    /// labels.
     fn add_sample(
         &mut self,
         kind: &'static str,
@@ -264,7 +266,8 @@ fn add_histogram(
     page.add_sample(kind, help, series, "_count", None, count);
 }
 
-/// As in go-metrics, the quantiles cover the last minute, while the sum and the count are cumulative.
+/// As in go-metrics, the quantiles cover the last minute, while the sum and the count are
+/// cumulative.
 fn add_summary(
     page: &mut PrometheusPage<'_>,
     help: &str,

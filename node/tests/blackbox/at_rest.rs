@@ -52,7 +52,8 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 }
 
 fn contains(haystack: &[u8], needle: &[u8]) -> bool {
-    // Segments of the log are mostly zeroes, which this build is slow to search. No needle has so many.
+    // Segments of the log are mostly zeroes, which this build is slow to search. No needle has so
+    // many.
     let used = haystack.chunks(512).filter(|chunk| **chunk != [0; 512]);
     used.collect::<Vec<_>>()
         .concat()
@@ -291,8 +292,9 @@ fn no_core_dumps(cluster: &Cluster) {
     );
 }
 
-/// A byte changed on a stopped node's disk: the node refuses to start, or refuses to give what it was in, or it was in
-/// nothing that matters. It never gives anything else than what was written, and never says that there is nothing.
+/// A byte changed on a stopped node's disk: the node refuses to start, or refuses to give what it
+/// was in, or it was in nothing that matters. It never gives anything else than what was written,
+/// and never says that there is nothing.
 #[test]
 fn a_changed_byte_is_noticed() {
     let mut cluster = Cluster::initialized(1, BINARY);

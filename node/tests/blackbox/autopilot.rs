@@ -1,4 +1,5 @@
-//! Autopilot on real nodes: redundancy zones, removal of dead nodes, and votes that go to a new version.
+//! Autopilot on real nodes: redundancy zones, removal of dead nodes, and votes that go to a new
+//! version.
 
 use std::time::Duration;
 
@@ -119,7 +120,8 @@ fn a_zones_spare_takes_over_and_the_dead_leave() {
     assert_eq!(state["optimistic_failure_tolerance"], 4, "{state}");
     write(&cluster.client(leader), "kv/a", "1");
 
-    // The voter of one zone dies: its spare takes the vote over, and the dead one has none any more.
+    // The voter of one zone dies: its spare takes the vote over, and the dead one has none any
+    // more.
     let mut others = voters(&cluster, leader)
         .into_iter()
         .filter(|node| *node != leader);
@@ -137,7 +139,8 @@ fn a_zones_spare_takes_over_and_the_dead_leave() {
     wait_members(&cluster, leader, PATIENCE, &want);
     write(&cluster.client(standby), "kv/a", "2");
 
-    // A zone dies whole. Two voters are left of three: none of them may leave, but who has no vote may.
+    // A zone dies whole. Two voters are left of three: none of them may leave, but who has no vote
+    // may.
     for node in [other(second), second] {
         cluster.kill9(node);
         // Else the spare is given the vote of the one that has died just before it.
@@ -164,8 +167,8 @@ fn a_zones_spare_takes_over_and_the_dead_leave() {
     let health = cluster.anonymous(standby).get("sys/health?standbyok=true");
     assert_eq!(health.status, 200, "{}", health.text());
 
-    // With one more voter the dead one can go. Its leader is older than the time after which a node is dead, and has never
-    // heard of it.
+    // With one more voter the dead one can go. Its leader is older than the time after which a node
+    // is dead, and has never heard of it.
     let new = cluster.add_node();
     cluster.start_node(new);
     cluster.wait_unsealed(new);
@@ -207,7 +210,8 @@ fn nodes_of_a_new_version_take_over() {
         cluster.configure(node, |config| config.storage_extra = text);
         cluster.start_node(node);
         cluster.wait_unsealed(node);
-        // Healthy for twice the stabilization time by the leader's clock: it could have a vote by now, and must not.
+        // Healthy for twice the stabilization time by the leader's clock: it could have a vote by
+        // now, and must not.
         wait_for("the learner to be stable", PATIENCE, || {
             let learner = server(&cluster, node, node);
             let since: jiff::Timestamp = learner["stable_since"].as_str()?.parse().ok()?;

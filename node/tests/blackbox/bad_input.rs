@@ -1,4 +1,5 @@
-//! Whatever comes in at the HTTP port gets the status and the body that clients know, and the process lives on.
+//! Whatever comes in at the HTTP port gets the status and the body that clients know, and the
+//! process lives on.
 
 use std::thread;
 
@@ -235,7 +236,8 @@ pub(crate) fn gets_the_answers_clients_know(cluster: &mut Cluster) {
     cluster.assert_logs_clean(&[STARTING]);
 }
 
-/// A path with a plain `..` or an empty segment is redirected to the path it would mean, as Vault does.
+/// A path with a plain `..` or an empty segment is redirected to the path it would mean, as Vault
+/// does.
 fn paths_that_redirect(client: &Client, problems: &mut Vec<String>) {
     for (path, target) in [("/v1/kv/../a", "/v1/a"), ("/v1//kv/a", "/v1/kv/a")] {
         let answer = client.request("GET", path, None).unwrap();
@@ -293,7 +295,8 @@ fn bad_tokens(client: &Client, problems: &mut Vec<String>) {
 
 fn too_much(client: &Client, problems: &mut Vec<String>) {
     let body = format!("{{\"a\":\"{}\"}}", "a".repeat(33 << 20));
-    // The server may close while we still send; the answer can be lost with the connection, but not every time.
+    // The server may close while we still send; the answer can be lost with the connection, but not
+    // every time.
     let answers = (0..5).map(|_| client.request_bytes("PUT", b"/v1/kv/a", body.as_bytes()));
     match answers.flatten().next() {
         Some(answer) if answer.status == 413 => {}

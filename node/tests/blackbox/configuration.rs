@@ -1,4 +1,5 @@
-//! Configuration files as an operator gets them wrong: every mistake at once, with its line, and the exit code.
+//! Configuration files as an operator gets them wrong: every mistake at once, with its line, and
+//! the exit code.
 
 use std::{fs, path::Path};
 
@@ -113,7 +114,8 @@ fn good_and_bad_files() {
     }
 }
 
-/// The PIN by reference and by environment, a second listener without TLS, a directory of files, JSON.
+/// The PIN by reference and by environment, a second listener without TLS, a directory of files,
+/// JSON.
 #[test]
 fn the_ways_to_say_it() {
     let mut cluster = Cluster::initialized(1, BINARY);

@@ -9,7 +9,8 @@ use crate::BINARY;
 
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// The status, once the backup has everything that `node` has applied so far, and retention has counted the chains.
+/// The status, once the backup has everything that `node` has applied so far, and retention has
+/// counted the chains.
 fn backed_up(cluster: &Cluster, node: usize) -> Value {
     let client = cluster.client(node);
     cluster::write(&client, "kv/a", "a value");

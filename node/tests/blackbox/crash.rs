@@ -75,8 +75,9 @@ fn kill_9_of_each_node_and_of_all_under_load() {
     }
 }
 
-/// Somebody puts an older copy of a follower's disk in its place, or its machine back to a snapshot: what it has acknowledged is
-/// gone. That must not stop the leader, and the node must not go on with a vote for what it has lost.
+/// Somebody puts an older copy of a follower's disk in its place, or its machine back to a
+/// snapshot: what it has acknowledged is gone. That must not stop the leader, and the node must not
+/// go on with a vote for what it has lost.
 #[test]
 fn a_follower_that_is_set_back_ends_and_the_others_go_on() {
     let mut cluster = Cluster::initialized(3, BINARY);

@@ -1,5 +1,5 @@
-//! A node that is cut off from the others while clients still reach it: it gives nothing old unless asked to, acknowledges
-//! nothing, says how it is, and is back by itself.
+//! A node that is cut off from the others while clients still reach it: it gives nothing old unless
+//! asked to, acknowledges nothing, says how it is, and is back by itself.
 
 use std::{
     thread,
@@ -103,12 +103,14 @@ fn cut_off(cluster: &Cluster, node: usize, what: &str) {
     assert_eq!(read(&other, &format!("kv/{what}-true")), None);
 }
 
-/// Reads and writes, many at once: all are refused within their bound. Of a write that was sent to a leader which does not
-/// answer any more nobody knows what becomes of it, unless the node `knows` that there is none.
+/// Reads and writes, many at once: all are refused within their bound. Of a write that was sent to
+/// a leader which does not answer any more nobody knows what becomes of it, unless the node `knows`
+/// that there is none.
 fn gives_nothing_old(client: &Client, what: &str, knows: bool) {
     let asked: Vec<_> = (0..8)
         .map(|n| {
-            // Far below the default `max_request_duration`: only the configured one gives a response before this timeout.
+            // Far below the default `max_request_duration`: only the configured one gives a
+            // response before this timeout.
             let client = client.clone().with_timeout(PATIENCE);
             let path = format!("kv/{what}-{knows}");
             let mount = what.to_owned();
@@ -165,8 +167,8 @@ fn says_how_it_is(cluster: &Cluster, node: usize) {
     assert_eq!(leader["is_self"], false, "{leader}");
 }
 
-/// Strangers connect to the cluster ports all the time and say nothing. When the leader dies the others need new connections to
-/// each other, and must get them.
+/// Strangers connect to the cluster ports all the time and say nothing. When the leader dies the
+/// others need new connections to each other, and must get them.
 #[test]
 fn a_flood_of_silent_connections_keeps_no_node_out() {
     let mut cluster = Cluster::initialized(3, BINARY);
@@ -194,7 +196,8 @@ fn a_flood_of_silent_connections_keeps_no_node_out() {
     cluster.assert_no_panics();
 }
 
-/// The leader does not reach a node that has joined through another one: the node says so, and goes on when it does.
+/// The leader does not reach a node that has joined through another one: the node says so, and goes
+/// on when it does.
 #[test]
 #[ignore = "needs root: deploy/test root-tests"]
 fn a_joiner_that_the_leader_does_not_reach_says_so() {

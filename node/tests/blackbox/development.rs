@@ -1,4 +1,5 @@
-//! Servers without an HSM: `server -dev`, which is what a newcomer types first, and `seal "static"`.
+//! Servers without an HSM: `server -dev`, which is what a newcomer types first, and
+//! `seal "static"`.
 
 use std::{fs, path::Path, process::Command, time::Duration};
 

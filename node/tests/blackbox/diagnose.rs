@@ -1,4 +1,5 @@
-//! `operator diagnose` with an HSM: it leaves a running server alone, and shares the server's PIN guard.
+//! `operator diagnose` with an HSM: it leaves a running server alone, and shares the server's PIN
+//! guard.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! Direct seal wrap: the calls that reach the HSM, the form of the stored values, and what the mode cannot be combined with.
+//! Direct seal wrap: the calls that reach the HSM, the form of the stored values, and what the mode
+//! cannot be combined with.
 
 use std::{
     collections::BTreeMap,
@@ -114,7 +115,8 @@ fn stored(cluster: &mut Cluster, node: usize) -> Vec<(u64, String)> {
     newest.into_values().map(describe).collect()
 }
 
-/// Counts the values of about `length` bytes: those in direct form, in an envelope, and under the barrier alone.
+/// Counts the values of about `length` bytes: those in direct form, in an envelope, and under the
+/// barrier alone.
 fn forms(rows: &[(u64, String)], length: usize) -> [usize; 3] {
     let mut counts = [0; 3];
     for (stored, layer) in rows {
@@ -142,7 +144,8 @@ fn operations(hsm: &Chaos, request: impl FnOnce()) -> (usize, usize) {
     ((after.0 - before.0) / 2, (after.1 - before.1) / 2)
 }
 
-/// As [`operations`], the least of several requests: health probes and new data keys add to some of them.
+/// As [`operations`], the least of several requests: health probes and new data keys add to some of
+/// them.
 fn fewest_operations(hsm: &Chaos, request: impl Fn()) -> (usize, usize) {
     let counts = (0..5).map(|_| operations(hsm, &request));
     counts.reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))).unwrap()
@@ -183,7 +186,8 @@ fn assert_operations(client: &Client, hsm: &Chaos) {
 fn assert_outage_stops_only_what_needs_the_hsm(client: &Client, hsm: &Chaos) {
     assert_filled(client, "first");
     hsm.order("cut");
-    // A request that waited for the HSM, up to `call_deadline`, would run into the client's timeout.
+    // A request that waited for the HSM, up to `call_deadline`, would run into the client's
+    // timeout.
     let failed = [
         client.get("direct-uncached/first-100"),
         client.get("direct-uncached/first-20000"),
@@ -267,7 +271,8 @@ fn put(session: &mut Session, path: String, value: String) -> (String, String) {
     (path, value)
 }
 
-/// Runs `change` while the leader and a follower add values and overwrite old ones. Returns what they wrote.
+/// Runs `change` while the leader and a follower add values and overwrite old ones. Returns what
+/// they wrote.
 fn while_writing(
     cluster: &mut Cluster,
     round: usize,
@@ -323,7 +328,8 @@ fn mounts_with_data_change_their_mode_under_writes() {
             expected.extend([put(&mut session, path.clone(), value(&path, length))]);
         }
     }
-    // The mode of `own`, and the cluster's default. Each mount goes both ways, and the two always differ.
+    // The mode of `own`, and the cluster's default. Each mount goes both ways, and the two always
+    // differ.
     let rounds = [
         ("direct", "envelope"),
         ("envelope", "direct-uncached"),

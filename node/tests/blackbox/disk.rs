@@ -1,6 +1,7 @@
-//! Disks that misbehave. One that fills up: the node transfers leadership before, serves what it can, and goes on by
-//! itself; and a disk that is full in spite of it ends the node with a message, and nothing is lost. One that is slow, or hangs:
-//! leadership moves away, and so do the writes that wait. One that fails a sync: the node ends at once.
+//! Disks that misbehave. One that fills up: the node transfers leadership before, serves what it
+//! can, and goes on by itself; and a disk that is full in spite of it ends the node with a message,
+//! and nothing is lost. One that is slow, or hangs: leadership moves away, and so do the writes
+//! that wait. One that fails a sync: the node ends at once.
 
 use std::{
     fs,
@@ -165,7 +166,8 @@ fn refuses_a_snapshot(disk: &SmallDisk, one: &Client) {
     disk.make_room();
 }
 
-/// Below the reserve another node leads; this one still takes part, for reads and for forwarded writes.
+/// Below the reserve another node leads; this one still takes part, for reads and for forwarded
+/// writes.
 fn gives_leadership_away(cluster: &Cluster, disk: &SmallDisk, one: &Client) {
     disk.leave(RESERVE * 3 / 4);
     wait_for("another leader", Duration::from_secs(20), || {
@@ -176,7 +178,8 @@ fn gives_leadership_away(cluster: &Cluster, disk: &SmallDisk, one: &Client) {
     assert!(cluster.log_text(1).contains("the disk is nearly full"));
 }
 
-/// Below half of it the node takes no entries: others go on, and have the leader answer what is read here.
+/// Below half of it the node takes no entries: others go on, and have the leader answer what is
+/// read here.
 fn takes_nothing_and_says_so(cluster: &Cluster, disk: &SmallDisk, one: &Client, two: &Client) {
     disk.leave(RESERVE / 4);
     wait_for("the node to notice", Duration::from_secs(20), || {
@@ -203,7 +206,8 @@ fn takes_nothing_and_says_so(cluster: &Cluster, disk: &SmallDisk, one: &Client, 
     assert!(page.contains("strongroom_disk_free_bytes"));
 }
 
-/// Without a reserve the disk is full at some moment: the node ends and says why, and with room it is back.
+/// Without a reserve the disk is full at some moment: the node ends and says why, and with room it
+/// is back.
 fn ends_on_an_error_and_comes_back(cluster: &mut Cluster, disk: &SmallDisk) {
     let _ = cluster.terminate(1);
     cluster.configure(1, |node| {
@@ -238,8 +242,8 @@ fn ends_on_an_error_and_comes_back(cluster: &mut Cluster, disk: &SmallDisk) {
     let _ = cluster.terminate(1);
 }
 
-/// What `syncs` says happens to every sync of the process: `hang`, `slow` or `fail`, anything else nothing.
-/// With `large`, syncs hang once a write of 100 KiB or more has been made.
+/// What `syncs` says happens to every sync of the process: `hang`, `slow` or `fail`, anything else
+/// nothing. With `large`, syncs hang once a write of 100 KiB or more has been made.
 const SYNCS: &str = r#"
 #define _GNU_SOURCE
 #include <errno.h>
@@ -295,7 +299,8 @@ fn order_syncs(cluster: &mut Cluster, nodes: &[usize]) -> PathBuf {
     order
 }
 
-/// It has no seal data file, as after an init that was cut off after its last step, and its disk hangs while it looks.
+/// It has no seal data file, as after an init that was cut off after its last step, and its disk
+/// hangs while it looks.
 #[test]
 fn who_does_not_know_whether_there_is_a_cluster_keeps_others_from_founding_one() {
     let mut cluster = Cluster::prepare(&Options {
@@ -389,7 +394,8 @@ fn newest_segment(cluster: &Cluster, number: usize) -> (PathBuf, u64) {
     (newest, length)
 }
 
-/// All lose what they have not synced, but for some pages that had reached the disk, later ones and not earlier ones.
+/// All lose what they have not synced, but for some pages that had reached the disk, later ones and
+/// not earlier ones.
 #[test]
 fn power_fails_everywhere_at_once() {
     const PAGE: u64 = 4096;

@@ -1,4 +1,5 @@
-//! The feature level on a real cluster, and the replacement of nodes by an orchestrator that only checks `sys/health`.
+//! The feature level on a real cluster, and the replacement of nodes by an orchestrator that only
+//! checks `sys/health`.
 //!
 //! All nodes are this build. `jepsen-tests/src/upgrade` does the same with the previous release.
 

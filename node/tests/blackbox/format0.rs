@@ -1,4 +1,5 @@
-//! Data of format 0 is recognized, and `operator convert` makes it usable without changing the original.
+//! Data of format 0 is recognized, and `operator convert` makes it usable without changing the
+//! original.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +20,8 @@ use strongroom_jepsen_tests::{
 
 use crate::BINARY;
 
-/// An unpacked fixture. Node 1 has its directory `data` and is not started; every node has its HSM token.
+/// An unpacked fixture. Node 1 has its directory `data` and is not started; every node has its HSM
+/// token.
 struct Fixture {
     cluster: Cluster,
     about: Value,
@@ -65,7 +67,8 @@ impl Fixture {
         self.cluster.dir().join("converted.partial")
     }
 
-    /// Runs `operator convert` with node 1's configuration and HSM, and checks that the sources are unchanged.
+    /// Runs `operator convert` with node 1's configuration and HSM, and checks that the sources are
+    /// unchanged.
     fn convert_to(&self, from: &[&Path], to: &Path, flags: &[&str]) -> Output {
         let sources = || from.iter().map(|path| contents(path)).collect::<Vec<_>>();
         let mut command = cli::clean(self.cluster.binary());

@@ -1,4 +1,5 @@
-//! Any node takes any request; what only the leader can do reaches it, and the client need not know.
+//! Any node takes any request; what only the leader can do reaches it, and the client need not
+//! know.
 
 use std::{thread, time::Duration};
 
@@ -124,8 +125,8 @@ fn a_request_in_the_middle_of_a_failover_is_slow_and_not_lost() {
     }
 }
 
-/// A leader that hangs refuses nothing and answers nothing. Whoever has asked it waits until another node leads, and not for
-/// the attempts of all the others to reach it.
+/// A leader that hangs refuses nothing and answers nothing. Whoever has asked it waits until
+/// another node leads, and not for the attempts of all the others to reach it.
 #[test]
 fn writes_do_not_queue_for_a_leader_that_hangs() {
     let cluster = Cluster::initialized(3, BINARY);
@@ -150,7 +151,8 @@ fn writes_do_not_queue_for_a_leader_that_hangs() {
     cluster.assert_no_panics();
 }
 
-/// Without a quorum nothing is acknowledged, nothing stale is read, and the answer comes in bounded time.
+/// Without a quorum nothing is acknowledged, nothing stale is read, and the answer comes in bounded
+/// time.
 #[test]
 fn without_a_quorum() {
     let mut cluster = Cluster::initialized(3, BINARY);

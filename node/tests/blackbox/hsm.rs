@@ -162,7 +162,8 @@ fn an_hsm_away_at_start_is_waited_for() {
     assert_eq!(read(&cluster.client(1), "kv/a").as_deref(), Some("b"));
 }
 
-/// What needs no HSM goes on; what needs it is refused, not held until the client gives up; and all is well when it is back.
+/// What needs no HSM goes on; what needs it is refused, not held until the client gives up; and all
+/// is well when it is back.
 #[test]
 fn an_hsm_away_while_running() {
     let cluster = Cluster::initialized(3, BINARY);

@@ -54,7 +54,8 @@ fn restore_hsm(cluster: &Cluster, node: usize) {
     wait_hsm(cluster, node, true);
 }
 
-/// Sends one request. It is repeated only if HAProxy has passed it to no node: on an overloaded machine its connections time out.
+/// Sends one request. It is repeated only if HAProxy has passed it to no node: on an overloaded
+/// machine its connections time out.
 fn send(
     session: &mut Session,
     method: &str,
@@ -75,7 +76,8 @@ fn send(
     }
 }
 
-/// Writes and reads back in every mode, and creates and uses a root token. Returns the first failure.
+/// Writes and reads back in every mode, and creates and uses a root token. Returns the first
+/// failure.
 fn round(session: &mut Session, client: &Client, name: &str, count: usize) -> Result<(), String> {
     session.act_as(client.clone());
     for mode in MODES {

@@ -177,7 +177,8 @@ fn the_second_time_on_another_node() {
         .put("sys/init", &request)
         .expect(200)
         .json();
-    // At once: whether the others have joined by now or not, they must not found a cluster of their own.
+    // At once: whether the others have joined by now or not, they must not found a cluster of their
+    // own.
     for node in 2..=3 {
         let answer = cluster.anonymous(node).put("sys/init", &request);
         assert_eq!(answer.status, 400, "node {node}: {}", answer.text());
@@ -193,8 +194,8 @@ fn does_not_know_yet(answer: &Response) -> bool {
     answer.status == 503 && answer.text().contains("does not know yet")
 }
 
-/// Power goes at a random moment of init: afterwards there is a cluster that unseals itself, or nothing that hinders the
-/// next init. In both cases the HSM holds one key.
+/// Power goes at a random moment of init: afterwards there is a cluster that unseals itself, or
+/// nothing that hinders the next init. In both cases the HSM holds one key.
 #[test]
 fn kill_9_in_the_middle() {
     let mut cluster = Cluster::prepare(&Options {
@@ -278,8 +279,8 @@ fn kill_9_in_the_middle() {
     assert!(!panics, "{}", cluster.log_text(1));
 }
 
-/// A node whose init was cut off after its last step finds that in its data only: until it has looked there it does not say, or
-/// another one would make a second cluster.
+/// A node whose init was cut off after its last step finds that in its data only: until it has
+/// looked there it does not say, or another one would make a second cluster.
 #[test]
 fn a_node_that_does_not_know_yet_does_not_say_that_there_is_no_cluster() {
     let mut cluster = Cluster::initialized(1, BINARY);
@@ -304,7 +305,8 @@ fn a_node_that_does_not_know_yet_does_not_say_that_there_is_no_cluster() {
     cluster.assert_logs_clean(&[STARTING]);
 }
 
-/// Two operators, or one script on two machines: there is one cluster afterwards, or none and a clear message.
+/// Two operators, or one script on two machines: there is one cluster afterwards, or none and a
+/// clear message.
 #[test]
 fn two_nodes_at_once_never_make_two_clusters() {
     let rounds: u32 = std::env::var("STRONGROOM_TEST_ROUNDS")

@@ -1,6 +1,8 @@
-//! Nodes die in each step of each change of keys or seals: the next start finishes or undoes it, and every secret is readable.
+//! Nodes die in each step of each change of keys or seals: the next start finishes or undoes it,
+//! and every secret is readable.
 //!
-//! They die at fail points, which only builds with debug assertions have. A few cases run always; all of them by `just seal-matrix`.
+//! They die at fail points, which only builds with debug assertions have. A few cases run always;
+//! all of them by `just seal-matrix`.
 
 use std::time::Duration;
 
@@ -181,7 +183,8 @@ impl Site {
         self.cluster.wait_all();
     }
 
-    /// Waits until a node has died, nothing is left to rewrap, and `sys/sealwrap/rewrap` says what `is_done`.
+    /// Waits until a node has died, nothing is left to rewrap, and `sys/sealwrap/rewrap` says what
+    /// `is_done`.
     fn finish(&mut self, is_done: impl Fn(&Value) -> bool) {
         self.until("a node to die", |site| site.deaths > 0);
         self.until("the change to be finished", |site| {
@@ -441,7 +444,8 @@ fn every_step_of_a_rekey() {
                 Some(&json!({"key": made["keys"][at], "nonce": made["verification_nonce"]})),
             );
         }
-        // The operators have got no answer, so they still have both. The node may take the old keys once more.
+        // The operators have got no answer, so they still have both. The node may take the old keys
+        // once more.
         site.cluster.wait_ended(1);
         site.revive(1);
         let _ = give(&site.cluster, 1, "sys/unseal", &made["keys"], &Value::Null);

@@ -1,5 +1,5 @@
-//! Nodes that join: through any node, through the load balancer, by command, again after losing everything; and one that
-//! must not.
+//! Nodes that join: through any node, through the load balancer, by command, again after losing
+//! everything; and one that must not.
 
 use std::{
     sync::{

@@ -31,7 +31,8 @@ fn peak_memory(pid: u32) -> usize {
     kib.parse::<usize>().unwrap() / 1024
 }
 
-/// A body that took fifty times its size in memory when it was parsed, and was parsed for everybody.
+/// A body that took fifty times its size in memory when it was parsed, and was parsed for
+/// everybody.
 #[test]
 fn no_body_takes_much_more_memory_than_its_size() {
     let cluster = Cluster::initialized(1, BINARY);

@@ -1,7 +1,8 @@
-//! The real binary, three times on loopback with a software HSM each, seen from outside: by HTTP, by the command lines
-//! `strongroom` and `bao`, by hvac, and by whoever steals the disks.
+//! The real binary, three times on loopback with a software HSM each, seen from outside: by HTTP,
+//! by the command lines `strongroom` and `bao`, by hvac, and by whoever steals the disks.
 //!
-//! One module per theme. A test starts its own cluster, which cases that inject no fault may share (`run_cases!`).
+//! One module per theme. A test starts its own cluster, which cases that inject no fault may share
+//! (`run_cases!`).
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

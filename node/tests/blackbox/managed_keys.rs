@@ -1,4 +1,5 @@
-//! Keys that stay in the HSM, on the seal's token and on another; OpenSSL and OpenSSH judge what they sign.
+//! Keys that stay in the HSM, on the seal's token and on another; OpenSSL and OpenSSH judge what
+//! they sign.
 
 use std::{fs, process::Command, time::Duration};
 

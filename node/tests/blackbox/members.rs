@@ -1,4 +1,5 @@
-//! Leadership and membership as an operator changes them, with `strongroom` and with the real `bao`.
+//! Leadership and membership as an operator changes them, with `strongroom` and with the real
+//! `bao`.
 
 use std::{fs, time::Duration};
 
@@ -74,7 +75,8 @@ fn leadership_is_handed_over_while_clients_write() {
         offers.push(offered() - before);
         assert_ne!(cluster.leader(), leader, "round {round}");
     }
-    // An offer that is not taken up is repeated until the voters elect; on a busy machine that can happen to some.
+    // An offer that is not taken up is repeated until the voters elect; on a busy machine that can
+    // happen to some.
     assert!(offers.contains(&1), "{offers:?}");
 
     // By name, on the command line, sent to any node.
@@ -405,7 +407,8 @@ fn a_node_that_is_told_to_leaves_at_its_stop_and_comes_back_anew() {
     cluster.wait_all();
     // The second stop is the one that knows the setting.
     let body = json!({"to": name(leader)});
-    // A node that has just come back may not be connected yet: another one leads then, and the answer is 503.
+    // A node that has just come back may not be connected yet: another one leads then, and the
+    // answer is 503.
     wait_for("the node leads again", PATIENCE, || {
         if cluster.leader() == leader {
             return Some(());

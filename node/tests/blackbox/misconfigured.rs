@@ -1,4 +1,5 @@
-//! An HSM that does not fit: each mistake has its own message, and nothing is tried that could lock or change the HSM.
+//! An HSM that does not fit: each mistake has its own message, and nothing is tried that could lock
+//! or change the HSM.
 
 use strongroom_jepsen_tests::{
     Cluster,
@@ -10,7 +11,8 @@ use strongroom_jepsen_tests::{
 
 use crate::BINARY;
 
-/// Restarts node 1 with `change`, expects it to stay up, sealed and to say `message`; then puts all back.
+/// Restarts node 1 with `change`, expects it to stay up, sealed and to say `message`; then puts all
+/// back.
 fn sealed_with(cluster: &mut Cluster, message: &str, change: impl FnOnce(&mut NodeConfig)) {
     let mut before = None;
     cluster.configure(1, |config| {
@@ -153,7 +155,8 @@ fn a_wrong_pin_is_tried_once() {
     cluster.assert_logs_clean(&[HSM_AWAY]);
 }
 
-/// After `seal-reset-pin-guard` the same PIN is tried once more: somebody may have put the old PIN back into the HSM.
+/// After `seal-reset-pin-guard` the same PIN is tried once more: somebody may have put the old PIN
+/// back into the HSM.
 #[test]
 fn the_guard_can_be_reset() {
     let mut cluster = Cluster::initialized(1, BINARY);

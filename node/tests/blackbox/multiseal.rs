@@ -1,4 +1,5 @@
-//! What gets a cluster over the loss of an HSM: a second one, the break-glass key, and not restarting meanwhile.
+//! What gets a cluster over the loss of an HSM: a second one, the break-glass key, and not
+//! restarting meanwhile.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, time::Duration};
 
@@ -15,7 +16,8 @@ use crate::{BINARY, seals::wait_fully_wrapped};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Another HSM with another key: each node's copy of it, and its stanza. The library is SoftHSM, made to read a variable of its own.
+/// Another HSM with another key: each node's copy of it, and its stanza. The library is SoftHSM,
+/// made to read a variable of its own.
 pub(crate) fn second_hsm(cluster: &mut Cluster) -> (Vec<Token>, String) {
     let (usual, own) = (b"SOFTHSM2_CONF", "SOFTHSMB_CONF");
     let mut code = fs::read(softhsm_module()).unwrap();

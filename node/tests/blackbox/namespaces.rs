@@ -1,5 +1,5 @@
-//! Namespaces as `docs/concepts/namespaces.md` has them, through a follower: by both command lines, through new keys, a deletion whose leader
-//! dies, and a restore.
+//! Namespaces as `docs/concepts/namespaces.md` has them, through a follower: by both command lines,
+//! through new keys, a deletion whose leader dies, and a restore.
 
 use std::time::Duration;
 

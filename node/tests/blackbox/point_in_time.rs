@@ -1,4 +1,5 @@
-//! Each restore of a continuous backup equals a prefix of the history, or is refused and changes nothing.
+//! Each restore of a continuous backup equals a prefix of the history, or is refused and changes
+//! nothing.
 
 use std::{
     collections::BTreeMap,
@@ -69,7 +70,8 @@ impl History {
         }
     }
 
-    /// Adds a point with a put directly before and after it, so that it usually lies inside a file. No file has two points.
+    /// Adds a point with a put directly before and after it, so that it usually lies inside a file.
+    /// No file has two points.
     fn extend(&mut self, client: &Client) {
         let request = json!({"policies": ["default"]});
         let created = client.put("auth/token/create", &request).expect(200).json();
@@ -237,7 +239,8 @@ fn lose_the_cluster(cluster: &mut Cluster, key_label: &str, destroyed: Option<&s
     cluster.start_node(1);
 }
 
-/// Three running nodes, their history, and a copy of their backup, which later restores and retention do not change.
+/// Three running nodes, their history, and a copy of their backup, which later restores and
+/// retention do not change.
 fn eventful_cluster() -> (Cluster, History, PathBuf) {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -271,7 +274,8 @@ fn eventful_cluster() -> (Cluster, History, PathBuf) {
     history.extend(&cluster.client(second));
     cluster.wait_all();
 
-    // A partition needs root. A frozen leader also returns with an outdated view of the log and the folder.
+    // A partition needs root. A frozen leader also returns with an outdated view of the log and the
+    // folder.
     let frozen = cluster.leader();
     (0..5).for_each(|_| history.operate(&cluster.client(frozen)));
     cluster.freeze(frozen);

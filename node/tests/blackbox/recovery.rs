@@ -1,4 +1,5 @@
-//! A lost Raft log, and recovery from lost quorum: `raft/peers.json`, and snapshots without a leader.
+//! A lost Raft log, and recovery from lost quorum: `raft/peers.json`, and snapshots without a
+//! leader.
 
 use std::{
     collections::BTreeMap,
@@ -440,7 +441,8 @@ fn a_fork_with_more_recoveries_does_not_take_over() {
     cluster.wait_unsealed(1);
     assert_eq!(read(&cluster.client(1), "kv/a").as_deref(), Some("kept"));
 
-    // Nor with the fork's file, although the fork has purged the entries that would show the difference.
+    // Nor with the fork's file, although the fork has purged the entries that would show the
+    // difference.
     for node in 2..=3 {
         wait_for("the fork's log to be purged", TIMEOUT, || {
             write(&cluster.client(node), "kv/a", "fork");

@@ -1,4 +1,5 @@
-//! Recovery shares replace themselves, by every command line that people have, and while the leader dies.
+//! Recovery shares replace themselves, by every command line that people have, and while the leader
+//! dies.
 
 use std::{thread, time::Duration};
 

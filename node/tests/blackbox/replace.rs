@@ -1,4 +1,5 @@
-//! `operator replace`: all machines are exchanged behind HAProxy, half way back and forth again, and no request fails.
+//! `operator replace`: all machines are exchanged behind HAProxy, half way back and forth again,
+//! and no request fails.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -9,7 +10,8 @@ use strongroom_jepsen_tests::{
 
 use crate::{BINARY, autopilot::members};
 
-/// Runs the command, starting and stopping the nodes that it asks for; stopping node `stuck` fails. Gives whether it succeeded.
+/// Runs the command, starting and stopping the nodes that it asks for; stopping node `stuck` fails.
+/// Gives whether it succeeded.
 fn replace(
     cluster: &mut Cluster,
     haproxy: &Haproxy,
@@ -77,7 +79,8 @@ fn three_nodes_are_replaced_by_a_newer_version_and_back() {
         });
     }
     let haproxy = Haproxy::start(&cluster);
-    // Until its first check HAProxy takes a server for healthy, and would send requests to one that has not joined yet.
+    // Until its first check HAProxy takes a server for healthy, and would send requests to one that
+    // has not joined yet.
     wait_for("HAProxy's first checks", Duration::from_secs(20), || {
         let log = fs::read_to_string(cluster.dir().join("haproxy.log")).unwrap();
         (4..=6)

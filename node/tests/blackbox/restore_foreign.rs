@@ -1,4 +1,5 @@
-//! A forced restore brings another cluster's seal key with the same version number, while values are in flight.
+//! A forced restore brings another cluster's seal key with the same version number, while values
+//! are in flight.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -17,7 +18,8 @@ use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A running cluster, and the snapshot and root token of an earlier one that had another key of the same HSM.
+/// A running cluster, and the snapshot and root token of an earlier one that had another key of the
+/// same HSM.
 fn with_foreign_snapshot(nodes: usize) -> (Cluster, String, String) {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
@@ -51,8 +53,8 @@ fn restore(cluster: &Cluster, arguments: &[&str]) -> bool {
     cluster.strongroom(1, &command).code == 0
 }
 
-/// Has every node write with each of `tokens` during `action`, and until each has acknowledged another write. Returns the paths
-/// that were acknowledged, for each token.
+/// Has every node write with each of `tokens` during `action`, and until each has acknowledged
+/// another write. Returns the paths that were acknowledged, for each token.
 fn write_during(
     cluster: &Cluster,
     folder: &str,

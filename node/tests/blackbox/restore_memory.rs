@@ -1,4 +1,5 @@
-//! The benchmark of `deploy/bench/restore-memory`: a node's peak memory while it verifies snapshots of growing size.
+//! The benchmark of `deploy/bench/restore-memory`: a node's peak memory while it verifies snapshots
+//! of growing size.
 
 use std::{
     fs::{self, File},
@@ -38,7 +39,8 @@ fn unpack(snapshot: &[u8]) -> (Value, Vec<Row>) {
     (meta, rows)
 }
 
-/// Writes a snapshot of `rows` and `more` copies of a seal-wrapped value. Its checksums are not sealed.
+/// Writes a snapshot of `rows` and `more` copies of a seal-wrapped value. Its checksums are not
+/// sealed.
 fn generate(target: &Path, meta: &Value, rows: &[Row], more: u64) {
     let is_wrapped = |row: &&Row| matches!(describe(&row.1), ValueLayer::SealWrapped { .. });
     let (_, wrapped) = rows.iter().rfind(is_wrapped).unwrap();

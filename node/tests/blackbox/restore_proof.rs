@@ -110,8 +110,8 @@ fn one_node(seal: &str) -> Cluster {
     cluster
 }
 
-/// One node that has changed its HSM key and rewrapped everything, with the snapshots `during` and `after` of the rewrap; and a client
-/// whose token is not seal-wrapped.
+/// One node that has changed its HSM key and rewrapped everything, with the snapshots `during` and
+/// `after` of the rewrap; and a client whose token is not seal-wrapped.
 fn rotated() -> (Cluster, Client) {
     let mut cluster = Cluster::initialized(1, BINARY);
     cluster.mount_kv("kv", true);

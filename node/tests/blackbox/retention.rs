@@ -1,4 +1,5 @@
-//! Retention deletes only files that are its own and superseded: never the newest, and never what a restore has made history.
+//! Retention deletes only files that are its own and superseded: never the newest, and never what a
+//! restore has made history.
 
 use std::{
     collections::BTreeSet,
@@ -96,7 +97,8 @@ fn schedule(cluster: &Cluster, name: &str, dir: &Path, interval: &str, retain: u
     assert_eq!(try_schedule(cluster, name, dir, interval, retain), 204);
 }
 
-/// Writes the schedule or the backup configuration at `path` with `retain=1`, which then covers earlier timelines.
+/// Writes the schedule or the backup configuration at `path` with `retain=1`, which then covers
+/// earlier timelines.
 fn delete_earlier_timelines(cluster: &Cluster, path: &str, dir: &Path) {
     let mut body =
         json!({"storage_type": "local", "path_prefix": dir, "interval": "1s", "retain": 1});

@@ -1,4 +1,5 @@
-//! The cluster's keys are replaced while clients go on, and old ones are forgotten when nothing needs them.
+//! The cluster's keys are replaced while clients go on, and old ones are forgotten when nothing
+//! needs them.
 
 use std::time::Duration;
 
@@ -131,7 +132,8 @@ fn the_barrier_key_is_replaced_under_load_and_old_ones_are_forgotten() {
     cluster.assert_logs_clean(&[STARTING, NODES_AWAY]);
 }
 
-/// A key is made, every node is restarted with its label, one after the other, and the old key is destroyed.
+/// A key is made, every node is restarted with its label, one after the other, and the old key is
+/// destroyed.
 #[test]
 fn a_new_hsm_key_takes_over_node_by_node() {
     let next = "strongroom-seal-new";

@@ -1,4 +1,5 @@
-//! A seal that responds, but not with the cluster's key: no write is lost, the node says so, and it recovers by itself.
+//! A seal that responds, but not with the cluster's key: no write is lost, the node says so, and it
+//! recovers by itself.
 
 use std::time::Duration;
 
@@ -22,7 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 const METRICS: &str = "telemetry { unauthenticated_metrics_access = true }";
 const MODES: [&str; 3] = ["envelope", "direct", "direct-uncached"];
 
-/// A cluster that is not started yet, with the fault-injecting module of each node. Every token also has the key `spare`.
+/// A cluster that is not started yet, with the fault-injecting module of each node. Every token
+/// also has the key `spare`.
 fn with_spare_key(nodes: usize) -> (Cluster, Vec<Chaos>) {
     let mut cluster = prepared(nodes);
     cluster.golden().make_key("spare", "0f");

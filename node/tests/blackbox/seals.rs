@@ -1,4 +1,5 @@
-//! Seals without an HSM that operators open: unseal keys on three nodes, by the command line and over HTTP.
+//! Seals without an HSM that operators open: unseal keys on three nodes, by the command line and
+//! over HTTP.
 
 use std::time::Duration;
 
@@ -36,7 +37,8 @@ fn progress(status: &Value) -> (bool, u64, u64, u64) {
     (sealed, number("progress"), number("t"), number("n"))
 }
 
-/// Gives `node` two unseal or recovery keys to have the cluster change its seal, and waits until it has.
+/// Gives `node` two unseal or recovery keys to have the cluster change its seal, and waits until it
+/// has.
 fn migrate(cluster: &Cluster, node: usize) {
     for key in cluster.recovery_keys().iter().take(2) {
         let share = json!({"key": key, "migrate": true});
@@ -61,7 +63,8 @@ fn restart_with(cluster: &mut Cluster, seal: impl Fn(&NodeConfig) -> Option<Stri
     }
 }
 
-/// From unseal keys into an HSM, from there into a key of the configuration, and back to unseal keys.
+/// From unseal keys into an HSM, from there into a key of the configuration, and back to unseal
+/// keys.
 #[test]
 fn a_cluster_changes_its_seal() {
     let mut cluster = without_stanza(1);
@@ -264,7 +267,8 @@ fn unsealed_by_hand() -> Cluster {
     cluster
 }
 
-/// Waits until `sys/sealwrap/rewrap` says that the seal key of `version` protects everything, on every node.
+/// Waits until `sys/sealwrap/rewrap` says that the seal key of `version` protects everything, on
+/// every node.
 pub(crate) fn wait_fully_wrapped(cluster: &Cluster, version: u32) -> Value {
     wait_for(
         &format!("seal key {version} to wrap everything"),
@@ -373,7 +377,8 @@ fn new_unseal_keys_take_the_place_of_the_old_ones() {
     cluster.wait_all();
     wait_fully_wrapped(&cluster, 1);
 
-    // Node 3 has the old keys and all that is stored, as a thief might: that does not get it the next seal key.
+    // Node 3 has the old keys and all that is stored, as a thief might: that does not get it the
+    // next seal key.
     assert!(takes(&cluster, 1, &new) && takes(&cluster, 2, &new));
     std::thread::scope(|scope| {
         scope.spawn(|| cluster.strongroom(1, &["operator", "seal", "rotate"]).ok());

@@ -1,4 +1,5 @@
-//! A server that is run as Vault's packages run it: by systemd, with a Unix socket, a log file, and certificates from OpenSSL.
+//! A server that is run as Vault's packages run it: by systemd, with a Unix socket, a log file, and
+//! certificates from OpenSSL.
 
 use std::{fs, os::unix::net::UnixDatagram, path::Path, process::Command, time::Duration};
 

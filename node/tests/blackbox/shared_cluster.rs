@@ -1,4 +1,5 @@
-//! The cases that need three nodes with the default configuration and inject no fault, on one cluster.
+//! The cases that need three nodes with the default configuration and inject no fault, on one
+//! cluster.
 
 use strongroom_jepsen_tests::{Cluster, run_cases};
 

@@ -1,5 +1,5 @@
-//! Snapshots on a real cluster: saved and restored by any node, by both command lines; what is refused; what happens when
-//! a leader dies in the middle.
+//! Snapshots on a real cluster: saved and restored by any node, by both command lines; what is
+//! refused; what happens when a leader dies in the middle.
 
 use std::{fs, path::Path, thread::JoinHandle, time::Duration};
 
@@ -307,7 +307,8 @@ fn a_leader_killed_in_the_middle_leaves_everything_as_it_was() {
     let next = cluster.leader();
     cluster.start_node(leader);
     cluster.wait_all();
-    // Killed before its commit, with 90 chunks to write: unless the machine was very fast, the restore is void.
+    // Killed before its commit, with 90 chunks to write: unless the machine was very fast, the
+    // restore is void.
     let marker = cluster::read(&cluster.client(next), "kv/marker");
     println!(
         "the restore ended with {}: {}",
@@ -336,8 +337,9 @@ fn a_leader_killed_in_the_middle_leaves_everything_as_it_was() {
     cluster.assert_no_panics();
 }
 
-/// Five nodes: one is sent a snapshot while the restore goes on, one misses the proof and has no HSM when its keys change. Both
-/// come right by themselves, and nobody gives anything that is neither the restored data nor newer.
+/// Five nodes: one is sent a snapshot while the restore goes on, one misses the proof and has no
+/// HSM when its keys change. Both come right by themselves, and nobody gives anything that is
+/// neither the restored data nor newer.
 #[test]
 fn a_restore_finds_one_node_catching_up_and_one_without_its_hsm() {
     let mut cluster = Cluster::prepare(&Options {
@@ -548,7 +550,8 @@ fn snapshots_are_taken_on_a_schedule_and_old_ones_go() {
     );
     assert_eq!(client.delete(path).status, 204);
     assert_eq!(client.get(path).status, 404);
-    // Schedules run one after the other: the snapshots of another one show that this one has had its turns.
+    // Schedules run one after the other: the snapshots of another one show that this one has had
+    // its turns.
     let other_path = "sys/storage/raft/snapshot-auto/config/other";
     let other_dir = cluster.dir().join("other");
     fs::create_dir(&other_dir).unwrap();

@@ -1,5 +1,5 @@
-//! A node that was away while the log was purged, and one whose disk is empty, catch up by snapshot and serve reads; a
-//! node starts again on a purged log.
+//! A node that was away while the log was purged, and one whose disk is empty, catch up by snapshot
+//! and serve reads; a node starts again on a purged log.
 
 use std::time::Duration;
 
@@ -39,8 +39,8 @@ fn write_all(cluster: &Cluster, node: usize, prefix: &str) {
     }
 }
 
-/// Waits until these nodes have purged their logs up to `index`; the leader keeps for some seconds what a member that was
-/// there just now still needs.
+/// Waits until these nodes have purged their logs up to `index`; the leader keeps for some seconds
+/// what a member that was there just now still needs.
 fn wait_purged(cluster: &Cluster, nodes: &[usize], index: f64) {
     let purged = |node: &usize| {
         let page = prometheus(&cluster.client(*node));

@@ -1,5 +1,5 @@
-//! A node that has just started, while clients and a load balancer ask it already: what it will serve in a moment waits for that
-//! moment; what it cannot promise is refused at once.
+//! A node that has just started, while clients and a load balancer ask it already: what it will
+//! serve in a moment waits for that moment; what it cannot promise is refused at once.
 
 use std::{
     net::TcpListener,
@@ -19,7 +19,8 @@ use crate::{
 };
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The node's own limits, counted from its start: when all is well, and when something has gone wrong.
+/// The node's own limits, counted from its start: when all is well, and when something has gone
+/// wrong.
 const HELD: Duration = Duration::from_secs(15);
 const HELD_IN_TROUBLE: Duration = Duration::from_secs(3);
 /// A client timeout that ends before [`HELD`]: a request that is held for that long fails.
@@ -39,7 +40,8 @@ fn held(cluster: &Cluster) -> f64 {
     )
 }
 
-/// As [`send`], for the first request after a start; returns once the node holds it, or has answered.
+/// As [`send`], for the first request after a start; returns once the node holds it, or has
+/// answered.
 fn send_held(cluster: &Cluster, path: &'static str, timeout: Duration) -> JoinHandle<Response> {
     let request = send(cluster, path, timeout);
     wait_for("the request to be held", PATIENCE, || {

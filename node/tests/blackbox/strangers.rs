@@ -1,5 +1,5 @@
-//! Those who knock without belonging there: at the cluster port only nodes come in, and nobody keeps others out by
-//! holding connections.
+//! Those who knock without belonging there: at the cluster port only nodes come in, and nobody
+//! keeps others out by holding connections.
 
 use std::{
     convert::Infallible,
@@ -155,7 +155,8 @@ fn silent_connections_keep_nobody_out() {
     cluster.assert_no_panics();
 }
 
-/// One HTTP/2 connection with `streams` requests to `uri` whose bodies never end; they last as long as the runtime.
+/// One HTTP/2 connection with `streams` requests to `uri` whose bodies never end; they last as long
+/// as the runtime.
 async fn hold_bodies(
     address: SocketAddr,
     tls: Arc<rustls::ClientConfig>,

@@ -1,4 +1,5 @@
-//! The lesson that users of Vault bring along: one node by its configuration file, and recovery shares that make a root token.
+//! The lesson that users of Vault bring along: one node by its configuration file, and recovery
+//! shares that make a root token.
 
 use std::{fs, time::Duration};
 
@@ -86,7 +87,8 @@ fn recovery_shares_replace_a_lost_root_token() {
         made.push(token);
     }
 
-    // Two shares that are not the cluster's together; then another leader, who knows nothing of the attempt.
+    // Two shares that are not the cluster's together; then another leader, who knows nothing of the
+    // attempt.
     let leader = cluster.leader();
     let open = if leader == 1 { 2 } else { 1 };
     let root =

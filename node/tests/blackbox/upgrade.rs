@@ -67,7 +67,8 @@ fn levels(cluster: &Cluster) -> (u64, u64) {
     (level("active"), level("possible"))
 }
 
-/// The level at which a fixture was written. Release 0.1.0 does not say; level 1 is defined as its format.
+/// The level at which a fixture was written. Release 0.1.0 does not say; level 1 is defined as its
+/// format.
 fn level_of(about: &Value) -> u64 {
     about["feature_level"].as_u64().unwrap_or(1)
 }

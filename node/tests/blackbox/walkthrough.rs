@@ -299,7 +299,8 @@ fn login(cluster: &Cluster) {
     }
 }
 
-/// The same server, the same question: users must not have to learn a second way of reading the answer.
+/// The same server, the same question: users must not have to learn a second way of reading the
+/// answer.
 #[test]
 fn strongroom_prints_what_bao_prints() {
     let cluster = Cluster::initialized(1, BINARY);
@@ -371,8 +372,8 @@ fn strongroom_prints_what_bao_prints() {
     );
 }
 
-/// Without what changes from request to request. JSON is compared by meaning; a field that one tool leaves out and the
-/// other leaves empty means the same.
+/// Without what changes from request to request. JSON is compared by meaning; a field that one tool
+/// leaves out and the other leaves empty means the same.
 fn steady(text: &str) -> String {
     if let Ok(json) = serde_json::from_str::<Value>(text) {
         return without_noise(json).to_string();

@@ -1,10 +1,14 @@
 //! The cluster and node that a data directory belongs to: `node.json`.
 //!
-//! In: a data directory. Out: the cluster id, the Raft id and the node's name, which are chosen when the node initializes or joins a cluster, and never change. The file also records the [feature level](super::level), which may rise.
+//! In: a data directory. Out: the cluster id, the Raft id and the node's name, which are chosen
+//! when the node initializes or joins a cluster, and never change. The file also records the
+//! [feature level](super::level), which may rise.
 //!
 //! Invariants
-//! - One Raft id belongs to one data directory forever: a wiped directory gets a new id, because the old one stood for votes and acknowledged entries that are gone.
-//! - The file is replaced atomically: a temporary file is written, synced and renamed, and then the directory is synced.
+//! - One Raft id belongs to one data directory forever: a wiped directory gets a new id, because
+//!   the old one stood for votes and acknowledged entries that are gone.
+//! - The file is replaced atomically: a temporary file is written, synced and renamed, and then the
+//!   directory is synced.
 //! - An unknown version is refused.
 
 use std::{
@@ -182,7 +186,8 @@ impl IdentityFile {
 }
 
 impl RaftIdentity {
-    /// Checks that the log or database at `path` belongs to this node and has the supported layout. `format_value` is the [`keys::format_value`] that it has stored.
+    /// Checks that the log or database at `path` belongs to this node and has the supported layout.
+    /// `format_value` is the [`keys::format_value`] that it has stored.
     pub(crate) fn check_owns(&self, path: &Path, format_value: &[u8]) -> Result<(), OpenError> {
         let Some((format, owner)) = format_value.split_first_chunk::<4>() else {
             return Err(OpenError::Damaged {
@@ -209,7 +214,8 @@ impl RaftIdentity {
     /// The identity of data directory `dir`; `None` if it has none yet.
     ///
     /// # Errors
-    /// `Damaged`, `UnknownVersion` or `UnsupportedLevel` when there is a file that cannot be used; `Io` otherwise.
+    /// `Damaged`, `UnknownVersion` or `UnsupportedLevel` when there is a file that cannot be used;
+    /// `Io` otherwise.
     pub fn load(dir: &Path) -> Result<Option<Self>, IdentityError> {
         match IdentityFile::read(dir) {
             Ok(file) => Ok(Some(Self {
@@ -224,10 +230,12 @@ impl RaftIdentity {
         }
     }
 
-    /// Writes the identity of data directory `dir`, durably. Writing the same identity again is not an error.
+    /// Writes the identity of data directory `dir`, durably. Writing the same identity again is not
+    /// an error.
     ///
     /// # Errors
-    /// `Taken` when the directory already has another identity; otherwise as [`RaftIdentity::load`].
+    /// `Taken` when the directory already has another identity; otherwise as
+    /// [`RaftIdentity::load`].
     pub fn save(&self, dir: &Path) -> Result<(), IdentityError> {
         let path = dir.join(FILE);
         match Self::load(dir)? {
@@ -243,7 +251,8 @@ impl RaftIdentity {
         self.rewrite(dir, 1)
     }
 
-    /// Overwrites `node.json` whatever it contains, so that a running node can repair the file. `level` is the node's recorded feature level.
+    /// Overwrites `node.json` whatever it contains, so that a running node can repair the file.
+    /// `level` is the node's recorded feature level.
     ///
     /// # Errors
     /// `Io` when it cannot be written; `UnsupportedLevel` if this build cannot run at `level`.
@@ -262,10 +271,12 @@ impl RaftIdentity {
     }
 }
 
-/// Durably records that data directory `dir` may hold data of feature level `level`. Returns the level on record, which may be higher.
+/// Durably records that data directory `dir` may hold data of feature level `level`. Returns the
+/// level on record, which may be higher.
 ///
 /// # Errors
-/// `UnsupportedLevel` if this build cannot run at `level`; `Io` if `dir` has no identity or cannot be written.
+/// `UnsupportedLevel` if this build cannot run at `level`; `Io` if `dir` has no identity or cannot
+/// be written.
 pub fn record_feature_level(dir: &Path, level: u32) -> Result<u32, IdentityError> {
     let file = IdentityFile::read(dir)?;
     if file.level() >= level {
@@ -275,7 +286,8 @@ pub fn record_feature_level(dir: &Path, level: u32) -> Result<u32, IdentityError
     Ok(level)
 }
 
-/// Replaces `path` with a file containing `bytes`. A crash leaves either the complete new file or the previous state.
+/// Replaces `path` with a file containing `bytes`. A crash leaves either the complete new file or
+/// the previous state.
 pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temp_path = path.with_extension("tmp");
     let mut file = File::create(&temp_path)?;

@@ -16,11 +16,15 @@
 //! snapshots/held-<N>/      checkpoint that is being read; removed at start
 //! recv/                    a snapshot that another node is sending; removed at start
 //! ```
-//! A *generation* is one RocksDB database that holds the whole state. Installing a snapshot creates the next one.
+//! A *generation* is one RocksDB database that holds the whole state. Installing a snapshot creates
+//! the next one.
 //!
-//! Changing a name or an encoding here makes existing data directories unreadable. A new layout needs a new [`FORMAT`] and a feature level (`node/schema/README.md`), and the old one must still be read.
+//! Changing a name or an encoding here makes existing data directories unreadable. A new layout
+//! needs a new [`FORMAT`] and a feature level (`node/schema/README.md`), and the old one must still
+//! be read.
 
-/// Layout version stored in every record of the log, and in the state under [`META_FORMAT`]; any other number is refused.
+/// Layout version stored in every record of the log, and in the state under [`META_FORMAT`]; any
+/// other number is refused.
 pub(crate) const FORMAT: u32 = 1;
 
 /// Held (flock) by the process that has the stores open.
@@ -35,23 +39,27 @@ pub(crate) const CURRENT_FILE: &str = "CURRENT";
 pub(crate) const FIRST_GENERATION: u64 = 1;
 /// In a generation's directory: a checksum has failed. Its text is the reason.
 pub(crate) const DAMAGED_FILE: &str = "DAMAGED";
-/// In a generation's directory: the hash of its data differed from that of a majority of voters. Its text is the reason.
+/// In a generation's directory: the hash of its data differed from that of a majority of voters.
+/// Its text is the reason.
 pub(crate) const DIVERGED_FILE: &str = "DIVERGED";
 /// Directory of local snapshots.
 pub(crate) const SNAPSHOT_DIR: &str = "snapshots";
-/// In a snapshot's directory: its last log id and membership. RocksDB ignores files with unknown names.
+/// In a snapshot's directory: its last log id and membership. RocksDB ignores files with unknown
+/// names.
 pub(crate) const SNAPSHOT_META_FILE: &str = "META";
 /// Directory of the snapshot that is being received.
 pub(crate) const RECEIVE_DIR: &str = "recv";
 /// Inside [`LOG_DIR`]: the witness, which records how many changes of the log were synced.
 pub(crate) const WITNESS_FILE: &str = "DURABLE";
 
-/// Inside [`LOG_DIR`]: marks a log that lacks entries which the node had acknowledged; its text says which. Such a log is never opened again.
+/// Inside [`LOG_DIR`]: marks a log that lacks entries which the node had acknowledged; its text
+/// says which. Such a log is never opened again.
 pub(crate) const ROLLED_BACK_FILE: &str = "SET-BACK";
 
 /// State database: opaque key → `mod_index u64 BE | value`.
 pub(crate) const CF_KV: &str = "kv";
-/// State database: like [`CF_KV`]. One of the two is *live* and serves reads; a restore uploads (*stages*) its data to the other.
+/// State database: like [`CF_KV`]. One of the two is *live* and serves reads; a restore uploads
+/// (*stages*) its data to the other.
 pub(crate) const CF_KV_B: &str = "kv-b";
 /// State database: the keys below.
 pub(crate) const CF_META: &str = "meta";
@@ -62,15 +70,18 @@ pub(crate) const META_FORMAT: &[u8] = b"format";
 pub(crate) const META_APPLIED: &[u8] = b"applied";
 /// State: the last applied membership.
 pub(crate) const META_MEMBERSHIP: &[u8] = b"membership";
-/// State: id of the last entry of the snapshot that this generation was installed from; absent if it did not come from a snapshot.
+/// State: id of the last entry of the snapshot that this generation was installed from; absent if
+/// it did not come from a snapshot.
 pub(crate) const META_INSTALLED: &[u8] = b"installed";
 /// State: the [put count](crate::RaftState::put_count), u64 BE.
 pub(crate) const META_PUT_COUNT: &[u8] = b"put_count";
-/// State: `restores u64 BE | id 16` of the last restore; absent before the first. [`CF_KV`] is live while `restores` is even.
+/// State: `restores u64 BE | id 16` of the last restore; absent before the first. [`CF_KV`] is live
+/// while `restores` is even.
 pub(crate) const META_RESTORED: &[u8] = b"restored";
 /// State: the restore in progress, see [`crate::types::restore::StagedRestore`].
 pub(crate) const META_STAGING: &[u8] = b"staging";
-/// State: `since u64 BE | through u64 BE`: the change stream's markers, [`no_effect_key`] and [`restore_key`], are complete for the log indexes `(since, through]`.
+/// State: `since u64 BE | through u64 BE`: the change stream's markers, [`no_effect_key`] and
+/// [`restore_key`], are complete for the log indexes `(since, through]`.
 pub(crate) const META_TRACKED: &[u8] = b"tracked";
 
 const NO_EFFECT_PREFIX: u8 = b'V';
@@ -90,12 +101,14 @@ pub(crate) fn segment_number(name: &str) -> Option<u64> {
     (segment_file(number) == name).then_some(number)
 }
 
-/// State meta CF: request ids and outcomes of the run of consecutive commands that ends at `index`; see `state/idempotency.rs`.
+/// State meta CF: request ids and outcomes of the run of consecutive commands that ends at `index`;
+/// see `state/idempotency.rs`.
 pub(crate) fn request_key(index: u64) -> [u8; 9] {
     indexed_key(REQUEST_PREFIX, index)
 }
 
-/// Sorts after every [`request_key`] and before [`META_INSTALLED`], which has the same first byte and length.
+/// Sorts after every [`request_key`] and before [`META_INSTALLED`], which has the same first byte
+/// and length.
 pub(crate) fn request_keys_end() -> [u8; 9] {
     request_key(1 << 62)
 }
@@ -115,7 +128,8 @@ pub(crate) fn no_effect_key(index: u64) -> [u8; 9] {
     indexed_key(NO_EFFECT_PREFIX, index)
 }
 
-/// State meta CF: marks a restore that was committed at `index`. The value is the ID of the previous restore.
+/// State meta CF: marks a restore that was committed at `index`. The value is the ID of the
+/// previous restore.
 pub(crate) fn restore_key(index: u64) -> [u8; 9] {
     indexed_key(RESTORE_PREFIX, index)
 }
@@ -141,7 +155,8 @@ pub(crate) fn live_family_after(restores: u64) -> &'static str {
     }
 }
 
-/// The column family that is not live after `restores` restores. It holds the staged data of a restore in progress, or else replaced or abandoned data that is yet to be deleted.
+/// The column family that is not live after `restores` restores. It holds the staged data of a
+/// restore in progress, or else replaced or abandoned data that is yet to be deleted.
 pub(crate) fn staging_family_after(restores: u64) -> &'static str {
     live_family_after(restores + 1)
 }

@@ -1,10 +1,18 @@
-//! Checks RocksDB's manifest, its log of changes to the set of table files, before RocksDB reads it: a write torn by a power failure is truncated, and any other damage is refused.
+//! Checks RocksDB's manifest, its log of changes to the set of table files, before RocksDB reads
+//! it: a write torn by a power failure is truncated, and any other damage is refused.
 //!
-//! A record is written only after the previous one is synced. So only the last record can be torn, and it may then be damaged anywhere, whatever the order in which its pages reached the disk. A damaged record that is followed by others was synced, and its content is lost.
+//! A record is written only after the previous one is synced. So only the last record can be torn,
+//! and it may then be damaged anywhere, whatever the order in which its pages reached the disk. A
+//! damaged record that is followed by others was synced, and its content is lost.
 //!
-//! RocksDB cannot distinguish the two cases: it refuses the first, and in the second may continue as if the record had never existed. Also, version 11.8.1 loops forever when it finds a record of a recycled log in a log that did not begin with one (`db/log_reader.cc`, `ReadPhysicalRecord`); one flipped bit in a record's kind is enough.
+//! RocksDB cannot distinguish the two cases: it refuses the first, and in the second may continue
+//! as if the record had never existed. Also, version 11.8.1 loops forever when it finds a record of
+//! a recycled log in a log that did not begin with one (`db/log_reader.cc`, `ReadPhysicalRecord`);
+//! one flipped bit in a record's kind is enough.
 //!
-//! Layout: blocks of 32 KiB, each holding fragments of records, `crc u32 LE | length u16 LE | kind u8 | payload`. Fewer than seven bytes at the end of a block are padding. The checksum is the masked CRC-32C of kind and payload.
+//! Layout: blocks of 32 KiB, each holding fragments of records,
+//! `crc u32 LE | length u16 LE | kind u8 | payload`. Fewer than seven bytes at the end of a block
+//! are padding. The checksum is the masked CRC-32C of kind and payload.
 
 use std::{
     fs::File,
@@ -30,7 +38,9 @@ pub(crate) enum ManifestAccess {
     ReadWrite,
 }
 
-/// Refuses a database at `path` whose manifest has lost synced data. A new database passes. With [`ManifestAccess::ReadWrite`], a torn write is truncated and the rest is synced, because any later record is taken as proof of that sync.
+/// Refuses a database at `path` whose manifest has lost synced data. A new database passes. With
+/// [`ManifestAccess::ReadWrite`], a torn write is truncated and the rest is synced, because any
+/// later record is taken as proof of that sync.
 pub(crate) fn check(path: &Path, access: ManifestAccess) -> Result<(), OpenError> {
     let Some(file) = current_manifest_path(path) else {
         return Ok(());
@@ -71,7 +81,8 @@ fn truncate_torn_write(file: &Path, at: u64) -> io::Result<()> {
     File::options().write(true).open(file)?.set_len(at)
 }
 
-/// The manifest that `CURRENT` names. Problems with `CURRENT` itself are left for RocksDB to report.
+/// The manifest that `CURRENT` names. Problems with `CURRENT` itself are left for RocksDB to
+/// report.
 fn current_manifest_path(path: &Path) -> Option<PathBuf> {
     let current = std::fs::read_to_string(path.join("CURRENT")).ok()?;
     let file = path.join(Path::new(current.trim_end()).file_name()?);

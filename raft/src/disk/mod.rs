@@ -1,8 +1,13 @@
-//! Everything a node stores on disk for Raft. Log and state are opened together, checked against each other, and closed together.
+//! Everything a node stores on disk for Raft. Log and state are opened together, checked against
+//! each other, and closed together.
 //!
 //! Invariants
-//! - One writer at a time: a lock file is held as long as the stores are open. Only read-only users share it.
-//! - The state is never ahead of the durable log, and agrees with it on the last applied entry. The exception is a snapshot whose installation a crash has interrupted, which is completed when the stores are opened. Anything else means that data was lost or swapped, and is refused with advice on how to rejoin.
+//! - One writer at a time: a lock file is held as long as the stores are open. Only read-only users
+//!   share it.
+//! - The state is never ahead of the durable log, and agrees with it on the last applied entry. The
+//!   exception is a snapshot whose installation a crash has interrupted, which is completed when
+//!   the stores are opened. Anything else means that data was lost or swapped, and is refused with
+//!   advice on how to rejoin.
 
 pub mod format0;
 pub(crate) mod identity;
@@ -67,7 +72,8 @@ impl DirLock {
         Self::from_lock_result(dir, file, locked)
     }
 
-    /// Locks for readers, without changing anything. A node creates the file before it opens anything, but a copy of the directory may lack it.
+    /// Locks for readers, without changing anything. A node creates the file before it opens
+    /// anything, but a copy of the directory may lack it.
     fn acquire_shared(dir: &Path) -> Result<Self, OpenError> {
         let path = dir.join(LOCK_FILE);
         match File::open(&path) {
@@ -99,12 +105,15 @@ impl DirLock {
 }
 
 impl Stores {
-    /// Opens or creates the stores of `identity` in data directory `dir`. Blocks: normally for milliseconds, longer when the log is replayed after a crash.
+    /// Opens or creates the stores of `identity` in data directory `dir`. Blocks: normally for
+    /// milliseconds, longer when the log is replayed after a crash.
     ///
     /// # Errors
-    /// `Locked` while another process has them open; `Foreign` or `UnknownFormat` when they belong to another node or version; `Damaged` when stored data has been lost.
+    /// `Locked` while another process has them open; `Foreign` or `UnknownFormat` when they belong
+    /// to another node or version; `Damaged` when stored data has been lost.
     pub fn open(dir: &Path, identity: &RaftIdentity) -> Result<Self, OpenError> {
-        // The log is created before state and snapshots. If they exist without it, it was lost and must not be recreated.
+        // The log is created before state and snapshots. If they exist without it, it was lost and
+        // must not be recreated.
         let current = dir.join(STATE_DIR).join(keys::CURRENT_FILE);
         let has_state = current.exists() || dir.join(keys::SNAPSHOT_DIR).exists();
         if has_state && !log::existence::has_segments(&dir.join(LOG_DIR)) {
@@ -113,7 +122,8 @@ impl Stores {
         Self::open_with(dir, identity, LogStore::open)
     }
 
-    /// Like [`Stores::open`], for a node that has been a member. Its log is never recreated, because it stands for the node's votes and for the entries that it has acknowledged.
+    /// Like [`Stores::open`], for a node that has been a member. Its log is never recreated,
+    /// because it stands for the node's votes and for the entries that it has acknowledged.
     ///
     /// # Errors
     /// As [`Stores::open`]; also `Damaged` when the log or its vote is gone.
@@ -179,7 +189,8 @@ impl Stores {
         Ok(stores)
     }
 
-    /// Completes a snapshot installation that a crash has interrupted: the snapshot becomes the state, and a log that ends before it is purged up to it.
+    /// Completes a snapshot installation that a crash has interrupted: the snapshot becomes the
+    /// state, and a log that ends before it is purged up to it.
     fn finish_snapshot_install(&self) -> Result<(), OpenError> {
         let io_error = |source| OpenError::Read {
             path: self.log.path().to_owned(),
@@ -190,7 +201,8 @@ impl Stores {
         let applied = self.state.position().borrow().applied;
         let installed = self.state.installed_log_id().map_err(io_error)?;
         match applied {
-            // Only if nothing was applied after the installation. Otherwise the log must hold those later entries, and its purge preceded them.
+            // Only if nothing was applied after the installation. Otherwise the log must hold those
+            // later entries, and its purge preceded them.
             Some(applied) if Some(applied) == installed => {
                 if self
                     .log
@@ -298,7 +310,8 @@ pub enum LogContent {
     Blank,
     /// A command: opaque keys and values.
     Command(Command),
-    /// A membership as human-readable text: the voters (one set, or two during a change) and all nodes.
+    /// A membership as human-readable text: the voters (one set, or two during a change) and all
+    /// nodes.
     Membership(String),
 }
 
@@ -356,7 +369,8 @@ impl ReadOnlyStores {
         Ok(self.log.entries().map(|entry| to_log_row(entry?)))
     }
 
-    /// Every key of the state as of its last flush: after a crash the newest entries are in the log only.
+    /// Every key of the state as of its last flush: after a crash the newest entries are in the log
+    /// only.
     ///
     /// # Errors
     /// When the state cannot be read. A damaged key-value pair is reported as an error item.

@@ -1,6 +1,8 @@
-//! The data of a stopped node: its state with the rest of its log applied in memory, for a snapshot.
+//! The data of a stopped node: its state with the rest of its log applied in memory, for a
+//! snapshot.
 //!
-//! The whole log is applied, not only up to the recorded commit index: that index lags behind what was acknowledged.
+//! The whole log is applied, not only up to the recorded commit index: that index lags behind what
+//! was acknowledged.
 //!
 //! Invariants
 //! - Nothing in the directory is created, changed or removed.
@@ -42,7 +44,8 @@ use crate::{
     },
 };
 
-/// The data of a stopped node, with its whole log applied in memory. No node can start on the directory while this exists.
+/// The data of a stopped node, with its whole log applied in memory. No node can start on the
+/// directory while this exists.
 pub struct OfflineState {
     db: Arc<DB>,
     /// The position after the log is applied.
@@ -59,7 +62,8 @@ impl std::fmt::Debug for OfflineState {
 }
 
 impl OfflineState {
-    /// Opens the data directory `dir` of `identity`. A missing or damaged log is not an error; see [`OfflineState::log_damage`]. Blocks.
+    /// Opens the data directory `dir` of `identity`. A missing or damaged log is not an error; see
+    /// [`OfflineState::log_damage`]. Blocks.
     ///
     /// # Errors
     /// `Locked` while a node runs on it; otherwise when the state cannot be read.
@@ -84,7 +88,8 @@ impl OfflineState {
         })
     }
 
-    /// Why the log was not applied to its end, if so. Acknowledged writes after [`OfflineState::index`] may then be missing.
+    /// Why the log was not applied to its end, if so. Acknowledged writes after
+    /// [`OfflineState::index`] may then be missing.
     #[must_use]
     pub fn log_damage(&self) -> Option<&str> {
         self.log_damage.as_deref()
@@ -122,7 +127,8 @@ impl OfflineState {
         )
     }
 
-    /// Calls `visit` with the key, the log index of the last write and the value of every key-value pair ("row"), in key order. Blocks.
+    /// Calls `visit` with the key, the log index of the last write and the value of every key-value
+    /// pair ("row"), in key order. Blocks.
     ///
     /// # Errors
     /// Errors from `visit`, or a damaged state.
@@ -142,7 +148,8 @@ struct OnDiskState {
 }
 
 impl OnDiskState {
-    /// Opens the state's current database, or the snapshot whose installation a crash has interrupted. Also returns its path.
+    /// Opens the state's current database, or the snapshot whose installation a crash has
+    /// interrupted. Also returns its path.
     fn open(dir: &Path, identity: &RaftIdentity) -> Result<(PathBuf, Self), OpenError> {
         let state_dir = dir.join(STATE_DIR);
         let Some(number) = current_generation(&state_dir)? else {
@@ -206,7 +213,8 @@ impl ApplyView for OnDiskState {
     }
 }
 
-/// Applies the entries after `base` to `changes`. Returns the reason if it stopped before the end of the log. An `Err` means that the state cannot be read.
+/// Applies the entries after `base` to `changes`. Returns the reason if it stopped before the end
+/// of the log. An `Err` means that the state cannot be read.
 fn replay_log(
     dir: &Path,
     identity: &RaftIdentity,

@@ -1,8 +1,10 @@
 //! How the state's RocksDB is opened, and the identity it carries.
 //!
 //! Invariants
-//! - Synced data is never dropped silently: `manifest.rs` checks the manifest before RocksDB reads it.
-//! - A node refuses a database of another node, another cluster or another layout: see [`check_identity`].
+//! - Synced data is never dropped silently: `manifest.rs` checks the manifest before RocksDB reads
+//!   it.
+//! - A node refuses a database of another node, another cluster or another layout: see
+//!   [`check_identity`].
 
 use std::{
     io,
@@ -29,7 +31,8 @@ use crate::{
 };
 
 const FAMILIES: [&str; 3] = [CF_KV, CF_KV_B, CF_META];
-/// Table files travel in Raft snapshots and must open after a rollback, so the version is pinned instead of following RocksDB's default.
+/// Table files travel in Raft snapshots and must open after a rollback, so the version is pinned
+/// instead of following RocksDB's default.
 const TABLE_FORMAT: i32 = 7;
 
 fn db_options() -> Options {
@@ -40,7 +43,8 @@ fn db_options() -> Options {
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(1 << 20);
     options.set_log_level(LogLevel::Warn);
-    // Otherwise a finished file's megabytes are written at once, and the log's sync waits behind them.
+    // Otherwise a finished file's megabytes are written at once, and the log's sync waits behind
+    // them.
     options.set_bytes_per_sync(1 << 20);
     // A flush then holds a whole number of batches, across all families.
     options.set_atomic_flush(true);
@@ -56,12 +60,16 @@ fn family_descriptors_with(
     auto_compaction: bool,
 ) -> Result<Vec<ColumnFamilyDescriptor>, rocksdb::Error> {
     let descriptor = |name: &&str| {
-        // Evict a file's blocks from the cache when it is deleted. Otherwise listings, which read every new file, fill the cache with blocks of deleted ones. The crate has no setter for this option.
+        // Evict a file's blocks from the cache when it is deleted. Otherwise listings, which read
+        // every new file, fill the cache with blocks of deleted ones. The crate has no setter for
+        // this option.
         let mut options =
             Options::default().get_options_from_string("uncache_aggressiveness=10000")?;
-        // Otherwise releasing the RocksDB snapshot of `state/digest.rs` causes files to be rewritten, unthrottled, only to clear their sequence numbers.
+        // Otherwise releasing the RocksDB snapshot of `state/digest.rs` causes files to be
+        // rewritten, unthrottled, only to clear their sequence numbers.
         options = options.get_options_from_string("bottommost_file_compaction_delay=4294967295")?;
-        // All families are flushed when one is full, and stored responses should not be what triggers that.
+        // All families are flushed when one is full, and stored responses should not be what
+        // triggers that.
         let buffer = if *name == CF_META { 8 << 20 } else { 32 << 20 };
         options.set_write_buffer_size(buffer);
         options.set_level_zero_file_num_compaction_trigger(L0_COMPACTION_TRIGGER);
@@ -74,30 +82,38 @@ fn family_descriptors_with(
     FAMILIES.iter().map(descriptor).collect()
 }
 
-/// Number of flushed files that are compacted into the lower levels at once. Each compaction rewrites those levels in part or completely, so a higher number means fewer rewrites. In return, a read may have to check the filter of each file.
+/// Number of flushed files that are compacted into the lower levels at once. Each compaction
+/// rewrites those levels in part or completely, so a higher number means fewer rewrites. In return,
+/// a read may have to check the filter of each file.
 const L0_COMPACTION_TRIGGER: i32 = 12;
 
-/// One block cache for all live states. Otherwise each column family of each database would have its own.
+/// One block cache for all live states. Otherwise each column family of each database would have
+/// its own.
 static SHARED_BLOCK_CACHE: LazyLock<Cache> =
     LazyLock::new(|| Cache::new_lru_cache(BLOCK_CACHE_BYTES));
-/// The block cache serves only listings and bookkeeping; values are cached individually (`state/value_cache.rs`). A miss costs one system call, because the kernel caches the files.
+/// The block cache serves only listings and bookkeeping; values are cached individually
+/// (`state/value_cache.rs`). A miss costs one system call, because the kernel caches the files.
 const BLOCK_CACHE_BYTES: usize = 8 << 20;
 
-/// Options for data that will not be read again soon, so that it evicts nothing from the block cache.
+/// Options for data that will not be read again soon, so that it evicts nothing from the block
+/// cache.
 pub(crate) fn uncached_read_options() -> ReadOptions {
     let mut options = ReadOptions::default();
     options.fill_cache(false);
     options
 }
 
-/// Options for reading the keys that start with `prefix`. Without the bound, an iterator that leaves the prefix steps over every tombstone up to the next live key: after a bulk deletion, a scan of an empty folder would take as long as a scan of everything that was deleted next to it.
+/// Options for reading the keys that start with `prefix`. Without the bound, an iterator that
+/// leaves the prefix steps over every tombstone up to the next live key: after a bulk deletion, a
+/// scan of an empty folder would take as long as a scan of everything that was deleted next to it.
 pub(crate) fn prefix_read_options(prefix: &[u8]) -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_iterate_range(PrefixRange(prefix));
     options
 }
 
-/// Options for reading one value, which belongs in the value cache and not in the block cache. Created once, because every request reads.
+/// Options for reading one value, which belongs in the value cache and not in the block cache.
+/// Created once, because every request reads.
 pub(crate) fn point_read_options() -> &'static ReadOptions {
     static ROW: LazyLock<ReadOptions> = LazyLock::new(uncached_read_options);
     &ROW
@@ -107,13 +123,16 @@ fn table_options(family: &str, block_cache: &Cache) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(block_cache);
     table.set_format_version(TABLE_FORMAT);
-    // The index of every file is in memory. Keys in one folder share a prefix, so delta encoding makes it smaller.
+    // The index of every file is in memory. Keys in one folder share a prefix, so delta encoding
+    // makes it smaller.
     table.set_index_block_restart_interval(16);
     if family == CF_META {
-        // Idempotency records are read in ranges at start-up. Large blocks mean fewer reads, and an eighth of the index size.
+        // Idempotency records are read in ranges at start-up. Large blocks mean fewer reads, and an
+        // eighth of the index size.
         table.set_block_size(32 << 10);
     } else {
-        // Start-up loads every index, and they stay in memory. This makes them a quarter of their size with 4 KiB blocks.
+        // Start-up loads every index, and they stay in memory. This makes them a quarter of their
+        // size with 4 KiB blocks.
         table.set_block_size(16 << 10);
         table.set_bloom_filter(10.0, false);
     }
@@ -125,10 +144,12 @@ pub(crate) fn open(path: &Path) -> Result<DB, OpenError> {
     manifest::check(path, ManifestAccess::ReadWrite)?;
     let mut options = db_options();
 
-    // Table files bypass the page cache: written data is rarely read again soon, compacted files are deleted next, and allocating new pages costs more than the disk I/O.
+    // Table files bypass the page cache: written data is rarely read again soon, compacted files
+    // are deleted next, and allocating new pages costs more than the disk I/O.
     if has_direct_io(path) {
         options.set_use_direct_io_for_flush_and_compaction(true);
-        // Each file in a compaction gets a buffer of this size, in locked memory. The default is 2 MiB.
+        // Each file in a compaction gets a buffer of this size, in locked memory. The default is 2
+        // MiB.
         options.set_compaction_readahead_size(512 << 10);
         // The crate has no setter for this option.
         let direct = options.get_options_from_string("use_direct_io_for_compaction_reads=true");
@@ -145,7 +166,8 @@ pub(crate) fn open(path: &Path) -> Result<DB, OpenError> {
         .map_err(|error| open_error(path, error))
 }
 
-/// Enables or disables automatic compaction. It is disabled for a damaged database: a compaction that reads the damage would make every later write fail.
+/// Enables or disables automatic compaction. It is disabled for a damaged database: a compaction
+/// that reads the damage would make every later write fail.
 pub(crate) fn set_auto_compaction(db: &DB, enabled: bool) -> io::Result<()> {
     let disabled = if enabled { "false" } else { "true" };
     FAMILIES.iter().try_for_each(|name| {
@@ -164,7 +186,8 @@ fn has_direct_io(path: &Path) -> bool {
 /// Opens an existing database without changing a byte of it.
 pub(crate) fn open_read_only(path: &Path) -> Result<DB, OpenError> {
     manifest::check(path, ManifestAccess::ReadOnly)?;
-    // A private cache that is dropped with the database. Every snapshot is opened once, and would leave unreachable blocks in the shared cache.
+    // A private cache that is dropped with the database. Every snapshot is opened once, and would
+    // leave unreachable blocks in the shared cache.
     let block_cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
     family_descriptors(&block_cache)
         .and_then(|families| {
@@ -173,7 +196,8 @@ pub(crate) fn open_read_only(path: &Path) -> Result<DB, OpenError> {
         .map_err(|error| open_error(path, error))
 }
 
-/// Opens a database read-only and reads all blocks of its table files from the disk, which verifies their checksums. `throttle` is called with the size of each key-value pair.
+/// Opens a database read-only and reads all blocks of its table files from the disk, which verifies
+/// their checksums. `throttle` is called with the size of each key-value pair.
 pub(crate) fn read_every_block(path: &Path, throttle: ReadThrottle<'_>) -> io::Result<DB> {
     manifest::check(path, ManifestAccess::ReadOnly).map_err(io::Error::other)?;
     let mut options = db_options();
@@ -288,13 +312,15 @@ pub(crate) fn check_identity(
     Ok(DatabaseOwnership::ThisNode)
 }
 
-/// A column family's handle; every family is created at open, so its absence is an error like any other.
+/// A column family's handle; every family is created at open, so its absence is an error like any
+/// other.
 pub(crate) fn cf<'db>(db: &'db DB, name: &str) -> io::Result<&'db ColumnFamily> {
     db.cf_handle(name)
         .ok_or_else(|| io::Error::other(format!("column family `{name}` is missing")))
 }
 
-/// Closes a database on this thread, waiting up to five seconds for the other references to be dropped.
+/// Closes a database on this thread, waiting up to five seconds for the other references to be
+/// dropped.
 pub(crate) fn close_when_unshared(db: Arc<DB>) {
     let mut db = db;
     for _ in 0..500 {

@@ -1,8 +1,10 @@
 //! Opens a data directory whose state is damaged and whose log is not.
 //!
 //! Invariants
-//! - A log that fails its start-up checks, or that lacks entries which the state has applied, is refused: the node's vote could undo an acknowledged write.
-//! - A state that can be neither rebuilt here nor fetched from another member is refused, and its files stay.
+//! - A log that fails its start-up checks, or that lacks entries which the state has applied, is
+//!   refused: the node's vote could undo an acknowledged write.
+//! - A state that can be neither rebuilt here nor fetched from another member is refused, and its
+//!   files stay.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -19,10 +21,14 @@ use crate::types::{
 };
 
 impl Stores {
-    /// Like [`Stores::reopen`], for a node that will run. A damaged state is rebuilt from the node's own snapshot and log if these are intact. Otherwise a state that does not open is [withheld](RaftState::is_withheld), so that every read fails, until Raft has fetched another member's.
+    /// Like [`Stores::reopen`], for a node that will run. A damaged state is rebuilt from the
+    /// node's own snapshot and log if these are intact. Otherwise a state that does not open is
+    /// [withheld](RaftState::is_withheld), so that every read fails, until Raft has fetched another
+    /// member's.
     ///
     /// # Errors
-    /// Those of [`Stores::reopen`]; for a state that does not open, only if it cannot be rebuilt and there is no other member.
+    /// Those of [`Stores::reopen`]; for a state that does not open, only if it cannot be rebuilt
+    /// and there is no other member.
     pub fn reopen_or_repair(dir: &Path, identity: &RaftIdentity) -> Result<Self, OpenError> {
         let error = match Self::reopen(dir, identity) {
             Ok(stores) => {
@@ -59,7 +65,8 @@ impl Stores {
         Ok(stores)
     }
 
-    /// Verifies every checksum of the state, and rebuilds a damaged one from local data if possible. Call it only before Raft starts.
+    /// Verifies every checksum of the state, and rebuilds a damaged one from local data if
+    /// possible. Call it only before Raft starts.
     pub(crate) async fn scrub_and_rebuild(&self) -> io::Result<()> {
         let state = Arc::clone(&self.state);
         let log = self.log.clone();
@@ -87,7 +94,8 @@ impl Stores {
 }
 
 fn rebuild_if_damaged(state: &RaftState, log: &LogStore) {
-    // A state that differs from the majority's is not rebuilt locally: the snapshot may contain the same wrong data.
+    // A state that differs from the majority's is not rebuilt locally: the snapshot may contain the
+    // same wrong data.
     let Some(damage) = state
         .damage()
         .filter(|candidate| candidate.kind == DamageKind::State)

@@ -1,11 +1,15 @@
 //! Decides when this node takes a snapshot, and how much of the log before it is kept.
 //!
-//! In: the applied index, the size of the log, the members' progress. Out: snapshots, a purged log, freed disk space, and freed memory when a write load has ended.
+//! In: the applied index, the size of the log, the members' progress. Out: snapshots, a purged log,
+//! freed disk space, and freed memory when a write load has ended.
 //!
 //! Invariants
 //! - Only entries covered by a snapshot on this disk are purged (openraft checks that as well).
-//! - A responsive member that lags does not lose the log that it still needs, within [`MAX_RETAINED_LOG_BYTES`]. Otherwise a member that has just received a snapshot would need the next one, forever.
-//! - The same holds for a consumer of the change stream (`disk/state/change_stream.rs`), within the same bound and while the disk has enough free space.
+//! - A responsive member that lags does not lose the log that it still needs, within
+//!   [`MAX_RETAINED_LOG_BYTES`]. Otherwise a member that has just received a snapshot would need
+//!   the next one, forever.
+//! - The same holds for a consumer of the change stream (`disk/state/change_stream.rs`), within the
+//!   same bound and while the disk has enough free space.
 //! - A failure (a full disk) loses only the snapshot, which is retried.
 
 use std::{
@@ -41,9 +45,11 @@ use crate::{
 
 /// Maximum bytes of log kept for lagging members.
 const MAX_RETAINED_LOG_BYTES: u64 = 1 << 30;
-/// Stands for `None` in [`crate::Raft::hold_changes`]: no consumer of the change stream needs log entries to be kept.
+/// Stands for `None` in [`crate::Raft::hold_changes`]: no consumer of the change stream needs log
+/// entries to be kept.
 pub(crate) const NO_CHANGE_STREAM_HOLD: u64 = u64::MAX;
-/// No log is kept for a member that has not responded for this many election timeouts. It catches up by snapshot if necessary.
+/// No log is kept for a member that has not responded for this many election timeouts. It catches
+/// up by snapshot if necessary.
 const UNREACHABLE_ELECTION_TIMEOUTS: u32 = 5;
 /// Minimum time between two snapshots that the size of the log triggers.
 const MIN_SNAPSHOT_GAP: Duration = Duration::from_secs(5);
@@ -52,10 +58,12 @@ const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(15);
 /// Maximum time between two checks whether a member still needs the log before the same snapshot.
 const MAX_PURGE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A write load has ended when the memtables have grown by less than [`QUIET_GROWTH_BYTES`] in this time.
+/// A write load has ended when the memtables have grown by less than [`QUIET_GROWTH_BYTES`] in this
+/// time.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
 const QUIET_GROWTH_BYTES: u64 = 64 << 10;
-/// Minimum size of the memtables for a flush after a load. Smaller files would cause compactions too often.
+/// Minimum size of the memtables for a flush after a load. Smaller files would cause compactions
+/// too often.
 const MIN_FLUSH_BYTES: u64 = 4 << 20;
 
 /// When a node takes a snapshot, and how much log it keeps.
@@ -63,19 +71,21 @@ const MIN_FLUSH_BYTES: u64 = 4 << 20;
 pub struct SnapshotOptions {
     /// Number of entries applied since the last snapshot that triggers another one.
     pub threshold: u64,
-    /// How often `threshold` is checked. Each node waits between once and twice this long, at random, so that they do not all take a snapshot at once.
+    /// How often `threshold` is checked. Each node waits between once and twice this long, at
+    /// random, so that they do not all take a snapshot at once.
     pub interval: Duration,
     /// Entries kept in the log before a snapshot, for members that were briefly unavailable.
     pub trailing_logs: u64,
     /// Maximum bytes of those trailing entries.
     pub trailing_bytes: u64,
-    /// Bytes of log since the last snapshot that trigger another one, regardless of `threshold` and `interval`.
+    /// Bytes of log since the last snapshot that trigger another one, regardless of `threshold` and
+    /// `interval`.
     pub log_bytes: u64,
 }
 
 impl SnapshotOptions {
-    /// Vault's threshold and interval. More trailing log than Vault's 10,000 entries: at 20,000 writes a second those are
-    /// gone in half a second, less than a restart takes.
+    /// Vault's threshold and interval. More trailing log than Vault's 10,000 entries: at 20,000
+    /// writes a second those are gone in half a second, less than a restart takes.
     pub const DEFAULT: Self = Self {
         threshold: 8192,
         interval: Duration::from_secs(120),
@@ -103,7 +113,8 @@ struct CompactionInputs {
     bytes_since_snapshot: u64,
     /// The lowest index after which there are at most `trailing_bytes`.
     trailing_bytes_index: u64,
-    /// A member or the change stream still needs the entries after this index; `None`: none are needed.
+    /// A member or the change stream still needs the entries after this index; `None`: none are
+    /// needed.
     needed_after: Option<u64>,
     /// The lowest index after which there are at most [`MAX_RETAINED_LOG_BYTES`] bytes.
     max_retained_bytes_index: u64,
@@ -133,7 +144,8 @@ impl CompactionInputs {
     }
 }
 
-/// Takes snapshots and purges the log until cancelled. `change_stream_hold` is the index set by [`crate::Raft::hold_changes`].
+/// Takes snapshots and purges the log until cancelled. `change_stream_hold` is the index set by
+/// [`crate::Raft::hold_changes`].
 pub(crate) async fn run(
     cluster: ClusterHandle,
     vitals: Arc<RaftVitals>,
@@ -237,7 +249,8 @@ impl CompactionTask {
             );
         }
 
-        // After a flush that finds the disk full, RocksDB refuses writes. Its threads are not simulated.
+        // After a flush that finds the disk full, RocksDB refuses writes. Its threads are not
+        // simulated.
         if has_free_space
             && !IS_SIMULATED
             && self.memtable_sample.taken_at.elapsed() >= QUIET_PERIOD
@@ -285,7 +298,8 @@ impl CompactionTask {
         }
     }
 
-    /// The position of the change stream's consumer, if it can still continue and the disk has enough free space.
+    /// The position of the change stream's consumer, if it can still continue and the disk has
+    /// enough free space.
     fn change_consumer_index(&self) -> Option<u64> {
         let purged = self.log.last_purged().map_or(0, |id| id.index);
         let after = self.change_stream_hold.load(Ordering::Relaxed);
@@ -318,7 +332,8 @@ impl CompactionTask {
                     return None;
                 }
                 let matched = matched.map_or(0, |id| id.index);
-                // A member that is behind the purge point needs a snapshot anyway, and continues after that.
+                // A member that is behind the purge point needs a snapshot anyway, and continues
+                // after that.
                 (matched >= purged).then_some(matched)
             };
             matched.iter().filter_map(needed_by_member).min()
@@ -359,7 +374,8 @@ impl CompactionTask {
     }
 
     async fn purge(&mut self) {
-        // A log that was never purged can rebuild the whole state, so it may be the last intact copy.
+        // A log that was never purged can rebuild the whole state, so it may be the last intact
+        // copy.
         if self.state.damage().is_some() && self.log.last_purged().is_none() {
             return;
         }

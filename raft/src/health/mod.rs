@@ -1,4 +1,5 @@
-//! This node's health, and its reactions: refusing writes, transferring leadership, compacting the log.
+//! This node's health, and its reactions: refusing writes, transferring leadership, compacting the
+//! log.
 
 pub(crate) mod compaction;
 pub(crate) mod vitals;
@@ -28,7 +29,8 @@ impl From<ReportedHealth> for HealthReply {
             room: health.free_space.to_u32(),
             sync_us: health.median_sync_us.unwrap_or(0),
             running_us: health.in_flight_sync_us,
-            // Version 0.1.0 does not know `damaged`, so only `stopping` keeps such a leader from transferring leadership to a damaged node.
+            // Version 0.1.0 does not know `damaged`, so only `stopping` keeps such a leader from
+            // transferring leadership to a damaged node.
             stopping: health.stopping || health.damaged,
             min_level: health.min_level,
             max_level: health.max_level,

@@ -1,9 +1,14 @@
-//! This node's health measurements (its *vitals*): free disk space, sync latency, apply backlog; and the decisions based on them, as pure functions.
+//! This node's health measurements (its *vitals*): free disk space, sync latency, apply backlog;
+//! and the decisions based on them, as pure functions.
 //!
 //! Invariants
 //! - The check before a proposal reads two atomics and takes no lock.
-//! - A node that is low on disk space accepts no proposals; one that has almost none accepts no entries either. No data is lost by that, because a refused write was not acknowledged.
-//! - Leadership moves only to a node that reports better health, except that a leader with a nearly full disk also accepts one that reports nothing. A node that transferred it waits before it does so again for the same reason (`watchdog.rs`): two slow nodes do not pass it back and forth.
+//! - A node that is low on disk space accepts no proposals; one that has almost none accepts no
+//!   entries either. No data is lost by that, because a refused write was not acknowledged.
+//! - Leadership moves only to a node that reports better health, except that a leader with a nearly
+//!   full disk also accepts one that reports nothing. A node that transferred it waits before it
+//!   does so again for the same reason (`watchdog.rs`): two slow nodes do not pass it back and
+//!   forth.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering},
@@ -16,7 +21,8 @@ use crate::disk::{level::FEATURE_LEVELS, log::sync_times::micros};
 pub(crate) const MAX_BACKLOG_ENTRIES: u64 = 200_000;
 /// After free space has fallen below a limit, it must exceed the limit by a quarter to recover.
 const HYSTERESIS_DIVISOR: u64 = 4;
-/// A disk counts as hung once one sync has been in flight for this long, however fast the others were.
+/// A disk counts as hung once one sync has been in flight for this long, however fast the others
+/// were.
 const HUNG_SYNC_THRESHOLD: Duration = Duration::from_secs(1);
 /// A successor must sync at least this many times faster than the leader.
 const SUCCESSOR_SPEEDUP_FACTOR: u64 = 4;
@@ -31,7 +37,8 @@ pub(crate) enum FreeSpace {
     Sufficient,
     /// Below the reserve: the node avoids leading, and accepts no proposals.
     Low,
-    /// Below half of the reserve: it accepts no entries from a leader either, and does not campaign.
+    /// Below half of the reserve: it accepts no entries from a leader either, and does not
+    /// campaign.
     Critical,
 }
 
@@ -73,7 +80,8 @@ pub(crate) fn classify_free_space(previous: FreeSpace, free: u64, reserve: u64) 
     }
 }
 
-/// Default bytes to keep free on a disk of `size` bytes: 2 %, at least 96 MiB and at most 1 GiB. Half of the minimum holds what log and state may still have to write: full memtables are 40 MiB.
+/// Default bytes to keep free on a disk of `size` bytes: 2 %, at least 96 MiB and at most 1 GiB.
+/// Half of the minimum holds what log and state may still have to write: full memtables are 40 MiB.
 pub(crate) fn default_reserve(size: u64) -> u64 {
     (size / 50).clamp(96 << 20, 1 << 30)
 }
@@ -173,7 +181,8 @@ pub(crate) struct ReportedHealth {
     pub(crate) stopping: bool,
     /// It has found damage in its data, and should not lead until that is repaired.
     pub(crate) damaged: bool,
-    /// The feature levels that it supports, and the one on record in its data directory; 0: not reported.
+    /// The feature levels that it supports, and the one on record in its data directory; 0: not
+    /// reported.
     pub(crate) min_level: u32,
     pub(crate) max_level: u32,
     pub(crate) recorded_level: u32,
@@ -240,7 +249,8 @@ pub(crate) struct SuccessorCandidate {
     pub(crate) health: Option<ReportedHealth>,
 }
 
-/// Chooses the successor of a leader that is unfit for `reason`. `candidates` must have responded to the leader recently.
+/// Chooses the successor of a leader that is unfit for `reason`. `candidates` must have responded
+/// to the leader recently.
 pub(crate) fn choose_successor(
     reason: UnfitToLead,
     own: ReportedHealth,
@@ -271,7 +281,8 @@ pub(crate) fn choose_successor(
 
     let rank = |candidate: &&SuccessorCandidate| {
         let has_health = candidate.health.is_some();
-        // A damaged leader may be unable to bring its successor up to date, so lag decides instead of sync speed.
+        // A damaged leader may be unable to bring its successor up to date, so lag decides instead
+        // of sync speed.
         let sync = if reason == UnfitToLead::Damaged {
             None
         } else {

@@ -1,6 +1,7 @@
 //! The task that updates [`RaftVitals`] and transfers leadership when this node should not lead.
 //!
-//! In: free disk space, the log's sync durations, the appended and applied indexes. Out: the updated measurements, and leadership transfers to the voter that [`choose_successor`] picks.
+//! In: free disk space, the log's sync durations, the appended and applied indexes. Out: the
+//! updated measurements, and leadership transfers to the voter that [`choose_successor`] picks.
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -31,7 +32,8 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const POLLS_PER_SECOND: u32 = 5;
 
-/// How long a node waits before it tries again, after it has transferred leadership or has found no successor.
+/// How long a node waits before it tries again, after it has transferred leadership or has found no
+/// successor.
 fn transfer_retry_delay(reason: UnfitToLead) -> Duration {
     Duration::from_secs(match reason {
         UnfitToLead::Damaged | UnfitToLead::NoRoom | UnfitToLead::Hangs => 5,
@@ -100,7 +102,8 @@ impl Watchdog {
     fn update_backlog(&self) {
         let last = self.log.last_log_id().map_or(0, |id| id.index);
         let unapplied = last.saturating_sub(self.state.applied());
-        // A state that is halted until a repair would apply no proposal, so report a full backlog to refuse them.
+        // A state that is halted until a repair would apply no proposal, so report a full backlog
+        // to refuse them.
         let is_halted = self.state.is_apply_halted();
         self.vitals
             .set_backlog(if is_halted { u64::MAX } else { unapplied });
@@ -120,10 +123,12 @@ impl Watchdog {
         }
     }
 
-    /// Polls the free disk space. `in_flight` carries a poll that has not finished over to the next call.
+    /// Polls the free disk space. `in_flight` carries a poll that has not finished over to the next
+    /// call.
     async fn update_free_space(&self, in_flight: &mut Option<JoinHandle<io::Result<DiskSpace>>>) {
         let dir = self.dir.clone();
-        // A hung disk must block neither an async thread nor this task, which has to transfer leadership because of it.
+        // A hung disk must block neither an async thread nor this task, which has to transfer
+        // leadership because of it.
         let poll = in_flight.get_or_insert_with(|| spawn_blocking(move || disk_space(&dir)));
         let Ok(poll) = timeout(POLL_INTERVAL, poll).await else {
             return;
@@ -226,7 +231,8 @@ impl Watchdog {
                     let lag = last.saturating_sub(matched_log_id.map_or(0, |id| id.index));
                     (RaftId(id), lag)
                 })
-                // A transfer blocks all writes until the target takes over, which it cannot do if it lacks an entry that is damaged in this node's log.
+                // A transfer blocks all writes until the target takes over, which it cannot do if
+                // it lacks an entry that is damaged in this node's log.
                 .filter(|(_, lag)| !is_log_damaged || *lag <= uncommitted)
                 .collect()
         });
@@ -242,7 +248,8 @@ impl Watchdog {
     }
 }
 
-/// Bytes that can be written to the disk of `dir` before a node there stops accepting writes. `reserve` is as in [`RaftOptions::min_free_disk`](crate::RaftOptions::min_free_disk).
+/// Bytes that can be written to the disk of `dir` before a node there stops accepting writes.
+/// `reserve` is as in [`RaftOptions::min_free_disk`](crate::RaftOptions::min_free_disk).
 ///
 /// # Errors
 /// When the file system cannot be queried.

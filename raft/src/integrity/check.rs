@@ -1,8 +1,11 @@
-//! A *check* is one member's part in a verification (`compare.rs`): it hashes its state (the *digest*), and then, if requested, verifies all its checksums (the *scrub*). It runs on a blocking thread while the coordinator polls.
+//! A *check* is one member's part in a verification (`compare.rs`): it hashes its state (the
+//! *digest*), and then, if requested, verifies all its checksums (the *scrub*). It runs on a
+//! blocking thread while the coordinator polls.
 //!
 //! Invariants
 //! - Checks are bounded in number, and one whose coordinator has stopped polling is cancelled.
-//! - A *verdict*, the coordinator's result of comparing the digests, applies to the database that was hashed, never to one that has replaced it.
+//! - A *verdict*, the coordinator's result of comparing the digests, applies to the database that
+//!   was hashed, never to one that has replaced it.
 
 use std::{
     collections::BTreeMap,
@@ -161,7 +164,8 @@ impl IntegrityMonitor {
             );
         };
 
-        // If the digest request is still pending, its entry arrived within a snapshot or was never written.
+        // If the digest request is still pending, its entry arrived within a snapshot or was never
+        // written.
         if self.state.applied() >= call.index {
             drop(self.state.digest_requests.remove(&verification_id));
         }
@@ -185,7 +189,8 @@ impl IntegrityMonitor {
         PeerReply::Check(reply)
     }
 
-    /// Records the verdict. If this node's digest differs from the majority's, its state refuses all reads until it is repaired.
+    /// Records the verdict. If this node's digest differs from the majority's, its state refuses
+    /// all reads until it is repaired.
     fn apply_verdict(&self, verdict: IntegrityCheckVerdict, own_digest: &StateDigest) {
         let index = own_digest.index;
         *lock(&self.last_comparison_at) = Some(runtime::Instant::now());

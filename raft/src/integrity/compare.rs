@@ -1,9 +1,14 @@
-//! Coordinates a verification: every member hashes its state at the same log index (its *digest*), and may also verify its checksums (a *scrub*). The *verdict* is the digest of a majority of voters. Any member can be the coordinator.
+//! Coordinates a verification: every member hashes its state at the same log index (its *digest*),
+//! and may also verify its checksums (a *scrub*). The *verdict* is the digest of a majority of
+//! voters. Any member can be the coordinator.
 //!
 //! ```text
 //! StartCheck to every member ─► propose an empty command ─► PollCheck until all are done ─► PollCheck with the verdict
 //! ```
-//! The command's request id identifies the verification (`round` in the calls), and its log index is where digests are computed. To a member that did not receive `StartCheck`, or that runs an older version, it is an ordinary command: no format changes, and a replay of the log computes nothing.
+//! The command's request id identifies the verification (`round` in the calls), and its log index
+//! is where digests are computed. To a member that did not receive `StartCheck`, or that runs an
+//! older version, it is an ordinary command: no format changes, and a replay of the log computes
+//! nothing.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,7 +35,8 @@ use crate::{
 const UNRESPONSIVE_ELECTION_TIMEOUTS: u32 = 5;
 /// Timeout of a periodic comparison.
 const PERIODIC_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// A periodic comparison that this node could not take part in is retried after this delay, or after the interval if that is shorter.
+/// A periodic comparison that this node could not take part in is retried after this delay, or
+/// after the interval if that is shorter.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// What each member does in a verification.
@@ -99,7 +105,8 @@ impl VerificationParticipant {
 }
 
 impl IntegrityMonitor {
-    /// Starts a comparison when this node has not taken part in one for an interval, including those that other members coordinate.
+    /// Starts a comparison when this node has not taken part in one for an interval, including
+    /// those that other members coordinate.
     pub(super) async fn compare_periodically(self: Arc<Self>) {
         loop {
             self.wait_until_due(|| *lock(&self.last_comparison_at))

@@ -1,10 +1,13 @@
 //! Detects, contains and repairs damage to this node's copy of the data.
 //!
-//! In: damage that any reader of the disk has marked (`disk/state/generation_health.rs`); periodic *scrubs*, which verify all checksums; comparisons of *digests*, hashes of the state, with the other members. Out: the node's health, and a state, snapshot and log that are intact again.
+//! In: damage that any reader of the disk has marked (`disk/state/generation_health.rs`); periodic
+//! *scrubs*, which verify all checksums; comparisons of *digests*, hashes of the state, with the
+//! other members. Out: the node's health, and a state, snapshot and log that are intact again.
 //!
 //! Invariants
 //! - A damaged node keeps its vote, and every log entry that no snapshot covers.
-//! - A state is replaced only by a copy whose checksums are verified, and snapshot and log only by a new snapshot of a state that was just scrubbed. So a needless repair loses nothing.
+//! - A state is replaced only by a copy whose checksums are verified, and snapshot and log only by
+//!   a new snapshot of a state that was just scrubbed. So a needless repair loses nothing.
 
 mod check;
 mod compare;
@@ -60,7 +63,8 @@ pub(crate) struct IntegrityMonitor {
     last_comparison_at: Mutex<Option<Instant>>,
     /// The voters whose majority last overruled this node's digest.
     majority_voters: Mutex<Vec<u64>>,
-    /// The damage that [`IntegrityMonitor::record_damage`] has handled, and that may now be repaired.
+    /// The damage that [`IntegrityMonitor::record_damage`] has handled, and that may now be
+    /// repaired.
     recorded_damage: watch::Sender<Option<Damage>>,
 }
 
@@ -120,9 +124,11 @@ impl IntegrityMonitor {
         *lock(&self.stats)
     }
 
-    /// Polls for damage, and reports it to [`RaftVitals`], which affects leadership, to the server log and to the disk.
+    /// Polls for damage, and reports it to [`RaftVitals`], which affects leadership, to the server
+    /// log and to the disk.
     async fn monitor_damage(self: Arc<Self>) {
-        // Cancel the blocking work when this task is dropped: a runtime that is dropped without a shutdown waits for its blocking threads.
+        // Cancel the blocking work when this task is dropped: a runtime that is dropped without a
+        // shutdown waits for its blocking threads.
         let _stop = self.stop.clone().drop_guard();
         loop {
             let damage = self.damage();
@@ -142,7 +148,8 @@ impl IntegrityMonitor {
         }
     }
 
-    /// Logs `damage`. If it is in the state, also stops compaction and records it on disk for the next start.
+    /// Logs `damage`. If it is in the state, also stops compaction and records it on disk for the
+    /// next start.
     async fn record_damage(&self, damage: &Damage) {
         tracing::error!(
             kind = damage.kind.as_str(),

@@ -1,6 +1,8 @@
-//! Repairs damage: the state from a healthy member, the local snapshot and the log from this node's own state.
+//! Repairs damage: the state from a healthy member, the local snapshot and the log from this node's
+//! own state.
 //!
-//! Invariant: without a healthy source nothing is changed, and the node continues with the data that it can read.
+//! Invariant: without a healthy source nothing is changed, and the node continues with the data
+//! that it can read.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -20,12 +22,14 @@ use crate::{
 
 /// Longest pause between two failed attempts.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// Election timeouts for which a damaged leader waits for its successor before it stops applying entries.
+/// Election timeouts for which a damaged leader waits for its successor before it stops applying
+/// entries.
 const TRANSFER_ELECTION_TIMEOUTS: u32 = 3;
 /// Election timeouts for each step of a local repair.
 const STEP_ELECTION_TIMEOUTS: u32 = 10;
 
-/// Election timeouts before the checksums of a damaged state are verified again. The pause doubles up to [`MAX_RECHECK_DELAY`].
+/// Election timeouts before the checksums of a damaged state are verified again. The pause doubles
+/// up to [`MAX_RECHECK_DELAY`].
 const FIRST_RECHECK_ELECTION_TIMEOUTS: u32 = 5;
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(3600);
 
@@ -110,7 +114,8 @@ impl IntegrityMonitor {
             return Err(RepairError::NoSource);
         }
 
-        // Wait for a successor. If no node takes over, the cluster accepts no writes during the repair.
+        // Wait for a successor. If no node takes over, the cluster accepts no writes during the
+        // repair.
         let transferred = self.wait_until(TRANSFER_ELECTION_TIMEOUTS, "a new leader", || {
             !self.cluster.is_leading()
         });
@@ -128,7 +133,8 @@ impl IntegrityMonitor {
             if local_snapshot
                 .is_some_and(|local_snapshot| local_snapshot.index() >= durable_committed)
             {
-                // The replacement must be newer than the local snapshot. A failure is ignored: the source may be far enough without this entry.
+                // The replacement must be newer than the local snapshot. A failure is ignored: the
+                // source may be far enough without this entry.
                 drop(self.propose_empty_command([0; 16]).await);
             }
 
@@ -156,7 +162,9 @@ impl IntegrityMonitor {
         Err(failure)
     }
 
-    /// Members that report no damage: voters first, with the leader last among them because it is busier. For a state that differed from the majority's, only voters of that majority, if any is known.
+    /// Members that report no damage: voters first, with the leader last among them because it is
+    /// busier. For a state that differed from the majority's, only voters of that majority, if any
+    /// is known.
     async fn repair_sources(&self, kind: DamageKind) -> Vec<u64> {
         let own_id = self.cluster.raft_id;
         let leader = self.cluster.leader();
@@ -192,10 +200,12 @@ impl IntegrityMonitor {
 
     /// Replaces the local snapshot by a new one, and purges a damaged log up to it.
     async fn repair_locally(self: &Arc<Self>) -> io::Result<()> {
-        // Append an entry: the new snapshot must be past the old one, and the log must continue in a new segment.
+        // Append an entry: the new snapshot must be past the old one, and the log must continue in
+        // a new segment.
         let index = match self.propose_empty_command([0; 16]).await {
             Ok(applied) => applied.index,
-            // Continue without it if possible: the quorum may depend on a member that is waiting for this repair.
+            // Continue without it if possible: the quorum may depend on a member that is waiting
+            // for this repair.
             Err(error) => {
                 let applied = self.state.applied();
                 let local_snapshot = self.state.snapshots.newest();
@@ -246,7 +256,8 @@ impl IntegrityMonitor {
         scrubbed.await
     }
 
-    /// Verifies the checksums of a damaged state again while no other member can supply a copy: the read error may have been transient.
+    /// Verifies the checksums of a damaged state again while no other member can supply a copy: the
+    /// read error may have been transient.
     pub(super) async fn recheck_damage(self: Arc<Self>) {
         let mut recorded = self.recorded_damage.subscribe();
         let mut delay = self.election_timeouts(FIRST_RECHECK_ELECTION_TIMEOUTS);

@@ -1,4 +1,5 @@
-//! The results of a verification, and the comparison of the members' *digests* (hashes of their states) as a pure function.
+//! The results of a verification, and the comparison of the members' *digests* (hashes of their
+//! states) as a pure function.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,8 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterVerification {
-    /// Log index at which the digests were computed. `None`: no entry could be committed, for example without a quorum, so the members only verified their checksums.
+    /// Log index at which the digests were computed. `None`: no entry could be committed, for
+    /// example without a quorum, so the members only verified their checksums.
     pub index: Option<u64>,
     /// Every member, by Raft id.
     pub members: Vec<MemberVerification>,
@@ -74,7 +76,8 @@ impl VerifyStatus {
     }
 }
 
-/// Scrubs (verifications of all checksums), comparisons of digests and repairs of one node since it started.
+/// Scrubs (verifications of all checksums), comparisons of digests and repairs of one node since it
+/// started.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct IntegrityStats {
@@ -86,7 +89,8 @@ pub struct IntegrityStats {
     pub scrub_progress: Option<f64>,
     /// When the last scrub ended, in milliseconds since the Unix epoch; 0: none has.
     pub last_scrub_ms: u64,
-    /// When this node's digest was last compared with a majority's, in milliseconds since the Unix epoch; 0: never.
+    /// When this node's digest was last compared with a majority's, in milliseconds since the Unix
+    /// epoch; 0: never.
     pub last_comparison_ms: u64,
     /// Times the node became damaged.
     pub damage_found: u64,

@@ -1,4 +1,5 @@
-//! The *scrub*: verifies the checksums of all this node's data by reading it from the disk: state, local snapshot and log.
+//! The *scrub*: verifies the checksums of all this node's data by reading it from the disk: state,
+//! local snapshot and log.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -21,7 +22,8 @@ use crate::{
     },
 };
 
-/// The first periodic run begins after 50 to 100 % of this delay: a node may never run for a whole interval, and its files may have changed while it was stopped.
+/// The first periodic run begins after 50 to 100 % of this delay: a node may never run for a whole
+/// interval, and its files may have changed while it was stopped.
 const FIRST_RUN_DELAY: Duration = Duration::from_secs(600);
 /// Longer intervals are capped to this, so that adding them to an `Instant` cannot overflow.
 const MAX_INTERVAL: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -29,7 +31,8 @@ const MAX_INTERVAL: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// How often and how fast a node verifies its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrubOptions {
-    /// Longest time from the end of one scrub to the start of the next, and likewise for comparisons of the members' states. `None`: this node starts neither by itself.
+    /// Longest time from the end of one scrub to the start of the next, and likewise for
+    /// comparisons of the members' states. `None`: this node starts neither by itself.
     pub interval: Option<Duration>,
     /// Read rate of a throttled scrub or digest. 0: unlimited.
     pub bytes_per_second: u64,
@@ -85,7 +88,8 @@ impl IntegrityMonitor {
         }
     }
 
-    /// Waits until periodic work is due, given the time of its `last_run`. Randomized, so that the members do not all begin at once.
+    /// Waits until periodic work is due, given the time of its `last_run`. Randomized, so that the
+    /// members do not all begin at once.
     pub(super) async fn wait_until_due(&self, last_run: impl Fn() -> Option<Instant>) {
         let started_at = Instant::now();
         let mut options = self.options.subscribe();
@@ -187,7 +191,8 @@ impl IntegrityMonitor {
         Ok(ScrubReport { bytes, damage })
     }
 
-    /// Fails if the disk is nearly full: a scrub of the state begins with a flush, and after a flush that finds the disk full, RocksDB refuses writes.
+    /// Fails if the disk is nearly full: a scrub of the state begins with a flush, and after a
+    /// flush that finds the disk full, RocksDB refuses writes.
     pub(super) fn check_free_space(&self) -> io::Result<()> {
         if self.vitals.free_space() == FreeSpace::Sufficient {
             return Ok(());

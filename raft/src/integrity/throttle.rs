@@ -19,7 +19,8 @@ pub(super) enum ThrottleSlice {
     Ended,
 }
 
-/// Limits the read rate of one scrub (verification of checksums) or digest (hash of the state), and checks for its cancellation.
+/// Limits the read rate of one scrub (verification of checksums) or digest (hash of the state), and
+/// checks for its cancellation.
 pub(super) struct ScrubThrottle<'a> {
     /// 0: unlimited.
     bytes_per_second: u64,
@@ -38,7 +39,8 @@ impl<'a> ScrubThrottle<'a> {
         }
     }
 
-    /// Accounts for one key-value pair or log record, and sleeps at the end of a slice. Idle time earns no burst.
+    /// Accounts for one key-value pair or log record, and sleeps at the end of a slice. Idle time
+    /// earns no burst.
     pub(super) fn consume(&mut self, bytes: usize) -> io::Result<ThrottleSlice> {
         self.slice_bytes += bytes as u64 + ITEM_COST_BYTES;
         if self.slice_bytes < SLICE_BYTES {

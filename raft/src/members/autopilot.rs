@@ -1,10 +1,13 @@
 //! Autopilot's state between polls, and the status that it reports.
 //!
-//! In: openraft's metrics on the leader, the operator's settings. Out: the [`AutopilotView`] that decisions are based on; the health of every member for `autopilot/state`.
+//! In: openraft's metrics on the leader, the operator's settings. Out: the [`AutopilotView`] that
+//! decisions are based on; the health of every member for `autopilot/state`.
 //!
 //! Invariants
-//! - The members' health history does not outlive this node's leadership. The settings, the transfer cooldown, the last reports of damage and an operator's choice of this leader do.
-//! - Tracking of each member restarts with each election: openraft's replication metrics exist only on the leader.
+//! - The members' health history does not outlive this node's leadership. The settings, the
+//!   transfer cooldown, the last reports of damage and an operator's choice of this leader do.
+//! - Tracking of each member restarts with each election: openraft's replication metrics exist only
+//!   on the leader.
 
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
@@ -22,7 +25,8 @@ use crate::{
 const TRANSFER_COOLDOWN: Duration = Duration::from_secs(60);
 /// Pause after a failed transfer.
 const FAILED_TRANSFER_COOLDOWN: Duration = Duration::from_secs(10);
-/// How long a leader that an operator chose stays in office although a node with a newer version is available.
+/// How long a leader that an operator chose stays in office although a node with a newer version is
+/// available.
 pub(crate) const OPERATOR_CHOICE_TTL: Duration = Duration::from_secs(3600);
 
 /// The health of one member, as the leader sees it.
@@ -40,7 +44,8 @@ pub struct ServerHealth {
     pub alive: bool,
     /// Whether it responds and keeps up, by the operator's thresholds, and reports no damage.
     pub healthy: bool,
-    /// Time since its last response. If it has never responded, the time since it became a member or this node became the leader, whichever is later. Zero for the leader.
+    /// Time since its last response. If it has never responded, the time since it became a member
+    /// or this node became the leader, whichever is later. Zero for the leader.
     pub last_contact: Duration,
     /// Term of the last entry known to be replicated to it.
     pub last_term: u64,
@@ -195,7 +200,8 @@ impl AutopilotTrackerState {
     }
 }
 
-/// Whether member `id` meets the operator's thresholds. One that has never responded does not, however new it is.
+/// Whether member `id` meets the operator's thresholds. One that has never responded does not,
+/// however new it is.
 fn is_healthy(view: &AutopilotView, id: u64) -> bool {
     if id == view.leader {
         return true;

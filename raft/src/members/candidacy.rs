@@ -1,10 +1,19 @@
-//! Decides whether this node may campaign (start an election), and prompts the detection of its removal from the cluster.
+//! Decides whether this node may campaign (start an election), and prompts the detection of its
+//! removal from the cluster.
 //!
-//! In: the membership, this node's health, the time since the last contact with a leader. Out: openraft's switch for elections, which after start-up only this module sets; probes of the members, whose refusals `net` records.
+//! In: the membership, this node's health, the time since the last contact with a leader. Out:
+//! openraft's switch for elections, which after start-up only this module sets; probes of the
+//! members, whose refusals `net` records.
 //!
 //! Invariants
-//! - A node that is outdated, damaged or ineligible to lead waits longer before it campaigns, and then does: a cluster of such nodes has a leader. A node does not campaign at all while it is stopping, its disk is critically full, or it lacks the membership of a quorum recovery.
-//! - Only a leader with a fresh quorum reports that a node was removed, and it must do so for some time without the node hearing from any leader in between (`removal_reason` in `net/cluster.rs`). A single report from a leader that is just being replaced is not enough. The exception is a node that a quorum recovery has left out: one report from the recovered cluster suffices.
+//! - A node that is outdated, damaged or ineligible to lead waits longer before it campaigns, and
+//!   then does: a cluster of such nodes has a leader. A node does not campaign at all while it is
+//!   stopping, its disk is critically full, or it lacks the membership of a quorum recovery.
+//! - Only a leader with a fresh quorum reports that a node was removed, and it must do so for some
+//!   time without the node hearing from any leader in between (`removal_reason` in
+//!   `net/cluster.rs`). A single report from a leader that is just being replaced is not enough.
+//!   The exception is a node that a quorum recovery has left out: one report from the recovered
+//!   cluster suffices.
 
 use std::time::Duration;
 
@@ -17,9 +26,11 @@ use crate::{
     types::Membership,
 };
 
-/// Election timeouts that a node waits if a voter of a newer version could lead; others campaign after one to two.
+/// Election timeouts that a node waits if a voter of a newer version could lead; others campaign
+/// after one to two.
 const OUTDATED_ELECTION_TIMEOUTS: u32 = 4;
-/// Election timeouts that a damaged node waits, so that any healthy voter comes first. It does not wait forever, because it may have the longest log.
+/// Election timeouts that a damaged node waits, so that any healthy voter comes first. It does not
+/// wait forever, because it may have the longest log.
 const DAMAGED_ELECTION_TIMEOUTS: u32 = 6;
 /// Election timeouts that an ineligible node waits if an eligible voter could lead.
 const INELIGIBLE_ELECTION_TIMEOUTS: u32 = 10;
@@ -107,7 +118,9 @@ pub(crate) async fn run(members: MembershipManager) {
     }
 }
 
-/// Sends a request to every other member: `Standing`, the query for its vote, which has no effect. A leader that knows that this node was removed reports it in the handshake, and the dialer records that.
+/// Sends a request to every other member: `Standing`, the query for its vote, which has no effect.
+/// A leader that knows that this node was removed reports it in the handshake, and the dialer
+/// records that.
 async fn probe_membership(members: &MembershipManager) {
     let Some(links) = &members.cluster.links else {
         return;

@@ -1,14 +1,25 @@
-//! Detects that the leader's process has exited, so that followers need not wait until its *lease* expires: the time after its last message during which a follower refuses to vote for another node.
+//! Detects that the leader's process has exited, so that followers need not wait until its *lease*
+//! expires: the time after its last message during which a follower refuses to vote for another
+//! node.
 //!
-//! In: closed connections from the leader. Out: an election as soon as a majority has detected the same.
+//! In: closed connections from the leader. Out: an election as soon as a majority has detected the
+//! same.
 //!
-//! When a process dies, its kernel closes its connections at once, and refuses new ones on its port. A follower that sees both ends *its own* lease and requests a pre-vote. A voter that has not seen it still holds its lease and refuses, so one follower's broken network elects no new leader. A vanished machine or a hung process closes nothing; in those cases the lease expires as usual.
+//! When a process dies, its kernel closes its connections at once, and refuses new ones on its
+//! port. A follower that sees both ends *its own* lease and requests a pre-vote. A voter that has
+//! not seen it still holds its lease and refuses, so one follower's broken network elects no new
+//! leader. A vanished machine or a hung process closes nothing; in those cases the lease expires as
+//! usual.
 //!
 //! Invariants
-//! - Only an address that *refuses* the connection counts; a timeout, a reset or a response does not.
-//! - Nothing is decided here: this only calls an election earlier, by Raft's own rules. No read relies on a lease, so ending one early costs stability at worst, never safety.
+//! - Only an address that *refuses* the connection counts; a timeout, a reset or a response does
+//!   not.
+//! - Nothing is decided here: this only calls an election earlier, by Raft's own rules. No read
+//!   relies on a lease, so ending one early costs stability at worst, never safety.
 //!
-//! Source: openraft `Raft::handle_transfer_leader`, which ends the lease of the leader named, and nothing else unless this node is the target; Ongaro's dissertation §4.2.3 (disruptive servers), §9.6 (pre-vote).
+//! Source: openraft `Raft::handle_transfer_leader`, which ends the lease of the leader named, and
+//! nothing else unless this node is the target; Ongaro's dissertation §4.2.3 (disruptive servers),
+//! §9.6 (pre-vote).
 
 use std::{
     sync::{
@@ -80,7 +91,8 @@ impl LeaderFailureDetector {
             "the leader's process has exited; requesting an election"
         );
         let core = &self.members.cluster.raft_core;
-        // Naming the leader as its own successor ends its lease on this node, and does nothing else.
+        // Naming the leader as its own successor ends its lease on this node, and does nothing
+        // else.
         let end_lease = TransferLeaderRequest::new(vote, leader, None);
         if core.handle_transfer_leader(end_lease).await.is_err() {
             // Raft has stopped, which is reported to its owner elsewhere.
@@ -89,7 +101,8 @@ impl LeaderFailureDetector {
         self.campaign(leader, &vote).await;
     }
 
-    /// Whether `leader`'s address refuses connections, and it still is the leader as far as this node knows.
+    /// Whether `leader`'s address refuses connections, and it still is the leader as far as this
+    /// node knows.
     async fn has_leader_exited(&self, leader: u64, vote: &Vote) -> bool {
         let deadline = Instant::now() + self.members.cluster.timing.heartbeat * 3;
         while Instant::now() < deadline {
@@ -109,7 +122,8 @@ impl LeaderFailureDetector {
         false
     }
 
-    /// Requests pre-votes until there is another leader, or openraft's own timer would have done so.
+    /// Requests pre-votes until there is another leader, or openraft's own timer would have done
+    /// so.
     async fn campaign(&self, old_leader: u64, vote: &Vote) {
         let timing = self.members.cluster.timing;
         let (rank, is_voter) = self.members.cluster.metrics(|metrics| {
@@ -128,7 +142,8 @@ impl LeaderFailureDetector {
             )
         });
 
-        // A node that should not lead has already ended its lease, and leaves the election to the others.
+        // A node that should not lead has already ended its lease, and leaves the election to the
+        // others.
         if !is_voter || !candidacy::may_campaign_immediately(&self.members) {
             return;
         }

@@ -1,8 +1,10 @@
 //! Executes membership changes, both those that autopilot plans and those that are requested.
 //!
 //! Invariants
-//! - openraft runs one change at a time. A change that was planned on a membership has that membership's log ID as its precondition, so it fails if another change came first.
-//! - Only the leader changes the membership. A failed change is planned again from the current state.
+//! - openraft runs one change at a time. A change that was planned on a membership has that
+//!   membership's log ID as its precondition, so it fails if another change came first.
+//! - Only the leader changes the membership. A failed change is planned again from the current
+//!   state.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +34,8 @@ use crate::{
     },
 };
 
-/// How often autopilot polls the cluster and changes it. The defaults are short, so that a node that is ready does not wait.
+/// How often autopilot polls the cluster and changes it. The defaults are short, so that a node
+/// that is ready does not wait.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AutopilotIntervals {
     /// Time between two polls of the cluster's state. `None` means two heartbeat intervals.
@@ -92,7 +95,8 @@ pub(crate) async fn run_autopilot(
     }
 }
 
-/// While this node is the leader, polls the members for damaged storage and reports it to autopilot. Runs until cancelled.
+/// While this node is the leader, polls the members for damaged storage and reports it to
+/// autopilot. Runs until cancelled.
 pub(crate) async fn poll_member_damage(members: MembershipManager) {
     let cluster = &members.cluster;
     loop {
@@ -134,7 +138,8 @@ async fn execute_action(
         .map_err(AutopilotActionError::Membership)
 }
 
-/// Autopilot's own leadership transfer, skipped if the preferred leader `to` is stopping, damaged or short of disk space. The transfer chooses its target again, so another voter may be elected.
+/// Autopilot's own leadership transfer, skipped if the preferred leader `to` is stopping, damaged
+/// or short of disk space. The transfer chooses its target again, so another voter may be elected.
 async fn transfer_to_preferred_leader(
     members: &MembershipManager,
     role: &watch::Receiver<RaftRole>,
@@ -183,7 +188,8 @@ async fn change_membership_with_timeout(
     .unwrap_or(Err(MembershipError::NoQuorum))
 }
 
-/// The view and the log ID of its membership; `None` if this node is not the leader, or a change is in progress.
+/// The view and the log ID of its membership; `None` if this node is not the leader, or a change is
+/// in progress.
 fn committed_view(members: &MembershipManager) -> Option<(AutopilotView, Option<LogId>)> {
     members.cluster.metrics(|metrics| {
         let membership = &metrics.membership_config;
@@ -216,7 +222,10 @@ struct MembershipChange {
 fn to_membership_change(action: AutopilotAction) -> MembershipChange {
     let set = |ids: Vec<u64>| ids.into_iter().collect::<BTreeSet<u64>>();
     match action {
-        // An empty change moves openraft from the joint configuration to the new set of voters. A node that loses its vote remains as a learner, since it is no longer known whether it was meant to leave; a replaced one is dropped next. `Transfer` never gets here: `execute_action` handles it.
+        // An empty change moves openraft from the joint configuration to the new set of voters. A
+        // node that loses its vote remains as a learner, since it is no longer known whether it was
+        // meant to leave; a replaced one is dropped next. `Transfer` never gets here:
+        // `execute_action` handles it.
         AutopilotAction::FinishJoint | AutopilotAction::Transfer(_) => MembershipChange {
             change: ChangeMembers::AddVoterIds(BTreeSet::new()),
             former_voters: FormerVoters::KeepAsLearners,
@@ -252,7 +261,8 @@ fn to_membership_change(action: AutopilotAction) -> MembershipChange {
     }
 }
 
-/// Proposes one change and waits until it is committed. If `membership_log_id` is given, the change fails unless that is the latest membership.
+/// Proposes one change and waits until it is committed. If `membership_log_id` is given, the change
+/// fails unless that is the latest membership.
 pub(crate) async fn change_membership(
     members: &MembershipManager,
     change: ChangeMembers<u64, PeerInfo>,
@@ -272,9 +282,12 @@ pub(crate) async fn change_membership(
         .map_err(membership_error)
 }
 
-/// Retries `attempt` on the latest membership until no other change conflicts with it. The caller bounds the time.
+/// Retries `attempt` on the latest membership until no other change conflicts with it. The caller
+/// bounds the time.
 ///
-/// In the view, only members that have responded since this call count as responsive, so that a node that has just died is not relied on. A missing quorum is therefore retried for as long as a healthy node may take to respond.
+/// In the view, only members that have responded since this call count as responsive, so that a
+/// node that has just died is not relied on. A missing quorum is therefore retried for as long as a
+/// healthy node may take to respond.
 async fn retry_on_committed_view<F>(
     members: &MembershipManager,
     attempt: impl Fn(AutopilotView, Option<LogId>) -> F,
@@ -323,7 +336,8 @@ pub(crate) async fn remove_members(
         let ids = matching_members(&view, &predicate);
         async move {
             if ids.is_empty() {
-                // Already removed, for example by an earlier copy of this request. For a removal by name, the caller has checked that the member existed.
+                // Already removed, for example by an earlier copy of this request. For a removal by
+                // name, the caller has checked that the member existed.
                 return Ok(());
             }
             view.check_quorum_without(&ids)?;
@@ -345,10 +359,12 @@ pub(crate) async fn remove_members(
     .await
 }
 
-/// Marks a member as a non-voter and demotes it, or clears the mark so that it can be promoted again. Leader only.
+/// Marks a member as a non-voter and demotes it, or clears the mark so that it can be promoted
+/// again. Leader only.
 ///
 /// # Errors
-/// `Refused` if there is nothing to change; `Quorum` if the remaining voters would have no quorum; `IsLeader`.
+/// `Refused` if there is nothing to change; `Quorum` if the remaining voters would have no quorum;
+/// `IsLeader`.
 pub(crate) async fn set_non_voter(
     members: &MembershipManager,
     name: &str,
@@ -362,7 +378,8 @@ pub(crate) async fn set_non_voter(
             let id = id.ok_or_else(|| MembershipError::Unknown(name.to_owned()))?;
             let info = view.peer_info(id).cloned().unwrap_or_default();
             if info.non_voter == non_voter {
-                // An earlier attempt of this call has set the mark, and autopilot has completed that change.
+                // An earlier attempt of this call has set the mark, and autopilot has completed
+                // that change.
                 if proposed.load(Ordering::Relaxed) {
                     return Ok(());
                 }
@@ -400,7 +417,8 @@ pub(crate) async fn set_non_voter(
     .await
 }
 
-/// Adds a node as a learner under a new Raft ID. The ID is the index of a blank log entry that is committed for this purpose, so no other node in this log's history has it.
+/// Adds a node as a learner under a new Raft ID. The ID is the index of a blank log entry that is
+/// committed for this purpose, so no other node in this log's history has it.
 pub(crate) async fn add_node(
     members: &MembershipManager,
     info: PeerInfo,

@@ -79,7 +79,9 @@ impl MembershipManager {
         }
     }
 
-    /// Records the `info` that member `id` has announced. Leader only. A different name is refused, and the recorded `non_voter` is kept: after a node has joined, that is the operator's decision.
+    /// Records the `info` that member `id` has announced. Leader only. A different name is refused,
+    /// and the recorded `non_voter` is kept: after a node has joined, that is the operator's
+    /// decision.
     pub(crate) async fn record_announced_info(
         &self,
         id: u64,

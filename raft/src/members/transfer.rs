@@ -1,10 +1,14 @@
 //! Leadership transfer.
 //!
-//! In: the requested target. Out: success once another node is the leader, or the reason for the failure.
+//! In: the requested target. Out: success once another node is the leader, or the reason for the
+//! failure.
 //!
 //! Invariants
-//! - While a transfer is pending this node accepts no writes, and openraft cannot cancel a transfer. So one that is not accepted is repeated, with the next best node unless a node was named. In the worst case the voters elect a leader after an election timeout.
-//! - Each target is first queried for its health, and is skipped if it reports that it is stopping or damaged. One that does not respond to the query is still tried.
+//! - While a transfer is pending this node accepts no writes, and openraft cannot cancel a
+//!   transfer. So one that is not accepted is repeated, with the next best node unless a node was
+//!   named. In the worst case the voters elect a leader after an election timeout.
+//! - Each target is first queried for its health, and is skipped if it reports that it is stopping
+//!   or damaged. One that does not respond to the query is still tried.
 
 use tokio::{sync::watch, time::timeout_at};
 
@@ -29,7 +33,8 @@ pub(crate) async fn transfer_leadership(
     requested: &TransferTarget,
     deadline: Instant,
 ) -> Result<(), TransferError> {
-    // The members' responses to heartbeats stop with the first attempt, so all attempts choose from the view taken before it.
+    // The members' responses to heartbeats stop with the first attempt, so all attempts choose from
+    // the view taken before it.
     let view = members.view().ok_or(TransferError::NotLeader)?;
     let own_id = members.cluster.raft_id;
     let mut tried = Vec::new();
@@ -84,7 +89,8 @@ pub(crate) async fn transfer_leadership(
     }
 }
 
-/// Tells a `target` of an older version that an operator chose it, so that its autopilot does not transfer leadership back at once.
+/// Tells a `target` of an older version that an operator chose it, so that its autopilot does not
+/// transfer leadership back at once.
 async fn notify_chosen_leader(members: &MembershipManager, view: &AutopilotView, target: u64) {
     let (Some(target_info), Some(links)) = (view.peer_info(target), members.cluster.links.as_ref())
     else {

@@ -1,12 +1,19 @@
 //! The append stream to one member, dialing side: log entries pipelined over one connection.
 //!
-//! In: openraft's stream of append requests. Out: the responses, in order. One such stream is a *session*; consecutive sessions share a connection.
+//! In: openraft's stream of append requests. Out: the responses, in order. One such stream is a
+//! *session*; consecutive sessions share a connection.
 //!
 //! Invariants
-//! - Responses are matched to requests by sequence number; those of an abandoned session are skipped.
-//! - No further request is sent while [`MAX_IN_FLIGHT_REQUESTS`] or [`MAX_IN_FLIGHT_BYTES`] are in flight.
-//! - A log conflict at an entry that the member has acknowledged in this term means that its disk has lost the entry. It is reported to openraft as an unreachable member: given the conflict, openraft's leader would stop or, in builds without debug assertions, wait for the member forever.
-//! - If requests are in flight and nothing arrives within the response timeout, the connection is closed.
+//! - Responses are matched to requests by sequence number; those of an abandoned session are
+//!   skipped.
+//! - No further request is sent while [`MAX_IN_FLIGHT_REQUESTS`] or [`MAX_IN_FLIGHT_BYTES`] are in
+//!   flight.
+//! - A log conflict at an entry that the member has acknowledged in this term means that its disk
+//!   has lost the entry. It is reported to openraft as an unreachable member: given the conflict,
+//!   openraft's leader would stop or, in builds without debug assertions, wait for the member
+//!   forever.
+//! - If requests are in flight and nothing arrives within the response timeout, the connection is
+//!   closed.
 
 use std::{
     collections::VecDeque,
@@ -97,7 +104,8 @@ impl AppendChannel {
         self.consecutive_failures = 0;
     }
 
-    /// Frees the write buffer of an idle connection. It has grown to the largest write so far, which is megabytes after a burst.
+    /// Frees the write buffer of an idle connection. It has grown to the largest write so far,
+    /// which is megabytes after a burst.
     fn release_buffer(&mut self) {
         let buffer = self
             .connection
@@ -108,7 +116,8 @@ impl AppendChannel {
         }
     }
 
-    /// How long to wait before the next attempt: 20 ms, doubled with each failure up to [`MAX_BACKOFF`].
+    /// How long to wait before the next attempt: 20 ms, doubled with each failure up to
+    /// [`MAX_BACKOFF`].
     pub(crate) fn next_backoff(&mut self) -> Duration {
         self.consecutive_failures = self.consecutive_failures.saturating_add(1);
         let doublings = self.consecutive_failures.min(10) - 1;
@@ -308,7 +317,8 @@ where
                 if let Ok(Some(id)) = &response {
                     this.channel.acked.record(this.term, LogIndex(id.index));
                 }
-                // After a conflict or a higher vote, the peer accepts no more requests in this session.
+                // After a conflict or a higher vote, the peer accepts no more requests in this
+                // session.
                 this.ended = response.is_err();
                 Poll::Ready(Some(Ok(response)))
             }

@@ -1,4 +1,5 @@
-//! The cluster as this node sees it: which node is the leader, and the time of the last contact with it.
+//! The cluster as this node sees it: which node is the leader, and the time of the last contact
+//! with it.
 
 use std::{
     sync::{
@@ -30,12 +31,14 @@ pub(crate) struct ClusterHandle {
     pub(crate) log: LogStore,
     /// Time of the last message from a leader, in milliseconds after `started`.
     last_leader_contact_ms: Arc<AtomicU64>,
-    /// The newest leader that has sent a message. Openraft knows it too, except while it waits for the disk to save its vote.
+    /// The newest leader that has sent a message. Openraft knows it too, except while it waits for
+    /// the disk to save its vote.
     newest_leader: Arc<watch::Sender<LeaderId>>,
     started: Instant,
 }
 
-/// After this many election timeouts without a leader, the cause is not an election but a partitioned node or a lost quorum.
+/// After this many election timeouts without a leader, the cause is not an election but a
+/// partitioned node or a lost quorum.
 const LEADERLESS_ELECTION_TIMEOUTS: u32 = 5;
 
 impl ClusterHandle {
@@ -97,7 +100,9 @@ impl ClusterHandle {
         self.last_leader_contact().elapsed()
     }
 
-    /// Whether, within [`LEADERLESS_ELECTION_TIMEOUTS`], a leader has contacted this node or, if this node is the leader, its quorum has responded. Startup and this node's own election count as contact.
+    /// Whether, within [`LEADERLESS_ELECTION_TIMEOUTS`], a leader has contacted this node or, if
+    /// this node is the leader, its quorum has responded. Startup and this node's own election
+    /// count as contact.
     pub(crate) fn has_leader(&self) -> bool {
         let max_silence = self.timing.election_max * LEADERLESS_ELECTION_TIMEOUTS;
         let quorum_ack_age = self.metrics(|metrics| {
@@ -114,10 +119,13 @@ impl ClusterHandle {
         quorum_ack_age.unwrap_or_else(|| self.time_since_leader_contact()) < max_silence
     }
 
-    /// The reason that a peer gave for this node's removal from the cluster, if the removal is certain: a quorum recovery excluded this node, or leaders have reported the removal for two election timeouts while none contacted this node.
+    /// The reason that a peer gave for this node's removal from the cluster, if the removal is
+    /// certain: a quorum recovery excluded this node, or leaders have reported the removal for two
+    /// election timeouts while none contacted this node.
     pub(crate) fn removal_reason(&self) -> Option<String> {
         let links = self.links.as_ref()?;
-        // This applies even while there is a leader: the excluded members may have a quorum among themselves, whose writes would be lost.
+        // This applies even while there is a leader: the excluded members may have a quorum among
+        // themselves, whose writes would be lost.
         if let Some(reason) = links.dialer.recovery_exclusion_reason() {
             return Some(reason.clone());
         }
@@ -137,7 +145,8 @@ impl ClusterHandle {
         self.metrics(|metrics| self.is_leading_according_to(metrics))
     }
 
-    /// Openraft still considers itself the leader while it waits for the disk to save its vote for another one.
+    /// Openraft still considers itself the leader while it waits for the disk to save its vote for
+    /// another one.
     fn is_leading_according_to(&self, metrics: &OpenraftMetrics) -> bool {
         metrics.state.is_leader() && *self.newest_leader.borrow() <= metrics.vote.leader_id
     }
@@ -166,7 +175,8 @@ impl ClusterHandle {
     }
 }
 
-/// The leader as far as this node can tell. It names itself only while it is the leader and its quorum responds: openraft continues to name a node that has restarted or lost its quorum.
+/// The leader as far as this node can tell. It names itself only while it is the leader and its
+/// quorum responds: openraft continues to name a node that has restarted or lost its quorum.
 pub(crate) fn known_leader(metrics: &OpenraftMetrics, timing: RaftTimeouts) -> Option<u64> {
     let is_leading = metrics.state.is_leader() && is_quorum_responsive(metrics, timing);
     metrics
@@ -174,7 +184,8 @@ pub(crate) fn known_leader(metrics: &OpenraftMetrics, timing: RaftTimeouts) -> O
         .filter(|leader| *leader != metrics.id || is_leading)
 }
 
-/// Whether a leader's quorum has responded within two election timeouts. Also true before its first response, and for a sole voter.
+/// Whether a leader's quorum has responded within two election timeouts. Also true before its first
+/// response, and for a sole voter.
 pub(crate) fn is_quorum_responsive(metrics: &OpenraftMetrics, timing: RaftTimeouts) -> bool {
     let is_sole_voter = metrics.membership_config.voter_ids().eq([metrics.id]);
     let has_recent_ack = metrics

@@ -1,10 +1,13 @@
-//! A connection for calls to one member, dialing side: many concurrent calls, each with its own deadline.
+//! A connection for calls to one member, dialing side: many concurrent calls, each with its own
+//! deadline.
 //!
 //! In: calls. Out: responses, matched by sequence number, in any order.
 //!
 //! Invariants
 //! - This layer never sends a call twice.
-//! - If calls are pending and nothing arrives for [`ControlLink::response_timeout`], counted from the oldest call or the last response, the connection is closed. A half-open connection would otherwise swallow calls for minutes.
+//! - If calls are pending and nothing arrives for [`ControlLink::response_timeout`], counted from
+//!   the oldest call or the last response, the connection is closed. A half-open connection would
+//!   otherwise swallow calls for minutes.
 
 use std::{
     io,
@@ -37,7 +40,8 @@ use crate::{
 
 /// Maximum number of queued calls on one connection, and also of calls in flight.
 const MAX_CALLS: usize = 256;
-/// No more calls are added to a write that has reached this size: responses are not read during a write, and a write has a timeout.
+/// No more calls are added to a write that has reached this size: responses are not read during a
+/// write, and a write has a timeout.
 const MAX_WRITE_BYTES: usize = 1 << 20;
 
 /// Why a call got no response. The peer may have executed it, unless the variant says otherwise.
@@ -56,7 +60,8 @@ pub(crate) enum PeerCallError {
 
 type PendingCall = (PeerCall, oneshot::Sender<Result<PeerReply, PeerCallError>>);
 
-/// The connection to one member for one purpose: control messages, or forwarded commands. It is dialed on demand.
+/// The connection to one member for one purpose: control messages, or forwarded commands. It is
+/// dialed on demand.
 pub(crate) struct ControlLink {
     peer_id: u64,
     purpose: ConnectionPurpose,
@@ -66,7 +71,8 @@ pub(crate) struct ControlLink {
     closing: CancellationToken,
     role: watch::Receiver<RaftRole>,
     calls: Mutex<Option<mpsc::Sender<PendingCall>>>,
-    /// Whether the last connection attempt failed, so that a failure is logged once and not ten times a second.
+    /// Whether the last connection attempt failed, so that a failure is logged once and not ten
+    /// times a second.
     last_dial_failed: Arc<Mutex<bool>>,
 }
 
@@ -145,7 +151,8 @@ struct ControlConnection {
 impl ControlConnection {
     async fn run(self, mut calls: mpsc::Receiver<PendingCall>) {
         let opened = match self.purpose {
-            // Commands are forwarded only to the leader, so dialing stops when the peer is no longer the leader.
+            // Commands are forwarded only to the leader, so dialing stops when the peer is no
+            // longer the leader.
             ConnectionPurpose::Propose => {
                 let opening = self.dialer.open_raft_connection(self.peer_id, self.purpose);
                 dial_leader(self.role.clone(), self.peer_id, opening).await
@@ -200,7 +207,8 @@ impl ControlConnection {
             let deadline = waiting_since.map(|since| since + self.response_timeout);
             in_flight.retain(|_, tx| !tx.is_closed());
             tokio::select! {
-                // Responses first: one that arrived during a long write proves that the peer is alive.
+                // Responses first: one that arrived during a long write proves that the peer is
+                // alive.
                 biased;
                 frame = connection.next() => {
                     let Some(frame) = frame.transpose()? else {

@@ -1,15 +1,21 @@
-//! Keeps nodes of different [epochs](Epoch) apart, so that former members cannot disturb a cluster that was recovered from lost quorum with a `peers.json`.
+//! Keeps nodes of different [epochs](Epoch) apart, so that former members cannot disturb a cluster
+//! that was recovered from lost quorum with a `peers.json`.
 //!
-//! Raft IDs are not sufficient: former members that have a quorum among themselves assign the same IDs as the recovered cluster.
+//! Raft IDs are not sufficient: former members that have a quorum among themselves assign the same
+//! IDs as the recovered cluster.
 //!
 //! Invariants
-//! - A recovered node refuses a node of any other epoch at the handshake, before Raft exchanges a term with it.
-//! - A running node in a recovered epoch never leaves it, because a later epoch may come from a separate recovery with different data. Leaving requires a `peers.json`.
-//! - A node that was never recovered, such as a joining node, accepts any epoch. Only a cluster that has it as a member dials it.
+//! - A recovered node refuses a node of any other epoch at the handshake, before Raft exchanges a
+//!   term with it.
+//! - A running node in a recovered epoch never leaves it, because a later epoch may come from a
+//!   separate recovery with different data. Leaving requires a `peers.json`.
+//! - A node that was never recovered, such as a joining node, accepts any epoch. Only a cluster
+//!   that has it as a member dials it.
 
 use crate::types::epoch::Epoch;
 
-/// Whether a node in epoch `own` accepts a connection from one in epoch `peer`. Version 0.1.0 sends no epoch; after a recovery it is accepted only if it is a known member.
+/// Whether a node in epoch `own` accepts a connection from one in epoch `peer`. Version 0.1.0 sends
+/// no epoch; after a recovery it is accepted only if it is a known member.
 pub(super) fn accepts_peer_epoch(
     own_epoch: Epoch,
     peer_epoch: Option<Epoch>,

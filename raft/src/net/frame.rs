@@ -1,9 +1,12 @@
-//! Frames on a connection between nodes: `length u32 BE | kind u8 | flags u8 | zero u16 | seq u64 BE | body`.
+//! Frames on a connection between nodes:
+//! `length u32 BE | kind u8 | flags u8 | zero u16 | seq u64 BE | body`.
 //!
-//! `length` counts all bytes that follow it. Bodies are prost messages ([`super::wire`]), or bytes of a file.
+//! `length` counts all bytes that follow it. Bodies are prost messages ([`super::wire`]), or bytes
+//! of a file.
 //!
 //! Invariants
-//! - A frame above [`MAX_FRAME`] is refused from its length field alone: a peer cannot make this node allocate more for one frame.
+//! - A frame above [`MAX_FRAME`] is refused from its length field alone: a peer cannot make this
+//!   node allocate more for one frame.
 //! - Decoding consumes only whole frames, so a cancelled read loses nothing.
 
 use std::io;
@@ -70,7 +73,8 @@ impl FrameKind {
     }
 }
 
-/// Marks the first [`FrameKind::Append`] of a new session (see `append.rs`). The remaining requests of the previous session get no response.
+/// Marks the first [`FrameKind::Append`] of a new session (see `append.rs`). The remaining requests
+/// of the previous session get no response.
 pub(crate) const FLAG_SESSION_START: u8 = 1;
 
 /// One frame.
@@ -78,7 +82,8 @@ pub(crate) const FLAG_SESSION_START: u8 = 1;
 pub(crate) struct Frame {
     pub(crate) kind: FrameKind,
     pub(crate) flags: u8,
-    /// Sequence number that matches a response to its request; 0 in a handshake or a snapshot transfer.
+    /// Sequence number that matches a response to its request; 0 in a handshake or a snapshot
+    /// transfer.
     pub(crate) seq: u64,
     pub(crate) body: Bytes,
 }

@@ -146,7 +146,8 @@ fn decode_in_chunks(input: &[u8], chunk_size: usize) -> Vec<Frame> {
     frames
 }
 
-/// Checks that the frames do not depend on how the bytes arrive, and that they encode to the same bytes.
+/// Checks that the frames do not depend on how the bytes arrive, and that they encode to the same
+/// bytes.
 fn fuzz_stream(input: &[u8]) -> bool {
     let frames = decode_in_chunks(input, usize::MAX);
     assert_eq!(decode_in_chunks(input, 13), frames);
@@ -166,7 +167,8 @@ fn body_seeds() -> Vec<Vec<u8>> {
     seed_frames().into_iter().map(seed).collect()
 }
 
-/// The input is `index into KINDS | body`, so that a mutation need not match a frame's length field.
+/// The input is `index into KINDS | body`, so that a mutation need not match a frame's length
+/// field.
 fn fuzz_body(input: &[u8]) -> bool {
     let frame = input.split_first().and_then(|(kind, body)| {
         let kind = *KINDS.get(usize::from(*kind))?;

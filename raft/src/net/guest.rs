@@ -1,7 +1,8 @@
-//! A protocol on the cluster port for *guests*: peers that are not members, such as the nodes of a DR secondary.
+//! A protocol on the cluster port for *guests*: peers that are not members, such as the nodes of a
+//! DR secondary.
 //!
-//! Invariant: the ALPN name in the client's hello selects either the members' TLS configuration or the guests', never both. So a guest's
-//! certificate cannot pass for a member's.
+//! Invariant: the ALPN name in the client's hello selects either the members' TLS configuration or
+//! the guests', never both. So a guest's certificate cannot pass for a member's.
 
 use std::{io, sync::Arc};
 
@@ -22,7 +23,8 @@ pub struct GuestProtocol {
 }
 
 impl GuestProtocol {
-    /// Connections that offer `alpn` are authenticated by `tls` and sent to `handler`, or closed if that channel is full.
+    /// Connections that offer `alpn` are authenticated by `tls` and sent to `handler`, or closed if
+    /// that channel is full.
     #[must_use]
     pub fn new(
         alpn: &'static str,
@@ -36,7 +38,8 @@ impl GuestProtocol {
 /// The guest protocol in effect.
 pub(crate) type SharedGuestProtocol = Arc<ArcSwapOption<GuestProtocol>>;
 
-/// Completes the TLS handshake. Returns `None` for a guest, whose connection has been passed to its handler.
+/// Completes the TLS handshake. Returns `None` for a guest, whose connection has been passed to its
+/// handler.
 pub(super) async fn accept(
     tcp: TcpStream,
     member_tls: &Arc<ServerConfig>,

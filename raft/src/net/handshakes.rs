@@ -1,10 +1,13 @@
 //! Limits unauthenticated connections on the cluster port.
 //!
-//! In: each connection's source address. Out: a permit, which may be revoked before the handshake completes.
+//! In: each connection's source address. Out: a permit, which may be revoked before the handshake
+//! completes.
 //!
 //! Invariants
-//! - Every connection gets a permit at once. If none is free, the address (for IPv6, the /64 network) that holds the most permits loses its oldest.
-//! - So a peer, whose handshake takes milliseconds, is locked out only by clients that replace all permits within that time, and clients at one address cannot do that to a peer at another.
+//! - Every connection gets a permit at once. If none is free, the address (for IPv6, the /64
+//!   network) that holds the most permits loses its oldest.
+//! - So a peer, whose handshake takes milliseconds, is locked out only by clients that replace all
+//!   permits within that time, and clients at one address cannot do that to a peer at another.
 
 use std::{
     cmp::Reverse,

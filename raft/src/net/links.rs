@@ -1,4 +1,5 @@
-//! This node's connections to the other members, and a record of what was sent and acknowledged on them.
+//! This node's connections to the other members, and a record of what was sent and acknowledged on
+//! them.
 
 use std::{
     error::Error,
@@ -33,7 +34,8 @@ use crate::{
 pub(crate) struct PeerLinks {
     pub(super) raft_id: u64,
     pub(crate) dialer: Arc<Dialer>,
-    /// The last entry that each member has acknowledged. It outlives openraft's clients for that member.
+    /// The last entry that each member has acknowledged. It outlives openraft's clients for that
+    /// member.
     acked: Mutex<IdMap<Arc<AckedIndex>>>,
     /// By Raft ID: the links for heartbeats, votes and other small calls.
     control: Mutex<IdMap<Arc<ControlLink>>>,
@@ -76,7 +78,8 @@ impl PeerLinks {
         }
     }
 
-    /// The highest commit index that this node has sent to another node, in an append, a heartbeat or a snapshot. This node has not caused any other node to apply more than that.
+    /// The highest commit index that this node has sent to another node, in an append, a heartbeat
+    /// or a snapshot. This node has not caused any other node to apply more than that.
     pub(crate) fn sent_commit_index(&self) -> u64 {
         self.sent_commit_index.load(Ordering::SeqCst)
     }

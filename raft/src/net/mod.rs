@@ -1,6 +1,9 @@
 //! The cluster port: length-prefixed frames over mutual TLS 1.3.
 //!
-//! Each pair of nodes has, in each direction, up to one connection for each purpose: the append stream; control messages, so that a heartbeat never waits behind log entries; forwarded commands; a leader's snapshot; and a snapshot that repairs a damaged node. Other protocols share the port by ALPN name.
+//! Each pair of nodes has, in each direction, up to one connection for each purpose: the append
+//! stream; control messages, so that a heartbeat never waits behind log entries; forwarded
+//! commands; a leader's snapshot; and a snapshot that repairs a damaged node. Other protocols share
+//! the port by ALPN name.
 
 mod append;
 pub(crate) mod cluster;

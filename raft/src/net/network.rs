@@ -40,7 +40,8 @@ use crate::{
     },
 };
 
-/// Creates clients for openraft. Holds `None` on a node without a network, which has no other members either.
+/// Creates clients for openraft. Holds `None` on a node without a network, which has no other
+/// members either.
 #[derive(Clone)]
 pub(crate) struct PeerClientFactory(pub(crate) Option<Arc<PeerLinks>>);
 
@@ -127,7 +128,8 @@ impl RaftPeerClient {
             return Err(unexpected_response_error());
         };
         match reply.into_result() {
-            // A heartbeat refers to an entry that the member has acknowledged, so a conflict means that the member has lost it. Openraft must not see that conflict; see `append.rs`.
+            // A heartbeat refers to an entry that the member has acknowledged, so a conflict means
+            // that the member has lost it. Openraft must not see that conflict; see `append.rs`.
             Ok(Err(StreamAppendError::Conflict(id))) => {
                 tracing::error!(
                     node = self.peer_id,
@@ -185,7 +187,8 @@ impl NetStreamAppend<TypeConfig> for RaftPeerClient {
                 {
                     Ok(connection) => channel.set_connection(connection),
                     Err(error) => {
-                        // openraft applies its backoff inside `input`, which is not read until there is a connection, so wait here.
+                        // openraft applies its backoff inside `input`, which is not read until
+                        // there is a connection, so wait here.
                         tokio::time::sleep(channel.next_backoff()).await;
                         return Err(unreachable_error(&error_chain(&error)));
                     }
@@ -205,7 +208,8 @@ impl NetStreamAppend<TypeConfig> for RaftPeerClient {
                 ready(!is_unreadable)
             });
 
-            // Only an error makes openraft release the entries in flight, so that they can be purged and a snapshot sent instead.
+            // Only an error makes openraft release the entries in flight, so that they can be
+            // purged and a snapshot sent instead.
             let failure = stream::iter([()]).filter_map(move |()| {
                 if !is_blocked.load(Ordering::Relaxed) {
                     return ready(None);

@@ -1,7 +1,10 @@
 //! Peer identity and dialing: names in certificates, addresses of members, outgoing connections.
 //!
 //! Invariants
-//! - Node N's certificate names `n<N>.<cluster id in hex>.strongroom`. The dialing side requires exactly that name, and the accepting side reads the ID from it. A Raft ID that a peer claims in its hello is not trusted: `server.rs` compares it with the certificate, and a node in a quorum recovery dials that ID before it acts on it.
+//! - Node N's certificate names `n<N>.<cluster id in hex>.strongroom`. The dialing side requires
+//!   exactly that name, and the accepting side reads the ID from it. A Raft ID that a peer claims
+//!   in its hello is not trusted: `server.rs` compares it with the certificate, and a node in a
+//!   quorum recovery dials that ID before it acts on it.
 //! - Every step of establishing a connection has a timeout.
 
 use std::{
@@ -187,12 +190,14 @@ impl Dialer {
         self.log.as_ref()
     }
 
-    /// The message with which a member of a recovered cluster reported that its `peers.json` excluded this node, if one did.
+    /// The message with which a member of a recovered cluster reported that its `peers.json`
+    /// excluded this node, if one did.
     pub(crate) fn recovery_exclusion_reason(&self) -> Option<&String> {
         self.recovery_exclusion_reason.get()
     }
 
-    /// The reports of this node's removal. They are discarded if a leader was in contact after the first one.
+    /// The reports of this node's removal. They are discarded if a leader was in contact after the
+    /// first one.
     pub(crate) fn removal_notices(&self, last_leader_contact: Instant) -> Option<RemovalNotices> {
         let mut removals = lock(&self.removal_notices);
         if removals
@@ -225,7 +230,8 @@ impl Dialer {
         connector.clone()
     }
 
-    /// Checks whether a process listens at member `id`'s address. `Refused` only if every address that its name resolves to refuses.
+    /// Checks whether a process listens at member `id`'s address. `Refused` only if every address
+    /// that its name resolves to refuses.
     pub(crate) async fn probe_tcp(&self, id: u64, probe_timeout: Duration) -> TcpProbeResult {
         let Some(addr) = self.directory.address(id) else {
             return TcpProbeResult::Unknown;
@@ -256,7 +262,8 @@ impl Dialer {
         id: u64,
         alpn: &'static str,
     ) -> Result<PeerStream, DialError> {
-        // This node has voted in a recovered epoch but has none of its entries yet, so the directory still holds the members from before the recovery.
+        // This node has voted in a recovered epoch but has none of its entries yet, so the
+        // directory still holds the members from before the recovery.
         if self
             .log
             .as_ref()
@@ -313,7 +320,8 @@ impl Dialer {
             return Ok(connection);
         }
 
-        // A removal notice counts only from this node's epoch or one with more recoveries, not from a former member.
+        // A removal notice counts only from this node's epoch or one with more recoveries, not from
+        // a former member.
         match hello_reply.epoch.map_or(epoch, Epoch) {
             peer_epoch if hello_reply.removed && peer_epoch == epoch => {
                 self.record_removal(&hello_reply.refused)

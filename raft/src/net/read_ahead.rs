@@ -1,8 +1,11 @@
-//! A buffer between a socket and TLS: rustls reads 4 KiB at a time, which costs five system calls for one record.
+//! A buffer between a socket and TLS: rustls reads 4 KiB at a time, which costs five system calls
+//! for one record.
 //!
 //! Invariants
-//! - The buffer is allocated only while it holds bytes, so an idle connection uses no memory for it.
-//! - Short messages are not copied: nothing is read ahead before a read has filled the reader's buffer.
+//! - The buffer is allocated only while it holds bytes, so an idle connection uses no memory for
+//!   it.
+//! - Short messages are not copied: nothing is read ahead before a read has filled the reader's
+//!   buffer.
 
 use std::{
     io::{self, IoSlice},
@@ -127,7 +130,8 @@ mod tests {
         }
     }
 
-    /// Reads bursts of these lengths, `step` bytes at a time, and returns how often the socket was read.
+    /// Reads bursts of these lengths, `step` bytes at a time, and returns how often the socket was
+    /// read.
     fn reads(lengths: &[usize], step: usize) -> usize {
         let mut bytes = (0..251).cycle();
         let burst = |length: &usize| bytes.by_ref().take(*length).collect();

@@ -1,8 +1,11 @@
 //! The cluster port before Raft runs, while nodes with a `peers.json` compare their logs.
 //!
-//! An *inquiry* requests another node's [`PeerRecoveryReport`]. It is a [`Hello`] with `inquiry` set and no purpose. The connection is always refused, and the refusal carries the report. Version 0.1.0 refuses it without one.
+//! An *inquiry* requests another node's [`PeerRecoveryReport`]. It is a [`Hello`] with `inquiry`
+//! set and no purpose. The connection is always refused, and the refusal carries the report.
+//! Version 0.1.0 refuses it without one.
 //!
-//! Invariant: no frame is read from a peer before TLS has authenticated it as a node of this cluster.
+//! Invariant: no frame is read from a peer before TLS has authenticated it as a node of this
+//! cluster.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -36,7 +39,8 @@ use crate::{
 /// The refusal that both Raft connections and inquiries get during a recovery.
 const RECOVERING_MESSAGE: &str = "this node is being recovered with raft/peers.json";
 
-/// An order-independent digest of a set of members, each given as name, address and whether it votes.
+/// An order-independent digest of a set of members, each given as name, address and whether it
+/// votes.
 pub(crate) fn members_digest<'a>(
     members: impl Iterator<Item = (&'a str, &'a str, bool)>,
 ) -> Vec<u8> {
@@ -127,7 +131,8 @@ impl RecoveryPort<'_> {
         hello_reply.report.ok_or(InquiryError::Unsupported)
     }
 
-    /// Responds to inquiries with `report` until a running node connects whose epoch satisfies `accepts_epoch`. Returns that node's Raft ID and epoch.
+    /// Responds to inquiries with `report` until a running node connects whose epoch satisfies
+    /// `accepts_epoch`. Returns that node's Raft ID and epoch.
     pub(crate) async fn serve(
         &self,
         report: &PeerRecoveryReport,
@@ -166,7 +171,8 @@ impl RecoveryPort<'_> {
         }
     }
 
-    /// Handles one connection. If the peer runs Raft and has dialed this node as a member, returns the Raft ID and epoch that its hello claims.
+    /// Handles one connection. If the peer runs Raft and has dialed this node as a member, returns
+    /// the Raft ID and epoch that its hello claims.
     async fn respond(
         &self,
         tcp: TcpStream,

@@ -13,11 +13,13 @@ pub struct RaftRole {
     pub term: u64,
     /// The leader's Raft ID, if known.
     pub leader: Option<u64>,
-    /// This node is the leader, its quorum responds, and it has applied the first entry of its own term, so its state holds every earlier write.
+    /// This node is the leader, its quorum responds, and it has applied the first entry of its own
+    /// term, so its state holds every earlier write.
     pub is_ready_leader: bool,
 }
 
-/// Awaits `dialing`, but fails as soon as `role` shows that `leader` is no longer the leader. A leader that has vanished may never respond, while its successor responds at once.
+/// Awaits `dialing`, but fails as soon as `role` shows that `leader` is no longer the leader. A
+/// leader that has vanished may never respond, while its successor responds at once.
 pub(crate) async fn dial_leader<T>(
     mut role: watch::Receiver<RaftRole>,
     leader: u64,
@@ -33,7 +35,8 @@ pub(crate) async fn dial_leader<T>(
     }
 }
 
-/// Raft's timeouts, all derived from `performance_multiplier`. As a unit of time, "an election timeout" in this crate means `election_max`.
+/// Raft's timeouts, all derived from `performance_multiplier`. As a unit of time, "an election
+/// timeout" in this crate means `election_max`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RaftTimeouts {
     pub(crate) heartbeat: Duration,

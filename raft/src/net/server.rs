@@ -1,12 +1,22 @@
 //! The accepting side of the cluster port.
 //!
-//! In: TCP connections. Out: Raft messages passed to openraft, and their responses; connections of other protocols passed to their handler by ALPN name.
+//! In: TCP connections. Out: Raft messages passed to openraft, and their responses; connections of
+//! other protocols passed to their handler by ALPN name.
 //!
 //! Invariants
-//! - No frame is read from a peer before TLS has authenticated it as a node of this cluster. Guests (`guest.rs`) never reach Raft.
-//! - Handshakes, connections and calls in flight are bounded; a connection of another protocol counts only until its handler has it. Each step of a handshake, and each write of a response, has a timeout. Unauthenticated clients hold nothing but handshake permits, which `handshakes.rs` evicts for newer connections.
-//! - This crate's own protocol is accepted from every node with a certificate of the cluster, even one that this node does not know *yet*: a node that is behind must not refuse a leader that was elected without it. Only a leader that a quorum has confirmed within an election timeout knows the membership for certain, and it refuses non-members. Connections of other protocols are accepted from known members only.
-//! - After a quorum recovery, every recovered node refuses the members that were left out (`fence.rs`). They can still fetch its recovery report (`recovery.rs`).
+//! - No frame is read from a peer before TLS has authenticated it as a node of this cluster. Guests
+//!   (`guest.rs`) never reach Raft.
+//! - Handshakes, connections and calls in flight are bounded; a connection of another protocol
+//!   counts only until its handler has it. Each step of a handshake, and each write of a response,
+//!   has a timeout. Unauthenticated clients hold nothing but handshake permits, which
+//!   `handshakes.rs` evicts for newer connections.
+//! - This crate's own protocol is accepted from every node with a certificate of the cluster, even
+//!   one that this node does not know *yet*: a node that is behind must not refuse a leader that
+//!   was elected without it. Only a leader that a quorum has confirmed within an election timeout
+//!   knows the membership for certain, and it refuses non-members. Connections of other protocols
+//!   are accepted from known members only.
+//! - After a quorum recovery, every recovered node refuses the members that were left out
+//!   (`fence.rs`). They can still fetch its recovery report (`recovery.rs`).
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -206,10 +216,12 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
             return Ok(());
         };
 
-        // This must precede the reply to the hello: after it the peer may reconnect, and this connection must not cancel that newer one.
+        // This must precede the reply to the hello: after it the peer may reconnect, and this
+        // connection must not cancel that newer one.
         let replaced = self.replace_connection(from, purpose);
         let serving = async {
-            // Inside `serving`, so that a failure reaches `connection_ended`: the replaced connection no longer reports its own end.
+            // Inside `serving`, so that a failure reaches `connection_ended`: the replaced
+            // connection no longer reports its own end.
             timeout(self.step_timeout, self.accept_hello(&mut connection, from)).await??;
             match purpose {
                 ConnectionPurpose::Append => self.serve_append(connection).await,
@@ -229,7 +241,8 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         result
     }
 
-    /// Cancels the peer's previous connection for the same purpose. A peer uses one at a time, so the previous one is dead, although this node may never notice if the network lost its close.
+    /// Cancels the peer's previous connection for the same purpose. A peer uses one at a time, so
+    /// the previous one is dead, although this node may never notice if the network lost its close.
     fn replace_connection(&self, from: u64, purpose: ConnectionPurpose) -> CancellationToken {
         let token = CancellationToken::new();
         let previous =
@@ -269,7 +282,8 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         .map_err(|_| io::Error::other(PeerError::NoHandler(alpn.escape_ascii().to_string())))
     }
 
-    /// Reads and checks the hello. Returns `None` if the connection was refused and the peer has been told why, or if the hello only requested this node's recovery report.
+    /// Reads and checks the hello. Returns `None` if the connection was refused and the peer has
+    /// been told why, or if the hello only requested this node's recovery report.
     async fn read_hello(
         &self,
         connection: &mut PeerConnection,
@@ -330,12 +344,14 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         })
     }
 
-    /// Whether `from` is in this node's membership. A membership from before a recovery does not count.
+    /// Whether `from` is in this node's membership. A membership from before a recovery does not
+    /// count.
     fn is_member(&self, from: u64) -> bool {
         self.directory.contains(from) && !self.cluster.log.awaits_recovered_membership()
     }
 
-    /// Tells the peer that its hello was accepted. Since the peer is evidently up, a leader retries replication to it at once.
+    /// Tells the peer that its hello was accepted. Since the peer is evidently up, a leader retries
+    /// replication to it at once.
     async fn accept_hello(&self, connection: &mut PeerConnection, from: u64) -> io::Result<()> {
         send_frame(
             connection,
@@ -346,12 +362,14 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         Ok(())
     }
 
-    /// Whether `from` is certainly not a member. Only a leader that a quorum has recently confirmed can know that.
+    /// Whether `from` is certainly not a member. Only a leader that a quorum has recently confirmed
+    /// can know that.
     fn is_known_removed(&self, from: u64) -> bool {
         !self.directory.contains(from) && self.cluster.is_leading_with_quorum()
     }
 
-    /// Logs a rejection at most once an hour for each node and reason, since a removed node keeps reconnecting.
+    /// Logs a rejection at most once an hour for each node and reason, since a removed node keeps
+    /// reconnecting.
     fn log_rejection(&self, from: u64, reason: &str) {
         const HOUR: Duration = Duration::from_secs(3600);
         let now = Instant::now();
@@ -513,7 +531,8 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
             AppendEntriesResponse::PartialSuccess(matched) => Ok(matched),
             AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
             AppendEntriesResponse::Conflict => match prev {
-                // A heartbeat refers to an entry that this node has acknowledged to the same leader, so this node's disk has lost that entry. That is fatal to this node.
+                // A heartbeat refers to an entry that this node has acknowledged to the same
+                // leader, so this node's disk has lost that entry. That is fatal to this node.
                 Some(prev) => {
                     self.cluster.log.mark_rolled_back(prev.index);
                     Err(StreamAppendError::Conflict(prev))
@@ -583,7 +602,8 @@ fn reply_frame(seq: u64, reply: PeerReply) -> Frame {
 
 type AppendResultStream = Pin<Box<dyn Stream<Item = Result<AppendResult, Fatal>> + Send>>;
 
-/// One session on an append connection: passes requests to openraft, and awaits the responses in order.
+/// One session on an append connection: passes requests to openraft, and awaits the responses in
+/// order.
 struct AppendServerSession {
     requests: mpsc::Sender<AppendRequest>,
     results: AppendResultStream,
@@ -633,7 +653,8 @@ fn submit_append(
     if frame.flags & FLAG_SESSION_START != 0 {
         *session = Some(AppendServerSession::new(&cluster.raft_core));
     }
-    // Without a session, the request was in flight when the last session ended, and the dialing side expects no response.
+    // Without a session, the request was in flight when the last session ended, and the dialing
+    // side expects no response.
     if let Some(session) = session {
         session.in_flight.push_back(frame.seq);
         session

@@ -1,10 +1,14 @@
 //! Messages between nodes.
 //!
-//! A *vote* is openraft's: a term and the Raft ID of the candidate voted for, which is also how it identifies a leader. A `bool` in a variant is only a placeholder that protobuf requires, and its value is ignored.
+//! A *vote* is openraft's: a term and the Raft ID of the candidate voted for, which is also how it
+//! identifies a leader. A `bool` in a variant is only a placeholder that protobuf requires, and its
+//! value is ignored.
 //!
 //! Invariants
-//! - A message that lacks a required field is an error. It closes an append connection, and fails the call on a control connection.
-//! - A `Hello` with another version than [`PROTOCOL`] is refused. Anything that is added within one protocol version must be safe to ignore.
+//! - A message that lacks a required field is an error. It closes an append connection, and fails
+//!   the call on a control connection.
+//! - A `Hello` with another version than [`PROTOCOL`] is refused. Anything that is added within one
+//!   protocol version must be safe to ignore.
 
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, TransferLeaderError, TransferLeaderRequest,
@@ -23,7 +27,8 @@ use crate::types::{
 /// Version of the messages under ALPN `strongroom-raft/1`.
 pub(crate) const PROTOCOL: u32 = 1;
 
-/// The failure with which every version responds to a call that it does not know. Peers compare it, so it is part of the protocol.
+/// The failure with which every version responds to a call that it does not know. Peers compare it,
+/// so it is part of the protocol.
 pub(crate) const UNKNOWN_CALL_MESSAGE: &str = "a call of unknown kind";
 
 /// What a connection is for.
@@ -80,7 +85,8 @@ pub(crate) struct Hello {
     /// A [`ConnectionPurpose`].
     #[prost(uint32, tag = "5")]
     pub(crate) purpose: u32,
-    /// The [`Epoch`](crate::types::epoch::Epoch) of the sender's vote. Absent in an inquiry, and from version 0.1.0.
+    /// The [`Epoch`](crate::types::epoch::Epoch) of the sender's vote. Absent in an inquiry, and
+    /// from version 0.1.0.
     #[prost(uint64, optional, tag = "6")]
     pub(crate) epoch: Option<u64>,
     /// The sender has a `peers.json`, and only requests a [`PeerRecoveryReport`].
@@ -97,10 +103,12 @@ pub(crate) struct HelloReply {
     /// A human-readable reason for refusing the connection; empty if it is accepted.
     #[prost(string, tag = "1")]
     pub(crate) refused: String,
-    /// The refused node is certainly not a member: it was removed, according to a leader with a quorum, or left out of a recovery.
+    /// The refused node is certainly not a member: it was removed, according to a leader with a
+    /// quorum, or left out of a recovery.
     #[prost(bool, tag = "2")]
     pub(crate) removed: bool,
-    /// In a refusal: the [`Epoch`](crate::types::epoch::Epoch) of the refusing node's vote. Absent from version 0.1.0.
+    /// In a refusal: the [`Epoch`](crate::types::epoch::Epoch) of the refusing node's vote. Absent
+    /// from version 0.1.0.
     #[prost(uint64, optional, tag = "3")]
     pub(crate) epoch: Option<u64>,
     /// In the response to an inquiry.
@@ -111,7 +119,8 @@ pub(crate) struct HelloReply {
 /// A node's report to a peer that has a `peers.json`.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct PeerRecoveryReport {
-    /// Digest of the members in the node's own `peers.json` or, if it is running, in its membership.
+    /// Digest of the members in the node's own `peers.json` or, if it is running, in its
+    /// membership.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) members: Vec<u8>,
     /// The [`Epoch`](crate::types::epoch::Epoch) of the node's vote.
@@ -275,7 +284,8 @@ pub(crate) enum PeerCall {
     /// The leader starts a leadership transfer.
     #[prost(message, tag = "4")]
     Transfer(TransferCall),
-    /// Requests the index to wait for before a linearizable read. Carries the caller's vote, or an empty one if it has none.
+    /// Requests the index to wait for before a linearizable read. Carries the caller's vote, or an
+    /// empty one if it has none.
     #[prost(message, tag = "5")]
     ReadIndex(VoteProto),
     /// Sends the caller's current addresses and version to the leader.
@@ -284,10 +294,13 @@ pub(crate) enum PeerCall {
     /// Asks the leader to remove the caller from the cluster.
     #[prost(bool, tag = "7")]
     Leave(bool),
-    /// "Chosen by an operator": tells the called node that an operator named it as the next leader although nodes of a newer version exist, so that its autopilot does not transfer leadership to one of them at once.
+    /// "Chosen by an operator": tells the called node that an operator named it as the next leader
+    /// although nodes of a newer version exist, so that its autopilot does not transfer leadership
+    /// to one of them at once.
     #[prost(bool, tag = "8")]
     Chosen(bool),
-    /// A vote query: requests the node's current ("standing") vote, with which a leader confirms its leadership for a read. It is not an election request, and changes nothing.
+    /// A vote query: requests the node's current ("standing") vote, with which a leader confirms
+    /// its leadership for a read. It is not an election request, and changes nothing.
     #[prost(bool, tag = "9")]
     Standing(bool),
     /// Queries the node's health.
@@ -327,7 +340,8 @@ pub(crate) enum PeerReply {
     /// The call needs the leader, and this node is not the leader or has no quorum.
     #[prost(bool, tag = "6")]
     NotLeader(bool),
-    /// The call failed; a human-readable reason. A membership change that failed for lack of a quorum may still take effect.
+    /// The call failed; a human-readable reason. A membership change that failed for lack of a
+    /// quorum may still take effect.
     #[prost(string, tag = "7")]
     Failed(String),
     /// The call succeeded and has no result.
@@ -360,7 +374,8 @@ pub(crate) struct HealthReply {
     /// The node is about to shut down.
     #[prost(bool, tag = "4")]
     pub(crate) stopping: bool,
-    /// The lowest feature level that the node supports. In this field and the next two, 0 (absent) means 1.
+    /// The lowest feature level that the node supports. In this field and the next two, 0 (absent)
+    /// means 1.
     #[prost(uint32, tag = "5")]
     pub(crate) min_level: u32,
     /// The highest feature level that the node supports.
@@ -374,7 +389,8 @@ pub(crate) struct HealthReply {
     pub(crate) damaged: bool,
 }
 
-/// Starts an integrity check: the node computes the digest of its state as of a command that is yet to be proposed, so that all nodes use the same log index.
+/// Starts an integrity check: the node computes the digest of its state as of a command that is yet
+/// to be proposed, so that all nodes use the same log index.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct StartIntegrityCheckCall {
     /// The ID of the check, which is also that command's request ID.
@@ -456,7 +472,8 @@ pub(crate) struct ProposeCall {
 pub(crate) struct ProposeReply {
     #[prost(oneof = "ProposeOutcome", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub(crate) outcome: Option<ProposeOutcome>,
-    /// Set if the command repeats a request: the stored response of the first copy. See [`crate::Applied::first_answer`].
+    /// Set if the command repeats a request: the stored response of the first copy. See
+    /// [`crate::Applied::first_answer`].
     #[prost(bytes = "bytes", optional, tag = "11")]
     pub(crate) first_answer: Option<bytes::Bytes>,
 }
@@ -574,7 +591,8 @@ impl TryFrom<VoteReply> for VoteResponse<TypeConfig> {
     }
 }
 
-/// A leadership transfer from the leader with vote `from`, whose log ends with `last`, to the node with Raft ID `to`.
+/// A leadership transfer from the leader with vote `from`, whose log ends with `last`, to the node
+/// with Raft ID `to`.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct TransferCall {
     #[prost(message, optional, tag = "1")]

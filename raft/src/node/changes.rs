@@ -1,4 +1,5 @@
-//! The public interface of the change stream: the effects of committed commands, for continuous backup and DR replication. `disk/state/change_stream.rs` reads them from the log.
+//! The public interface of the change stream: the effects of committed commands, for continuous
+//! backup and DR replication. `disk/state/change_stream.rs` reads them from the log.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -11,35 +12,45 @@ use crate::{
 };
 
 impl Raft {
-    /// Returns the applied changes after log index `after`: about `max_bytes` of log at most, but at least one entry. `through == after` if there is no entry. The batch stops before a restore or a quorum recovery. Works on any node.
+    /// Returns the applied changes after log index `after`: about `max_bytes` of log at most, but
+    /// at least one entry. `through == after` if there is no entry. The batch stops before a
+    /// restore or a quorum recovery. Works on any node.
     ///
     /// # Errors
-    /// `Forked` if the next entry is a restore or a quorum recovery. After that and `Unavailable`, a consumer starts again from a [`Checkpoint`](crate::Checkpoint), a consistent view of the whole state.
+    /// `Forked` if the next entry is a restore or a quorum recovery. After that and `Unavailable`,
+    /// a consumer starts again from a [`Checkpoint`](crate::Checkpoint), a consistent view of the
+    /// whole state.
     pub async fn changes(
         &self,
         after: u64,
         max_bytes: usize,
     ) -> Result<ChangeStreamBatch, ChangesError> {
         let cluster = &self.0.cluster;
-        // `after` may come from a checkpoint or another node, which can briefly be ahead of this node's published position.
+        // `after` may come from a checkpoint or another node, which can briefly be ahead of this
+        // node's published position.
         self.wait_applied(after, now() + cluster.timing.election_max)
             .await
             .map_err(|_| ChangesError::Unavailable)?;
         self.0.state.changes(&cluster.log, after, max_bytes).await
     }
 
-    /// Keeps the log entries after index `after` from being purged on this node, within the limit for lagging members and while the disk has space; `None` releases this hold. There is only one hold, and it does not survive a restart.
+    /// Keeps the log entries after index `after` from being purged on this node, within the limit
+    /// for lagging members and while the disk has space; `None` releases this hold. There is only
+    /// one hold, and it does not survive a restart.
     pub fn hold_changes(&self, after: Option<u64>) {
         let after = after.unwrap_or(NO_CHANGE_STREAM_HOLD);
         self.0.change_stream_hold.store(after, Ordering::Relaxed);
     }
 
-    /// Lets peers that are not members, such as a DR secondary, connect to this node's cluster port with `protocol`; `None` stops that. Open connections stay open.
+    /// Lets peers that are not members, such as a DR secondary, connect to this node's cluster port
+    /// with `protocol`; `None` stops that. Open connections stay open.
     pub fn set_guest_protocol(&self, protocol: Option<GuestProtocol>) {
         self.0.guest_protocol.store(protocol.map(Arc::new));
     }
 
-    /// Stamps the commands that this node proposes or forwards with this clock's time, in milliseconds since the Unix epoch; `None` stops that. A command that arrives with a time keeps it. Version 0.1.0 cannot apply such commands, so the feature level must allow them.
+    /// Stamps the commands that this node proposes or forwards with this clock's time, in
+    /// milliseconds since the Unix epoch; `None` stops that. A command that arrives with a time
+    /// keeps it. Version 0.1.0 cannot apply such commands, so the feature level must allow them.
     pub fn set_command_clock(&self, clock: Option<fn() -> u64>) {
         self.0.writes.set_clock(clock);
     }

@@ -1,4 +1,5 @@
-//! The public interface of `integrity/`. A *scrub* reads all of a node's data to verify its checksums.
+//! The public interface of `integrity/`. A *scrub* reads all of a node's data to verify its
+//! checksums.
 
 use std::time::Instant;
 
@@ -9,13 +10,15 @@ use crate::{
 };
 
 impl Raft {
-    /// Damage to this node's state, snapshot or log that is not repaired yet. Cheap and never waits.
+    /// Damage to this node's state, snapshot or log that is not repaired yet. Cheap and never
+    /// waits.
     #[must_use]
     pub fn damage(&self) -> Option<Damage> {
         self.0.integrity.damage()
     }
 
-    /// Sets how often and how fast this node verifies its data; [`ScrubOptions::DEFAULT`] until then. A running scrub keeps its rate.
+    /// Sets how often and how fast this node verifies its data; [`ScrubOptions::DEFAULT`] until
+    /// then. A running scrub keeps its rate.
     pub fn set_scrub_options(&self, options: ScrubOptions) {
         self.0.integrity.set_options(options);
     }
@@ -26,9 +29,12 @@ impl Raft {
         self.0.integrity.stats()
     }
 
-    /// Makes every member scrub its data and compute a digest of its state at one log index, and compares the digests. Works on any node. A member that is found damaged begins to repair itself; this does not wait for that.
+    /// Makes every member scrub its data and compute a digest of its state at one log index, and
+    /// compares the digests. Works on any node. A member that is found damaged begins to repair
+    /// itself; this does not wait for that.
     ///
-    /// Returns at most a few election timeouts after `deadline`; members that have not finished by then are reported as incomplete.
+    /// Returns at most a few election timeouts after `deadline`; members that have not finished by
+    /// then are reported as incomplete.
     pub async fn verify(&self, speed: VerifySpeed, deadline: Instant) -> ClusterVerification {
         let scope = VerifyScope::DigestAndScrub;
         Box::pin(self.0.integrity.verify(scope, speed, deadline.into())).await

@@ -1,13 +1,17 @@
 //! The node: openraft, its stores and its network behind one handle.
 //!
-//! In: commands, reads, membership changes and leadership transfers. Out: outcomes, distinguished by what the caller does next.
+//! In: commands, reads, membership changes and leadership transfers. Out: outcomes, distinguished
+//! by what the caller does next.
 //!
 //! Invariants
 //! - A proposal's outcome is one of: nothing written, committed, unknown, fatal.
 //! - A read index never comes from local knowledge alone, unless this node is the only voter.
-//! - Proposals, read indexes and waits for an index end at the caller's deadline, and membership changes after five election timeouts. Reads of the state have no deadline: they wait for the disk until they are dropped.
+//! - Proposals, read indexes and waits for an index end at the caller's deadline, and membership
+//!   changes after five election timeouts. Reads of the state have no deadline: they wait for the
+//!   disk until they are dropped.
 //!
-//! A method whose name ends in `_at` reads at a restore count: it fails if a restore has replaced the data that the caller expects.
+//! A method whose name ends in `_at` reads at a restore count: it fails if a restore has replaced
+//! the data that the caller expects.
 
 mod call_handler;
 mod changes;
@@ -75,11 +79,13 @@ pub struct RaftOptions {
     pub identity: RaftIdentity,
     /// This node's name, addresses and version, as they are to be recorded in the membership.
     pub me: PeerInfo,
-    /// The `performance_multiplier`, 1 to 10, which scales every timeout. 1 suits a local network and fast disks.
+    /// The `performance_multiplier`, 1 to 10, which scales every timeout. 1 suits a local network
+    /// and fast disks.
     pub multiplier: u32,
     /// Maximum size of an encoded command in bytes; at most 4 MiB.
     pub max_entry_size: usize,
-    /// Bytes to keep free on the data directory's disk. `None` means 2% of the disk, but between 96 MiB and 1 GiB.
+    /// Bytes to keep free on the data directory's disk. `None` means 2% of the disk, but between 96
+    /// MiB and 1 GiB.
     pub min_free_disk: Option<u64>,
     /// When to take snapshots, and how much log to keep.
     pub snapshots: SnapshotOptions,
@@ -109,7 +115,8 @@ pub struct RaftMemberStatus {
     pub voter: bool,
     /// Whether the member is the leader.
     pub leader: bool,
-    /// Time since the member last responded to this node. Set only on the leader, and never for the leader itself.
+    /// Time since the member last responded to this node. Set only on the leader, and never for the
+    /// leader itself.
     pub last_ack: Option<Duration>,
     /// Index of the last log entry known to be replicated to the member. Set only on the leader.
     pub matched: Option<u64>,
@@ -126,7 +133,8 @@ pub struct RaftNodeStatus {
     pub leader: Option<u64>,
     /// See [`RaftRole::is_ready_leader`].
     pub is_ready_leader: bool,
-    /// When this node became a ready leader, in milliseconds since the Unix epoch. Set only while it is one.
+    /// When this node became a ready leader, in milliseconds since the Unix epoch. Set only while
+    /// it is one.
     pub leader_since_ms: Option<u64>,
     /// Highest log index known to be committed.
     pub committed: u64,
@@ -216,7 +224,8 @@ impl Raft {
     /// Replicates and applies `command`. Leader only.
     ///
     /// # Errors
-    /// After `Unknown` and `Fatal` the command may have been written; all others mean that it was not.
+    /// After `Unknown` and `Fatal` the command may have been written; all others mean that it was
+    /// not.
     pub async fn propose(
         &self,
         command: Command,
@@ -225,7 +234,8 @@ impl Raft {
         self.0.writes.propose(command, deadline.into()).await
     }
 
-    /// As [`Raft::propose`], but up to the largest entry that any node accepts, 4 MiB. For the server's own work, which a low [`RaftOptions::max_entry_size`] must not block.
+    /// As [`Raft::propose`], but up to the largest entry that any node accepts, 4 MiB. For the
+    /// server's own work, which a low [`RaftOptions::max_entry_size`] must not block.
     ///
     /// # Errors
     /// As [`Raft::propose`].
@@ -238,16 +248,19 @@ impl Raft {
         writes.propose_maintenance(command, deadline.into()).await
     }
 
-    /// The size in bytes of the largest command that [`Raft::propose`] accepts. Steps of a restore may be larger.
+    /// The size in bytes of the largest command that [`Raft::propose`] accepts. Steps of a restore
+    /// may be larger.
     #[must_use]
     pub fn max_entry_size(&self) -> usize {
         self.0.options.max_entry_size
     }
 
-    /// As [`Raft::propose`], on any node: a follower forwards the command to the leader, subject to the `max_entry_size` of both.
+    /// As [`Raft::propose`], on any node: a follower forwards the command to the leader, subject to
+    /// the `max_entry_size` of both.
     ///
     /// # Errors
-    /// As [`Raft::propose`]. `NotLeader` if no leader is known or reachable, or this node is the leader but not yet [ready](RaftRole::is_ready_leader).
+    /// As [`Raft::propose`]. `NotLeader` if no leader is known or reachable, or this node is the
+    /// leader but not yet [ready](RaftRole::is_ready_leader).
     pub async fn propose_anywhere(
         &self,
         command: Command,
@@ -259,13 +272,16 @@ impl Raft {
             .await
     }
 
-    /// Returns a log index that covers every write acknowledged, anywhere in the cluster, before this call. Works on any node.
+    /// Returns a log index that covers every write acknowledged, anywhere in the cluster, before
+    /// this call. Works on any node.
     ///
     /// # Errors
     /// `NoQuorum` when no leader confirmed one before `deadline`.
     pub async fn read_index(&self, deadline: Instant) -> Result<u64, ReadError> {
         loop {
-            // Each probe (the quorum check or request to the leader that a batch of reads shares) has its own timeout. A timer per read costs as much as the read's share of a probe, so one is set only near the deadline.
+            // Each probe (the quorum check or request to the leader that a batch of reads shares)
+            // has its own timeout. A timer per read costs as much as the read's share of a probe,
+            // so one is set only near the deadline.
             let max_probe_time = self.0.cluster.timing.election_max * 3;
             let result = if deadline.saturating_duration_since(now()) > max_probe_time {
                 Ok(self.0.read_index.get().await)
@@ -292,7 +308,8 @@ impl Raft {
         }
     }
 
-    /// Whether no other node has been the leader between this node's election in `term` and this call. If so, reads of this node's state before the call were as fresh as linearizable reads.
+    /// Whether no other node has been the leader between this node's election in `term` and this
+    /// call. If so, reads of this node's state before the call were as fresh as linearizable reads.
     ///
     /// # Errors
     /// `NoQuorum` if that could not be determined before `deadline`.
@@ -357,7 +374,8 @@ impl Raft {
         self.0.reads.keys_at(restores, prefix, after, limit).await
     }
 
-    /// As [`RaftState::walk_at`], without blocking the caller's thread. A walk that has begun continues until `visit` breaks, even if the future is dropped.
+    /// As [`RaftState::walk_at`], without blocking the caller's thread. A walk that has begun
+    /// continues until `visit` breaks, even if the future is dropped.
     ///
     /// # Errors
     /// Those of [`RaftState::walk_at`].
@@ -378,7 +396,9 @@ impl Raft {
         self.0.reads.mod_index(key).await
     }
 
-    /// As [`RaftState::outcome`], without blocking the caller's thread on the disk. If a ready leader has no outcome for a request of the last 900,000 log entries, the request has not been applied, and will not be unless it was proposed on that leader.
+    /// As [`RaftState::outcome`], without blocking the caller's thread on the disk. If a ready
+    /// leader has no outcome for a request of the last 900,000 log entries, the request has not
+    /// been applied, and will not be unless it was proposed on that leader.
     ///
     /// # Errors
     /// Those of [`RaftState::outcome`].
@@ -386,7 +406,8 @@ impl Raft {
         self.0.reads.outcome(request_id).await
     }
 
-    /// The log indexes and [responses](crate::Command::answer) of up to `limit` commands after `index` whose outcomes are stored.
+    /// The log indexes and [responses](crate::Command::answer) of up to `limit` commands after
+    /// `index` whose outcomes are stored.
     ///
     /// # Errors
     /// Those of [`RaftState::outcome`].
@@ -440,7 +461,8 @@ impl Raft {
         })
     }
 
-    /// The log index up to which this node knows entries to be committed, whether or not it has applied them. Any later proposal gets a higher index. Cheap.
+    /// The log index up to which this node knows entries to be committed, whether or not it has
+    /// applied them. Any later proposal gets a higher index. Cheap.
     #[must_use]
     pub fn committed(&self) -> u64 {
         let committed_so_far = self.0.cluster.metrics(committed_index);
@@ -453,7 +475,9 @@ impl Raft {
         *self.0.role.borrow()
     }
 
-    /// Whether this node has been in contact with a leader, or as the leader with its quorum, within five election timeouts. `false` on a partitioned node, and on all nodes of a cluster that has lost its quorum. Always `true` on a leader that is the only voter.
+    /// Whether this node has been in contact with a leader, or as the leader with its quorum,
+    /// within five election timeouts. `false` on a partitioned node, and on all nodes of a cluster
+    /// that has lost its quorum. Always `true` on a leader that is the only voter.
     #[must_use]
     pub fn has_leader(&self) -> bool {
         self.0.cluster.has_leader()
@@ -475,7 +499,8 @@ impl Raft {
         }
     }
 
-    /// Whether this node knows that it is falling behind: its disk hangs or is too full to accept log entries, or it is a follower with damaged storage.
+    /// Whether this node knows that it is falling behind: its disk hangs or is too full to accept
+    /// log entries, or it is a follower with damaged storage.
     #[must_use]
     pub fn is_falling_behind(&self) -> bool {
         let health = self.0.members.vitals.health();
@@ -490,7 +515,9 @@ impl Raft {
         self.0.role.clone()
     }
 
-    /// Adds a node as a learner, and returns its Raft ID, which no other node in the log's history has had. Autopilot promotes it when it has caught up and its rules allow that, unless it is a non-voter; a voter with the same name is removed in the same change.
+    /// Adds a node as a learner, and returns its Raft ID, which no other node in the log's history
+    /// has had. Autopilot promotes it when it has caught up and its rules allow that, unless it is
+    /// a non-voter; a voter with the same name is removed in the same change.
     ///
     /// # Errors
     /// `NotLeader` unless this node is the leader. `InProgress` and `NoQuorum` may be retried.
@@ -501,10 +528,12 @@ impl Raft {
             .unwrap_or(Err(MembershipError::NoQuorum))
     }
 
-    /// Records this node's addresses and version in the membership, if they have changed. Works on any node.
+    /// Records this node's addresses and version in the membership, if they have changed. Works on
+    /// any node.
     ///
     /// # Errors
-    /// `NotLeader` and `NoQuorum` may be retried. `Refused` has the leader's reason, which may be temporary, such as a lost quorum.
+    /// `NotLeader` and `NoQuorum` may be retried. `Refused` has the leader's reason, which may be
+    /// temporary, such as a lost quorum.
     pub async fn announce(&self, info: PeerInfo) -> Result<(), MembershipError> {
         let timeout = self.0.cluster.timing.election_max * 5;
         tokio::time::timeout(timeout, self.0.members.announce(info))
@@ -515,7 +544,8 @@ impl Raft {
     /// A mutually authenticated connection to `leader`, for protocol `alpn`.
     ///
     /// # Errors
-    /// See [`DialError`]; nothing was sent in any case. `LeadsNoMore` as soon as this node knows of another leader, or of none.
+    /// See [`DialError`]; nothing was sent in any case. `LeadsNoMore` as soon as this node knows of
+    /// another leader, or of none.
     pub async fn dial_leader(
         &self,
         leader: u64,
@@ -541,7 +571,8 @@ impl Raft {
     /// Transfers leadership and waits until another node is the leader.
     ///
     /// # Errors
-    /// `TimedOut` at the deadline. If there is no suitable voter, or the named node cannot be the leader, the error says why and nothing has changed.
+    /// `TimedOut` at the deadline. If there is no suitable voter, or the named node cannot be the
+    /// leader, the error says why and nothing has changed.
     pub async fn transfer_leader(
         &self,
         to: NextLeader,
@@ -558,7 +589,9 @@ impl Raft {
         transfer_leadership(&self.0.members, self.watch(), &target, deadline.into()).await
     }
 
-    /// Sets the operator's autopilot configuration. Call it on every node, or at least whenever a node becomes the leader: until then autopilot does nothing that the operator might have forbidden.
+    /// Sets the operator's autopilot configuration. Call it on every node, or at least whenever a
+    /// node becomes the leader: until then autopilot does nothing that the operator might have
+    /// forbidden.
     pub fn set_autopilot(&self, settings: RaftAutopilotSettings) {
         self.0.members.tracker.set_settings(settings);
     }
@@ -573,7 +606,8 @@ impl Raft {
     /// Removes every member with this name. Leader only.
     ///
     /// # Errors
-    /// `Unknown` if no member has the name; `Quorum` if the remaining voters would have no quorum; `IsLeader` if it is this node.
+    /// `Unknown` if no member has the name; `Quorum` if the remaining voters would have no quorum;
+    /// `IsLeader` if it is this node.
     pub async fn remove_node(&self, name: &str) -> Result<(), MembershipError> {
         let members = self.status().members;
         if !members.iter().any(|member| member.info.name == name) {
@@ -583,10 +617,12 @@ impl Raft {
         self.with_membership_timeout(removing).await
     }
 
-    /// Makes the named node a non-voter, or lets it vote again, in which case autopilot promotes it like any other learner. Leader only.
+    /// Makes the named node a non-voter, or lets it vote again, in which case autopilot promotes it
+    /// like any other learner. Leader only.
     ///
     /// # Errors
-    /// `Unknown` if no member has the name; `Refused` if there is nothing to change; `Quorum` if the remaining voters would have no quorum; `IsLeader`.
+    /// `Unknown` if no member has the name; `Refused` if there is nothing to change; `Quorum` if
+    /// the remaining voters would have no quorum; `IsLeader`.
     pub async fn set_non_voter(&self, name: &str, non_voter: bool) -> Result<(), MembershipError> {
         let changing = reconcile::set_non_voter(&self.0.members, name, non_voter);
         self.with_membership_timeout(changing).await
@@ -595,7 +631,8 @@ impl Raft {
     /// Asks the leader to remove this node. Fails while this node is the leader.
     ///
     /// # Errors
-    /// `Refused`, with the leader's reason, if the remaining voters would have no quorum or the leader could not commit the change. `NotLeader` and `NoQuorum` may be retried.
+    /// `Refused`, with the leader's reason, if the remaining voters would have no quorum or the
+    /// leader could not commit the change. `NotLeader` and `NoQuorum` may be retried.
     pub async fn leave(&self) -> Result<(), MembershipError> {
         self.with_membership_timeout(self.0.members.leave()).await
     }
@@ -610,7 +647,8 @@ impl Raft {
             .unwrap_or(Err(MembershipError::NoQuorum))
     }
 
-    /// Resolves, with a message for the operator, when it is certain that the cluster has removed this node.
+    /// Resolves, with a message for the operator, when it is certain that the cluster has removed
+    /// this node.
     pub async fn wait_for_removal(&self) -> String {
         loop {
             if let Some(reason) = self.0.cluster.removal_reason() {
@@ -620,7 +658,9 @@ impl Raft {
         }
     }
 
-    /// Resolves, with the reason, when this node cannot continue: a sync failed, its disk has lost acknowledged entries, a log entry to apply is damaged, openraft has stopped, or a task has panicked. The process should then exit. [`Raft::shutdown`] never causes it to resolve.
+    /// Resolves, with the reason, when this node cannot continue: a sync failed, its disk has lost
+    /// acknowledged entries, a log entry to apply is damaged, openraft has stopped, or a task has
+    /// panicked. The process should then exit. [`Raft::shutdown`] never causes it to resolve.
     pub async fn wait_for_fatal_error(&self) -> String {
         let mut metrics = self.0.cluster.raft_core.metrics();
         let mut log = self.0.cluster.log.progress();
@@ -652,7 +692,8 @@ impl Raft {
                 }
                 // Cannot fail, since `self` holds the sender.
                 _ = tasks.changed() => {}
-                // The log closes only at shutdown. Any other change is checked in the next iteration.
+                // The log closes only at shutdown. Any other change is checked in the next
+                // iteration.
                 changed = log.changed() => if changed.is_err() {
                     std::future::pending().await
                 },
@@ -660,12 +701,15 @@ impl Raft {
         }
     }
 
-    /// Prepares for [`Raft::shutdown`]: from now on this node accepts no leadership transfer and, a heartbeat later, starts no election. It still votes and replicates; a leader stays one until [`Raft::transfer_leader`]. Cannot be undone.
+    /// Prepares for [`Raft::shutdown`]: from now on this node accepts no leadership transfer and, a
+    /// heartbeat later, starts no election. It still votes and replicates; a leader stays one until
+    /// [`Raft::transfer_leader`]. Cannot be undone.
     pub fn prepare_to_stop(&self) {
         self.0.members.vitals.set_stopping();
     }
 
-    /// Stops the node and closes its stores, so that they can be opened again. Calling it again does nothing.
+    /// Stops the node and closes its stores, so that they can be opened again. Calling it again
+    /// does nothing.
     pub async fn shutdown(&self) {
         let mut closed = self.0.is_closed.lock().await;
         if std::mem::replace(&mut *closed, true) {

@@ -16,7 +16,9 @@ use crate::{
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl Raft {
-    /// Proposes an abort of restore `id` through the current leader, ordered after all of its steps, and reports whether the restore's commit or the abort came first. `restores` is the restore count ([`crate::RaftState::restores`]) from when the restore began.
+    /// Proposes an abort of restore `id` through the current leader, ordered after all of its
+    /// steps, and reports whether the restore's commit or the abort came first. `restores` is the
+    /// restore count ([`crate::RaftState::restores`]) from when the restore began.
     pub async fn end_restore(&self, id: [u8; 16], restores: u64, deadline: Instant) -> RestoreEnd {
         let abort = Command {
             ops: vec![Op::Restore(RestoreStep::Abort { id })],
@@ -41,7 +43,8 @@ impl Raft {
         match self.wait_applied(applied.index, deadline).await {
             Ok(()) if state.last_restore() == Some(id) => RestoreEnd::Committed,
             Ok(()) if state.restores() == restores => RestoreEnd::Aborted,
-            // Another restore was committed after this one or instead of it, or this node did not catch up in time.
+            // Another restore was committed after this one or instead of it, or this node did not
+            // catch up in time.
             Ok(()) | Err(_) => RestoreEnd::Unknown,
         }
     }

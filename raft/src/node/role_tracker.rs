@@ -22,7 +22,8 @@ use crate::{
     types::PeerInfo,
 };
 
-/// Follows openraft's metrics (its published state), and keeps the directory of members and the role up to date.
+/// Follows openraft's metrics (its published state), and keeps the directory of members and the
+/// role up to date.
 pub(super) struct RoleTracker {
     pub(super) cluster: ClusterHandle,
     pub(super) state: Arc<RaftState>,
@@ -60,7 +61,8 @@ impl RoleTracker {
                 },
                 // Cannot fail, since `self` holds the sender.
                 _ = newest_leader.changed() => {}
-                // A lost quorum raises no event, so it must be polled. Polling also corrects a view that was read while openraft was updating its watches one after the other.
+                // A lost quorum raises no event, so it must be polled. Polling also corrects a view
+                // that was read while openraft was updating its watches one after the other.
                 () = tokio::time::sleep(self.cluster.timing.heartbeat * 2) => {}
             }
         }
@@ -77,7 +79,8 @@ impl RoleTracker {
         let has_leader = self.cluster.has_leader();
         let newest_leader = *self.cluster.newest_leader().borrow();
 
-        // Read the same watch that `run` waits on, because openraft updates its watches one after the other.
+        // Read the same watch that `run` waits on, because openraft updates its watches one after
+        // the other.
         let receiver = self.cluster.raft_core.server_metrics();
         let (role, members) = {
             let metrics = receiver.borrow_watched();
@@ -85,7 +88,8 @@ impl RoleTracker {
             let has_applied_own_term =
                 applied.is_some_and(|id| id.leader_id == metrics.vote.leader_id);
             let role = if newest_leader > metrics.vote.leader_id {
-                // Openraft is waiting for the disk to save its vote, or is about to process the new leader.
+                // Openraft is waiting for the disk to save its vote, or is about to process the new
+                // leader.
                 RaftRole {
                     term: newest_leader.term,
                     leader: has_leader.then_some(newest_leader.node_id),

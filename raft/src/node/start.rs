@@ -2,7 +2,8 @@
 //!
 //! Invariants
 //! - A failed start closes the stores, so that they can be opened again.
-//! - No connection is accepted before the stored membership has been loaded into the directory of members.
+//! - No connection is accepted before the stored membership has been loaded into the directory of
+//!   members.
 
 use std::{
     collections::HashMap,
@@ -41,7 +42,8 @@ use crate::{
 pub struct RaftTransport {
     /// Bound listeners.
     pub listeners: Vec<TcpListener>,
-    /// Requests and verifies the peer's certificate; offers [`crate::ALPN`] and the names in `streams`.
+    /// Requests and verifies the peer's certificate; offers [`crate::ALPN`] and the names in
+    /// `streams`.
     pub server_tls: Arc<rustls::ServerConfig>,
     /// Verifies the server. This crate sets the ALPN name for each connection.
     pub client_tls: Arc<rustls::ClientConfig>,
@@ -56,7 +58,8 @@ impl std::fmt::Debug for RaftTransport {
 }
 
 impl Raft {
-    /// Starts Raft on `stores`. Without a `transport` it can only be the single member of its cluster.
+    /// Starts Raft on `stores`. Without a `transport` it can only be the single member of its
+    /// cluster.
     ///
     /// # Errors
     /// `Settings` for options out of range; `Raft` when openraft refuses the stored state.
@@ -94,9 +97,11 @@ fn openraft_config(
         election_timeout_min: ms(timing.election_min),
         election_timeout_max: ms(timing.election_max),
         enable_pre_vote: Some(true),
-        // At least openraft's leader lease plus an election timeout: a leader that is cut off from its quorum must step down.
+        // At least openraft's leader lease plus an election timeout: a leader that is cut off from
+        // its quorum must step down.
         quorum_loss_probe_interval: Some(ms(timing.election_max * 2)),
-        // A leader that restarts quickly must be elected again: it may have forgotten what it had committed.
+        // A leader that restarts quickly must be elected again: it may have forgotten what it had
+        // committed.
         enable_leader_restore: Some(false),
         allow_log_reversion: None,
         max_payload_entries: 1024,
@@ -210,7 +215,8 @@ async fn start_openraft(
 }
 
 impl RaftInner {
-    /// Creates the node's components on the cluster handle and state of `snapshot_receiver`. The write batcher, the integrity monitor and the read batchers spawn their tasks here.
+    /// Creates the node's components on the cluster handle and state of `snapshot_receiver`. The
+    /// write batcher, the integrity monitor and the read batchers spawn their tasks here.
     fn new(
         options: RaftOptions,
         snapshot_receiver: &SnapshotReceiver,
@@ -264,7 +270,8 @@ impl RaftInner {
     }
 }
 
-/// Publishes the role and fills `directory` before it returns, and spawns the task that keeps both up to date.
+/// Publishes the role and fills `directory` before it returns, and spawns the task that keeps both
+/// up to date.
 fn start_role_tracker(
     node: &RaftInner,
     directory: Arc<PeerDirectory>,
@@ -281,7 +288,8 @@ fn start_role_tracker(
     node.tasks.spawn_critical("role", role_tracker.run());
 }
 
-/// Spawns autopilot, its poll for damaged members, and the task that decides whether this node campaigns.
+/// Spawns autopilot, its poll for damaged members, and the task that decides whether this node
+/// campaigns.
 fn spawn_membership_tasks(node: &RaftInner) {
     let RaftInner { members, tasks, .. } = node;
     let autopilot = reconcile::run_autopilot(members.clone(), node.role.clone(), node.options.pace);
@@ -351,7 +359,8 @@ fn spawn_cluster_port(
     server.spawn(transport.listeners);
 }
 
-/// Starts an election at once if this node is the only voter, since there is no other leader to wait for.
+/// Starts an election at once if this node is the only voter, since there is no other leader to
+/// wait for.
 async fn elect_if_sole_voter(cluster: &ClusterHandle, raft_id: u64) {
     let is_sole_voter = cluster
         .raft_core

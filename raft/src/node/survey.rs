@@ -1,6 +1,7 @@
 //! Queries every member for its current availability and the feature levels that it supports.
 //!
-//! The membership's record of a node is not used for this: it is stale after a downgrade, and a leader of an older version drops the fields that it does not know.
+//! The membership's record of a node is not used for this: it is stale after a downgrade, and a
+//! leader of an older version drops the fields that it does not know.
 
 use std::ops::RangeInclusive;
 
@@ -16,7 +17,8 @@ pub struct MemberReport {
     pub levels: RangeInclusive<u32>,
     /// The feature level recorded in the member's data directory.
     pub recorded_level: u32,
-    /// Whether a quorum can rely on the member: it is neither shutting down nor damaged, and has disk space for log entries.
+    /// Whether a quorum can rely on the member: it is neither shutting down nor damaged, and has
+    /// disk space for log entries.
     pub is_available: bool,
 }
 
@@ -32,7 +34,8 @@ impl From<ReportedHealth> for MemberReport {
 }
 
 impl Raft {
-    /// Queries `members` in parallel; works on any node. `None` for a member that does not respond within an election timeout.
+    /// Queries `members` in parallel; works on any node. `None` for a member that does not respond
+    /// within an election timeout.
     pub async fn survey(&self, members: &[RaftMemberStatus]) -> Vec<Option<MemberReport>> {
         let cluster = &self.0.cluster;
         let query = async |id: u64| {
@@ -45,7 +48,8 @@ impl Raft {
         join_all(members.iter().map(|member| query(member.raft_id))).await
     }
 
-    /// Sets the feature level that this node reports as recorded in its data directory; see [`record_feature_level`](crate::record_feature_level).
+    /// Sets the feature level that this node reports as recorded in its data directory; see
+    /// [`record_feature_level`](crate::record_feature_level).
     pub fn set_recorded_level(&self, level: u32) {
         self.0.members.vitals.set_recorded_level(level);
     }

@@ -1,6 +1,8 @@
 //! Fail points: places at which a test aborts the process, as `kill -9` would.
 //!
-//! In: the environment variable `STRONGROOM_FAIL_POINT=NAME`, or `NAME:N` for the N-th time that the point is reached. Only builds with debug assertions have fail points; in others they do nothing.
+//! In: the environment variable `STRONGROOM_FAIL_POINT=NAME`, or `NAME:N` for the N-th time that
+//! the point is reached. Only builds with debug assertions have fail points; in others they do
+//! nothing.
 
 /// Aborts the process if the environment selects this fail point.
 #[cfg(debug_assertions)]
@@ -28,7 +30,9 @@ pub fn point(name: &str) {
 #[cfg(not(debug_assertions))]
 pub fn point(_name: &str) {}
 
-/// Whether `STRONGROOM_DISABLE_SAFEGUARD` names this safety check, so that a test can turn the check off and show that the test detects the resulting data loss. Always `false` without debug assertions.
+/// Whether `STRONGROOM_DISABLE_SAFEGUARD` names this safety check, so that a test can turn the
+/// check off and show that the test detects the resulting data loss. Always `false` without debug
+/// assertions.
 #[must_use]
 pub fn is_safeguard_disabled(name: &str) -> bool {
     cfg!(debug_assertions)

@@ -1,4 +1,5 @@
-//! Grows a batch with the items that other ready tasks are about to send, without waiting for a timer.
+//! Grows a batch with the items that other ready tasks are about to send, without waiting for a
+//! timer.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ const MAX_GATHER_TIME: Duration = Duration::from_millis(2);
 /// Gathering stops at this size, which amortizes the cost of a batch well enough.
 const TARGET_BATCH_SIZE: usize = 128;
 
-/// Yields to ready tasks and adds the items that they send to `batch`, up to `max_items` in total. Repeats while the batch grows, so a lone item waits for only one yield.
+/// Yields to ready tasks and adds the items that they send to `batch`, up to `max_items` in total.
+/// Repeats while the batch grows, so a lone item waits for only one yield.
 pub(crate) async fn gather<T>(receiver: &mut Receiver<T>, batch: &mut Vec<T>, max_items: usize) {
     gather_with_time_limit(receiver, batch, max_items, MAX_GATHER_TIME).await;
 }
@@ -50,7 +52,8 @@ mod tests {
 
     use super::*;
 
-    /// The final size of a batch of one item, if `arrivals` gives the number of items sent during each yield. Panics on an extra yield.
+    /// The final size of a batch of one item, if `arrivals` gives the number of items sent during
+    /// each yield. Panics on an extra yield.
     fn gathered(arrivals: &[usize], max_items: usize, longest: Duration) -> usize {
         let (to, mut receiver) = channel(1024);
         let mut batch = vec![()];

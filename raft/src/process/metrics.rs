@@ -1,7 +1,8 @@
 //! This crate's metrics, reported through the `metrics` facade; the binary installs the recorder.
 //!
 //! Invariants
-//! - Recording takes a few atomic operations and no lock, and nothing at all when no recorder is installed.
+//! - Recording takes a few atomic operations and no lock, and nothing at all when no recorder is
+//!   installed.
 //! - The set of series is fixed: no label comes from a client or a peer.
 
 use std::{sync::LazyLock, time::Duration};
@@ -26,11 +27,13 @@ pub(crate) struct RaftInstruments {
     pub(crate) forwarded_command: Histogram,
     /// Forwarded commands whose outcome did not arrive.
     pub(crate) forwarded_command_failed: Counter,
-    /// Read index probes (see `reads/batcher.rs`) in which this node, as the leader, queries its quorum.
+    /// Read index probes (see `reads/batcher.rs`) in which this node, as the leader, queries its
+    /// quorum.
     pub(crate) quorum_probe: ReadIndexInstruments,
     /// Read index probes in which this node queries the leader.
     pub(crate) leader_probe: ReadIndexInstruments,
-    /// Proposals refused because too much is in flight or not yet applied. Their label is `unapplied`.
+    /// Proposals refused because too much is in flight or not yet applied. Their label is
+    /// `unapplied`.
     pub(crate) rejected_busy: Counter,
     /// Proposals refused because the disk is full.
     pub(crate) rejected_disk_full: Counter,

@@ -19,10 +19,12 @@ use std::{
 #[cfg(feature = "simulation")]
 pub(crate) use self::simulated as runtime;
 
-/// Whether this is a build for the deterministic simulation, where nothing may run concurrently with its single thread.
+/// Whether this is a build for the deterministic simulation, where nothing may run concurrently
+/// with its single thread.
 pub(crate) const IS_SIMULATED: bool = cfg!(feature = "simulation");
 
-/// A map for numeric keys that an attacker cannot choose. Its hasher is fixed, so it drops its values, and so wakes tasks, in the same order in every run.
+/// A map for numeric keys that an attacker cannot choose. Its hasher is fixed, so it drops its
+/// values, and so wakes tasks, in the same order in every run.
 pub(crate) type IdMap<V> = HashMap<u64, V, BuildHasherDefault<DefaultHasher>>;
 
 /// The runtime's clock, for comparing with callers' deadlines.
@@ -30,12 +32,14 @@ pub(crate) fn now() -> std::time::Instant {
     runtime::Instant::now().into_std()
 }
 
-/// Locks `mutex`, ignoring poisoning: a panic elsewhere does not make the plain data behind these locks inconsistent.
+/// Locks `mutex`, ignoring poisoning: a panic elsewhere does not make the plain data behind these
+/// locks inconsistent.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Wall time in milliseconds since the Unix epoch, for display only: no replicated data depends on it.
+/// Wall time in milliseconds since the Unix epoch, for display only: no replicated data depends on
+/// it.
 #[expect(clippy::disallowed_methods, reason = "shown in the status only")]
 pub(crate) fn now_ms() -> u64 {
     SystemTime::now()

@@ -1,6 +1,7 @@
 //! Clock, network, blocking threads and randomness: tokio's and the kernel's.
 //!
-//! The simulation compiles `simulated/` in place of this file, so the replacement costs the server nothing. Code that bypasses this module makes simulated runs unrepeatable, which a test detects.
+//! The simulation compiles `simulated/` in place of this file, so the replacement costs the server
+//! nothing. Code that bypasses this module makes simulated runs unrepeatable, which a test detects.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -35,7 +36,8 @@ pub(crate) fn spawn_file_io<T: Send + 'static>(
     spawn_blocking(move || Handle::current().block_on(work))
 }
 
-/// Wraps a task that calls openraft. The simulation gives it a seed for openraft's random numbers; here it is returned unchanged.
+/// Wraps a task that calls openraft. The simulation gives it a seed for openraft's random numbers;
+/// here it is returned unchanged.
 pub(crate) fn seeded<F: Future>(task: F) -> F {
     task
 }

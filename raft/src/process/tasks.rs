@@ -1,8 +1,10 @@
 //! Spawns and supervises the node's background tasks.
 //!
 //! Invariants
-//! - A panic in a critical task is a fatal error that names the task. A node that continued without watching its disk, tracking its role or accepting peers would only appear healthy.
-//! - All tasks spawned here are cancelled when the node shuts down, and shutdown waits up to five seconds for them.
+//! - A panic in a critical task is a fatal error that names the task. A node that continued without
+//!   watching its disk, tracking its role or accepting peers would only appear healthy.
+//! - All tasks spawned here are cancelled when the node shuts down, and shutdown waits up to five
+//!   seconds for them.
 
 use std::panic::AssertUnwindSafe;
 
@@ -46,7 +48,8 @@ impl TaskSupervisor {
                 failure.send_replace(Some(format!("the task `{name}` panicked")));
             }
         };
-        // At level ERROR, so that every log level shows it. Without a parent, because the task outlives its spawner.
+        // At level ERROR, so that every log level shows it. Without a parent, because the task
+        // outlives its spawner.
         let span = tracing::error_span!(parent: None, "raft", task = name);
         tracker.spawn(supervised.instrument(span));
     }

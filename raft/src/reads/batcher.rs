@@ -2,10 +2,12 @@
 //!
 //! In: readers. Out: a log index that covers every write acknowledged before the reader arrived.
 //!
-//! A *probe* obtains one read index: on the leader by confirming its leadership with a quorum, on any other node by a request to the leader.
+//! A *probe* obtains one read index: on the leader by confirming its leadership with a quorum, on
+//! any other node by a request to the leader.
 //!
 //! Invariants
-//! - A reader is served by a probe that *began* after it arrived; one that arrives during a probe joins the next.
+//! - A reader is served by a probe that *began* after it arrived; one that arrives during a probe
+//!   joins the next.
 //! - The number of waiting readers is bounded.
 //!
 //! Source: Ongaro's dissertation §6.4.

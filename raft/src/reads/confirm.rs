@@ -1,17 +1,32 @@
-//! Read indexes from votes: a leader that still holds the votes of a quorum knows every acknowledged write.
+//! Read indexes from votes: a leader that still holds the votes of a quorum knows every
+//! acknowledged write.
 //!
-//! In: a waiting reader, on this node or on a follower. Out: a log index that covers every write acknowledged, and every state read, before the reader arrived; or nothing, in which case openraft finds one with a round of heartbeats to all members.
+//! In: a waiting reader, on this node or on a follower. Out: a log index that covers every write
+//! acknowledged, and every state read, before the reader arrived; or nothing, in which case
+//! openraft finds one with a round of heartbeats to all members.
 //!
-//! A node's *vote* is the pair of a term and the Raft ID of the candidate that it voted for, or of the leader that it follows. Votes are ordered by term first.
+//! A node's *vote* is the pair of a term and the Raft ID of the candidate that it voted for, or of
+//! the leader that it follows. Votes are ordered by term first.
 //!
-//! Why this is correct: a node's vote never decreases. A newer leader that was elected before the reader arrived got the votes of a quorum. One of those voters is also in the quorum that is queried here after the reader arrived, so its vote would be higher. (The two quorums share a voter even if the membership has just changed: each change waits until the previous one is committed, and openraft's metrics, from which the voters are read, are at most one change behind.) Hence only this leader and its predecessors have acknowledged or applied anything.
+//! Why this is correct: a node's vote never decreases. A newer leader that was elected before the
+//! reader arrived got the votes of a quorum. One of those voters is also in the quorum that is
+//! queried here after the reader arrived, so its vote would be higher. (The two quorums share a
+//! voter even if the membership has just changed: each change waits until the previous one is
+//! committed, and openraft's metrics, from which the voters are read, are at most one change
+//! behind.) Hence only this leader and its predecessors have acknowledged or applied anything.
 //!
 //! Invariants
-//! - A vote is read from the log store, which records it before any other node learns of it; never from the metrics, which lag behind.
-//! - Only a leader elected in this process counts: one that has restarted may have forgotten what it had committed.
-//! - The index covers everything that any client can have seen: on this node, every entry from the moment before its changes become readable; on other nodes, every commit index that this node has sent. The leader's own first entry is applied, and with it all entries of its predecessors.
+//! - A vote is read from the log store, which records it before any other node learns of it; never
+//!   from the metrics, which lag behind.
+//! - Only a leader elected in this process counts: one that has restarted may have forgotten what
+//!   it had committed.
+//! - The index covers everything that any client can have seen: on this node, every entry from the
+//!   moment before its changes become readable; on other nodes, every commit index that this node
+//!   has sent. The leader's own first entry is applied, and with it all entries of its
+//!   predecessors.
 //!
-//! Source: Ongaro's dissertation §6.4; instead of exchanging a heartbeat, the leader queries a voter directly for its vote.
+//! Source: Ongaro's dissertation §6.4; instead of exchanging a heartbeat, the leader queries a
+//! voter directly for its vote.
 
 use std::{
     collections::BTreeSet,
@@ -36,7 +51,8 @@ use crate::{
     types::{LeaderId, LogId, proto::VoteProto},
 };
 
-/// One more voter is queried after this fraction of the probe timeout, which is longer than a normal response takes.
+/// One more voter is queried after this fraction of the probe timeout, which is longer than a
+/// normal response takes.
 const EXTRA_VOTER_DELAY_DIVISOR: u32 = 8;
 /// Once in this many probes, one more voter than necessary is queried.
 const EXTRA_VOTER_PROBE_INTERVAL: u32 = 256;
@@ -67,7 +83,9 @@ struct LeadershipClaim {
 }
 
 impl LeadershipClaim {
-    /// Returns a claim if `leading_as`, the vote under which openraft reports this node as the leader, is `vote`, and this node has applied an entry of that term. Clients may have seen everything up to `visible_index`.
+    /// Returns a claim if `leading_as`, the vote under which openraft reports this node as the
+    /// leader, is `vote`, and this node has applied an entry of that term. Clients may have seen
+    /// everything up to `visible_index`.
     fn new(
         vote: LeaderId,
         leading_as: Option<LeaderId>,
@@ -125,21 +143,24 @@ impl LeadershipConfirmer {
         self.0.log.vote().as_ref().map(VoteProto::from)
     }
 
-    /// The read index, if the `vote` of another node `id` and this node's own are a quorum for this leader. `id` must have sent `vote` after the reader arrived.
+    /// The read index, if the `vote` of another node `id` and this node's own are a quorum for this
+    /// leader. `id` must have sent `vote` after the reader arrived.
     pub(crate) fn confirm_with_vote(&self, id: u64, vote: LeaderId) -> Option<u64> {
         let claim = self.claim().filter(|claim| claim.vote == vote)?;
         let confirmed = BTreeSet::from([self.0.raft_id, id]);
         claim.is_proven_by(&confirmed).then_some(claim.index)
     }
 
-    /// The read index, after querying as many voters as needed. `None` if this node is not a ready leader, or too few voters confirm it in time.
+    /// The read index, after querying as many voters as needed. `None` if this node is not a ready
+    /// leader, or too few voters confirm it in time.
     pub(crate) async fn confirm_with_quorum(&self) -> Option<u64> {
         let claim = self.claim()?;
         let proven = timeout(self.0.probe_timeout, self.poll_voters(&claim)).await;
         (proven == Ok(true)).then_some(claim.index)
     }
 
-    /// Whether a quorum still holds the claim's vote. Queries the voters that were fastest last time, and further ones if a response is negative or slow.
+    /// Whether a quorum still holds the claim's vote. Queries the voters that were fastest last
+    /// time, and further ones if a response is negative or slow.
     async fn poll_voters(&self, claim: &LeadershipClaim) -> bool {
         let mut confirmed = BTreeSet::from([self.0.raft_id]);
         // Also includes the voters that were queried and have not responded yet.
@@ -207,7 +228,8 @@ impl LeadershipConfirmer {
         let response = link
             .call(PeerCall::Standing(true), self.0.probe_timeout)
             .await;
-        // Any other result means that the voter has a different vote, is unreachable, or runs a version that does not know this call.
+        // Any other result means that the voter has a different vote, is unreachable, or runs a
+        // version that does not know this call.
         let is_unchanged = matches!(
             response,
             Ok(PeerReply::Standing(peer_vote)) if LeaderId::from(peer_vote) == vote
@@ -225,7 +247,8 @@ impl LeadershipConfirmer {
         order
     }
 
-    /// This node's claim to be the leader; `None` if it is not the leader, or has not yet applied an entry of its own term.
+    /// This node's claim to be the leader; `None` if it is not the leader, or has not yet applied
+    /// an entry of its own term.
     fn claim(&self) -> Option<LeadershipClaim> {
         let inner = &*self.0;
         let vote = inner.log.vote()?.leader_id;

@@ -1,9 +1,11 @@
 //! Reads of this node's state for async callers: disk reads run on other threads.
 //!
 //! Invariants
-//! - A cached value is read at once, on the caller's thread. A caller's thread never waits for the disk, or iterates over an unbounded number of keys.
+//! - A cached value is read at once, on the caller's thread. A caller's thread never waits for the
+//!   disk, or iterates over an unbounded number of keys.
 //! - With a hung disk, these reads block at most the threads of the [`DiskReadPool`].
-//! - Walks (iterations over all keys under a prefix), which may take seconds, leave most of these threads to other reads.
+//! - Walks (iterations over all keys under a prefix), which may take seconds, leave most of these
+//!   threads to other reads.
 
 use std::{io, ops::ControlFlow, sync::Arc};
 

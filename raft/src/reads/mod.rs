@@ -1,4 +1,5 @@
-//! Linearizable reads: first a read index, a log index that covers every earlier write; then a read of the local state once it has applied that index.
+//! Linearizable reads: first a read index, a log index that covers every earlier write; then a read
+//! of the local state once it has applied that index.
 
 pub(crate) mod batcher;
 pub(crate) mod confirm;
@@ -125,7 +126,8 @@ impl ReadIndexProvider {
     }
 }
 
-/// The leader's read index: from the voters' votes if they confirm it, or else from openraft's round of heartbeats.
+/// The leader's read index: from the voters' votes if they confirm it, or else from openraft's
+/// round of heartbeats.
 async fn probe_quorum(
     core: OpenraftHandle,
     confirmer: LeadershipConfirmer,

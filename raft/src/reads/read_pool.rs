@@ -2,11 +2,18 @@
 //!
 //! In: blocking work. Out: its result, in the caller's task.
 //!
-//! Passing a job to a thread and waking it costs more than a read from the page cache. So while reads are fast, one worker processes all queued jobs. Once they are slow, every read gets a worker of its own. If the single worker is blocked by a hung disk, the waiting callers start more workers, doubling their number every millisecond. A scan (a job that iterates over many keys) may be slow on any disk, so no job queues behind one while another worker can be started.
+//! Passing a job to a thread and waking it costs more than a read from the page cache. So while
+//! reads are fast, one worker processes all queued jobs. Once they are slow, every read gets a
+//! worker of its own. If the single worker is blocked by a hung disk, the waiting callers start
+//! more workers, doubling their number every millisecond. A scan (a job that iterates over many
+//! keys) may be slow on any disk, so no job queues behind one while another worker can be started.
 //!
 //! Invariants
-//! - At most [`MAX_WORKERS`] run. A queued job is removed as soon as its caller stops waiting, so the queue is never longer than the number of callers. A job that has started keeps its worker until it finishes.
-//! - While a job is queued, either the maximum number of workers is busy, or its caller keeps starting more.
+//! - At most [`MAX_WORKERS`] run. A queued job is removed as soon as its caller stops waiting, so
+//!   the queue is never longer than the number of callers. A job that has started keeps its worker
+//!   until it finishes.
+//! - While a job is queued, either the maximum number of workers is busy, or its caller keeps
+//!   starting more.
 
 use std::{
     collections::VecDeque,
@@ -26,7 +33,8 @@ use crate::process::{
 const MAX_WORKERS: usize = 32;
 /// More workers are started if a job is still queued after this time.
 const SCALE_UP_DELAY: Duration = Duration::from_millis(1);
-/// A read that takes this long has waited for the disk; one from the page cache takes a tenth of it.
+/// A read that takes this long has waited for the disk; one from the page cache takes a tenth of
+/// it.
 const SLOW_READ_THRESHOLD: Duration = Duration::from_micros(100);
 
 /// The work panicked, or the runtime is shutting down.
@@ -56,7 +64,8 @@ struct DiskReadQueue {
 type DiskReadJob = Box<dyn FnOnce() + Send>;
 
 impl DiskReadQueue {
-    /// Counts up to `requested` more workers as running, and returns how many the caller must spawn.
+    /// Counts up to `requested` more workers as running, and returns how many the caller must
+    /// spawn.
     fn reserve_workers(&mut self, requested: usize) -> usize {
         let admitted = requested
             .min(self.queued_jobs.len())
@@ -156,7 +165,8 @@ impl DiskReadPool {
             queue: Arc::clone(&self.0),
             is_counted: true,
         };
-        // Create all workers before spawning any: if one gets no thread, dropping the others corrects the count.
+        // Create all workers before spawning any: if one gets no thread, dropping the others
+        // corrects the count.
         let workers: Vec<_> = std::iter::repeat_with(worker).take(count).collect();
         for worker in workers {
             spawn_blocking(move || worker.run());
@@ -224,13 +234,15 @@ impl DiskReadWorker {
         let mut last_duration = None;
         while let Some(work) = self.next_job(last_duration) {
             let started_at = Instant::now();
-            // A panic drops the job's sender, which notifies the caller. Its message has gone to standard error.
+            // A panic drops the job's sender, which notifies the caller. Its message has gone to
+            // standard error.
             let _ = std::panic::catch_unwind(AssertUnwindSafe(work));
             last_duration = Some(started_at.elapsed());
         }
     }
 
-    /// Takes the next job, and records the duration of the previous one. If the queue is empty, this worker stops counting as running under the same lock.
+    /// Takes the next job, and records the duration of the previous one. If the queue is empty,
+    /// this worker stops counting as running under the same lock.
     fn next_job(&mut self, last_duration: Option<Duration>) -> Option<DiskReadJob> {
         let mut queue = lock(&self.queue);
         if let Some(last_duration) = last_duration {

@@ -1,11 +1,18 @@
-//! Recovery from lost quorum: replaces the membership by the one in `raft/peers.json`, before Raft starts.
+//! Recovery from lost quorum: replaces the membership by the one in `raft/peers.json`, before Raft
+//! starts.
 //!
-//! The listed nodes compare their logs: each sends the others *inquiries*, and gets a *report* on their log and epoch in response. The one with the most up-to-date log appends the new membership as the first entry of a new [`Epoch`] and starts; the others vote in that epoch when it connects to them, and catch up like any follower.
+//! The listed nodes compare their logs: each sends the others *inquiries*, and gets a *report* on
+//! their log and epoch in response. The one with the most up-to-date log appends the new membership
+//! as the first entry of a new [`Epoch`] and starts; the others vote in that epoch when it connects
+//! to them, and catch up like any follower.
 //!
 //! Invariants
-//! - No entry is changed or removed here, and one log ID never has two contents, so Raft's log matching holds throughout.
+//! - No entry is changed or removed here, and one log ID never has two contents, so Raft's log
+//!   matching holds throughout.
 //! - Logs are compared only among nodes that do not run Raft, so their reports stay true.
-//! - Neither a vote nor an entry is written before the decision; only a damaged state may be rebuilt from this node's own data. The file is renamed or removed last, so after a crash the recovery is repeated.
+//! - Neither a vote nor an entry is written before the decision; only a damaged state may be
+//!   rebuilt from this node's own data. The file is renamed or removed last, so after a crash the
+//!   recovery is repeated.
 
 mod peers;
 mod plan;
@@ -54,7 +61,8 @@ pub fn peers_file(dir: &Path) -> PathBuf {
     dir.join(LOG_DIR).join(PEERS_FILE)
 }
 
-/// The name that `peers.json` gets once it is applied. The file exists until the server has recorded the recovery and removes it.
+/// The name that `peers.json` gets once it is applied. The file exists until the server has
+/// recorded the recovery and removes it.
 #[must_use]
 pub fn applied_peers_file(dir: &Path) -> PathBuf {
     dir.join(LOG_DIR).join(APPLIED_PEERS_FILE)
@@ -73,9 +81,13 @@ enum QuorumRecoveryDecision {
 }
 
 impl Stores {
-    /// Applies `raft/peers.json`, if there is one, and renames it to [`applied_peers_file`]. If the cluster already has a leader and the listed members, it only removes the file. Call it before [`Raft::start`](crate::Raft::start).
+    /// Applies `raft/peers.json`, if there is one, and renames it to [`applied_peers_file`]. If the
+    /// cluster already has a leader and the listed members, it only removes the file. Call it
+    /// before [`Raft::start`](crate::Raft::start).
     ///
-    /// While the file is invalid, or other listed nodes are awaited, it waits without changing the log or the vote, and calls `on_wait` with each new reason. The file may be corrected or removed meanwhile. The future may be dropped.
+    /// While the file is invalid, or other listed nodes are awaited, it waits without changing the
+    /// log or the vote, and calls `on_wait` with each new reason. The file may be corrected or
+    /// removed meanwhile. The future may be dropped.
     ///
     /// # Errors
     /// When the log cannot be read or written, or the file cannot be removed.
@@ -205,7 +217,8 @@ impl QuorumRecovery<'_> {
                     ),
                 };
 
-                // A node that has not seen this one may be beginning an epoch right now. It reports that by the next round, so begin one only if two rounds in a row say so.
+                // A node that has not seen this one may be beginning an epoch right now. It reports
+                // that by the next round, so begin one only if two rounds in a row say so.
                 let is_repeated = previous.replace(step.clone()).as_ref() == Some(&step);
                 let reason = match step {
                     QuorumRecoveryStep::Wait(reason) => Some(reason),
@@ -248,7 +261,9 @@ impl QuorumRecovery<'_> {
         }
     }
 
-    /// Responds to inquiries until a listed node connects that is recovered and has every entry that this node has committed. If such a node lacks one, the two histories have diverged: its name is stored in `diverged_peer`, and no epoch is followed from then on.
+    /// Responds to inquiries until a listed node connects that is recovered and has every entry
+    /// that this node has committed. If such a node lacks one, the two histories have diverged: its
+    /// name is stored in `diverged_peer`, and no epoch is followed from then on.
     async fn epoch_to_follow(
         &self,
         peers: &PeersFile,
@@ -307,7 +322,8 @@ impl QuorumRecovery<'_> {
         }
     }
 
-    /// The last membership in the log or the state, committed or not, which is the one that elections use.
+    /// The last membership in the log or the state, committed or not, which is the one that
+    /// elections use.
     async fn newest_membership(&self) -> io::Result<Membership> {
         let position = self.stores.state.position().borrow().clone();
         let next = position.applied.map_or(0, |id| id.index + 1);
@@ -316,7 +332,8 @@ impl QuorumRecovery<'_> {
         Ok(logged.unwrap_or_else(|| position.membership.membership().clone()))
     }
 
-    /// Fetches the report of a listed node. While a node is being replaced, two members have its name: the one that responds is used, or else the newer one.
+    /// Fetches the report of a listed node. While a node is being replaced, two members have its
+    /// name: the one that responds is used, or else the newer one.
     async fn fetch_peer_report(
         &self,
         peer: &PeersFileEntry,
@@ -350,8 +367,8 @@ impl QuorumRecovery<'_> {
         result
     }
 
-    /// The first node whose last committed entry is not in this node's log. Without a quorum, the most up-to-date log may lack it
-    /// (Ongaro's dissertation, figure 3.7).
+    /// The first node whose last committed entry is not in this node's log. Without a quorum, the
+    /// most up-to-date log may lack it (Ongaro's dissertation, figure 3.7).
     async fn first_peer_whose_commit_is_missing_here<'n>(
         &self,
         committed: &'n [(String, LogId)],
@@ -364,7 +381,8 @@ impl QuorumRecovery<'_> {
         Ok(None)
     }
 
-    /// Durably leaves the former epoch by voting for `candidate` in the first term of the new one, and returns that term.
+    /// Durably leaves the former epoch by voting for `candidate` in the first term of the new one,
+    /// and returns that term.
     async fn vote_in_epoch(&self, epoch: Epoch, candidate: u64) -> io::Result<u64> {
         let term = epoch.first_term();
         let term =

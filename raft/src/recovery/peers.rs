@@ -1,7 +1,8 @@
-//! Reads `raft/peers.json`, in Vault's format: `[{"id": "a", "address": "10.0.0.1:8201", "non_voter": false}]`.
+//! Reads `raft/peers.json`, in Vault's format:
+//! `[{"id": "a", "address": "10.0.0.1:8201", "non_voter": false}]`.
 //!
-//! As in Vault, field names are case-insensitive and unknown fields are ignored. A byte order mark, UTF-16, and a scheme before the
-//! address are accepted as well, since they have only one meaning.
+//! As in Vault, field names are case-insensitive and unknown fields are ignored. A byte order mark,
+//! UTF-16, and a scheme before the address are accepted as well, since they have only one meaning.
 
 use std::{
     fs::File,
@@ -25,7 +26,8 @@ pub(super) struct PeersFileEntry {
     /// `host:port` of the cluster port.
     pub(super) address: String,
     pub(super) is_voter: bool,
-    /// The cluster may continue from this node although no listed node has an intact state. Not in Vault.
+    /// The cluster may continue from this node although no listed node has an intact state. Not in
+    /// Vault.
     pub(super) allow_damaged: bool,
 }
 
@@ -88,7 +90,8 @@ pub(super) enum PeersFileEntryError {
     InvalidAddress(String),
 }
 
-/// Reads the file at `path` on the node named `own_name`. Returns `Ok(None)` if there is no such file. Blocks.
+/// Reads the file at `path` on the node named `own_name`. Returns `Ok(None)` if there is no such
+/// file. Blocks.
 pub(super) fn read(path: &Path, own_name: &str) -> Result<Option<PeersFile>, PeersFileError> {
     let mut bytes = Vec::new();
     match File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)) {

@@ -1,8 +1,12 @@
-//! Decides what a node with a `peers.json` does next: a pure function of its own log and of what the listed nodes report.
+//! Decides what a node with a `peers.json` does next: a pure function of its own log and of what
+//! the listed nodes report.
 //!
 //! Invariants
-//! - Only the node with the most up-to-date log among those that have reported writes the new membership. Without a quorum of the old membership that log may still lack a committed entry, so the caller first checks it against what the others have committed.
-//! - It does so once every listed node has reported, or earlier if the nodes that have reported are a quorum of both the old membership (and so hold every acknowledged write) and the new one.
+//! - Only the node with the most up-to-date log among those that have reported writes the new
+//!   membership. Without a quorum of the old membership that log may still lack a committed entry,
+//!   so the caller first checks it against what the others have committed.
+//! - It does so once every listed node has reported, or earlier if the nodes that have reported are
+//!   a quorum of both the old membership (and so hold every acknowledged write) and the new one.
 //!
 //! Source: Ongaro's dissertation §3.6.1 (election restriction).
 
@@ -39,7 +43,8 @@ pub(super) enum QuorumRecoveryStep {
     Wait(String),
     /// The cluster has a leader and exactly the listed members.
     NotNeeded,
-    /// Begin an epoch after `previous_epoch` with `membership`, if this node's log has the entries that the others have `committed`.
+    /// Begin an epoch after `previous_epoch` with `membership`, if this node's log has the entries
+    /// that the others have `committed`.
     BeginEpoch {
         previous_epoch: Epoch,
         membership: Membership,
@@ -54,7 +59,8 @@ pub(super) fn plan(
     old_membership: &Membership,
     listed: &[ListedPeer],
 ) -> QuorumRecoveryStep {
-    // Separate the nodes that take part in the recovery from those that are missing: unreachable, unknown or still running.
+    // Separate the nodes that take part in the recovery from those that are missing: unreachable,
+    // unknown or still running.
     let mut participants = BTreeMap::new();
     let mut missing = Vec::new();
     for node in listed {
@@ -126,7 +132,8 @@ pub(super) fn plan(
     if reports.all(|(peer, report)| report.is_damaged && !peer.allow_damaged) {
         return QuorumRecoveryStep::Wait(ALL_DAMAGED_MESSAGE.to_owned());
     }
-    // A Raft ID is the index of the entry that was written when the node joined, so a shorter log has never caught up.
+    // A Raft ID is the index of the entry that was written when the node joined, so a shorter log
+    // has never caught up.
     if own_report.last.is_none_or(|last| last.index < own_id) {
         let reason = "this node has not received the cluster's data since it joined; recover from \
                       another node, or restore a snapshot";
@@ -153,7 +160,8 @@ fn log_epoch(report: &PeerRecoveryReport) -> Epoch {
     Epoch::from_term(report.last.map_or(0, |id| id.term))
 }
 
-/// Whether this node may join `epoch`: it has had more recoveries than the epoch of this node's log, and this node's vote is in that epoch or in one with fewer recoveries.
+/// Whether this node may join `epoch`: it has had more recoveries than the epoch of this node's
+/// log, and this node's vote is in that epoch or in one with fewer recoveries.
 pub(super) fn may_follow_epoch(own_report: &PeerRecoveryReport, epoch: Epoch) -> bool {
     let voted_epoch = Epoch(own_report.epoch);
     epoch.supersedes(log_epoch(own_report))
@@ -180,7 +188,8 @@ fn is_recovery_unneeded(own_report: &PeerRecoveryReport, running: &PeerRecoveryR
     running.has_leader && running.members == own_report.members && running.epoch == own_report.epoch
 }
 
-/// Whether a `running` node's epoch has had more recoveries than that of this node's log, or equally many but is a different one (a *sibling*, from a separate recovery).
+/// Whether a `running` node's epoch has had more recoveries than that of this node's log, or
+/// equally many but is a different one (a *sibling*, from a separate recovery).
 fn is_in_later_or_sibling_epoch(
     own_report: &PeerRecoveryReport,
     running: &PeerRecoveryReport,
@@ -209,7 +218,8 @@ fn describe_recovered_peer(
     }
 }
 
-/// Builds the recovered membership. This node is always a voter, because only its log can win the election. If it is listed as a non-voter, autopilot demotes it afterwards.
+/// Builds the recovered membership. This node is always a voter, because only its log can win the
+/// election. If it is listed as a non-voter, autopilot demotes it afterwards.
 fn new_membership(
     own_id: u64,
     mut voters: BTreeSet<u64>,
@@ -254,7 +264,8 @@ mod tests {
         })
     }
 
-    /// The step of node 1 in a cluster of `members` voters, if nodes 1, 2, … are listed with these reports. A node without one is down.
+    /// The step of node 1 in a cluster of `members` voters, if nodes 1, 2, … are listed with these
+    /// reports. A node without one is down.
     fn step(members: u64, reports: &[Option<PeerRecoveryReport>]) -> String {
         let nodes: BTreeMap<_, _> = (1..=members).map(|id| (id, PeerInfo::default())).collect();
         let old_membership = Membership::new(vec![(1..=members).collect()], nodes).unwrap();

@@ -1,4 +1,5 @@
-//! The change stream's types: what commands did to the key space, in a form that can be replayed elsewhere.
+//! The change stream's types: what commands did to the key space, in a form that can be replayed
+//! elsewhere.
 //!
 //! Invariant: keys and values never appear in `Debug`.
 
@@ -55,7 +56,8 @@ pub struct ChangeStreamBatch {
     pub through: u64,
     /// Term of the entry at `through`.
     pub term: u64,
-    /// The [timeline](crate::RaftState::timeline) at `after` and at `through`. A consumer must compare it with its own.
+    /// The [timeline](crate::RaftState::timeline) at `after` and at `through`. A consumer must
+    /// compare it with its own.
     pub timeline: [u8; 16],
     /// An upper bound on the value that [`crate::RaftState::put_count`] had at `through`.
     pub put_count: u64,
@@ -64,7 +66,8 @@ pub struct ChangeStreamBatch {
 /// Why the stream cannot be continued.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangesError {
-    /// The entries are purged, or this node has no record of which of them took effect, or the index is ahead of this node.
+    /// The entries are purged, or this node has no record of which of them took effect, or the
+    /// index is ahead of this node.
     #[error("this node does not have the changes after that log index")]
     Unavailable,
     /// The next entry begins another timeline.
@@ -75,7 +78,8 @@ pub enum ChangesError {
     Failed(String),
 }
 
-/// Derives the ID of a timeline. `last_restore_id` is all zeroes before the first restore. Backups store the result, so the derivation must not change.
+/// Derives the ID of a timeline. `last_restore_id` is all zeroes before the first restore. Backups
+/// store the result, so the derivation must not change.
 pub(crate) fn timeline_id(
     cluster_id: &[u8; 16],
     last_restore_id: &[u8; 16],

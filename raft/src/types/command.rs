@@ -4,7 +4,8 @@
 //!
 //! Invariants
 //! - Keys, values and responses are opaque here and never appear in `Debug`.
-//! - An unknown format, operation or field is an error, never skipped: a node that cannot read an entry must not apply later ones.
+//! - An unknown format, operation or field is an error, never skipped: a node that cannot read an
+//!   entry must not apply later ones.
 
 use std::fmt;
 
@@ -68,17 +69,30 @@ impl fmt::Debug for Op {
 /// An atomic change of the key space: one log entry.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Command {
-    /// Identifies the request: within 900,000 log entries, a second command with the same ID changes nothing and gets the first one's outcome. `Superseded` and `Expired` are not remembered as outcomes. All zeroes disables this deduplication.
+    /// Identifies the request: within 900,000 log entries, a second command with the same ID
+    /// changes nothing and gets the first one's outcome. `Superseded` and `Expired` are not
+    /// remembered as outcomes. All zeroes disables this deduplication.
     pub request_id: [u8; 16],
-    /// A log index, not a time: one that the cluster had committed when the request was first seen, before any copy of it was proposed. The command's outcome is `Expired` if it is logged so many entries after that index that an earlier copy may have been forgotten. Ignored without a request ID.
+    /// A log index, not a time: one that the cluster had committed when the request was first seen,
+    /// before any copy of it was proposed. The command's outcome is `Expired` if it is logged so
+    /// many entries after that index that an earlier copy may have been forgotten. Ignored without
+    /// a request ID.
     pub seen_at: u64,
-    /// The restore count ([`crate::RaftState::restores`]) of the state that the proposer read. If a restore has happened since, the command's outcome is `Superseded`, because it was built for other data, under other encryption keys. Ignored for a step of a restore.
+    /// The restore count ([`crate::RaftState::restores`]) of the state that the proposer read. If a
+    /// restore has happened since, the command's outcome is `Superseded`, because it was built for
+    /// other data, under other encryption keys. Ignored for a step of a restore.
     pub restores: u64,
-    /// The number of values that the proposer encrypted for earlier commands that were never applied. No data was lost, but each was a use of the encryption key. They are therefore added to [`crate::RaftState::put_count`], which counts those uses, whatever this command's outcome.
+    /// The number of values that the proposer encrypted for earlier commands that were never
+    /// applied. No data was lost, but each was a use of the encryption key. They are therefore
+    /// added to [`crate::RaftState::put_count`], which counts those uses, whatever this command's
+    /// outcome.
     pub lost_puts: u64,
-    /// The opaque response to the request, at most [32 KiB](crate::ProposeError::TooLarge); empty if there is none. If the command is applied, the response is stored as long as the request ID is, and returned to any caller that proposes that ID again.
+    /// The opaque response to the request, at most [32 KiB](crate::ProposeError::TooLarge); empty
+    /// if there is none. If the command is applied, the response is stored as long as the request
+    /// ID is, and returned to any caller that proposes that ID again.
     pub answer: Bytes,
-    /// Checks are evaluated first, whatever their position; then puts and deletes are applied in order.
+    /// Checks are evaluated first, whatever their position; then puts and deletes are applied in
+    /// order.
     pub ops: Vec<Op>,
 }
 
@@ -100,7 +114,8 @@ pub enum ApplyOutcome {
     },
     /// A restore has replaced the data that the command was built for; nothing changed.
     Superseded,
-    /// The request is older than the stored outcomes: an earlier copy may have been applied, and this one changed nothing.
+    /// The request is older than the stored outcomes: an earlier copy may have been applied, and
+    /// this one changed nothing.
     Expired,
 }
 
@@ -111,7 +126,8 @@ pub struct Applied {
     pub index: u64,
     /// The command's outcome, which need not be [`ApplyOutcome::Applied`].
     pub outcome: ApplyOutcome,
-    /// Set if the command repeats a request: the stored response ([`Command::answer`]) of the first copy, which is empty if that copy was not applied.
+    /// Set if the command repeats a request: the stored response ([`Command::answer`]) of the first
+    /// copy, which is empty if that copy was not applied.
     pub first_answer: Option<Bytes>,
 }
 
@@ -164,7 +180,8 @@ struct CommandProto {
     lost_puts: u64,
     #[prost(bytes = "bytes", tag = "7")]
     answer: Bytes,
-    /// The proposer's clock in milliseconds since the Unix epoch. Version 0.1.0 refuses this field; 0 is not encoded.
+    /// The proposer's clock in milliseconds since the Unix epoch. Version 0.1.0 refuses this field;
+    /// 0 is not encoded.
     #[prost(uint64, tag = "8")]
     time_ms: u64,
 }
@@ -323,14 +340,16 @@ impl Command {
     /// As [`Command::decode`], with the proposer's time.
     pub(crate) fn decode_timed(encoded: &EncodedCommand) -> Result<(Self, u64), CommandError> {
         let mut proto = CommandProto::default();
-        // Enough for most commands. It avoids reallocations, which matter because every node decodes every command.
+        // Enough for most commands. It avoids reallocations, which matter because every node
+        // decodes every command.
         proto.ops.reserve(8);
         proto.merge(encoded.0.clone())?;
 
         if proto.format != FORMAT {
             return Err(CommandError::UnknownFormat(proto.format));
         }
-        // prost drops the fields that it does not know. Applying the rest would make this node's state differ.
+        // prost drops the fields that it does not know. Applying the rest would make this node's
+        // state differ.
         if proto.encoded_len() < encoded.0.len() {
             return Err(CommandError::Malformed(
                 "unknown operation or field; this node runs an older version than the leader",

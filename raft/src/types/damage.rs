@@ -62,12 +62,14 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Whether damage is detected and acted on. Only a build with debug assertions can disable that, for tests.
+/// Whether damage is detected and acted on. Only a build with debug assertions can disable that,
+/// for tests.
 pub(crate) fn is_damage_detection_enabled() -> bool {
     !is_safeguard_disabled("corruption")
 }
 
-/// The cause, if `error` means that stored data are lost. A full disk or a missing permission is not damage.
+/// The cause, if `error` means that stored data are lost. A full disk or a missing permission is
+/// not damage.
 pub(crate) fn damage_reason(error: &io::Error) -> Option<String> {
     if let Some(open) = error.get_ref().and_then(|inner| inner.downcast_ref()) {
         return open_damage_reason(open);

@@ -4,14 +4,17 @@
 //! term = recoveries × 10^14 + tag × 10^9 + elections
 //! ```
 //!
-//! The epoch is part of the term, so every vote, log entry and snapshot carries it without a new format, and no realistic number of elections takes a former member's term past the recovered cluster's. The tag is random, and tells apart two separate recoveries of the same cluster.
+//! The epoch is part of the term, so every vote, log entry and snapshot carries it without a new
+//! format, and no realistic number of elections takes a former member's term past the recovered
+//! cluster's. The tag is random, and tells apart two separate recoveries of the same cluster.
 
 /// Terms in one epoch.
 const TERMS_PER_EPOCH: u64 = 1_000_000_000;
 /// Epochs with the same number of recoveries.
 const TAGS_PER_RECOVERY: u64 = 100_000;
 
-/// The digits of a term above the election count: `recoveries × 10^5 + tag`. The default, 0, is the epoch of a cluster that was never recovered.
+/// The digits of a term above the election count: `recoveries × 10^5 + tag`. The default, 0, is the
+/// epoch of a cluster that was never recovered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Epoch(pub(crate) u64);
 
@@ -31,7 +34,8 @@ impl Epoch {
         self.0 / TAGS_PER_RECOVERY
     }
 
-    /// Whether this epoch has had more recoveries than `other`. Of two epochs with equally many, neither supersedes the other.
+    /// Whether this epoch has had more recoveries than `other`. Of two epochs with equally many,
+    /// neither supersedes the other.
     pub(crate) fn supersedes(self, other: Self) -> bool {
         self.recoveries() > other.recoveries()
     }

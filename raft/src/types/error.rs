@@ -73,7 +73,8 @@ pub enum OpenError {
         /// The data directory.
         path: PathBuf,
     },
-    /// The database was last used by a newer version, which stores kinds of data that this one does not know.
+    /// The database was last used by a newer version, which stores kinds of data that this one does
+    /// not know.
     #[error(
         "`{}` was last used by a newer version of strongroom ({why}): start that version or a \
          later one. Nothing was changed",
@@ -85,7 +86,8 @@ pub enum OpenError {
         /// The reason: RocksDB's error message.
         why: String,
     },
-    /// Stored data is missing or damaged. Running on it would break guarantees that this node gave to the cluster.
+    /// Stored data is missing or damaged. Running on it would break guarantees that this node gave
+    /// to the cluster.
     #[error(
         "`{}` is damaged ({why}); this node must not run on it. {REJOIN_ADVICE}",
         path.display()
@@ -167,13 +169,15 @@ pub enum ProposeError {
     /// Nothing was written: the leader cannot reach a quorum.
     #[error("the leader cannot reach a quorum")]
     NoQuorum,
-    /// Nothing was written: too much is in flight, or the deadline passed before the command was submitted.
+    /// Nothing was written: too much is in flight, or the deadline passed before the command was
+    /// submitted.
     #[error("too many writes are in flight")]
     Busy,
     /// Nothing was written: the leader's disk is nearly full.
     #[error("the disk of the leader is nearly full; writes are rejected until disk space is freed")]
     NoRoom,
-    /// Nothing was written: the command exceeds the maximum entry size, or its response exceeds 32 KiB.
+    /// Nothing was written: the command exceeds the maximum entry size, or its response exceeds 32
+    /// KiB.
     #[error("the command or its response is {len} bytes; at most {max} are allowed")]
     TooLarge {
         /// Size of the encoded command, or of the response, in bytes.
@@ -181,7 +185,8 @@ pub enum ProposeError {
         /// The limit in bytes.
         max: usize,
     },
-    /// The outcome is unknown: the command may or may not be applied later. The same request ID may be proposed again.
+    /// The outcome is unknown: the command may or may not be applied later. The same request ID may
+    /// be proposed again.
     #[error("the outcome of the write is unknown")]
     Unknown,
     /// The node cannot continue.

@@ -14,7 +14,8 @@ use super::{
     restore::RestoreStep,
 };
 
-/// A pair of functions: the first returns valid inputs, and the second checks one input and returns whether the parser accepted it.
+/// A pair of functions: the first returns valid inputs, and the second checks one input and returns
+/// whether the parser accepted it.
 pub type RaftFuzzTarget = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
 
 pub(crate) fn sample_membership() -> Membership {

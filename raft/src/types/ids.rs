@@ -1,6 +1,8 @@
-//! Newtypes for numbers that stand next to another `u64`, so that swapping the two does not compile.
+//! Newtypes for numbers that stand next to another `u64`, so that swapping the two does not
+//! compile.
 //!
-//! The public interface, openraft's types and prost messages use plain `u64`. So does code that handles only one kind of number.
+//! The public interface, openraft's types and prost messages use plain `u64`. So does code that
+//! handles only one kind of number.
 
 /// A position in the Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,8 +1,11 @@
-//! The types that all other folders use, and their encodings. This file fixes openraft's type parameters.
+//! The types that all other folders use, and their encodings. This file fixes openraft's type
+//! parameters.
 //!
 //! Invariants
-//! - A Raft ID is never reused within the history of one log, so a plain `u64` serves as openraft's node ID. `net/fence.rs` separates the histories that a quorum recovery creates.
-//! - The `Debug` and `Display` of application data print a length only: openraft logs entries at debug level.
+//! - A Raft ID is never reused within the history of one log, so a plain `u64` serves as openraft's
+//!   node ID. `net/fence.rs` separates the histories that a quorum recovery creates.
+//! - The `Debug` and `Display` of application data print a length only: openraft logs entries at
+//!   debug level.
 
 pub(crate) mod change;
 pub(crate) mod command;
@@ -21,7 +24,8 @@ use openraft::RaftTypeConfig;
 
 use crate::types::command::{Applied, EncodedCommand};
 
-/// What the operator and the other nodes must know about one member. Replicated with the membership.
+/// What the operator and the other nodes must know about one member. Replicated with the
+/// membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerInfo {
     /// The operator's `node_id`: a name that survives a wiped disk, unlike the Raft ID.
@@ -34,13 +38,17 @@ pub struct PeerInfo {
     pub hostname: String,
     /// Software version, for display and for upgrades.
     pub version: String,
-    /// If true, the node remains a learner and is never promoted; if it is a voter, autopilot demotes it.
+    /// If true, the node remains a learner and is never promoted; if it is a voter, autopilot
+    /// demotes it.
     pub non_voter: bool,
-    /// If true, the node avoids leading while an eligible voter can: it campaigns late, is a transfer's target only as a last resort, and transfers leadership if it is elected.
+    /// If true, the node avoids leading while an eligible voter can: it campaigns late, is a
+    /// transfer's target only as a last resort, and transfers leadership if it is elected.
     pub leader_ineligible: bool,
-    /// The version that upgrade migration uses for this node; if empty, it uses [`PeerInfo::version`].
+    /// The version that upgrade migration uses for this node; if empty, it uses
+    /// [`PeerInfo::version`].
     pub upgrade_version: String,
-    /// The node's redundancy zone, or empty for none. One node of each zone votes, or more if the cluster would otherwise have fewer than three voters.
+    /// The node's redundancy zone, or empty for none. One node of each zone votes, or more if the
+    /// cluster would otherwise have fewer than three voters.
     pub redundancy_zone: String,
 }
 
@@ -74,7 +82,8 @@ impl RaftTypeConfig for TypeConfig {
 pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
 /// A log index and the [`LeaderId`] of the leader that wrote the entry.
 pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;
-/// The [`LeaderId`] that a node has voted for or follows, and whether a quorum has granted it (`committed`).
+/// The [`LeaderId`] that a node has voted for or follows, and whether a quorum has granted it
+/// (`committed`).
 pub(crate) type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub(crate) type RaftEntry = openraft::alias::EntryOf<TypeConfig>;
 pub(crate) type RaftPayload = openraft::alias::PayloadOf<TypeConfig>;

@@ -1,9 +1,12 @@
-//! Prost forms of openraft's types, for disk and for the wire: our bytes never depend on openraft's own encodings.
+//! Prost forms of openraft's types, for disk and for the wire: our bytes never depend on openraft's
+//! own encodings.
 //!
-//! In: prost messages from a disk or a peer, which are not assumed to be valid. Out: openraft values, or an error.
+//! In: prost messages from a disk or a peer, which are not assumed to be valid. Out: openraft
+//! values, or an error.
 //!
 //! Invariants
-//! - Field numbers are never reused. An added field must be safe to ignore, or come with a new version number of its container (record version on disk, protocol version on the wire).
+//! - Field numbers are never reused. An added field must be safe to ignore, or come with a new
+//!   version number of its container (record version on disk, protocol version on the wire).
 
 use std::collections::{BTreeMap, BTreeSet};
 

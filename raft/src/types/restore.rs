@@ -1,4 +1,5 @@
-//! Restores: a new key space is staged beside the live one, and replaces it in one step. In the names here, a *row* is a key-value pair.
+//! Restores: a new key space is staged beside the live one, and replaces it in one step. In the
+//! names here, a *row* is a key-value pair.
 //!
 //! ```text
 //! Begin ─► Chunk 0 ─► Chunk 1 ─► … ─► Commit: the staged key space is live
@@ -7,11 +8,14 @@
 //! `disk/state/apply.rs` applies the steps.
 //!
 //! Invariants
-//! - Nothing of a restore is visible before its commit, and everything is after it: one pointer changes, whatever the
-//!   size of the data.
-//! - A commit that does not match the staged data (a chunk is missing, duplicated or different) changes nothing.
-//! - A restored value's `mod_index` is the log index of its chunk, since its original index could identify another value here.
-//! - A commit whose outcome was lost may still be applied until a later entry is ordered after it. So only the outcome of an abort reveals the result; reading the state does not.
+//! - Nothing of a restore is visible before its commit, and everything is after it: one pointer
+//!   changes, whatever the size of the data.
+//! - A commit that does not match the staged data (a chunk is missing, duplicated or different)
+//!   changes nothing.
+//! - A restored value's `mod_index` is the log index of its chunk, since its original index could
+//!   identify another value here.
+//! - A commit whose outcome was lost may still be applied until a later entry is ordered after it.
+//!   So only the outcome of an abort reveals the result; reading the state does not.
 
 use std::fmt;
 
@@ -34,7 +38,8 @@ pub enum RestoreStep {
         /// Opaque keys and values. Each key occurs once in the whole restore.
         rows: Vec<(Bytes, Bytes)>,
     },
-    /// Replaces the whole key space with the staged pairs. The command's other operations are applied to the new key space.
+    /// Replaces the whole key space with the staged pairs. The command's other operations are
+    /// applied to the new key space.
     Commit {
         /// The ID from `Begin`.
         id: [u8; 16],
@@ -42,7 +47,9 @@ pub enum RestoreStep {
         rows: u64,
         /// The [`RowSum::checksum`] of the staged pairs.
         checksum: u32,
-        /// The put count ([`crate::RaftState::put_count`]) at which the restored data was saved. The state's own count is raised to at least that, because it measures the use of the restored encryption keys.
+        /// The put count ([`crate::RaftState::put_count`]) at which the restored data was saved.
+        /// The state's own count is raised to at least that, because it measures the use of the
+        /// restored encryption keys.
         puts: u64,
     },
     /// Discards the staged pairs.
@@ -74,7 +81,8 @@ pub enum RestoreEnd {
     Unknown,
 }
 
-/// Count and checksum (CRC-32C over lengths and bytes) of key-value pairs, in the order in which they are added.
+/// Count and checksum (CRC-32C over lengths and bytes) of key-value pairs, in the order in which
+/// they are added.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RowSum {
     /// Number of pairs so far.

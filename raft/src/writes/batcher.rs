@@ -1,12 +1,20 @@
-//! The write batcher: submits proposals to openraft, at once when the log is idle and in batches while it is being written.
+//! The write batcher: submits proposals to openraft, at once when the log is idle and in batches
+//! while it is being written.
 //!
 //! In: encoded commands. Out: their outcomes from openraft.
 //!
-//! A proposal that arrives while the log syncs must wait for the next sync anyway. Submitted one by one, each such proposal costs an append here, a message to every follower and an append there; submitted together they cost that once. A batch is submitted when this node's log has synced since the previous batch and at least half as many proposals wait as are in flight, or when none is in flight any more. So a few clients never wait longer than for the log, and many clients share messages and syncs.
+//! A proposal that arrives while the log syncs must wait for the next sync anyway. Submitted one by
+//! one, each such proposal costs an append here, a message to every follower and an append there;
+//! submitted together they cost that once. A batch is submitted when this node's log has synced
+//! since the previous batch and at least half as many proposals wait as are in flight, or when none
+//! is in flight any more. So a few clients never wait longer than for the log, and many clients
+//! share messages and syncs.
 //!
 //! Invariants
-//! - A proposal whose caller stops waiting before it is submitted is never submitted, so nothing was written.
-//! - Proposals are submitted in order of arrival, and the wait between two batches is at most `max_delay`.
+//! - A proposal whose caller stops waiting before it is submitted is never submitted, so nothing
+//!   was written.
+//! - Proposals are submitted in order of arrival, and the wait between two batches is at most
+//!   `max_delay`.
 //! - The caller's admission control bounds the number of waiting proposals.
 
 use std::{
@@ -46,7 +54,8 @@ const MAX_BATCH_SIZE: usize = 1024;
 type OpenraftWriteResult = ClientWriteResult<TypeConfig>;
 pub(crate) type ProposalResponder = OneshotResponder<TypeConfig, OpenraftWriteResult>;
 
-/// A proposal's state is `WAITING`, `CANCELLED`, or the number of the batch in which it was submitted.
+/// A proposal's state is `WAITING`, `CANCELLED`, or the number of the batch in which it was
+/// submitted.
 const WAITING: u64 = 0;
 const CANCELLED: u64 = u64::MAX;
 
@@ -54,7 +63,8 @@ struct QueuedProposal {
     command: EncodedCommand,
     responder: ProposalResponder,
     state: Arc<AtomicU64>,
-    /// The proposal's share of the limit on bytes in flight. Held here because a cancelled proposal still uses memory while it is queued.
+    /// The proposal's share of the limit on bytes in flight. Held here because a cancelled proposal
+    /// still uses memory while it is queued.
     _permit: Arc<OwnedSemaphorePermit>,
 }
 
@@ -99,7 +109,9 @@ pub(crate) struct WriteBatcher {
 }
 
 impl WriteBatcher {
-    /// Spawns the task that passes proposals to `submit`. `flush_progress` changes with every sync of the log. Up to `capacity` proposals are queued, and the wait between two batches is at most `max_delay`.
+    /// Spawns the task that passes proposals to `submit`. `flush_progress` changes with every sync
+    /// of the log. Up to `capacity` proposals are queued, and the wait between two batches is at
+    /// most `max_delay`.
     pub(crate) fn spawn<F>(
         submit: impl Fn(EncodedCommand, ProposalResponder) -> F + Send + Sync + 'static,
         flush_progress: watch::Receiver<FlushProgress>,
@@ -119,7 +131,8 @@ impl WriteBatcher {
         Self { queue, finished }
     }
 
-    /// Queues a command for submission. The batcher holds `permit` until the command leaves the queue.
+    /// Queues a command for submission. The batcher holds `permit` until the command leaves the
+    /// queue.
     ///
     /// # Errors
     /// If the queue is full or Raft has stopped. Nothing was written.
@@ -156,7 +169,8 @@ pub(crate) struct ProposalTicket {
 }
 
 impl ProposalTicket {
-    /// Cancels the proposal unless it was submitted. Returns `true` if it was not, and so never will be.
+    /// Cancels the proposal unless it was submitted. Returns `true` if it was not, and so never
+    /// will be.
     pub(crate) fn try_cancel(&self) -> bool {
         self.state
             .compare_exchange(WAITING, CANCELLED, Ordering::AcqRel, Ordering::Acquire)
@@ -224,7 +238,8 @@ async fn run<F>(
         }
         in_flight.push(batch, submitted);
 
-        // Wait until the next batch is due. `next_batch_due` yields `false` if the batcher must exit.
+        // Wait until the next batch is due. `next_batch_due` yields `false` if the batcher must
+        // exit.
         let mut has_synced = false;
         let next_batch_due = async {
             loop {
@@ -282,7 +297,8 @@ impl InFlightBatches {
         self.proposal_count += proposals;
     }
 
-    /// Marks `last_batch` and all earlier batches as finished. Outcomes arrive in order, except for rejections: a node that rejects a proposal is not the leader, and writes nothing.
+    /// Marks `last_batch` and all earlier batches as finished. Outcomes arrive in order, except for
+    /// rejections: a node that rejects a proposal is not the leader, and writes nothing.
     fn finish_through(&mut self, last_batch: u64) {
         while let Some(oldest) = self.batches.front()
             && oldest.number <= last_batch

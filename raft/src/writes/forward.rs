@@ -1,10 +1,13 @@
 //! Forwards commands from a follower to the leader.
 //!
-//! In: a command, on any node. Out: the outcome that the leader's own caller would get, except that the leader's `Fatal` becomes `Unknown`.
+//! In: a command, on any node. Out: the outcome that the leader's own caller would get, except that
+//! the leader's `Fatal` becomes `Unknown`.
 //!
 //! Invariants
-//! - A command is sent once. If the connection breaks afterwards, the outcome is unknown; no second copy is sent.
-//! - The leader accepts a forwarded command only if it can decode it: any other would stop the nodes that cannot apply it, including the leader.
+//! - A command is sent once. If the connection breaks afterwards, the outcome is unknown; no second
+//!   copy is sent.
+//! - The leader accepts a forwarded command only if it can decode it: any other would stop the
+//!   nodes that cannot apply it, including the leader.
 
 use std::time::Duration;
 
@@ -82,7 +85,8 @@ impl CommandProposer {
         let encoded = EncodedCommand(call.command);
         let deadline = Instant::now() + Duration::from_millis(call.wait_ms).min(MAX_FORWARDED_WAIT);
         let outcome = match Command::decode_timed(&encoded) {
-            // Presumably the command of a newer version. It can succeed only once a node that can decode it is the leader.
+            // Presumably the command of a newer version. It can succeed only once a node that can
+            // decode it is the leader.
             Err(_) => Err(ProposeError::NotLeader { leader: None }),
             Ok((command, time_ms)) => {
                 let encoded = if time_ms == 0 {

@@ -1,4 +1,5 @@
-//! The write path into the log: admission (the limits on a command's size, on bytes in flight and on disk space), batching, and forwarding to the leader.
+//! The write path into the log: admission (the limits on a command's size, on bytes in flight and
+//! on disk space), batching, and forwarding to the leader.
 //!
 //! Invariants
 //! - A proposal's outcome is one of: nothing written, committed, unknown, fatal.
@@ -33,12 +34,14 @@ use crate::{
     },
 };
 
-/// Maximum total size of the commands proposed here that await their outcome. Further proposals get `Busy`.
+/// Maximum total size of the commands proposed here that await their outcome. Further proposals get
+/// `Busy`.
 const MAX_IN_FLIGHT_BYTES: usize = 256 << 20;
 /// Admission is counted in units of this many bytes.
 const BYTES_PER_PERMIT: usize = 1 << 10;
 const MAX_PERMITS: usize = MAX_IN_FLIGHT_BYTES / BYTES_PER_PERMIT;
-/// Upper bound on [`crate::RaftOptions::max_entry_size`]: an append frame of 8 MiB must hold one read from the log, 2 MiB, plus one such entry.
+/// Upper bound on [`crate::RaftOptions::max_entry_size`]: an append frame of 8 MiB must hold one
+/// read from the log, 2 MiB, plus one such entry.
 pub(crate) const MAX_ENTRY_SIZE: usize = 4 << 20;
 
 /// Proposes commands.
@@ -132,7 +135,8 @@ impl CommandProposer {
             .await
     }
 
-    /// As [`crate::Raft::propose`], for a result of [`CommandProposer::encode`]. `max_bytes` is the size limit.
+    /// As [`crate::Raft::propose`], for a result of [`CommandProposer::encode`]. `max_bytes` is the
+    /// size limit.
     pub(crate) async fn propose_encoded(
         &self,
         (encoded, time_ms): (EncodedCommand, u64),
@@ -173,7 +177,8 @@ impl CommandProposer {
             })?;
 
         let started_at = Instant::now();
-        // Directly after an election, openraft refuses writes until a quorum has confirmed the leader, which takes one heartbeat.
+        // Directly after an election, openraft refuses writes until a quorum has confirmed the
+        // leader, which takes one heartbeat.
         let retry_until = Instant::now() + self.cluster.timing.heartbeat;
         loop {
             match self.propose_once(&encoded, &permit, deadline).await {
@@ -237,7 +242,9 @@ impl CommandProposer {
         }
     }
 
-    /// Resolves, with the new leader, once another node has been the leader for the minimum election timeout. By then openraft has reported the outcome of this node's proposals, unless it is waiting for the disk to save its vote.
+    /// Resolves, with the new leader, once another node has been the leader for the minimum
+    /// election timeout. By then openraft has reported the outcome of this node's proposals, unless
+    /// it is waiting for the disk to save its vote.
     async fn wait_until_deposed(&self) -> Option<u64> {
         let own_id = self.cluster.raft_id;
         let is_led_by_other = |role: &RaftRole| role.leader.is_some_and(|leader| leader != own_id);
@@ -266,7 +273,8 @@ impl CommandProposer {
     }
 }
 
-/// A proposal in flight. If its caller stops waiting, it keeps its permit until it has an outcome, so that the limit covers everything that may still be applied.
+/// A proposal in flight. If its caller stops waiting, it keeps its permit until it has an outcome,
+/// so that the limit covers everything that may still be applied.
 struct InFlightProposal<'a> {
     ticket: Option<ProposalTicket>,
     permit: &'a Arc<OwnedSemaphorePermit>,

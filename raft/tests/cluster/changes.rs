@@ -30,7 +30,8 @@ async fn stream(raft: &Raft, mut after: u64, last: u64, max_bytes: usize) -> Vec
     all
 }
 
-/// Puts and deletions, many of which fail a check, repeat a request or are superseded. Returns the index of a final put.
+/// Puts and deletions, many of which fail a check, repeat a request or are superseded. Returns the
+/// index of a final put.
 async fn write_randomly(cluster: &Cluster, seed: &mut u64) -> u64 {
     let mut below = |limit: u8| {
         *seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

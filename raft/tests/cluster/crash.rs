@@ -1,7 +1,8 @@
-//! The process dies at every step of building, receiving and installing a snapshot, and of purging the log; the next one
-//! finds everything that was acknowledged, on every node, and goes on.
+//! The process dies at every step of building, receiving and installing a snapshot, and of purging
+//! the log; the next one finds everything that was acknowledged, on every node, and goes on.
 //!
-//! The test starts itself as another process, in which a whole cluster lives, with the fail-point to die at.
+//! The test starts itself as another process, in which a whole cluster lives, with the fail-point
+//! to die at.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -18,7 +19,8 @@ use crate::harness::{Cluster, Stopped, local, put, read};
 const DIR: &str = "STRONGROOM_TEST_CRASH_DIR";
 const FAIL_POINT: &str = "STRONGROOM_FAIL_POINT";
 
-/// Enough, with the number of writes below, for table files and for more than one segment of the log.
+/// Enough, with the number of writes below, for table files and for more than one segment of the
+/// log.
 const VALUE: usize = 64 << 10;
 const WRITES: usize = 200;
 

@@ -68,7 +68,8 @@ async fn a_leader_that_was_frozen_never_answers_with_the_past() {
         frozen.spawn(async move {
             has_frozen.send(()).unwrap();
             asleep.recv().unwrap();
-            // The first thing after waking, before any message is read: it still thinks that it leads.
+            // The first thing after waking, before any message is read: it still thinks that it
+            // leads.
             assert!(raft.status().is_ready_leader);
             let index = raft.read_index(soon()).await.unwrap();
             raft.wait_applied(index, soon()).await.unwrap();
@@ -177,7 +178,8 @@ async fn a_follower_behind_a_dead_network_catches_up_when_it_is_back() {
     cluster.shutdown().await;
 }
 
-/// Writes unique keys one after the other until told to stop; gives the number of acknowledged ones.
+/// Writes unique keys one after the other until told to stop; gives the number of acknowledged
+/// ones.
 async fn write_through_everything(
     writer: u8,
     nodes: Arc<Mutex<Vec<Raft>>>,
@@ -208,7 +210,8 @@ async fn write_through_everything(
                     assert!(applied.is_applied());
                     break;
                 }
-                // Nothing was written, or perhaps it was: the request id makes both safe to send again.
+                // Nothing was written, or perhaps it was: the request id makes both safe to send
+                // again.
                 Err(
                     ProposeError::NotLeader { .. }
                     | ProposeError::NoQuorum

@@ -44,8 +44,8 @@ pub(crate) struct Node {
     pub(crate) streams: Option<mpsc::Receiver<IncomingStream>>,
 }
 
-/// Which nodes do not reach which others: pairs (from, to). A node that is cut off from another cannot connect to it;
-/// connections there are have to be ended by a [`Relay`].
+/// Which nodes do not reach which others: pairs (from, to). A node that is cut off from another
+/// cannot connect to it; connections there are have to be ended by a [`Relay`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cuts(Arc<Mutex<HashSet<(u64, u64)>>>);
 
@@ -173,8 +173,8 @@ impl Cluster {
         Self::behind_relays(1).await
     }
 
-    /// As [`Cluster::of_three_behind_relays`], with timers so slow that nothing which waits for a lease or for a silent
-    /// connection to time out can finish by [`soon`].
+    /// As [`Cluster::of_three_behind_relays`], with timers so slow that nothing which waits for a
+    /// lease or for a silent connection to time out can finish by [`soon`].
     pub(crate) async fn behind_relays_with_slow_timers() -> (Self, Vec<Relay>) {
         Self::behind_relays(SLOW).await
     }
@@ -402,8 +402,8 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until autopilot reports every member as healthy for long enough to have acted on it: longer than an election
-    /// timeout and a stabilization time of one second together.
+    /// Waits until autopilot reports every member as healthy for long enough to have acted on it:
+    /// longer than an election timeout and a stabilization time of one second together.
     pub(crate) async fn until_stable(&self) {
         let is_stable =
             |server: &ServerHealth| server.healthy && server.stable_for >= Duration::from_secs(3);
@@ -414,7 +414,8 @@ impl Cluster {
         .await;
     }
 
-    /// Proposes to whoever leads, as a forwarding node would; the same request id makes it safe to repeat.
+    /// Proposes to whoever leads, as a forwarding node would; the same request id makes it safe to
+    /// repeat.
     pub(crate) async fn write(&self, command: Command) -> Applied {
         let deadline = soon();
         loop {
@@ -529,8 +530,8 @@ pub(crate) async fn until_ready(raft: &Raft) {
     );
 }
 
-/// A TCP relay that can be made to swallow everything without closing anything, like a dead network, or to end every
-/// connection, and take new ones.
+/// A TCP relay that can be made to swallow everything without closing anything, like a dead
+/// network, or to end every connection, and take new ones.
 pub(crate) struct Relay {
     pub(crate) addr: String,
     target: String,
@@ -577,7 +578,8 @@ impl Relay {
         self.broken.send_replace(());
     }
 
-    /// One that ends the first connection over which `limit` bytes have come in, once. All of these bytes arrive.
+    /// One that ends the first connection over which `limit` bytes have come in, once. All of these
+    /// bytes arrive.
     pub(crate) async fn breaking(target: String, limit: usize) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();

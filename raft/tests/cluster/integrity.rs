@@ -136,7 +136,8 @@ fn tamper(stopped: &Stopped, key: &str, stored: Option<&[u8]>) {
     db.flush_cf(family).unwrap();
 }
 
-/// Waits until the node at `position` has made so many repairs since it started, and checks all data on all nodes.
+/// Waits until the node at `position` has made so many repairs since it started, and checks all
+/// data on all nodes.
 async fn until_repaired(cluster: &Cluster, position: usize, repairs: u64) {
     let is_repaired = |c: &Cluster| {
         let raft = &c.nodes[position].raft;
@@ -231,7 +232,8 @@ async fn a_state_that_does_not_open_is_repaired_and_its_node_still_votes() {
     assert_eq!(cluster.nodes[position].raft.damage(), None);
     until_repaired(&cluster, position, 1).await;
 
-    // The table file is the snapshot's too. The damaged node alone has the last entry, so it must lead before the other can.
+    // The table file is the snapshot's too. The damaged node alone has the last entry, so it must
+    // lead before the other can.
     let leader = cluster.leader().await;
     let behind = cluster.stop((leader + 1) % 3).await;
     cluster.write(put("last", "acknowledged")).await;
@@ -413,7 +415,8 @@ async fn a_follower_catches_up_past_a_damaged_entry_of_the_leader() {
     for has_third in [true, false] {
         let mut cluster = Cluster::new().await.grown().await;
         let behind = cluster.stop(2).await;
-        // More than one read of the log takes, so that the follower is past the probing when it gets to the damage.
+        // More than one read of the log takes, so that the follower is past the probing when it
+        // gets to the damage.
         for _ in 0..400 {
             cluster.write(put("filler", &"x".repeat(5000))).await;
         }

@@ -1,4 +1,5 @@
-//! Who leads: leadership transfers that go wrong, nodes that should not lead, versions; and who votes.
+//! Who leads: leadership transfers that go wrong, nodes that should not lead, versions; and who
+//! votes.
 
 use std::time::{Duration, Instant};
 
@@ -48,7 +49,8 @@ fn is_named(node: &crate::harness::Node, name: &str) -> bool {
     node.identity.name == name
 }
 
-/// Asks again while a change is refused for want of a quorum: on a busy machine a node may be silent for a second.
+/// Asks again while a change is refused for want of a quorum: on a busy machine a node may be
+/// silent for a second.
 async fn patiently<F>(change: impl Fn() -> F) -> Result<(), MembershipError>
 where
     F: Future<Output = Result<(), MembershipError>>,
@@ -62,7 +64,8 @@ where
     }
 }
 
-/// openraft never takes an offer of leadership back: whoever is offered it and dies must not stop the cluster.
+/// openraft never takes an offer of leadership back: whoever is offered it and dies must not stop
+/// the cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_successor_that_dies_on_the_way_stops_nobody() {
     let mut cluster = Cluster::of_three().await;
@@ -359,7 +362,8 @@ async fn a_node_leaves_by_itself() {
     cluster.shutdown().await;
 }
 
-/// The only eligible node stops: autopilot would return leadership to it a second after it has stepped down.
+/// The only eligible node stops: autopilot would return leadership to it a second after it has
+/// stepped down.
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_does_not_return_to_a_node_that_is_stopping() {
     let mut cluster = Cluster::new().await;

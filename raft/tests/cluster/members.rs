@@ -202,7 +202,8 @@ async fn strangers_are_turned_away() {
     cluster.shutdown().await;
 }
 
-/// Connects as the node whose certificate this is and says hello; gives the connection and the other side's refusal.
+/// Connects as the node whose certificate this is and says hello; gives the connection and the
+/// other side's refusal.
 async fn say_hello(
     tls: std::sync::Arc<rustls::ClientConfig>,
     target: &crate::harness::Node,

@@ -12,10 +12,12 @@ use strongroom_raft::Raft;
 
 use crate::harness::{Cluster, local, put, read, soon};
 
-/// The schedule by which a lease that a restart has forgotten lets an old leader answer with the past: B is cut off from
-/// the leader A, C restarts and so forgets that it must not vote yet, C votes for B, B commits, and A still has its lease.
+/// The schedule by which a lease that a restart has forgotten lets an old leader answer with the
+/// past: B is cut off from the leader A, C restarts and so forgets that it must not vote yet, C
+/// votes for B, B commits, and A still has its lease.
 ///
-/// Source: tikv/tikv#15035; reproduced with openraft's `ReadPolicy::LeaseRead`, which is why reads here are `ReadIndex`.
+/// Source: tikv/tikv#15035; reproduced with openraft's `ReadPolicy::LeaseRead`, which is why reads
+/// here are `ReadIndex`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_follower_restarts_never_answers_with_the_past() {
     for round in 0..2 {
@@ -159,7 +161,8 @@ async fn reads_go_on_everywhere_when_one_voter_hangs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_process_is_gone_is_followed_at_once() {
     let mut cluster = Cluster::of_three_with_slow_timers().await;
-    // A split vote falls back on the timers, so not every round has to succeed. By the lease alone none would.
+    // A split vote falls back on the timers, so not every round has to succeed. By the lease alone
+    // none would.
     let mut early = 0;
     for round in 0..8 {
         let leader = cluster.leader().await;

@@ -50,8 +50,8 @@ async fn a_restarted_single_node_leads_without_an_election_timeout() {
     until_ready(&raft).await;
     raft.shutdown().await;
 
-    // A paused clock does not advance by itself while a blocking task runs. This one lets it run 40 times slower than real
-    // time, and stops it before the shortest election timeout, 500 ms.
+    // A paused clock does not advance by itself while a blocking task runs. This one lets it run 40
+    // times slower than real time, and stops it before the shortest election timeout, 500 ms.
     tokio::time::pause();
     let (tick, mut ticks) = tokio::sync::mpsc::channel(1);
     tokio::task::spawn_blocking(move || {

@@ -1,4 +1,5 @@
-//! Snapshots between nodes: who is behind the purged log, or has nothing, catches up by one, and goes on by log.
+//! Snapshots between nodes: who is behind the purged log, or has nothing, catches up by one, and
+//! goes on by log.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +26,8 @@ async fn write_many(cluster: &Cluster, name: &str, count: usize, value: &str) {
     }
 }
 
-/// Writes 20 kB at a time, just so much that the first node takes a snapshot, and waits for it. For [`often`] of 100.
+/// Writes 20 kB at a time, just so much that the first node takes a snapshot, and waits for it. For
+/// [`often`] of 100.
 async fn write_a_snapshot(cluster: &Cluster, name: &str) {
     let raft = &cluster.nodes[0].raft;
     let last = raft.snapshot_stats().last_index;
@@ -42,7 +44,8 @@ async fn write_a_snapshot(cluster: &Cluster, name: &str) {
         .await;
 }
 
-/// Every node that is left has purged its log up to `index`; the leader waits a while for who was there just now.
+/// Every node that is left has purged its log up to `index`; the leader waits a while for who was
+/// there just now.
 async fn until_purged(cluster: &Cluster, index: u64) {
     cluster
         .until("purged logs", |c| {
@@ -91,7 +94,8 @@ async fn a_node_behind_the_purged_log_catches_up_by_snapshot_and_goes_on_by_log(
             assert!(local(&cluster.nodes[back], &format!("{name}{number}")).is_some());
         }
     }
-    // By log from here on, through a restart as well, although everybody takes snapshots all the time.
+    // By log from here on, through a restart as well, although everybody takes snapshots all the
+    // time.
     write_many(&cluster, "after", 120, "3").await;
     assert_eq!(read(&cluster.nodes[back], "after119").await.unwrap(), "3");
     assert_eq!(cluster.nodes[back].raft.snapshot_stats().received, 1);
@@ -195,7 +199,8 @@ async fn a_broken_transfer_goes_on_with_the_file_it_was_at() {
     let stats = cluster.nodes[1].raft.snapshot_stats();
     assert!(cluster.nodes[0].raft.snapshot_stats().send_failures >= 1);
     let whole = cluster.nodes[0].raft.snapshot_stats().last_bytes;
-    // What had come of the second file, about a megabyte, came twice; the first did not, or it would be three.
+    // What had come of the second file, about a megabyte, came twice; the first did not, or it
+    // would be three.
     let twice = stats.received_bytes.saturating_sub(whole);
     assert!(
         whole > 3_500_000 && (1..2_000_000).contains(&twice),

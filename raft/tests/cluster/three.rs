@@ -85,7 +85,8 @@ async fn a_follower_has_the_leader_propose() {
         read(&cluster.nodes[other], "m199").await.as_deref(),
         Some("v")
     );
-    // Without its leader the outcome is either nothing written or not known, and it comes without waiting for the deadline.
+    // Without its leader the outcome is either nothing written or not known, and it comes without
+    // waiting for the deadline.
     drop(cluster.stop(leader).await);
     let never = Instant::now() + Duration::from_secs(3600);
     let lost = raft.propose_anywhere(put("late", "v"), never);

@@ -1,7 +1,9 @@
-//! Clients that read, write and compare-and-set one register at any node, and the check of what they saw.
+//! Clients that read, write and compare-and-set one register at any node, and the check of what
+//! they saw.
 //!
-//! Every write also puts a key of its own, so the final state tells whether it was applied, and at which log index. Those indexes
-//! order the history, and linearizability is checked without a search.
+//! Every write also puts a key of its own, so the final state tells whether it was applied, and at
+//! which log index. Those indexes order the history, and linearizability is checked without a
+//! search.
 
 use std::{
     collections::BTreeMap,
@@ -160,7 +162,8 @@ impl Clients {
         self.history.lock().unwrap().reads.extend(row);
     }
 
-    /// Stops the clients, waits until the cluster works again, and checks every member against the history.
+    /// Stops the clients, waits until the cluster works again, and checks every member against the
+    /// history.
     pub(crate) async fn check(self, cluster: &Cluster) {
         self.tasks.close();
         self.tasks.wait().await;

@@ -50,8 +50,9 @@ impl Node {
         }
     }
 
-    /// Cuts the node off and copies its files as they are, without the memtables and the log's unsynced records. The next start
-    /// uses that copy, so whatever the node still does while it shuts down has no effect.
+    /// Cuts the node off and copies its files as they are, without the memtables and the log's
+    /// unsynced records. The next start uses that copy, so whatever the node still does while it
+    /// shuts down has no effect.
     pub(crate) fn crash(&self) {
         if !self.is_up() {
             return;
@@ -135,7 +136,8 @@ impl Cluster {
         }
     }
 
-    /// Adds a node with an empty disk, which replaces any of the same name. Returns whether a leader admitted it.
+    /// Adds a node with an empty disk, which replaces any of the same name. Returns whether a
+    /// leader admitted it.
     pub(crate) async fn join(&self, name: &str) -> bool {
         let address = self.free_address();
         let Some(leader) = self.leader() else {

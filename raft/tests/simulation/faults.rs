@@ -1,4 +1,5 @@
-//! What goes wrong in a schedule. Faults add up until they are repaired, so a majority can be affected.
+//! What goes wrong in a schedule. Faults add up until they are repaired, so a majority can be
+//! affected.
 
 use strongroom_raft::{
     NextLeader,

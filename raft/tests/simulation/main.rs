@@ -1,4 +1,5 @@
-//! Whole nodes under seeded faults in virtual time. Run by `deploy/simulate`; see "Simulation" in `DESIGN.md`.
+//! Whole nodes under seeded faults in virtual time. Run by `deploy/simulate`; see "Simulation" in
+//! `DESIGN.md`.
 
 #![allow(
     clippy::unwrap_used,
@@ -85,7 +86,8 @@ fn simulate(seed: u64, scenario: impl AsyncFnOnce(Cluster)) -> Result<u64, Strin
     PANIC.take().map_or_else(|| Ok(run.unwrap()), Err)
 }
 
-/// Clients work while faults pile up; then all is repaired, and the nodes' state is compared with what the clients saw.
+/// Clients work while faults pile up; then all is repaired, and the nodes' state is compared with
+/// what the clients saw.
 fn schedule(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
     simulate(seed, async |cluster| {
         bug.into_iter().for_each(Bug::plant);

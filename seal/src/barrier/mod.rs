@@ -1,12 +1,17 @@
-//! The barrier, the software encryption layer: values are encrypted with AES-256-GCM and bound to their path, and names are encrypted deterministically.
+//! The barrier, the software encryption layer: values are encrypted with AES-256-GCM and bound to
+//! their path, and names are encrypted deterministically.
 //!
 //! In: logical paths and plaintext. Out: stored keys and stored values. No I/O, never blocks.
 //!
 //! Invariants
-//! - Stored value: `term u32 BE | version u8 = 1 | nonce 12 | ciphertext | tag 16` (input + 33 bytes); associated data is
-//!   the first five bytes and the logical path. The first byte is 0, so no value looks like a seal-wrap envelope.
-//! - Nonces are random, and do not repeat for different values even if the random generator repeats (see `nonce`). In the `fips` build the FIPS module generates them instead.
-//! - One key encrypts at most [`MAX_ENCRYPTIONS`] values across the cluster; after that, encryption fails with [`BarrierError::Exhausted`]. The caller supplies the cluster's write count. Source: NIST SP 800-38D §8.3.
+//! - Stored value: `term u32 BE | version u8 = 1 | nonce 12 | ciphertext | tag 16` (input + 33
+//!   bytes); associated data is the first five bytes and the logical path. The first byte is 0, so
+//!   no value looks like a seal-wrap envelope.
+//! - Nonces are random, and do not repeat for different values even if the random generator repeats
+//!   (see `nonce`). In the `fips` build the FIPS module generates them instead.
+//! - One key encrypts at most [`MAX_ENCRYPTIONS`] values across the cluster; after that, encryption
+//!   fails with [`BarrierError::Exhausted`]. The caller supplies the cluster's write count. Source:
+//!   NIST SP 800-38D §8.3.
 //! - Stored keys: see `names`.
 
 mod names;
@@ -69,14 +74,16 @@ pub struct ActiveBarrierKey {
 }
 
 impl ActiveBarrierKey {
-    /// Estimates how many values the key has encrypted: the growth of the cluster's write count, now `puts`, since the key was installed.
+    /// Estimates how many values the key has encrypted: the growth of the cluster's write count,
+    /// now `puts`, since the key was installed.
     #[must_use]
     pub fn encryptions(&self, puts: u64) -> u64 {
         puts.saturating_sub(self.puts_at_install)
     }
 }
 
-/// Encrypts and decrypts stored keys and values. Cheap to share behind an `Arc`; all methods take `&self`.
+/// Encrypts and decrypts stored keys and values. Cheap to share behind an `Arc`; all methods take
+/// `&self`.
 pub struct Barrier {
     inner: RwLock<Arc<BarrierState>>,
 }
@@ -88,7 +95,8 @@ struct BarrierState {
     active: ActiveBarrierKey,
     names: NameCipher,
     hmac_key: Zeroizing<[u8; 32]>,
-    /// Keyed HMAC states by purpose. They are cached because every request looks up a token; there are only a few purposes.
+    /// Keyed HMAC states by purpose. They are cached because every request looks up a token; there
+    /// are only a few purposes.
     hmac_cache: RwLock<Vec<(&'static str, HmacSha256)>>,
 }
 
@@ -99,7 +107,8 @@ struct TermCipher {
 }
 
 impl Barrier {
-    /// Creates a barrier that encrypts with the active term of `keyring` and decrypts with any of its terms.
+    /// Creates a barrier that encrypts with the active term of `keyring` and decrypts with any of
+    /// its terms.
     #[must_use]
     pub fn new(keyring: Keyring) -> Self {
         Self {
@@ -107,13 +116,15 @@ impl Barrier {
         }
     }
 
-    /// Replaces the keyring, for example after a rotation. Operations in flight finish with the old one.
+    /// Replaces the keyring, for example after a rotation. Operations in flight finish with the old
+    /// one.
     pub fn replace_keyring(&self, keyring: Keyring) {
         let state = Arc::new(BarrierState::new(&keyring));
         *self.inner.write().unwrap_or_else(PoisonError::into_inner) = state;
     }
 
-    /// Returns the stored key of `path`, such as `logical/<mount>/app/db`. See `names` for the format.
+    /// Returns the stored key of `path`, such as `logical/<mount>/app/db`. See `names` for the
+    /// format.
     ///
     /// # Errors
     /// `Path` when `validate_path` rejects the path.
@@ -121,7 +132,8 @@ impl Barrier {
         self.inner().names.key(path)
     }
 
-    /// Returns the prefix shared by the stored keys of everything strictly below `folder`. For `""`, that is the prefix of all encrypted names.
+    /// Returns the prefix shared by the stored keys of everything strictly below `folder`. For
+    /// `""`, that is the prefix of all encrypted names.
     ///
     /// # Errors
     /// As [`Barrier::key`].
@@ -132,12 +144,14 @@ impl Barrier {
     /// Decodes the direct child of `folder` that is, or contains, `stored_key`.
     ///
     /// # Errors
-    /// `Damaged` when the key does not lie below `folder` or its name does not authenticate; `Path` when `folder` is not valid.
+    /// `Damaged` when the key does not lie below `folder` or its name does not authenticate; `Path`
+    /// when `folder` is not valid.
     pub fn child(&self, folder: &str, stored_key: &[u8]) -> Result<DecodedChild, BarrierError> {
         self.inner().names.child(folder, stored_key)
     }
 
-    /// Decrypts `stored_key` to its logical path. Returns `None` for a plaintext name from [`core_key`].
+    /// Decrypts `stored_key` to its logical path. Returns `None` for a plaintext name from
+    /// [`core_key`].
     ///
     /// # Errors
     /// `Damaged` when a segment does not authenticate.
@@ -159,12 +173,14 @@ impl Barrier {
         }
     }
 
-    /// Encrypts `plaintext` for storage at `path` under the active term. The module documentation describes the output format.
+    /// Encrypts `plaintext` for storage at `path` under the active term. The module documentation
+    /// describes the output format.
     ///
     /// `puts` is the cluster's write count, which is monotonic and survives restarts.
     ///
     /// # Errors
-    /// `Exhausted` at [`MAX_ENCRYPTIONS`] under one key; `Path` when the path is not valid; `EncryptionFailed`.
+    /// `Exhausted` at [`MAX_ENCRYPTIONS`] under one key; `Path` when the path is not valid;
+    /// `EncryptionFailed`.
     pub fn encrypt(
         &self,
         path: &str,
@@ -189,7 +205,8 @@ impl Barrier {
     /// Decrypts the output of [`Barrier::encrypt`] for the same `path`.
     ///
     /// # Errors
-    /// `Damaged` for anything that does not authenticate; `UnknownTerm` when the keyring lacks the key.
+    /// `Damaged` for anything that does not authenticate; `UnknownTerm` when the keyring lacks the
+    /// key.
     pub fn decrypt(&self, path: &str, stored: &[u8]) -> Result<Zeroizing<Vec<u8>>, BarrierError> {
         let parts = parse(stored).ok_or(BarrierError::Damaged)?;
         let inner = self.inner();
@@ -208,7 +225,8 @@ impl Barrier {
         crate::hmac_length_prefixed(self.inner().hmac_for(purpose), &[data])
     }
 
-    /// Returns all key terms that the barrier can decrypt, in ascending order. The last one is active.
+    /// Returns all key terms that the barrier can decrypt, in ascending order. The last one is
+    /// active.
     #[must_use]
     pub fn terms(&self) -> Vec<KeyTerm> {
         self.inner().terms.clone()

@@ -1,8 +1,13 @@
-//! Stored keys. Paths are encrypted segment by segment, so that listing by prefix works and the disk does not reveal names.
+//! Stored keys. Paths are encrypted segment by segment, so that listing by prefix works and the
+//! disk does not reveal names.
 //!
 //! Invariants
-//! - Encrypted name: byte `0x02`, then for each path segment `len u16 BE | AES-SIV(segment)`, with the plaintext path of the parent folder as associated data. The length of the *last* segment has its top bit set, so a value at `a` and a folder `a/` never collide, and a folder's prefix matches exactly the keys strictly below it.
-//! - Plaintext core name: byte `0x01`, then ASCII. Used only for data that is needed before unsealing.
+//! - Encrypted name: byte `0x02`, then for each path segment `len u16 BE | AES-SIV(segment)`, with
+//!   the plaintext path of the parent folder as associated data. The length of the *last* segment
+//!   has its top bit set, so a value at `a` and a folder `a/` never collide, and a folder's prefix
+//!   matches exactly the keys strictly below it.
+//! - Plaintext core name: byte `0x01`, then ASCII. Used only for data that is needed before
+//!   unsealing.
 //! - Under one keyring, a path always maps to the same stored key. Source: RFC 5297 (AES-SIV).
 
 use std::{
@@ -29,7 +34,8 @@ const MAX_CACHED_FOLDERS: usize = 4096;
 /// Maximum length of an encrypted segment, in bytes.
 pub(crate) const MAX_SEGMENT_LEN: u16 = 4096 + 16;
 
-/// Returns the stored key, with `name` in plaintext, of a value that must be readable before unsealing, such as `core/seal-config`.
+/// Returns the stored key, with `name` in plaintext, of a value that must be readable before
+/// unsealing, such as `core/seal-config`.
 #[must_use]
 pub fn core_key(name: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + name.len());
@@ -45,11 +51,13 @@ pub struct DecodedChild {
     pub name: String,
     /// Whether the stored key has more segments, which makes the child a folder.
     pub is_folder: bool,
-    /// The position after which a listing continues: for a value, its own stored key; for a folder, a key that sorts after everything below it and before the next child.
+    /// The position after which a listing continues: for a value, its own stored key; for a folder,
+    /// a key that sorts after everything below it and before the next child.
     pub skip_to: Vec<u8>,
 }
 
-/// Rejects a path that is empty or too long, or has leading, trailing or double slashes, a `..` segment or control characters.
+/// Rejects a path that is empty or too long, or has leading, trailing or double slashes, a `..`
+/// segment or control characters.
 pub(super) fn validate_path(path: &str) -> Result<(), BarrierError> {
     if path.len() > MAX_PATH_BYTES {
         return Err(BarrierError::Path("longer than 4096 bytes"));
@@ -71,7 +79,8 @@ pub(super) fn validate_path(path: &str) -> Result<(), BarrierError> {
 /// Encrypts and decrypts names. The key is wiped on drop.
 pub(super) struct NameCipher {
     key: Zeroizing<[u8; 64]>,
-    /// Encrypted prefixes by folder. Encrypting a segment costs three AES passes and two key schedules, and nearly every name is in a recently used folder.
+    /// Encrypted prefixes by folder. Encrypting a segment costs three AES passes and two key
+    /// schedules, and nearly every name is in a recently used folder.
     prefix_cache: RwLock<HashMap<Box<str>, Arc<[u8]>>>,
 }
 
@@ -138,7 +147,8 @@ impl NameCipher {
         })
     }
 
-    /// `path` must be validated. `last_segment_flag` is ORed into the length field of the last segment.
+    /// `path` must be validated. `last_segment_flag` is ORed into the length field of the last
+    /// segment.
     fn encode(&self, path: &str, last_segment_flag: u16) -> Result<Vec<u8>, BarrierError> {
         let Some((parent, segment)) = path.rsplit_once('/') else {
             return self.append_segment(&[ENCRYPTED_KEY_TAG], "", path, last_segment_flag);
@@ -180,7 +190,8 @@ impl NameCipher {
         Ok(prefix)
     }
 
-    /// Returns `prefix`, the encrypted prefix of the folder `parent`, followed by the encrypted `segment`.
+    /// Returns `prefix`, the encrypted prefix of the folder `parent`, followed by the encrypted
+    /// `segment`.
     fn append_segment(
         &self,
         prefix: &[u8],

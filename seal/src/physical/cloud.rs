@@ -1,4 +1,5 @@
-//! Decides whether two names in a cloud key service may refer to the same key. When in doubt, they count as the same.
+//! Decides whether two names in a cloud key service may refer to the same key. When in doubt, they
+//! count as the same.
 //!
 //! | Service | A stanza names | A record names |
 //! |---|---|---|
@@ -8,7 +9,8 @@
 
 use crate::config::{KeyProtectorKind, SealKey};
 
-/// Returns the cloud service that `part` was created with, even if it is only planned or has since been wrapped by another seal key.
+/// Returns the cloud service that `part` was created with, even if it is only planned or has since
+/// been wrapped by another seal key.
 pub(super) fn service_of_part(part: &SealKey) -> Option<KeyProtectorKind> {
     if let Some(kind) = part
         .protector_kind()
@@ -41,7 +43,8 @@ pub(super) fn is_same_key(cloud: KeyProtectorKind, left: &str, right: &str) -> b
             && (left_project == right_project
                 || is_number(left_project) != is_number(right_project));
     }
-    // Replicas of an AWS multi-Region key share its ID, and an Azure key that is restored into another vault keeps its versions.
+    // Replicas of an AWS multi-Region key share its ID, and an Azure key that is restored into
+    // another vault keeps its versions.
     last_segment(left) == last_segment(right)
 }
 

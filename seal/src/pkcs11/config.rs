@@ -11,18 +11,21 @@ use crate::{
     secret::SecretString,
 };
 
-/// How to start a helper process: a program of the same version as this one that calls [`serve`](super::helper::serve).
+/// How to start a helper process: a program of the same version as this one that calls
+/// [`serve`](super::helper::serve).
 #[derive(Clone, Debug)]
 pub struct HsmHelperConfig {
     /// Path of the program.
     pub program: PathBuf,
     /// Command-line arguments of the program.
     pub arguments: Vec<String>,
-    /// Limit on the helper's anonymous resident memory, in bytes. A helper that exceeds it is restarted.
+    /// Limit on the helper's anonymous resident memory, in bytes. A helper that exceeds it is
+    /// restarted.
     pub max_memory: u64,
 }
 
-/// Restrictions on a PIN that an API client supplied for a managed key, in addition to the rules of the PIN guard.
+/// Restrictions on a PIN that an API client supplied for a managed key, in addition to the rules of
+/// the PIN guard.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ClientPin {
     /// Whether no token has accepted the PIN yet.
@@ -33,7 +36,8 @@ pub struct ClientPin {
     pub(super) data_dir: PathBuf,
 }
 
-/// The token selector and PIN guard of one seal, whose token must be protected from clients' wrong PINs.
+/// The token selector and PIN guard of one seal, whose token must be protected from clients' wrong
+/// PINs.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ProtectedSealToken {
     pub(super) slot: Option<u64>,
@@ -48,14 +52,16 @@ pub(crate) struct ProtectedSealToken {
 }
 
 impl ClientPin {
-    /// Whether the PIN is known to be wrong without trying it, because the token belongs to a seal with a different PIN.
+    /// Whether the PIN is known to be wrong without trying it, because the token belongs to a seal
+    /// with a different PIN.
     pub(crate) fn is_wrong_for(&self, slot: Slot, info: &TokenInfo) -> bool {
         self.seals
             .iter()
             .any(|seal| !seal.has_pin && seal.matches(slot, info))
     }
 
-    /// Returns the seal that uses this token and this PIN. Returns `None` if no seal uses the token, or if one uses it with a different PIN.
+    /// Returns the seal that uses this token and this PIN. Returns `None` if no seal uses the
+    /// token, or if one uses it with a different PIN.
     pub(crate) fn seal_for_token(
         &self,
         slot: Slot,
@@ -69,7 +75,8 @@ impl ClientPin {
 }
 
 impl ProtectedSealToken {
-    /// Whether this seal selects the token. The module path is not compared, because a proxy module can expose the same token.
+    /// Whether this seal selects the token. The module path is not compared, because a proxy module
+    /// can expose the same token.
     fn matches(&self, slot: Slot, info: &TokenInfo) -> bool {
         match (&self.serial, &self.label) {
             (Some(serial), _) => serial == trim_padding(info.serial_number()),
@@ -102,7 +109,8 @@ pub struct HsmConfig {
     pub key_label: String,
     /// `CKA_ID` of the key, to distinguish keys with the same label.
     pub key_id: Option<Vec<u8>>,
-    /// `CKA_LABEL` of the HMAC key, which is required for CBC and recommended for OAEP. Defaults to the key's label followed by `-hmac`.
+    /// `CKA_LABEL` of the HMAC key, which is required for CBC and recommended for OAEP. Defaults to
+    /// the key's label followed by `-hmac`.
     pub hmac_key_label: Option<String>,
     /// `CKA_ID` of the HMAC key.
     pub hmac_key_id: Option<Vec<u8>>,
@@ -110,13 +118,15 @@ pub struct HsmConfig {
     pub mechanism: Option<Mechanism>,
     /// The OAEP hash.
     pub rsa_oaep_hash: OaepHash,
-    /// Whether RSA encryption runs in software, with the public key. With `None`, it does only if the HSM cannot encrypt.
+    /// Whether RSA encryption runs in software, with the public key. With `None`, it does only if
+    /// the HSM cannot encrypt.
     pub rsa_encrypt_local: Option<bool>,
     /// Whether Strongroom may generate the key.
     pub generate_key: bool,
     /// Use only read/write sessions, for modules that require them.
     pub force_rw_session: bool,
-    /// Number of worker threads, and thus of concurrent calls. A thread makes about 1 / (3 round trips) calls per second.
+    /// Number of worker threads, and thus of concurrent calls. A thread makes about 1 / (3 round
+    /// trips) calls per second.
     pub max_parallel: usize,
     /// How long a caller waits for one call.
     pub call_deadline: Duration,
@@ -126,7 +136,8 @@ pub struct HsmConfig {
     pub ignore_pin_flags: bool,
     /// Set for [managed keys](super::managed). `None` means that the operator configured the PIN.
     pub client_pin: Option<ClientPin>,
-    /// Whether the HSM supplies seeds to [`crate::entropy`]. If so, a connection is not healthy until it has supplied one.
+    /// Whether the HSM supplies seeds to [`crate::entropy`]. If so, a connection is not healthy
+    /// until it has supplied one.
     pub gives_entropy: bool,
     /// The helper process that loads the module. `None` loads it in this process.
     #[serde(skip)]

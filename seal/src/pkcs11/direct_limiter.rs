@@ -1,6 +1,8 @@
 //! Limits the calls that direct seal wrap makes to a module.
 //!
-//! Invariant: at most two such calls per worker thread are queued or running. That keeps the workers busy, and bounds how long any other call, such as one for a data key or a root token, waits behind them.
+//! Invariant: at most two such calls per worker thread are queued or running. That keeps the
+//! workers busy, and bounds how long any other call, such as one for a data key or a root token,
+//! waits behind them.
 
 use std::time::Duration;
 

@@ -1,12 +1,20 @@
-//! Managed keys: HSM keys that sign or encrypt for engines, with tokens and PINs that API clients specify.
+//! Managed keys: HSM keys that sign or encrypt for engines, with tokens and PINs that API clients
+//! specify.
 //!
-//! In: a login, a key's label, a digest or a message. Out: public keys, signatures, ciphertexts and plaintexts.
+//! In: a login, a key's label, a digest or a message. Out: public keys, signatures, ciphertexts and
+//! plaintexts.
 //!
 //! Invariants
-//! - Every login has its own [helper process](super::helper). PKCS#11 state is per process, so the seal's context, login and queue are never shared, even if the module and the token are.
-//! - A new PIN is tried only in [`ManagedKeyPool::register`]. After one wrong PIN, this node tries no new PIN with that library until an operator calls [`reset_guards`]. Accepted PINs have their own PIN guard for each token, and keep working.
-//! - A seal's token never receives a PIN other than the seal's, because a counted wrong PIN would keep nodes from unsealing. If the token's PIN was changed, the seal's guard counts the one attempt with the old PIN as its own.
-//! - No key is registered or generated under a label that a seal uses, or would derive from it in a rotation.
+//! - Every login has its own [helper process](super::helper). PKCS#11 state is per process, so the
+//!   seal's context, login and queue are never shared, even if the module and the token are.
+//! - A new PIN is tried only in [`ManagedKeyPool::register`]. After one wrong PIN, this node tries
+//!   no new PIN with that library until an operator calls [`reset_guards`]. Accepted PINs have
+//!   their own PIN guard for each token, and keep working.
+//! - A seal's token never receives a PIN other than the seal's, because a counted wrong PIN would
+//!   keep nodes from unsealing. If the token's PIN was changed, the seal's guard counts the one
+//!   attempt with the old PIN as its own.
+//! - No key is registered or generated under a label that a seal uses, or would derive from it in a
+//!   rotation.
 //! - A signature is returned only if the registered public key verifies it.
 
 use std::{
@@ -42,9 +50,11 @@ use crate::{
 #[allow(deprecated)]
 pub use crate::compat::managed::*;
 
-/// Maximum number of cached connections, each with its own helper process. The least recently used one is evicted.
+/// Maximum number of cached connections, each with its own helper process. The least recently used
+/// one is evicted.
 const MAX_CONNECTIONS: usize = 16;
-/// Some modules show a key that was created after C_Initialize only after the next one, so a connection older than this is replaced when a key is missing.
+/// Some modules show a key that was created after C_Initialize only after the next one, so a
+/// connection older than this is replaced when a key is missing.
 const MISSING_KEY_RECONNECT_AGE: Duration = Duration::from_secs(10);
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 /// Each guard has its own directory, because a login locks the directory.
@@ -65,7 +75,8 @@ pub struct Library {
     pub max_parallel: usize,
     /// The directory of the library's PIN guards, created on demand.
     pub guards: PathBuf,
-    /// The directory of the seals' PIN guards, which also holds the rejected PINs that all logins of a node share.
+    /// The directory of the seals' PIN guards, which also holds the rejected PINs that all logins
+    /// of a node share.
     pub data_dir: PathBuf,
 }
 
@@ -108,7 +119,8 @@ enum PinStatus {
 }
 
 impl ManagedKeyPool {
-    /// Creates a pool without connecting. `seals` are all configured HSM seals, whose tokens and labels the pool protects.
+    /// Creates a pool without connecting. `seals` are all configured HSM seals, whose tokens and
+    /// labels the pool protects.
     #[must_use]
     pub fn new(libraries: Vec<Library>, seals: Vec<HsmConfig>, helper: HsmHelperConfig) -> Self {
         Self {
@@ -120,16 +132,21 @@ impl ManagedKeyPool {
         }
     }
 
-    /// Replaces the protected `seals`. Closes all connections, because they may use a seal's former PIN.
+    /// Replaces the protected `seals`. Closes all connections, because they may use a seal's former
+    /// PIN.
     pub fn reload(&self, seals: Vec<HsmConfig>) {
         *lock(&self.seals) = seals;
         lock(&self.connections).clear();
     }
 
-    /// Logs in with `pin` and returns the public data that identifies the key `name`. If the key does not exist and `generate` is set, generates one of `key_type`. The labels recorded in `seal_config` are reserved.
+    /// Logs in with `pin` and returns the public data that identifies the key `name`. If the key
+    /// does not exist and `generate` is set, generates one of `key_type`. The labels recorded in
+    /// `seal_config` are reserved.
     ///
     /// # Errors
-    /// `PinRefused`; `KeyMissing` or `KeyDuplicate`; `Misconfigured` for an unknown library, a label reserved for the seal or an unsupported key type; `Unavailable` or `Timeout` when the HSM is unavailable.
+    /// `PinRefused`; `KeyMissing` or `KeyDuplicate`; `Misconfigured` for an unknown library, a
+    /// label reserved for the seal or an unsupported key type; `Unavailable` or `Timeout` when the
+    /// HSM is unavailable.
     pub async fn register(
         &self,
         token: &ManagedKeyToken,
@@ -142,7 +159,8 @@ impl ManagedKeyPool {
         self.check_label(&name.label, seal_config)?;
         let _guard = self.registration_lock.lock().await;
 
-        // Log in again even if a connection already has this PIN; otherwise it could be guessed without limit.
+        // Log in again even if a connection already has this PIN; otherwise it could be guessed
+        // without limit.
         let module = self.start_helper(token, pin, PinStatus::New)?;
         let public_key_json = module
             .run_managed(
@@ -163,11 +181,12 @@ impl ManagedKeyPool {
             .map_err(|_| unavailable("its helper process did not return a public key"))
     }
 
-    /// Signs a SHA-256, -384 or -512 `digest` with a registered key. RSA: PKCS#1 v1.5, or PSS with a salt as long as the digest.
-    /// ECDSA: `r | s`, both of the curve's length.
+    /// Signs a SHA-256, -384 or -512 `digest` with a registered key. RSA: PKCS#1 v1.5, or PSS with
+    /// a salt as long as the digest. ECDSA: `r | s`, both of the curve's length.
     ///
     /// # Errors
-    /// As [`ManagedKeyPool::register`]; `Misconfigured` also when the key under that name is not `public`'s.
+    /// As [`ManagedKeyPool::register`]; `Misconfigured` also when the key under that name is not
+    /// `public`'s.
     pub async fn sign(
         &self,
         token: &ManagedKeyToken,
@@ -205,7 +224,8 @@ impl ManagedKeyPool {
     /// Decrypts the output of [`ManagedKeyPool::encrypt`].
     ///
     /// # Errors
-    /// As [`ManagedKeyPool::encrypt`]; `Rejected` if `sealed` or `associated_data` is not authentic.
+    /// As [`ManagedKeyPool::encrypt`]; `Rejected` if `sealed` or `associated_data` is not
+    /// authentic.
     pub async fn decrypt(
         &self,
         token: &ManagedKeyToken,
@@ -375,7 +395,8 @@ impl ManagedKeyPool {
     }
 }
 
-/// Calls [`guard::reset`] for all PIN guards of `library`, and clears the node's record of rejected PINs for all tokens. Returns `false` if the library has no guards.
+/// Calls [`guard::reset`] for all PIN guards of `library`, and clears the node's record of rejected
+/// PINs for all tokens. Returns `false` if the library has no guards.
 ///
 /// # Errors
 /// If a guard file cannot be replaced, or a login is in progress.
@@ -390,7 +411,8 @@ pub fn reset_guards(library: &Library) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Returns a directory name that is valid for any token label. Changing this scheme loses the recorded PIN rejections.
+/// Returns a directory name that is valid for any token label. Changing this scheme loses the
+/// recorded PIN rejections.
 fn guard_dir_name(token: &ManagedKeyToken) -> String {
     match (&token.label, token.slot) {
         (Some(label), _) => hex::encode(Sha256::digest(label)),
@@ -402,7 +424,8 @@ fn is_same_pin(expected: &SecretString, pin: &str) -> bool {
     constant_time_eq(expected.expose().as_bytes(), pin.as_bytes())
 }
 
-/// Whether `label` is `seal_label`, or a label that the seal derives from it: `-2`, `-hmac`, `-2-hmac`.
+/// Whether `label` is `seal_label`, or a label that the seal derives from it: `-2`, `-hmac`,
+/// `-2-hmac`.
 #[expect(
     clippy::disallowed_methods,
     reason = "HSM labels are not names of Vault"

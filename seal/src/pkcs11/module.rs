@@ -1,6 +1,9 @@
-//! One supervised PKCS#11 module, with the same interface in this process ([`InProcessModule`]) and in a helper process ([`IsolatedModule`]).
+//! One supervised PKCS#11 module, with the same interface in this process ([`InProcessModule`]) and
+//! in a helper process ([`IsolatedModule`]).
 //!
-//! Opening a seal configuration *pins* its keys: they are found and *proved* (they decrypt their canaries) now and at every reconnect. An unpinned key, such as a snapshot's, is found and proved for each call.
+//! Opening a seal configuration *pins* its keys: they are found and *proved* (they decrypt their
+//! canaries) now and at every reconnect. An unpinned key, such as a snapshot's, is found and proved
+//! for each call.
 
 use std::sync::{Arc, Mutex};
 
@@ -81,7 +84,8 @@ impl Pkcs11Module {
         })
     }
 
-    /// Returns a handle to the same connection that has no keys open, and uses those that it opens without pinning them.
+    /// Returns a handle to the same connection that has no keys open, and uses those that it opens
+    /// without pinning them.
     pub(crate) fn view(&self) -> Self {
         Self {
             view: Some(Arc::default()),
@@ -89,7 +93,8 @@ impl Pkcs11Module {
         }
     }
 
-    /// Makes the next [`Pkcs11Module::open`] call C_Finalize and C_Initialize, after which a module shows keys that were created meanwhile.
+    /// Makes the next [`Pkcs11Module::open`] call C_Finalize and C_Initialize, after which a module
+    /// shows keys that were created meanwhile.
     pub(crate) async fn reinitialize_on_next_open(&self) -> Result<(), HsmError> {
         match &self.host {
             ModuleHost::InProcess(local) => {
@@ -170,12 +175,14 @@ impl Pkcs11Module {
         };
 
         let mut intent = self.plan(spec).await?;
-        // An earlier rotation that a restore has undone may have generated the key. It still counts as a successor of the configured label.
+        // An earlier rotation that a restore has undone may have generated the key. It still counts
+        // as a successor of the configured label.
         if is_requested && is_label_in_use && !intent.cka_id.is_empty() {
             intent.origin = KeyOrigin::Generated;
         }
         if !(is_requested || is_migration) && intent.origin == KeyOrigin::Generated {
-            // A changed label in the configuration may be a mistake, and no operator has requested a new key.
+            // A changed label in the configuration may be a mistake, and no operator has requested
+            // a new key.
             return Err(HsmError::KeyMissing {
                 label: intent.label,
                 hint: ", which key_label names; the cluster keeps its current key".to_owned(),
@@ -286,7 +293,8 @@ struct UnpinnedKeys {
 }
 
 impl UnpinnedKeyView {
-    /// Searches for the keys of `config` by the rules of [`resolve_keys`](super::keys::find::resolve_keys): only the active key must exist.
+    /// Searches for the keys of `config` by the rules of
+    /// [`resolve_keys`](super::keys::find::resolve_keys): only the active key must exist.
     pub(crate) async fn open(
         &self,
         module: &Pkcs11Module,

@@ -20,7 +20,8 @@ impl Aes256Gcm {
         Self(RandomizedNonceKey::new(&AES_256_GCM, key).expect("32 bytes"))
     }
 
-    /// Ignores `_nonce`: encryption is an approved service only if the FIPS module generates the nonce (FIPS 140-3 IG C.H).
+    /// Ignores `_nonce`: encryption is an approved service only if the FIPS module generates the
+    /// nonce (FIPS 140-3 IG C.H).
     pub(crate) fn encrypt(
         &self,
         header: &[u8],
@@ -39,7 +40,8 @@ impl Aes256Gcm {
         Some(std::mem::take(&mut *out))
     }
 
-    /// Encrypts with the caller's `nonce`, under a single-use `key` that was derived from that nonce. Not a FIPS-approved service, since the nonce comes from outside the FIPS module.
+    /// Encrypts with the caller's `nonce`, under a single-use `key` that was derived from that
+    /// nonce. Not a FIPS-approved service, since the nonce comes from outside the FIPS module.
     pub(crate) fn encrypt_once(
         key: &[u8; 32],
         header: &[u8],

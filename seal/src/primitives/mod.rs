@@ -1,9 +1,10 @@
-//! AES-256-GCM, HKDF, HMAC and random numbers: from RustCrypto and the kernel, or in the `fips` build from AWS-LC's FIPS module.
+//! AES-256-GCM, HKDF, HMAC and random numbers: from RustCrypto and the kernel, or in the `fips`
+//! build from AWS-LC's FIPS module.
 //!
 //! Invariants
 //! - Both backends have the same interface and formats. Tests compile both, in either build.
-//! - An encrypted value is `header | nonce 12 | ciphertext | tag 16`. The header is authenticated only as far as it is in the
-//!   associated data.
+//! - An encrypted value is `header | nonce 12 | ciphertext | tag 16`. The header is authenticated
+//!   only as far as it is in the associated data.
 //! - No plaintext is left in a buffer that is not wiped.
 
 #[cfg(any(test, feature = "fips"))]

@@ -21,7 +21,8 @@ impl Aes256Gcm {
         Self(aes_gcm::Aes256Gcm::new(key.into()))
     }
 
-    /// Encrypts with a nonce from `nonce`, unless the backend generates its own. Returns `None` if the plaintext is too long.
+    /// Encrypts with a nonce from `nonce`, unless the backend generates its own. Returns `None` if
+    /// the plaintext is too long.
     pub(crate) fn encrypt(
         &self,
         header: &[u8],
@@ -39,7 +40,8 @@ impl Aes256Gcm {
         Some(out)
     }
 
-    /// Encrypts with the caller's `nonce`, under a single-use `key` that was derived from that nonce.
+    /// Encrypts with the caller's `nonce`, under a single-use `key` that was derived from that
+    /// nonce.
     pub(crate) fn encrypt_once(
         key: &[u8; 32],
         header: &[u8],

@@ -2,7 +2,9 @@
 //!
 //! Invariants
 //! - A seal handles only the parts that are recorded under its name and type.
-//! - An HSM is asked to use a part only after that exact record was *pinned* in it (opened, so that it is found and checked against its canary at every connection). The HSM may have been unavailable when the other seals opened new records.
+//! - An HSM is asked to use a part only after that exact record was *pinned* in it (opened, so that
+//!   it is found and checked against its canary at every connection). The HSM may have been
+//!   unavailable when the other seals opened new records.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
@@ -26,7 +28,8 @@ pub enum Seal {
     Hsm(Box<HsmConfig>),
     /// Static keys from the configuration. The first one is used for new encryptions.
     Static(Vec<Arc<StaticKey>>),
-    /// The Shamir seal: operators hold the key in shares, and unseal every node ([`Hsm::unlock`](crate::hsm::Hsm::unlock)).
+    /// The Shamir seal: operators hold the key in shares, and unseal every node
+    /// ([`Hsm::unlock`](crate::hsm::Hsm::unlock)).
     Shares,
     /// A key on another server.
     Remote(Arc<dyn RemoteKey>),
@@ -38,7 +41,8 @@ pub struct NamedSeal {
     pub name: Option<String>,
     /// See [`Seal`].
     pub seal: Seal,
-    /// Set for a seal that the cluster is migrating away from. It still decrypts existing values, but gets no part in new seal keys.
+    /// Set for a seal that the cluster is migrating away from. It still decrypts existing values,
+    /// but gets no part in new seal keys.
     pub disabled: bool,
 }
 
@@ -138,14 +142,16 @@ impl SealBackend {
         self.name == part.seal_name() && self.location.protector_kind() == part.protector_kind()
     }
 
-    /// Whether this seal owns `part` and, for a software key, is configured with the key that protects it.
+    /// Whether this seal owns `part` and, for a software key, is configured with the key that
+    /// protects it.
     pub(super) fn may_open(&self, part: &SealKey) -> bool {
         let protected = self.protector().zip(part.kept.as_ref());
         self.owns(part)
             && protected.is_none_or(|(protector, protected)| protector.may_open(protected))
     }
 
-    /// Returns the health of the HSM. Other seals are contacted only on demand, and always report `Ok`.
+    /// Returns the health of the HSM. Other seals are contacted only on demand, and always report
+    /// `Ok`.
     pub(super) fn health(&self) -> SealHealth {
         let module = self.module();
         module.map_or(SealHealth::Ok, |module| module.subscribe().borrow().clone())
@@ -159,7 +165,8 @@ impl SealBackend {
         self.pinned.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens this seal's parts of `config`: pins them in its HSM, or decrypts them into `soft_keys`. Returns whether the seal has a part of the active key. Cancel safe.
+    /// Opens this seal's parts of `config`: pins them in its HSM, or decrypts them into
+    /// `soft_keys`. Returns whether the seal has a part of the active key. Cancel safe.
     pub(super) async fn open(
         &self,
         config: &SealConfig,
@@ -171,7 +178,9 @@ impl SealBackend {
             SealKeyLocation::Hsm(_) if seal_keys.keys().is_empty() => {}
             SealKeyLocation::Hsm(module) => {
                 let pinned = self.pin_keys(module, &seal_keys, search).await;
-                // This HSM's part of the active key is gone, but another seal can open that key. Pin the prepared key anyway, so that a rotation can replace the lost part. The error is still returned.
+                // This HSM's part of the active key is gone, but another seal can open that key.
+                // Pin the prepared key anyway, so that a rotation can replace the lost part. The
+                // error is still returned.
                 if pinned.as_ref().is_err_and(HsmError::is_key_absent)
                     && seal_keys.prepared().is_some()
                     && config.active_parts().count() > 1
@@ -211,7 +220,8 @@ impl SealBackend {
             .map(|key| key.fingerprint.clone())
             .collect();
         let old_fingerprints = self.pinned().clone();
-        // Until the call returns, the HSM may have either set pinned, so only keys in both are usable.
+        // Until the call returns, the HSM may have either set pinned, so only keys in both are
+        // usable.
         self.pinned()
             .retain(|fingerprint| new_fingerprints.contains(fingerprint));
 
@@ -236,7 +246,8 @@ impl SealBackend {
         }))
     }
 
-    /// Proves that the seal itself can use `part`, as it must at startup, by decrypting the canary. A software key is decrypted again for this, even if it is already in memory.
+    /// Proves that the seal itself can use `part`, as it must at startup, by decrypting the canary.
+    /// A software key is decrypted again for this, even if it is already in memory.
     pub(super) async fn prove(&self, part: &SealKey) -> Result<(), HsmError> {
         if let Some(protector) = self.protector() {
             return soft::decrypt_and_prove(protector, part).await.map(drop);
@@ -255,7 +266,8 @@ impl SealBackend {
         }
     }
 
-    /// Returns the outcome of a proof of `part` that starts after this call. One proof runs at a time, and all waiting callers share the next one.
+    /// Returns the outcome of a proof of `part` that starts after this call. One proof runs at a
+    /// time, and all waiting callers share the next one.
     pub(super) async fn prove_shared(&self, part: &SealKey) -> Result<(), HsmError> {
         let arrived = Instant::now();
         let mut last_proof = self.shared_proof.lock().await;

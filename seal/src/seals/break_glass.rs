@@ -13,11 +13,13 @@ use crate::{
     software::break_glass::BreakGlassKey,
 };
 
-/// The path to which the wrapped *recipient* is bound: the keys with which nodes encrypt for the break-glass key.
+/// The path to which the wrapped *recipient* is bound: the keys with which nodes encrypt for the
+/// break-glass key.
 pub(super) const RECIPIENT_PATH: &str = "core/break-glass";
 
 impl Hsm {
-    /// Returns `config`, which must be open, with `key` as its break-glass key. Open the result before wrapping anything.
+    /// Returns `config`, which must be open, with `key` as its break-glass key. Open the result
+    /// before wrapping anything.
     ///
     /// # Errors
     /// As [`Hsm::wrap_core`].
@@ -39,7 +41,8 @@ impl Hsm {
         }))
     }
 
-    /// Returns the share configuration of the break-glass key of `config`, if this node is in break-glass mode and has not received the key yet.
+    /// Returns the share configuration of the break-glass key of `config`, if this node is in
+    /// break-glass mode and has not received the key yet.
     #[must_use]
     pub fn awaits_break_glass(&self, config: &SealConfig) -> Option<ShareConfig> {
         if !self.0.is_break_glass_mode || self.has_break_glass_key(config) {

@@ -1,10 +1,13 @@
-//! Creates seal keys: a cluster's first key, its successors, and the keys with which it adds, removes or replaces a seal.
+//! Creates seal keys: a cluster's first key, its successors, and the keys with which it adds,
+//! removes or replaces a seal.
 //!
-//! In: the cluster's seal configuration. Out: records for the caller to commit: first an *intent*, which names a key that may not exist yet, then the finished key.
+//! In: the cluster's seal configuration. Out: records for the caller to commit: first an *intent*,
+//! which names a key that may not exist yet, then the finished key.
 //!
 //! Invariants
 //! - A new key has one part in each enabled seal. The seals of a version never change.
-//! - A *migration*, in which a cluster leaves all its seals at once, is planned only after [`Hsm::allow_migration`], which the server calls when operators have submitted their shares.
+//! - A *migration*, in which a cluster leaves all its seals at once, is planned only after
+//!   [`Hsm::allow_migration`], which the server calls when operators have submitted their shares.
 
 use std::sync::atomic::Ordering;
 
@@ -38,12 +41,15 @@ enum RotationTrigger {
 }
 
 impl Hsm {
-    /// The first step of initialization: searches for the configured label and returns the key to use. Changes nothing in the HSM.
+    /// The first step of initialization: searches for the configured label and returns the key to
+    /// use. Changes nothing in the HSM.
     ///
-    /// If there is no key and `generate_key` is set, returns an intent with a new random `CKA_ID`. If there is exactly one key, returns an intent that adopts it.
+    /// If there is no key and `generate_key` is set, returns an intent with a new random `CKA_ID`.
+    /// If there is exactly one key, returns an intent that adopts it.
     ///
     /// # Errors
-    /// `KeyMissing` without `generate_key`, `KeyDuplicate` for more than one key, `Misconfigured` when the token does not support the configuration, or as any HSM call.
+    /// `KeyMissing` without `generate_key`, `KeyDuplicate` for more than one key, `Misconfigured`
+    /// when the token does not support the configuration, or as any HSM call.
     pub async fn plan_key(&self) -> Result<SealKey, HsmError> {
         let enabled = self.enabled_backends();
         let mut parts = Vec::new();
@@ -53,12 +59,17 @@ impl Hsm {
         combine_parts(&enabled, parts)
     }
 
-    /// Ensures that the key of `intent` exists and works. Returns the record to store, with its canary.
+    /// Ensures that the key of `intent` exists and works. Returns the record to store, with its
+    /// canary.
     ///
-    /// Safe to retry: a key that an earlier attempt generated is found by its label and ID. The record may differ from the intent, because a mechanism that does not work falls back to the next one, and a first key follows a configuration that was corrected meanwhile.
+    /// Safe to retry: a key that an earlier attempt generated is found by its label and ID. The
+    /// record may differ from the intent, because a mechanism that does not work falls back to the
+    /// next one, and a first key follows a configuration that was corrected meanwhile.
     ///
     /// # Errors
-    /// `KeyDuplicate` when another key has the label, `KeyMissing` when the key to adopt no longer exists, `Misconfigured` when the HSM lacks a required capability or the intent is for other seals, or as any HSM call.
+    /// `KeyDuplicate` when another key has the label, `KeyMissing` when the key to adopt no longer
+    /// exists, `Misconfigured` when the HSM lacks a required capability or the intent is for other
+    /// seals, or as any HSM call.
     pub async fn establish_key(&self, intent: &SealKey) -> Result<SealKey, HsmError> {
         intent.validate()?;
         let enabled = self.enabled_backends();
@@ -88,9 +99,12 @@ impl Hsm {
         combine_parts(&enabled, parts)
     }
 
-    /// Plans the successor of the active key of `config`, as an intent for [`Hsm::establish_key`]. Changes nothing in the HSM.
+    /// Plans the successor of the active key of `config`, as an intent for [`Hsm::establish_key`].
+    /// Changes nothing in the HSM.
     ///
-    /// A successor is needed if the node's configuration names other seals or a label that the cluster has never used, or if `is_requested` asks for a newly generated key. Returns `None` otherwise, and for a migration that operators have not consented to.
+    /// A successor is needed if the node's configuration names other seals or a label that the
+    /// cluster has never used, or if `is_requested` asks for a newly generated key. Returns `None`
+    /// otherwise, and for a migration that operators have not consented to.
     ///
     /// # Errors
     /// As [`Hsm::plan_key`]; also `Misconfigured` if keys cannot be replaced or generated.
@@ -107,9 +121,11 @@ impl Hsm {
         self.plan(config, trigger).await
     }
 
-    /// Like [`Hsm::plan_next`], but also plans a successor if the configuration names a key that the cluster has used before, or another static or transit key.
+    /// Like [`Hsm::plan_next`], but also plans a successor if the configuration names a key that
+    /// the cluster has used before, or another static or transit key.
     ///
-    /// Use it only for a configuration that all members share: during a rollout, an old configuration must not rotate back to the old key.
+    /// Use it only for a configuration that all members share: during a rollout, an old
+    /// configuration must not rotate back to the old key.
     ///
     /// # Errors
     /// As [`Hsm::plan_next`].
@@ -123,7 +139,8 @@ impl Hsm {
         trigger: RotationTrigger,
     ) -> Result<Option<SealKey>, HsmError> {
         let is_requested = trigger == RotationTrigger::Request;
-        // The lock keeps a reload from replacing the seals between reading them and reading the operators' consent to them.
+        // The lock keeps a reload from replacing the seals between reading them and reading the
+        // operators' consent to them.
         let guard = self.0.pinning_lock.lock().await;
         let enabled = self.enabled_backends();
         let version = config.next_version();
@@ -216,7 +233,8 @@ impl Hsm {
         self.0.is_migration_allowed.load(Ordering::Relaxed)
     }
 
-    /// Returns `config` as it must be after operators receive shares of the new `key`: a seal key protected by unseal keys is rewrapped with it.
+    /// Returns `config` as it must be after operators receive shares of the new `key`: a seal key
+    /// protected by unseal keys is rewrapped with it.
     ///
     /// # Errors
     /// `KeyUnknown` when the keys of `config` are not open.
@@ -224,7 +242,8 @@ impl Hsm {
         config.try_map_keys(|record| self.0.software_keys.rewrap_with_unseal_key(record, key))
     }
 
-    /// Returns `config` with its active key rewrapped by the currently configured keys of the same seals, or `None` if no open part needs that.
+    /// Returns `config` with its active key rewrapped by the currently configured keys of the same
+    /// seals, or `None` if no open part needs that.
     ///
     /// # Errors
     /// As [`Hsm::establish_key`].
@@ -246,7 +265,9 @@ impl Hsm {
         Ok(Some(config.with_updated_parts(&changed)))
     }
 
-    /// Returns `config` with its older software keys and its break-glass recipient rewrapped by the active key. If this node was unsealed with the break-glass key, `now_ms` is recorded as the time of that use.
+    /// Returns `config` with its older software keys and its break-glass recipient rewrapped by the
+    /// active key. If this node was unsealed with the break-glass key, `now_ms` is recorded as the
+    /// time of that use.
     ///
     /// # Errors
     /// As [`Hsm::wrap_core_by`].

@@ -1,10 +1,17 @@
-//! Opens a snapshot's seal configuration as a node would at a cold start, that is, after a restart with no keys in memory, without affecting the keys in use.
+//! Opens a snapshot's seal configuration as a node would at a cold start, that is, after a restart
+//! with no keys in memory, without affecting the keys in use.
 //!
-//! In: a seal configuration, and how its values are wrapped. Out: a second handle that uses it, or the keys that cannot be opened.
+//! In: a seal configuration, and how its values are wrapped. Out: a second handle that uses it, or
+//! the keys that cannot be opened.
 //!
 //! Invariants
-//! - Only the configured seals count, never a seal key that is open in memory. For unseal keys and the break-glass key, operators act as the seal, so a key that they submitted to this node counts while the configuration calls for it. Unseal keys that a rekey has replaced count only if they were submitted again for the snapshot.
-//! - An HSM is queried over its existing login. Only if it does not show the key does a helper process log in, under the PIN guard, because some modules hide a key that was imported after C_Initialize.
+//! - Only the configured seals count, never a seal key that is open in memory. For unseal keys and
+//!   the break-glass key, operators act as the seal, so a key that they submitted to this node
+//!   counts while the configuration calls for it. Unseal keys that a rekey has replaced count only
+//!   if they were submitted again for the snapshot.
+//! - An HSM is queried over its existing login. Only if it does not show the key does a helper
+//!   process log in, under the PIN guard, because some modules hide a key that was imported after
+//!   C_Initialize.
 
 use std::{
     mem::discriminant,
@@ -60,14 +67,16 @@ impl SealKeyFailure {
         }
     }
 
-    /// Whether `other` is the same kind of error for the same key. The messages may differ, as they do between two attempts during an outage.
+    /// Whether `other` is the same kind of error for the same key. The messages may differ, as they
+    /// do between two attempts during an outage.
     fn is_same_kind(&self, other: &Self) -> bool {
         self.version == other.version
             && self.part == other.part
             && discriminant(&self.error) == discriminant(&other.error)
     }
 
-    /// If the key was not found, returns the name of its seal, whose HSM may show it after a fresh C_Initialize.
+    /// If the key was not found, returns the name of its seal, whose HSM may show it after a fresh
+    /// C_Initialize.
     fn seal_that_may_hide_key(&self) -> Option<&str> {
         if !self.error.is_key_absent() {
             return None;
@@ -77,9 +86,12 @@ impl SealKeyFailure {
 }
 
 impl Hsm {
-    /// Proves that after a restart this node could open `config`, and decrypt every value wrapped as in `wrappings`. Returns a handle that uses `config`, and shares only connections with this one.
+    /// Proves that after a restart this node could open `config`, and decrypt every value wrapped
+    /// as in `wrappings`. Returns a handle that uses `config`, and shares only connections with
+    /// this one.
     ///
-    /// `reconnect` returns the configuration of the HSM with the given seal name, with a helper process.
+    /// `reconnect` returns the configuration of the HSM with the given seal name, with a helper
+    /// process.
     ///
     /// # Errors
     /// Each required key that cannot be opened.
@@ -124,7 +136,8 @@ impl Hsm {
         Ok(cold)
     }
 
-    /// Returns a handle that uses `config`, which may be opened with seal keys that are in memory. Proves nothing about a restart.
+    /// Returns a handle that uses `config`, which may be opened with seal keys that are in memory.
+    /// Proves nothing about a restart.
     ///
     /// # Errors
     /// As [`Hsm::open`].
@@ -137,7 +150,8 @@ impl Hsm {
         Ok(warm)
     }
 
-    /// Like [`Hsm::open`], for the configuration that a restore has installed. Finds every key that [`Hsm::open_cold`] found.
+    /// Like [`Hsm::open`], for the configuration that a restore has installed. Finds every key that
+    /// [`Hsm::open_cold`] found.
     ///
     /// # Errors
     /// As [`Hsm::open`].
@@ -159,7 +173,8 @@ impl Hsm {
         Ok(())
     }
 
-    /// Holds `key`, combined from operators' shares, for the restore of a snapshot with `config`. Returns `false` if it is not the snapshot's unseal key.
+    /// Holds `key`, combined from operators' shares, for the restore of a snapshot with `config`.
+    /// Returns `false` if it is not the snapshot's unseal key.
     #[must_use]
     pub fn set_snapshot_unseal_key(&self, config: &SealConfig, key: SecretBytes) -> bool {
         let decrypts = config
@@ -177,7 +192,8 @@ impl Hsm {
         requirements.count(|wrapping| !self.can_decrypt(config, wrapping))
     }
 
-    /// Whether each key that `other` has for decrypting `blob` is also recorded in this handle's configuration.
+    /// Whether each key that `other` has for decrypting `blob` is also recorded in this handle's
+    /// configuration.
     #[must_use]
     pub fn shares_keys_of(&self, other: &Self, blob: &[u8]) -> bool {
         let opened = other.opened();
@@ -206,7 +222,8 @@ impl Hsm {
             .is_some_and(|opened| opened.config.parts().any(is_same))
     }
 
-    /// Returns the unseal key that was submitted for a snapshot, and when, if it is the one for `config`.
+    /// Returns the unseal key that was submitted for a snapshot, and when, if it is the one for
+    /// `config`.
     fn snapshot_unseal_key_for(&self, config: &SealConfig) -> Option<(Arc<SecretBytes>, Instant)> {
         let key = lock(&self.0.snapshot_unseal_key).clone();
         key.filter(|(key, _)| {
@@ -222,7 +239,8 @@ impl Hsm {
         }
     }
 
-    /// Returns a handle with the same seals and no open keys. `replacement` holds connections to use instead of those of the named seals.
+    /// Returns a handle with the same seals and no open keys. `replacement` holds connections to
+    /// use instead of those of the named seals.
     fn detached_handle(&self, config: &SealConfig, replacement: &[(&str, Pkcs11Module)]) -> Self {
         let opened = self.opened();
         let active_key = opened.as_ref().and_then(|opened| opened.config.active());
@@ -239,7 +257,8 @@ impl Hsm {
                     )
                 }
                 SealKeyLocation::Software(protector) => {
-                    // After a migration the former unseal key exists only in memory, so it must not count.
+                    // After a migration the former unseal key exists only in memory, so it must not
+                    // count.
                     let accepts_unseal_key =
                         !backend.disabled || active_key.is_none_or(SealKey::needs_unseal_keys);
                     SealKeyLocation::Software(self.detached_protector(
@@ -256,7 +275,8 @@ impl Hsm {
         let break_glass = detached.0.break_glass_key.write();
         *break_glass.unwrap_or_else(PoisonError::into_inner) = self.break_glass_key(config);
 
-        // After a rekey the node may lack the new unseal keys, but its next start requires them with or without the restore.
+        // After a rekey the node may lack the new unseal keys, but its next start requires them
+        // with or without the restore.
         if let Some(key) = config.active()
             && key.needs_unseal_keys()
             && active_key.is_some_and(|active_key| active_key.kept == key.kept)
@@ -266,7 +286,8 @@ impl Hsm {
         detached
     }
 
-    /// Returns the protector for a detached handle. A Shamir protector is copied, with only an unseal key that counts for a cold start.
+    /// Returns the protector for a detached handle. A Shamir protector is copied, with only an
+    /// unseal key that counts for a cold start.
     fn detached_protector(
         &self,
         protector: &Arc<KeyProtector>,
@@ -325,7 +346,8 @@ impl Hsm {
             return Err(failures);
         }
 
-        // `open` does not wait for a slow seal once another has opened the active key, so parts may still be missing.
+        // `open` does not wait for a slow seal once another has opened the active key, so parts may
+        // still be missing.
         if !wrappings
             .iter()
             .all(|wrapping| self.can_decrypt(config, *wrapping))
@@ -359,7 +381,8 @@ impl Hsm {
         wrapping.parts(config).any(|part| self.has_part(part))
     }
 
-    /// Adds to `failures` the error of each of `parts` that cannot be opened. Returns whether any part failed.
+    /// Adds to `failures` the error of each of `parts` that cannot be opened. Returns whether any
+    /// part failed.
     async fn collect_failures(
         &self,
         config: &SealConfig,
@@ -399,7 +422,8 @@ impl Hsm {
     }
 }
 
-/// Selects what to report when the `first` attempt has failed, and so has the `retry` in new helper processes.
+/// Selects what to report when the `first` attempt has failed, and so has the `retry` in new helper
+/// processes.
 fn failures_to_report(
     first: Vec<SealKeyFailure>,
     mut retry: Vec<SealKeyFailure>,

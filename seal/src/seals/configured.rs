@@ -24,10 +24,12 @@ impl Hsm {
             .collect()
     }
 
-    /// Proves that the seal can use `part`, as it must at startup, by decrypting the canary. Unseal keys are not checked, because operators enter them.
+    /// Proves that the seal can use `part`, as it must at startup, by decrypting the canary. Unseal
+    /// keys are not checked, because operators enter them.
     ///
     /// # Errors
-    /// `Misconfigured` if no seal has the key, or the seal has a different key with that name; otherwise as any HSM call.
+    /// `Misconfigured` if no seal has the key, or the seal has a different key with that name;
+    /// otherwise as any HSM call.
     pub async fn prove_part(&self, part: &SealKey) -> Result<(), HsmError> {
         part.validate()?;
         if part.needs_unseal_keys() {
@@ -36,7 +38,8 @@ impl Hsm {
         self.backend_for(part)?.prove(part).await
     }
 
-    /// Whether this node has none of the keys that decrypt `stored`, as opposed to having an unavailable HSM. Never calls the HSM.
+    /// Whether this node has none of the keys that decrypt `stored`, as opposed to having an
+    /// unavailable HSM. Never calls the HSM.
     #[must_use]
     pub fn lacks_key_for(&self, stored: &[u8]) -> bool {
         let (Some(opened), Some(wrapping)) = (self.opened(), Wrapping::from_stored(stored)) else {

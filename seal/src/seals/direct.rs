@@ -1,4 +1,5 @@
-//! Direct seal wrap with the seals of the active key: each HSM encrypts the whole value, several chunks at a time (`crate::direct`).
+//! Direct seal wrap with the seals of the active key: each HSM encrypts the whole value, several
+//! chunks at a time (`crate::direct`).
 
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
@@ -17,7 +18,9 @@ use crate::{
     slots,
 };
 
-/// Once one seal has encrypted a value of up to this many chunks, the others get only a grace period (`race`). A longer value waits for every seal, because a slower one might never finish in that time.
+/// Once one seal has encrypted a value of up to this many chunks, the others get only a grace
+/// period (`race`). A longer value waits for every seal, because a slower one might never finish in
+/// that time.
 const MAX_CHUNKS_WITH_GRACE: usize = 16;
 
 impl SealKey {
@@ -58,7 +61,8 @@ fn value_too_long() -> HsmError {
 }
 
 impl Hsm {
-    /// Returns why the active or the prepared key rules out direct seal wrap, or `None` if it can be enabled. Never calls the HSM.
+    /// Returns why the active or the prepared key rules out direct seal wrap, or `None` if it can
+    /// be enabled. Never calls the HSM.
     #[must_use]
     pub fn direct_unsupported_reason(&self) -> Option<String> {
         let Some(opened) = self.opened() else {
@@ -142,7 +146,8 @@ impl Hsm {
         race::first_success(attempts).await
     }
 
-    /// Encrypts `chunks` with one seal's key, and then proves that it is still the cluster's key by decrypting its canary.
+    /// Encrypts `chunks` with one seal's key, and then proves that it is still the cluster's key by
+    /// decrypting its canary.
     async fn encrypt_chunks(
         &self,
         part: &SealKey,

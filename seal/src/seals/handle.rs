@@ -20,7 +20,8 @@ use crate::{
     },
 };
 
-/// A handle to the seal keys, which all its clones share. An HSM's supervisor exits when the last clone is dropped.
+/// A handle to the seal keys, which all its clones share. An HSM's supervisor exits when the last
+/// clone is dropped.
 #[derive(Clone)]
 pub struct Hsm(
     pub(super) Arc<SealHandleState>,
@@ -35,7 +36,8 @@ pub(super) struct SealHandleState {
     /// The decrypted seal keys that are not in an HSM.
     pub(super) software_keys: SoftwareKeys,
     pub(super) opened: RwLock<Option<Arc<OpenedSealKeys>>>,
-    /// Held while keys are being opened (pinned) in an HSM, which keeps one set at a time, and while the seals are replaced.
+    /// Held while keys are being opened (pinned) in an HSM, which keeps one set at a time, and
+    /// while the seals are replaced.
     pub(super) pinning_lock: Mutex<()>,
     /// Whether the node is configured to be unsealed with the break-glass key.
     pub(super) is_break_glass_mode: bool,
@@ -45,7 +47,8 @@ pub(super) struct SealHandleState {
     pub(super) keys_or_seals_changed: watch::Sender<()>,
     /// See [`Hsm::allow_migration`].
     pub(super) is_migration_allowed: AtomicBool,
-    /// Seals whose HSM has shown a snapshot's key only to a new process. Their modules are reinitialized when the restore opens its keys.
+    /// Seals whose HSM has shown a snapshot's key only to a new process. Their modules are
+    /// reinitialized when the restore opens its keys.
     pub(super) seals_to_reinitialize: std::sync::Mutex<Vec<String>>,
     /// See [`Hsm::set_failed_trial`].
     pub(super) failed_unseal_trial: std::sync::Mutex<Option<FailedUnsealTrial>>,
@@ -54,7 +57,8 @@ pub(super) struct SealHandleState {
         std::sync::Mutex<Option<(Arc<SecretBytes>, std::time::Instant)>>,
 }
 
-/// A failure of the server's periodic test of auto-unseal, in which a seal responded but did not decrypt the cluster's keys.
+/// A failure of the server's periodic test of auto-unseal, in which a seal responded but did not
+/// decrypt the cluster's keys.
 pub(super) struct FailedUnsealTrial {
     /// Fingerprint of the seal key that was active during the trial. Its successor is not affected.
     pub(super) fingerprint: Option<String>,
@@ -70,10 +74,13 @@ impl fmt::Debug for Hsm {
 }
 
 impl Hsm {
-    /// Starts the supervisor's threads without waiting for the HSM. Start only one per process, because PKCS#11 state is per process.
+    /// Starts the supervisor's threads without waiting for the HSM. Start only one per process,
+    /// because PKCS#11 state is per process.
     ///
     /// # Errors
-    /// `Misconfigured` for a configuration that cannot work (empty PIN, no token selector); `Unavailable` when a thread cannot be started. A wrong or unavailable module or token is not an error here, but is reported by [`Hsm::health`].
+    /// `Misconfigured` for a configuration that cannot work (empty PIN, no token selector);
+    /// `Unavailable` when a thread cannot be started. A wrong or unavailable module or token is not
+    /// an error here, but is reported by [`Hsm::health`].
     pub fn start(config: HsmConfig) -> Result<Self, HsmError> {
         Self::with_seals(vec![Seal::Hsm(Box::new(config)).into()], false)
     }
@@ -88,9 +95,11 @@ impl Hsm {
         Self::from_backends(vec![backend], is_break_glass_mode)
     }
 
-    /// Starts all seals of a node, given in priority order. No two HSMs may share a library in this process, because each would finalize the other's context.
+    /// Starts all seals of a node, given in priority order. No two HSMs may share a library in this
+    /// process, because each would finalize the other's context.
     ///
-    /// With `is_break_glass_mode`, the node waits for the cluster's break-glass key, if there is one, instead of unsealing itself.
+    /// With `is_break_glass_mode`, the node waits for the cluster's break-glass key, if there is
+    /// one, instead of unsealing itself.
     ///
     /// # Errors
     /// As [`Hsm::start`].
@@ -100,7 +109,8 @@ impl Hsm {
     }
 
     pub(super) fn from_backends(mut backends: Vec<SealBackend>, is_break_glass_mode: bool) -> Self {
-        // A cluster that migrates from unseal keys has no stanza to disable, so add a disabled Shamir seal implicitly.
+        // A cluster that migrates from unseal keys has no stanza to disable, so add a disabled
+        // Shamir seal implicitly.
         if !backends
             .iter()
             .any(|backend| backend.location.protector_kind() == Some(KeyProtectorKind::Shares))
@@ -127,13 +137,15 @@ impl Hsm {
         Self(Arc::new(state), None)
     }
 
-    /// Returns a handle for the data that belongs to `config`. It follows rotations, but has no keys while a restore has opened different keys under the same version numbers.
+    /// Returns a handle for the data that belongs to `config`. It follows rotations, but has no
+    /// keys while a restore has opened different keys under the same version numbers.
     #[must_use]
     pub fn bound_to(&self, config: &SealConfig) -> Self {
         Self(Arc::clone(&self.0), Some(Arc::new(config.clone())))
     }
 
-    /// Whether this handle may use the keys of `opened`: no version in it has a different key than in the configuration that the handle is bound to.
+    /// Whether this handle may use the keys of `opened`: no version in it has a different key than
+    /// in the configuration that the handle is bound to.
     pub(super) fn may_use(&self, opened: &SealConfig) -> bool {
         let mut bound_keys = self.1.iter().flat_map(|config| config.keys());
         bound_keys.all(|bound_key| {

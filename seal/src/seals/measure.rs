@@ -23,7 +23,8 @@ const DECRYPT_METRICS: SealMetricNames = SealMetricNames {
     time: "vault.seal.decrypt.time",
 };
 
-/// Records one operation of the seal named `seal`. The time is recorded in seconds; the exporter converts `vault.*` durations to milliseconds.
+/// Records one operation of the seal named `seal`. The time is recorded in seconds; the exporter
+/// converts `vault.*` durations to milliseconds.
 pub(super) fn record_operation(
     seal: &str,
     key_use: SealKeyUse,

@@ -1,6 +1,11 @@
-//! Combines a node's seals behind one handle, which hides their kinds. A seal key has one part in each seal.
+//! Combines a node's seals behind one handle, which hides their kinds. A seal key has one part in
+//! each seal.
 //!
-//! `backend` is one seal, and the place where a new kind of seal is added. The handle's methods are in `open` (finding keys, health), `wrapping` and `direct` (using keys), `proof` (a seal that responds with a wrong key), `change` (new keys), `reload` (replacing seals), `cold` (a snapshot's keys), `configured` (the keys that the stanzas name), `attributes`, `shared_key` (unseal and recovery keys) and `break_glass`.
+//! `backend` is one seal, and the place where a new kind of seal is added. The handle's methods are
+//! in `open` (finding keys, health), `wrapping` and `direct` (using keys), `proof` (a seal that
+//! responds with a wrong key), `change` (new keys), `reload` (replacing seals), `cold` (a
+//! snapshot's keys), `configured` (the keys that the stanzas name), `attributes`, `shared_key`
+//! (unseal and recovery keys) and `break_glass`.
 
 mod attributes;
 mod backend;

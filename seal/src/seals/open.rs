@@ -1,10 +1,13 @@
-//! Opens the cluster's seal keys (finds each in its HSM or decrypts it, and checks it against its canary), and reports the health of the seals.
+//! Opens the cluster's seal keys (finds each in its HSM or decrypts it, and checks it against its
+//! canary), and reports the health of the seals.
 //!
 //! In: a seal configuration, and the key combined from operators' shares. Out: usable keys, health.
 //!
 //! Invariants
-//! - Opening needs only one part of the active key. [`Hsm::open_missing_parts`] later opens the parts of seals that were unavailable.
-//! - A cluster with a break-glass key is not open until its *recipient*, the keys that encrypt for it, is decrypted. So nothing is ever wrapped without the break-glass slot.
+//! - Opening needs only one part of the active key. [`Hsm::open_missing_parts`] later opens the
+//!   parts of seals that were unavailable.
+//! - A cluster with a break-glass key is not open until its *recipient*, the keys that encrypt for
+//!   it, is decrypted. So nothing is ever wrapped without the break-glass slot.
 
 use std::sync::{Arc, PoisonError};
 
@@ -34,19 +37,25 @@ use crate::{
 };
 
 impl Hsm {
-    /// Finds each of the cluster's keys and proves it by its canary. An HSM *pins* its keys: it repeats that at every reconnect. With several seals, one is enough.
+    /// Finds each of the cluster's keys and proves it by its canary. An HSM *pins* its keys: it
+    /// repeats that at every reconnect. With several seals, one is enough.
     ///
     /// A missing key is searched for again in a new context (C_Finalize and C_Initialize).
     ///
     /// # Errors
-    /// `KeyMissing`, `KeyDuplicate` or `KeyForeign` depending on what has the label; `Misconfigured` when `config` is invalid or needs a seal that is not configured; `PinRefused`; `Locked` when operators must first submit their shares; `Unavailable` or `KeyServer` when the HSM or key service is unavailable. After an error, the previous configuration stays open, but an HSM that timed out uses only the keys that both have.
+    /// `KeyMissing`, `KeyDuplicate` or `KeyForeign` depending on what has the label;
+    /// `Misconfigured` when `config` is invalid or needs a seal that is not configured;
+    /// `PinRefused`; `Locked` when operators must first submit their shares; `Unavailable` or
+    /// `KeyServer` when the HSM or key service is unavailable. After an error, the previous
+    /// configuration stays open, but an HSM that timed out uses only the keys that both have.
     pub async fn open(&self, config: &SealConfig) -> Result<(), HsmError> {
         self.open_config(config, KeySearch::UnlessPinned)
             .boxed()
             .await
     }
 
-    /// Searches again for the keys of `config`, which is already open, because an inactive key may have appeared.
+    /// Searches again for the keys of `config`, which is already open, because an inactive key may
+    /// have appeared.
     ///
     /// # Errors
     /// As [`Hsm::open`].
@@ -57,7 +66,8 @@ impl Hsm {
     /// Opens the keys of seals that were unavailable. Makes no calls if no key is missing.
     pub async fn open_missing_parts(&self) {
         for backend in self.backends().iter() {
-            // An HSM pins one configuration at a time. A remote key service may be slow, and does not need the lock.
+            // An HSM pins one configuration at a time. A remote key service may be slow, and does
+            // not need the lock.
             let _guard = match backend.module() {
                 Some(_) => Some(self.0.pinning_lock.lock().await),
                 None => None,
@@ -97,7 +107,8 @@ impl Hsm {
         key.is_some_and(|key| key.parts().all(|part| self.has_part(part)))
     }
 
-    /// If `config` has several seals, returns the names of those that currently cannot wrap. Never calls the HSM.
+    /// If `config` has several seals, returns the names of those that currently cannot wrap. Never
+    /// calls the HSM.
     #[must_use]
     pub fn unavailable_seals<'a>(&self, config: &'a SealConfig) -> Vec<&'a str> {
         let multi_seal_key = config.active().filter(|key| !key.others.is_empty());
@@ -107,7 +118,8 @@ impl Hsm {
         unavailable.map(SealKey::seal_name).collect()
     }
 
-    /// Tests whether each seal of `config`, which must be open, can use its part of the active key, as it must at startup. Returns the outcomes by seal name.
+    /// Tests whether each seal of `config`, which must be open, can use its part of the active key,
+    /// as it must at startup. Returns the outcomes by seal name.
     pub async fn try_seals<'a>(
         &'a self,
         config: &'a SealConfig,
@@ -126,7 +138,8 @@ impl Hsm {
         race::first_success(self.active_part_proofs(config)).await
     }
 
-    /// Returns the best health among the seals that can open `config`. Without a configuration, returns [`Hsm::health`]. Never calls the HSM.
+    /// Returns the best health among the seals that can open `config`. Without a configuration,
+    /// returns [`Hsm::health`]. Never calls the HSM.
     #[must_use]
     pub fn health_for(&self, config: Option<&SealConfig>) -> SealHealth {
         let Some(config) = config else {
@@ -163,11 +176,13 @@ impl Hsm {
             .unwrap_or(SealHealth::Ok)
     }
 
-    /// Resolves when `config` can be opened: an HSM is logged in and has proved any pinned keys, or operators have submitted their key. Cancel safe.
+    /// Resolves when `config` can be opened: an HSM is logged in and has proved any pinned keys, or
+    /// operators have submitted their key. Cancel safe.
     pub async fn ready_for(&self, config: &SealConfig) {
         loop {
             let mut state_changes = self.0.keys_or_seals_changed.subscribe();
-            // `changed` fails only when the sender is dropped, and this handle keeps the senders alive.
+            // `changed` fails only when the sender is dropped, and this handle keeps the senders
+            // alive.
             let mut changes = vec![async move { state_changes.changed().await.is_ok() }.boxed()];
             for mut health in self.modules().iter().map(Pkcs11Module::subscribe) {
                 changes.push(async move { health.changed().await.is_ok() }.boxed());
@@ -179,7 +194,8 @@ impl Hsm {
         }
     }
 
-    /// Accepts the key combined from operators' shares, if it decrypts the seal key of `config` or is the break-glass key that this node waits for. The node can then be unsealed.
+    /// Accepts the key combined from operators' shares, if it decrypts the seal key of `config` or
+    /// is the break-glass key that this node waits for. The node can then be unsealed.
     ///
     /// # Errors
     /// `Rejected` when it is neither.
@@ -201,7 +217,8 @@ impl Hsm {
         Ok(())
     }
 
-    /// Sets the key that a Shamir seal uses from now on. Operators hold, or will receive, shares of it.
+    /// Sets the key that a Shamir seal uses from now on. Operators hold, or will receive, shares of
+    /// it.
     pub fn set_unseal_key(&self, key: &[u8]) {
         for protector in self.backends().iter().filter_map(SealBackend::protector) {
             protector.set_unseal_key(key);
@@ -218,7 +235,8 @@ impl Hsm {
         self.set_break_glass_key(None);
     }
 
-    /// Wipes the operators' keys and, if `config` is opened with one of them, the seal keys too. Returns `false` if it is not, in which case this node could unseal itself again.
+    /// Wipes the operators' keys and, if `config` is opened with one of them, the seal keys too.
+    /// Returns `false` if it is not, in which case this node could unseal itself again.
     pub fn lock(&self, config: &SealConfig) -> bool {
         let needs_operator_key = config.active().is_some_and(SealKey::needs_unseal_keys)
             || self.has_break_glass_key(config);
@@ -374,7 +392,8 @@ impl Hsm {
         let blob = BASE64
             .decode(&record.recipient)
             .or(Err(HsmError::Rejected))?;
-        // Accept only the active key, because an older one may have been replaced after a compromise.
+        // Accept only the active key, because an older one may have been replaced after a
+        // compromise.
         if crate::slots::wrapped_by(&blob) != config.active().map(|key| key.version) {
             return Err(HsmError::Rejected);
         }
@@ -384,7 +403,8 @@ impl Hsm {
         BreakGlassRecipient::parse(&bytes).map(Some)
     }
 
-    /// Opens the older keys that are wrapped by a newer seal key, newest first. Failures are tolerated, because only old values need these keys.
+    /// Opens the older keys that are wrapped by a newer seal key, newest first. Failures are
+    /// tolerated, because only old values need these keys.
     async fn open_older_keys(&self, config: &SealConfig) {
         let mut missing: Vec<_> = config.parts().filter(|part| !self.has_part(part)).collect();
         missing.sort_by_key(|part| std::cmp::Reverse(part.version));

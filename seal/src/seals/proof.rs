@@ -1,6 +1,9 @@
-//! Handles a failed *proof*: a seal responds, but does not decrypt what the cluster's key encrypted. The node reports that, and stops seal-wrapping values.
+//! Handles a failed *proof*: a seal responds, but does not decrypt what the cluster's key
+//! encrypted. The node reports that, and stops seal-wrapping values.
 //!
-//! When an HSM fails to decrypt the canary, its supervisor rejects all calls (`pkcs11/supervisor`). Other failures show only in the *unseal trial*, the server's periodic decryption of the stored keys as at startup. They are recorded here.
+//! When an HSM fails to decrypt the canary, its supervisor rejects all calls (`pkcs11/supervisor`).
+//! Other failures show only in the *unseal trial*, the server's periodic decryption of the stored
+//! keys as at startup. They are recorded here.
 
 use super::handle::{FailedUnsealTrial, Hsm};
 use crate::{
@@ -11,7 +14,8 @@ use crate::{
 };
 
 impl Hsm {
-    /// Returns why no seal of `config` has the active key, although one responds. Returns `None` during a mere outage. Never calls the HSM.
+    /// Returns why no seal of `config` has the active key, although one responds. Returns `None`
+    /// during a mere outage. Never calls the HSM.
     #[must_use]
     pub fn failed_proof(&self, config: &SealConfig) -> Option<String> {
         if let Some(reason) = self.failed_unseal_trial(config) {
@@ -33,9 +37,11 @@ impl Hsm {
         }
     }
 
-    /// Records the `reason` why the seals of `config` respond but do not decrypt the cluster's keys. `None` clears the failure.
+    /// Records the `reason` why the seals of `config` respond but do not decrypt the cluster's
+    /// keys. `None` clears the failure.
     ///
-    /// Until it is cleared, no new data key and no value under direct seal wrap is wrapped. [`Hsm::wrap_core`] and its variants still work, so that the seal key can be rotated.
+    /// Until it is cleared, no new data key and no value under direct seal wrap is wrapped.
+    /// [`Hsm::wrap_core`] and its variants still work, so that the seal key can be rotated.
     pub fn set_failed_trial(&self, config: &SealConfig, reason: Option<String>) {
         *lock(&self.0.failed_unseal_trial) =
             config
@@ -47,7 +53,8 @@ impl Hsm {
                 });
     }
 
-    /// Reinitializes the module of every connected HSM and proves its keys again. Calls wait meanwhile.
+    /// Reinitializes the module of every connected HSM and proves its keys again. Calls wait
+    /// meanwhile.
     pub async fn reinitialize(&self) {
         let _guard = self.0.pinning_lock.lock().await;
         let Some(opened) = self.opened() else { return };
@@ -74,7 +81,8 @@ impl Hsm {
             .map_or(Ok(()), |reason| Err(unavailable(reason)))
     }
 
-    /// Maps a decryption `error` of `module` to the error for the reader. After a failed proof it becomes `Unavailable`, because the value may be intact and readable later.
+    /// Maps a decryption `error` of `module` to the error for the reader. After a failed proof it
+    /// becomes `Unavailable`, because the value may be intact and readable later.
     pub(super) fn map_decrypt_error(&self, module: &Pkcs11Module, error: HsmError) -> HsmError {
         if let HsmError::Misconfigured { why: reason } = &error
             && module.has_failed_proof()

@@ -26,7 +26,8 @@ pub(super) enum GraceStart {
     Immediately,
 }
 
-/// Returns the first success among `attempts`, which are paired with their seals' names and are started in order.
+/// Returns the first success among `attempts`, which are paired with their seals' names and are
+/// started in order.
 pub(super) async fn first_success<T>(
     attempts: Vec<(&str, SealAttempt<'_, T>)>,
 ) -> Result<T, HsmError> {
@@ -46,7 +47,8 @@ pub(super) async fn first_success<T>(
     }
 }
 
-/// Returns the outcomes of all `attempts`, in order. From `grace_start` on, the remaining attempts have [`GRACE_PERIOD`] to finish before they count as `Timeout`.
+/// Returns the outcomes of all `attempts`, in order. From `grace_start` on, the remaining attempts
+/// have [`GRACE_PERIOD`] to finish before they count as `Timeout`.
 pub(super) async fn collect_outcomes<T>(
     attempts: Vec<SealAttempt<'_, T>>,
     grace_start: GraceStart,
@@ -80,7 +82,8 @@ pub(super) async fn collect_outcomes<T>(
     }
 }
 
-/// Combines the errors of several seals. A value counts as damaged only if all seals reject it, because an unavailable seal might decrypt it.
+/// Combines the errors of several seals. A value counts as damaged only if all seals reject it,
+/// because an unavailable seal might decrypt it.
 pub(super) fn combine_errors(failures: &[(&str, HsmError)]) -> HsmError {
     match failures {
         [(_, single)] => single.clone(),

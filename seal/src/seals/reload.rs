@@ -3,8 +3,10 @@
 //! In: the seals of a reloaded configuration. Out: the handle uses all of them, or is unchanged.
 //!
 //! Invariants
-//! - A new or changed seal is used only after it has logged in and, if keys are open and it has a part of the active key, decrypted that part's canary. The old one serves until then.
-//! - A new or changed HSM runs in a helper process. In this process its library may already be logged in, and would accept any PIN.
+//! - A new or changed seal is used only after it has logged in and, if keys are open and it has a
+//!   part of the active key, decrypted that part's canary. The old one serves until then.
+//! - A new or changed HSM runs in a helper process. In this process its library may already be
+//!   logged in, and would accept any PIN.
 //! - A node whose keys are open never switches to a set of seals that could not unseal it.
 
 use std::{
@@ -31,10 +33,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const DRAIN_DELAY: Duration = Duration::from_secs(2);
 
 impl Hsm {
-    /// Switches to `seals`, given in priority order. Seals named in `unchanged` keep their connection. Two reloads must not overlap, and none may switch to or from unseal keys.
+    /// Switches to `seals`, given in priority order. Seals named in `unchanged` keep their
+    /// connection. Two reloads must not overlap, and none may switch to or from unseal keys.
     ///
     /// # Errors
-    /// If a new seal does not work, no seal can use the active key, or an HSM has no helper process. Nothing changes in that case.
+    /// If a new seal does not work, no seal can use the active key, or an HSM has no helper
+    /// process. Nothing changes in that case.
     pub async fn reload(&self, seals: Vec<NamedSeal>, unchanged: &[&str]) -> Result<(), HsmError> {
         let old_backends = self.backends();
         let mut new_backends = Vec::new();
@@ -57,7 +61,8 @@ impl Hsm {
             new_backends.push(backend);
         }
 
-        // Keep the existing Shamir seal, which has no stanza and holds the key that operators submitted.
+        // Keep the existing Shamir seal, which has no stanza and holds the key that operators
+        // submitted.
         new_backends.retain(|backend| !is_shamir(backend));
         new_backends.extend(old_backends.iter().filter(|old| is_shamir(old)).cloned());
         self.switch_backends(new_backends, &started).await?;

@@ -1,11 +1,13 @@
-//! The stored record of the *shared key*: the recovery or unseal key, which operators hold in shares. The record is wrapped by the seal key.
+//! The stored record of the *shared key*: the recovery or unseal key, which operators hold in
+//! shares. The record is wrapped by the seal key.
 //!
 //! ```text
 //! key 32               a recovery key, or a cluster's first unseal key
 //! 1 u8 | digest 32     an unseal key that has replaced another
 //! ```
 //!
-//! Invariant: an unseal key from a rekey is never stored. Old unseal keys decrypt the seal key, and would thus reveal the new unseal key and everything that it protects.
+//! Invariant: an unseal key from a rekey is never stored. Old unseal keys decrypt the seal key, and
+//! would thus reveal the new unseal key and everything that it protects.
 
 use super::{backend::SealBackend, handle::Hsm};
 use crate::{
@@ -17,7 +19,8 @@ use crate::{
 
 const DIGEST_TAG: u8 = 1;
 
-/// Returns the record to store for `key`, which replaces the recovery or unseal key of the cluster that has `config`.
+/// Returns the record to store for `key`, which replaces the recovery or unseal key of the cluster
+/// that has `config`.
 #[must_use]
 pub fn record(config: &SealConfig, key: &[u8]) -> SecretBytes {
     if config.active().is_some_and(SealKey::needs_unseal_keys) {
@@ -42,7 +45,8 @@ pub fn matches(record: &[u8], key: &[u8]) -> bool {
 }
 
 impl Hsm {
-    /// Calls [`Hsm::set_unseal_key`] with the key in `record`. If `record` holds only a digest, instead returns whether operators have already submitted that key to this node.
+    /// Calls [`Hsm::set_unseal_key`] with the key in `record`. If `record` holds only a digest,
+    /// instead returns whether operators have already submitted that key to this node.
     #[must_use]
     pub fn restore_unseal_key(&self, record: &[u8]) -> bool {
         let Some(expected_digest) = as_digest(record) else {

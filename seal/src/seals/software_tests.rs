@@ -159,7 +159,8 @@ async fn old_unseal_keys_do_not_lead_to_new_ones() {
     assert!(hsm.restore_unseal_key(&record));
 }
 
-/// Whoever has the key already needs nothing of what keeps it now, and who has not gets it from there.
+/// Whoever has the key already needs nothing of what keeps it now, and who has not gets it from
+/// there.
 #[tokio::test]
 async fn a_key_that_is_kept_in_another_way_is_the_same_key() {
     let (old, config_before) = founded(vec![key("a", 1)]).await;

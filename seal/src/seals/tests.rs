@@ -1,4 +1,5 @@
-//! Several seals and the break-glass key, on seals without an HSM; `node/tests/blackbox/multiseal.rs` has real ones.
+//! Several seals and the break-glass key, on seals without an HSM;
+//! `node/tests/blackbox/multiseal.rs` has real ones.
 
 use std::sync::{
     Arc,

@@ -1,9 +1,13 @@
-//! Wraps values with every seal that has a part in the seal key, and unwraps them with the first seal that responds.
+//! Wraps values with every seal that has a part in the seal key, and unwraps them with the first
+//! seal that responds.
 //!
-//! In: plaintext or a data key. Out: a blob in the format of `envelope` if one key can decrypt it, or of `slots` if several can. Unwrapping reverses this.
+//! In: plaintext or a data key. Out: a blob in the format of `envelope` if one key can decrypt it,
+//! or of `slots` if several can. Unwrapping reverses this.
 //!
 //! Invariants
-//! - [`Hsm::wrap_core`] and [`Hsm::wrap_core_by`] wrap with all seals or not at all. The other methods wrap with the seals that respond, and the result shows whether any is missing ([`is_partial`](crate::wrap::is_partial)).
+//! - [`Hsm::wrap_core`] and [`Hsm::wrap_core_by`] wrap with all seals or not at all. The other
+//!   methods wrap with the seals that respond, and the result shows whether any is missing
+//!   ([`is_partial`](crate::wrap::is_partial)).
 
 use std::{sync::Arc, time::Instant};
 
@@ -35,16 +39,20 @@ enum WrapRequirement {
 }
 
 impl Hsm {
-    /// Encrypts a core parameter (a small, critical value such as the root key or the keyring), bound to `path`, with every seal of the active key. Returns a self-describing blob.
+    /// Encrypts a core parameter (a small, critical value such as the root key or the keyring),
+    /// bound to `path`, with every seal of the active key. Returns a self-describing blob.
     ///
     /// # Errors
-    /// `Misconfigured` before [`Hsm::open`]; otherwise as any HSM call: `Unavailable`, `Timeout`, `Overloaded`, `PinRefused`.
+    /// `Misconfigured` before [`Hsm::open`]; otherwise as any HSM call: `Unavailable`, `Timeout`,
+    /// `Overloaded`, `PinRefused`.
     pub async fn wrap_core(&self, path: &str, plaintext: &[u8]) -> Result<Vec<u8>, HsmError> {
         self.wrap_core_parameter(None, WrapRequirement::All, path, plaintext)
             .await
     }
 
-    /// Like [`Hsm::wrap_core`], but succeeds if *any* seal responds, and leaves the slots of the others empty. In break-glass mode, the break-glass slot alone is enough. For values that are short-lived, or are rewrapped when the other seals recover.
+    /// Like [`Hsm::wrap_core`], but succeeds if *any* seal responds, and leaves the slots of the
+    /// others empty. In break-glass mode, the break-glass slot alone is enough. For values that are
+    /// short-lived, or are rewrapped when the other seals recover.
     ///
     /// # Errors
     /// As [`Hsm::wrap_core`], if no seal succeeds.
@@ -57,7 +65,8 @@ impl Hsm {
             .await
     }
 
-    /// Like [`Hsm::wrap_core_by_any`], but with the key of `version`, which may no longer be active.
+    /// Like [`Hsm::wrap_core_by_any`], but with the key of `version`, which may no longer be
+    /// active.
     ///
     /// # Errors
     /// As [`Hsm::wrap_core_by_any`], and `KeyUnknown`.
@@ -88,7 +97,8 @@ impl Hsm {
     /// Decrypts the output of [`Hsm::wrap_core`] for the same `path`.
     ///
     /// # Errors
-    /// `Rejected` when the blob is damaged, was moved, or comes from another HSM key; `KeyUnknown` when the open configuration lacks its key version; otherwise as any HSM call.
+    /// `Rejected` when the blob is damaged, was moved, or comes from another HSM key; `KeyUnknown`
+    /// when the open configuration lacks its key version; otherwise as any HSM call.
     pub async fn unwrap_core(&self, path: &str, blob: &[u8]) -> Result<SecretBytes, HsmError> {
         self.unwrap_core_with_config(&self.opened_keys_for(blob)?.config, path, blob)
             .await
@@ -151,7 +161,8 @@ impl Hsm {
             return self.unwrap_slots(config, path, &slots).await;
         }
 
-        // The break-glass record is plaintext. An attacker who plants their own key there must not obtain data that only a seal decrypts.
+        // The break-glass record is plaintext. An attacker who plants their own key there must not
+        // obtain data that only a seal decrypts.
         if self.has_break_glass_key(config) {
             return Err(HsmError::Rejected);
         }
@@ -165,7 +176,8 @@ impl Hsm {
         self.unwrap_with_part(key, path, blob).await
     }
 
-    /// Returns the open keys, for decrypting `blob`. Fails if it is not a wrapped value, or no keys are open.
+    /// Returns the open keys, for decrypting `blob`. Fails if it is not a wrapped value, or no keys
+    /// are open.
     fn opened_keys_for(&self, blob: &[u8]) -> Result<Arc<OpenedSealKeys>, HsmError> {
         let version = crate::slots::wrapped_by(blob).ok_or(HsmError::Rejected)?;
         self.opened().ok_or(HsmError::KeyUnknown { version })
@@ -263,7 +275,8 @@ impl Hsm {
         race::first_success(attempts).await
     }
 
-    /// Returns the filled slots with their parts of `key`, in this node's priority order, which may differ from the recorded order.
+    /// Returns the filled slots with their parts of `key`, in this node's priority order, which may
+    /// differ from the recorded order.
     pub(super) fn filled_slots<'k, 's>(
         &self,
         key: &'k SealKey,
@@ -332,7 +345,8 @@ impl Hsm {
             let call = async {
                 let backend = self.backend_for(part)?;
                 let outcome = backend.module_for(part)?.with_key(key_use, work).await;
-                // Check again that the HSM has `part` open: a worker finds the key by its version, which a restore may have reassigned while the call was queued.
+                // Check again that the HSM has `part` open: a worker finds the key by its version,
+                // which a restore may have reassigned while the call was queued.
                 let module = backend.module_for(part)?;
                 outcome.map_err(|error| match key_use {
                     SealKeyUse::Decrypt(_) => self.map_decrypt_error(module, error),

@@ -1,9 +1,14 @@
-//! The break-glass key, which decrypts everything that the seal keys do, and exists only as operators' shares.
+//! The break-glass key, which decrypts everything that the seal keys do, and exists only as
+//! operators' shares.
 //!
-//! Nodes can encrypt for it but cannot decrypt. They hold its [`BreakGlassRecipient`]: an X25519 public key and a pre-shared key, both derived from it. A slot is `ephemeral public key 32 | blob`. The blob (see `envelope`) is encrypted under HMAC-SHA256(pre-shared key; shared secret, both public keys).
+//! Nodes can encrypt for it but cannot decrypt. They hold its [`BreakGlassRecipient`]: an X25519
+//! public key and a pre-shared key, both derived from it. A slot is
+//! `ephemeral public key 32 | blob`. The blob (see `envelope`) is encrypted under
+//! HMAC-SHA256(pre-shared key; shared secret, both public keys).
 //!
 //! Invariants
-//! - The recipient is stored wrapped by the seal key. An attacker who has only a disk cannot substitute their own recipient, forge a slot, or decrypt one by breaking X25519.
+//! - The recipient is stored wrapped by the seal key. An attacker who has only a disk cannot
+//!   substitute their own recipient, forge a slot, or decrypt one by breaking X25519.
 
 use std::sync::Arc;
 

@@ -1,10 +1,15 @@
-//! Protectors: the static keys, unseal keys and remote services that encrypt a software seal key (one that is not in an HSM) at rest.
+//! Protectors: the static keys, unseal keys and remote services that encrypt a software seal key
+//! (one that is not in an HSM) at rest.
 //!
-//! In: a seal key, or its record. Out: the encrypted key, or the decrypted one. Changing the protector therefore changes only the key's record, and nothing that the key encrypted has to be rewrapped.
+//! In: a seal key, or its record. Out: the encrypted key, or the decrypted one. Changing the
+//! protector therefore changes only the key's record, and nothing that the key encrypted has to be
+//! rewrapped.
 //!
 //! Invariants
-//! - The ciphertext of a static or unseal key is bound to [`PROTECTED_KEY_PATH`]; a remote service receives only the key. After decrypting a key, the caller also checks its canary.
-//! - Setting the key from operators' shares does not verify it. `Hsm::unlock` first checks that it decrypts the cluster's seal key ([`is_unseal_key_for`]).
+//! - The ciphertext of a static or unseal key is bound to [`PROTECTED_KEY_PATH`]; a remote service
+//!   receives only the key. After decrypting a key, the caller also checks its canary.
+//! - Setting the key from operators' shares does not verify it. `Hsm::unlock` first checks that it
+//!   decrypts the cluster's seal key ([`is_unseal_key_for`]).
 
 use std::{
     fmt,
@@ -111,7 +116,8 @@ pub trait RemoteKey: Send + Sync + 'static {
         })
     }
 
-    /// Decrypts the output of [`RemoteKey::encrypt_keyed`]. A cloud service also decrypts output from an earlier configuration. `encrypted` is not authenticated.
+    /// Decrypts the output of [`RemoteKey::encrypt_keyed`]. A cloud service also decrypts output
+    /// from an earlier configuration. `encrypted` is not authenticated.
     ///
     /// # Errors
     /// As [`RemoteKey::decrypt`].
@@ -123,7 +129,8 @@ pub trait RemoteKey: Send + Sync + 'static {
 /// The output of a [`RemoteKey`] encryption.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteCiphertext {
-    /// The key that was used. In a cloud this is never an alias, and includes the version if an operator can disable one.
+    /// The key that was used. In a cloud this is never an alias, and includes the version if an
+    /// operator can disable one.
     pub key: String,
     /// The ciphertext, as the service returned it.
     pub ciphertext: String,
@@ -133,7 +140,8 @@ pub struct RemoteCiphertext {
 pub(crate) enum KeyProtector {
     /// Static keys from the configuration. The first one is used for new encryptions.
     Static(Vec<Arc<StaticKey>>),
-    /// The wrapping key derived from operators' shares, or `None` until enough shares have been submitted.
+    /// The wrapping key derived from operators' shares, or `None` until enough shares have been
+    /// submitted.
     Shamir(RwLock<Option<SharedKeyBytes>>),
     /// A key on another server.
     Remote(Arc<dyn RemoteKey>),
@@ -226,7 +234,8 @@ impl KeyProtector {
         }
     }
 
-    /// Sets the key combined from operators' shares. Does nothing unless this is a Shamir protector.
+    /// Sets the key combined from operators' shares. Does nothing unless this is a Shamir
+    /// protector.
     pub(crate) fn set_unseal_key(&self, key: &[u8]) {
         if let Self::Shamir(unseal_key) = self {
             let derived = Arc::new(derive_wrapping_key(key));
@@ -251,7 +260,8 @@ impl KeyProtector {
         }
     }
 
-    /// Whether operators must submit unseal keys before `protected`, the key of `version`, can be decrypted.
+    /// Whether operators must submit unseal keys before `protected`, the key of `version`, can be
+    /// decrypted.
     pub(crate) fn is_locked(&self, version: u32, protected: &ProtectedSealKey) -> bool {
         match self {
             Self::Shamir(unseal_key) => require_unseal_key(unseal_key)
@@ -319,7 +329,8 @@ fn require_unseal_key(
     unseal_key.clone().ok_or(HsmError::Locked)
 }
 
-/// Derives the key that encrypts the seal key. The operators' key also authorizes operations, so it is not used for encryption directly.
+/// Derives the key that encrypts the seal key. The operators' key also authorizes operations, so it
+/// is not used for encryption directly.
 pub(crate) fn derive_wrapping_key(key: &[u8]) -> Zeroizing<[u8; 32]> {
     Zeroizing::new(hmac_sha256(key, &[b"strongroom-unseal-key/1"]))
 }

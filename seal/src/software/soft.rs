@@ -1,6 +1,7 @@
 //! Software seal keys, which unsealed nodes hold in memory.
 //!
-//! They behave like an AES-GCM key in an HSM, and produce the same blobs. A [`KeyProtector`] protects each key on disk.
+//! They behave like an AES-GCM key in an HSM, and produce the same blobs. A [`KeyProtector`]
+//! protects each key on disk.
 //!
 //! Invariants
 //! - A key is identified by its canary, never by its ID alone.
@@ -26,7 +27,8 @@ use crate::{
 pub(crate) struct SoftwareKeys(RwLock<Vec<(Option<String>, SoftwareKey)>>);
 
 impl SoftwareKeys {
-    /// Decrypts the keys of `config`, which all belong to `protector`. Only a failure of the active key is an error.
+    /// Decrypts the keys of `config`, which all belong to `protector`. Only a failure of the active
+    /// key is an error.
     pub(crate) async fn open(
         &self,
         protector: &KeyProtector,
@@ -52,7 +54,8 @@ impl SoftwareKeys {
         outcome
     }
 
-    /// Returns the key of `record` if it is in memory, even if the record has since been rewrapped by another protector.
+    /// Returns the key of `record` if it is in memory, even if the record has since been rewrapped
+    /// by another protector.
     pub(crate) fn get(&self, record: &SealKey) -> Option<SoftwareKey> {
         let opened = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let entry = opened.iter().find(|(fingerprint, key)| {
@@ -82,7 +85,8 @@ impl SoftwareKeys {
             .clear();
     }
 
-    /// Returns `record` rewrapped by the current key of `protector`, or `None` if it already uses that key or is not in memory.
+    /// Returns `record` rewrapped by the current key of `protector`, or `None` if it already uses
+    /// that key or is not in memory.
     pub(crate) async fn rewrap(
         &self,
         protector: &KeyProtector,
@@ -104,18 +108,21 @@ impl SoftwareKeys {
             kept: Some(protector.encrypt_key(&key).await?),
             ..record.clone()
         };
-        // The new record replaces the only copy, and a protector may be permitted to encrypt but not to decrypt.
+        // The new record replaces the only copy, and a protector may be permitted to encrypt but
+        // not to decrypt.
         decrypt_and_prove(protector, &rewrapped).await?;
         Ok(Some(rewrapped))
     }
 
-    /// Returns `record` rewrapped by the new unseal key `key`, or unchanged if unseal keys do not protect it.
+    /// Returns `record` rewrapped by the new unseal key `key`, or unchanged if unseal keys do not
+    /// protect it.
     pub(crate) fn rewrap_with_unseal_key(
         &self,
         record: &SealKey,
         key: &[u8],
     ) -> Result<SealKey, HsmError> {
-        // Older keys are wrapped by the active key, except those that were abandoned before they wrapped anything.
+        // Older keys are wrapped by the active key, except those that were abandoned before they
+        // wrapped anything.
         if !record.needs_unseal_keys() || record.state == SealKeyState::DecryptOnly {
             return Ok(record.clone());
         }
@@ -154,12 +161,14 @@ pub(crate) fn plan(protector: &KeyProtector, version: u32) -> Result<SealKey, Hs
     })
 }
 
-/// See [`crate::hsm::Hsm::establish_key`]. Always generates a new key, because a key from an earlier attempt was never used.
+/// See [`crate::hsm::Hsm::establish_key`]. Always generates a new key, because a key from an
+/// earlier attempt was never used.
 pub(crate) async fn establish(protector: &KeyProtector, version: u32) -> Result<SealKey, HsmError> {
     let key = SoftwareKey::new(version, Arc::new(random_array()?));
     let protected = protector.encrypt_key(&key).await?;
     let mut record = plan(protector, version)?;
-    // The record's `kept` changes with the protector, and then only the label names the original key. So it must name the key itself and not an alias.
+    // The record's `kept` changes with the protector, and then only the label names the original
+    // key. So it must name the key itself and not an alias.
     if !protected.id.is_empty() {
         record.label.clone_from(&protected.id);
     }
@@ -167,7 +176,8 @@ pub(crate) async fn establish(protector: &KeyProtector, version: u32) -> Result<
     blob::activate_with_canary(&key, &record).map_err(into_hsm_error)
 }
 
-/// Decrypts the key of `record` with `protector`, bypassing the keys in memory, and proves it by its canary.
+/// Decrypts the key of `record` with `protector`, bypassing the keys in memory, and proves it by
+/// its canary.
 pub(crate) async fn decrypt_and_prove(
     protector: &KeyProtector,
     record: &SealKey,

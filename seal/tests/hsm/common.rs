@@ -1,7 +1,8 @@
 //! A SoftHSM token of its own for each test.
 //!
-//! PKCS#11 state and `SOFTHSM2_CONF` belong to the process, and setting a variable in a running one is unsafe; so each
-//! test starts this test binary again for itself alone, with the variable set, and checks how that ended.
+//! PKCS#11 state and `SOFTHSM2_CONF` belong to the process, and setting a variable in a running one
+//! is unsafe; so each test starts this test binary again for itself alone, with the variable set,
+//! and checks how that ended.
 #![allow(unreachable_pub)]
 
 use std::{
@@ -61,8 +62,9 @@ pub fn isolated(test: &str, body: fn(Token)) {
     );
 }
 
-/// Ends a process that has loaded the module, with success, as the server ends: without exit handlers. OpenSSL's would free its locks
-/// under a thread that is still in SoftHSM, logging in again, say.
+/// Ends a process that has loaded the module, with success, as the server ends: without exit
+/// handlers. OpenSSL's would free its locks under a thread that is still in SoftHSM, logging in
+/// again, say.
 pub fn leave() -> ! {
     signal_hook::low_level::exit(0)
 }

@@ -1,4 +1,5 @@
-//! What happens when the HSM, its PIN, its directory or its module fail: on SoftHSM, behind a fault-injecting module.
+//! What happens when the HSM, its PIN, its directory or its module fail: on SoftHSM, behind a
+//! fault-injecting module.
 
 use std::{
     fs,
@@ -101,7 +102,8 @@ fn the_guard_can_be_reset_by_an_operator() {
     });
 }
 
-/// Starts with `pin` again and again, each time long enough for several logins; gives what is said at the end.
+/// Starts with `pin` again and again, each time long enough for several logins; gives what is said
+/// at the end.
 async fn start_often(token: &Token, pin: &str) -> String {
     let mut said = String::new();
     for _ in 0..3 {
@@ -402,7 +404,8 @@ fn a_foreign_token_is_not_taken_at_reconnect() {
     isolated("a_foreign_token_is_not_taken_at_reconnect", |token| {
         block_on(async {
             let ours = token.dir.join("ours");
-            // Made elsewhere and moved whole: the connector keeps trying, and must not log in to half a token.
+            // Made elsewhere and moved whole: the connector keeps trying, and must not log in to
+            // half a token.
             let foreign = Token::at(&token.dir.join("foreign"));
             foreign.init();
             foreign.make_aes("seal", "01");
@@ -494,14 +497,15 @@ fn every_flip_of_a_wrapped_value_is_rejected() {
     });
 }
 
-/// Every code at every function that an operation uses: served at once or again soon, and never called a damaged blob.
+/// Every code at every function that an operation uses: served at once or again soon, and never
+/// called a damaged blob.
 #[test]
 fn injected_errors_recover() {
     isolated("injected_errors_recover", |token| {
         block_on(async {
             let (hsm, _, blob) = opened(token.chaos_config()).await;
-            // SESSION_HANDLE_INVALID, DEVICE_REMOVED, DEVICE_ERROR, KEY_HANDLE_INVALID, OPERATION_ACTIVE, GENERAL_ERROR,
-            // FUNCTION_FAILED, DEVICE_MEMORY, a vendor's.
+            // SESSION_HANDLE_INVALID, DEVICE_REMOVED, DEVICE_ERROR, KEY_HANDLE_INVALID,
+            // OPERATION_ACTIVE, GENERAL_ERROR, FUNCTION_FAILED, DEVICE_MEMORY, a vendor's.
             for code in [
                 "0xb3",
                 "0x32",
@@ -734,7 +738,8 @@ fn logins_that_are_lost_too_often_wait() {
     });
 }
 
-/// An open HSM whose calls have a second, and a blob. The key is made with more time: a busy machine needs it.
+/// An open HSM whose calls have a second, and a blob. The key is made with more time: a busy
+/// machine needs it.
 async fn impatient(token: &Token) -> (Hsm, Vec<u8>) {
     let (patient, config, blob) = opened(token.chaos_config()).await;
     patient.shutdown().await;
@@ -831,7 +836,8 @@ fn a_hang_does_not_keep_shutdown() {
             tokio::time::timeout(Duration::from_secs(60), hsm.shutdown())
                 .await
                 .unwrap();
-            // The call stays hung: released now, it would enter SoftHSM while the exit tears that down.
+            // The call stays hung: released now, it would enter SoftHSM while the exit tears that
+            // down.
         });
     });
 }

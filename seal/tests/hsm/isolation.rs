@@ -162,7 +162,8 @@ fn a_login_that_hangs_is_waited_for() {
             .await;
             token.order("");
             until(&hsm, "the login", |health| *health == SealHealth::Ok).await;
-            // A helper that wants to be replaced says so when it reports the hang, which is before it answers this call.
+            // A helper that wants to be replaced says so when it reports the hang, which is before
+            // it answers this call.
             hsm.plan_key().await.unwrap();
             assert_eq!(token.calls("C_Login"), 1);
             hsm.shutdown().await;

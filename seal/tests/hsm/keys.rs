@@ -273,7 +273,8 @@ fn the_canary_decides_not_the_id() {
     });
 }
 
-/// SoftHSM may never show a key that another process has made, until C_Finalize and C_Initialize: opening does that.
+/// SoftHSM may never show a key that another process has made, until C_Finalize and C_Initialize:
+/// opening does that.
 #[test]
 fn a_key_made_by_another_process_is_found() {
     isolated("a_key_made_by_another_process_is_found", |token| {
@@ -294,7 +295,8 @@ fn a_key_made_by_another_process_is_found() {
     });
 }
 
-/// While one process logs in, SoftHSM's token is gone for the others: starting together works all the same.
+/// While one process logs in, SoftHSM's token is gone for the others: starting together works all
+/// the same.
 #[test]
 fn processes_that_start_together_all_get_in() {
     isolated("processes_that_start_together_all_get_in", |token| {
@@ -341,7 +343,8 @@ fn another_process() {
     });
 }
 
-/// A key that turned up under the label after the intent was recorded is not taken for the one to be made.
+/// A key that turned up under the label after the intent was recorded is not taken for the one to
+/// be made.
 #[test]
 fn a_key_that_turned_up_during_init_is_not_taken() {
     isolated("a_key_that_turned_up_during_init_is_not_taken", |token| {
@@ -380,7 +383,8 @@ fn a_damaged_intent_is_refused() {
     });
 }
 
-/// SoftHSM takes only SHA-1: the message says which setting to change, and the init goes on with it changed.
+/// SoftHSM takes only SHA-1: the message says which setting to change, and the init goes on with it
+/// changed.
 #[test]
 fn an_oaep_hash_that_is_not_known_can_be_corrected() {
     isolated("an_oaep_hash_that_is_not_known_can_be_corrected", |token| {

@@ -1,4 +1,5 @@
-//! Tests against SoftHSM. They share one binary, because this crate is optimized in test builds too.
+//! Tests against SoftHSM. They share one binary, because this crate is optimized in test builds
+//! too.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,4 +1,5 @@
-//! After a token's PIN was changed, a node tries the old one once, however many of its processes have it.
+//! After a token's PIN was changed, a node tries the old one once, however many of its processes
+//! have it.
 
 use std::{process::Command, time::Duration};
 
@@ -69,7 +70,8 @@ fn change_pin(old: &str, new: &str) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// Whether a login with a registered key's `pin` succeeds. The key does not exist, which shows only after the login.
+/// Whether a login with a registered key's `pin` succeeds. The key does not exist, which shows only
+/// after the login.
 async fn key_logs_in(keys: &ManagedKeyPool, library: &str, pin: &str) -> bool {
     let token = managed::ManagedKeyToken {
         library: library.to_owned(),
@@ -197,7 +199,8 @@ fn a_seal_that_keeps_the_old_pin_gets_no_attempt() {
     });
 }
 
-/// As when a reload logs in with the new PIN and then fails: the old stanza stays, and a restore's proof starts a helper with it.
+/// As when a reload logs in with the new PIN and then fails: the old stanza stays, and a restore's
+/// proof starts a helper with it.
 #[test]
 fn a_pin_that_stopped_working_stays_rejected() {
     isolated("a_pin_that_stopped_working_stays_rejected", |token| {

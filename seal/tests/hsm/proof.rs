@@ -28,7 +28,8 @@ async fn opened(token: &Token, label: &str, mechanism: Mechanism) -> (Hsm, SealC
     (hsm, config, stored)
 }
 
-/// As [`opened`], with the key `own-MECHANISM` beside the key `spare-MECHANISM`; also the order that swaps them.
+/// As [`opened`], with the key `own-MECHANISM` beside the key `spare-MECHANISM`; also the order
+/// that swaps them.
 async fn beside_a_spare(token: &Token, mechanism: Mechanism) -> (Hsm, Vec<u8>, String) {
     let [own, spare] = ["own", "spare"].map(|name| format!("{name}-{mechanism:?}"));
     opened(token, &spare, mechanism).await.0.shutdown().await;
@@ -54,7 +55,8 @@ fn nothing_is_wrapped_by_another_key() {
                     if form == "direct" && mechanism == Mechanism::RsaOaep {
                         continue;
                     }
-                    // Every session has just been proved, so only the proof after the write can tell.
+                    // Every session has just been proved, so only the proof after the write can
+                    // tell.
                     for _ in 0..4 {
                         drop(wrapper.wrap_direct("p", b"value").await);
                     }

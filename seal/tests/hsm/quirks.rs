@@ -1,5 +1,5 @@
-//! Modules that do not do what they offer, or want to be asked in their own way: SoftHSM, made to behave so by `chaos.c`.
-//! `deploy/modules` runs the server on real ones.
+//! Modules that do not do what they offer, or want to be asked in their own way: SoftHSM, made to
+//! behave so by `chaos.c`. `deploy/modules` runs the server on real ones.
 
 use crate::common::{TOKEN, Token, block_on, establish, isolated, seal_config, until};
 use strongroom_seal::{
@@ -8,7 +8,8 @@ use strongroom_seal::{
     wrap::SealWrapper,
 };
 
-/// Initializes under `order`; what is wrapped then must open after a restart, on a node whose module has no quirk.
+/// Initializes under `order`; what is wrapped then must open after a restart, on a node whose
+/// module has no quirk.
 async fn works(token: &Token, order: &str, config: HsmConfig) -> SealKey {
     token.order(order);
     let key_label = config.key_label.clone();

@@ -1,4 +1,5 @@
-//! A forced restore opens another cluster's key under the same version number while calls are in flight.
+//! A forced restore opens another cluster's key under the same version number while calls are in
+//! flight.
 
 use std::{pin::pin, time::Duration};
 
@@ -63,7 +64,8 @@ fn a_queued_call_never_uses_the_foreign_key() {
     });
 }
 
-/// In both directions: the old data's wrapper after the restore, and the restored data's if the old keys are opened again.
+/// In both directions: the old data's wrapper after the restore, and the restored data's if the old
+/// keys are opened again.
 #[test]
 fn a_wrapper_never_uses_the_foreign_key() {
     isolated("a_wrapper_never_uses_the_foreign_key", |token| {

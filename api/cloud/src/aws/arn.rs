@@ -10,7 +10,8 @@ pub struct IamArn<'a> {
 }
 
 impl<'a> IamArn<'a> {
-    /// Returns `None` for any other ARN, such as that of a federated user, who can choose their own name.
+    /// Returns `None` for any other ARN, such as that of a federated user, who can choose their own
+    /// name.
     pub fn parse(text: &'a str) -> Option<Self> {
         let parts: Vec<_> = text.splitn(6, ':').collect();
         let ["arn", partition, service, "", account, resource] = *parts else {

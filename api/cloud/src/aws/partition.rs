@@ -75,7 +75,9 @@ pub fn endpoint(service: &str, region: &str) -> Result<String, String> {
     Ok(format!("https://{service}.{region}.{domain}"))
 }
 
-/// Whether a client may name `host` as STS. Other names in these domains may belong to a customer: `sts.s3-us-west-2` is a bucket. The isolated partitions are excluded, because their domains mean something else outside their networks.
+/// Whether a client may name `host` as STS. Other names in these domains may belong to a customer:
+/// `sts.s3-us-west-2` is a bucket. The isolated partitions are excluded, because their domains mean
+/// something else outside their networks.
 pub fn is_sts(host: &str) -> bool {
     let labels: Vec<_> = host.splitn(3, '.').collect();
     let ["sts" | "sts-fips", region, domain] = *labels else {

@@ -57,7 +57,8 @@ pub struct SigV4Signer<'a> {
 }
 
 impl SigV4Signer<'_> {
-    /// Posts `form`, signed at `now` (Unix seconds), and reads a response of up to `max_response_bytes`. Outages and throttling are retried.
+    /// Posts `form`, signed at `now` (Unix seconds), and reads a response of up to
+    /// `max_response_bytes`. Outages and throttling are retried.
     ///
     /// # Errors
     /// No response was received. The message is for operators and contains no key.
@@ -85,7 +86,8 @@ impl SigV4Signer<'_> {
             .await
     }
 
-    /// As [`SigV4Signer::post`], for the operation `target` of a JSON API, such as `TrentService.Encrypt`.
+    /// As [`SigV4Signer::post`], for the operation `target` of a JSON API, such as
+    /// `TrentService.Encrypt`.
     ///
     /// # Errors
     /// No response was received.

@@ -1,4 +1,5 @@
-//! Parses responses of AWS's query APIs. Elements are selected by their exact path from the root, so a document that merely contains the expected one is not accepted (CVE-2020-16250).
+//! Parses responses of AWS's query APIs. Elements are selected by their exact path from the root,
+//! so a document that merely contains the expected one is not accepted (CVE-2020-16250).
 
 use roxmltree::{Document, Node};
 use strongroom_kit::{remote::OutboundResponse, table::is_generic_name};
@@ -9,7 +10,8 @@ pub const MAX_RESPONSE_BYTES: usize = 64 << 10;
 const MAX_TAGS: usize = 500;
 const MAX_DEPTH: usize = 32;
 
-/// Whether elements nest at most 32 levels deep. Also `false` if there is a comment, CDATA, a DTD or a processing instruction, which could hide tags from this count.
+/// Whether elements nest at most 32 levels deep. Also `false` if there is a comment, CDATA, a DTD
+/// or a processing instruction, which could hide tags from this count.
 #[must_use]
 pub fn is_shallow(xml: &str) -> bool {
     let mut depth = 0_usize;
@@ -70,7 +72,8 @@ pub fn error_code(response: &OutboundResponse) -> String {
         .unwrap_or_default()
 }
 
-/// The status and code of an error response. Its message is omitted, because it may quote the request.
+/// The status and code of an error response. Its message is omitted, because it may quote the
+/// request.
 pub fn describe_error(response: &OutboundResponse) -> String {
     let text = format!("status {} {}", response.status, error_code(response));
     text.trim_end().to_owned()

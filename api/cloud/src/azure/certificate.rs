@@ -10,7 +10,8 @@ use super::CredentialsError::{self, Misconfigured, Unavailable};
 
 const ASSERTION_TTL_SECS: u64 = 600;
 
-/// Signs a JWT for the token endpoint at `url`. `bundle` is PEM with the application's certificate, before any others, and its key.
+/// Signs a JWT for the token endpoint at `url`. `bundle` is PEM with the application's certificate,
+/// before any others, and its key.
 pub(super) async fn client_assertion(
     bundle: Secret,
     client_id: &str,

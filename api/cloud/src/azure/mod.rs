@@ -1,10 +1,13 @@
 //! Credentials for Azure's APIs: a given client secret, or the identity of the machine.
 //!
-//! The machine's sources, in order: `AZURE_CLIENT_SECRET`, a client certificate, workload identity, the managed identity of App Service
-//! and Container Apps, the managed identity of a virtual machine (IMDS).
+//! The machine's sources, in order: `AZURE_CLIENT_SECRET`, a client certificate, workload identity,
+//! the managed identity of App Service and Container Apps, the managed identity of a virtual
+//! machine (IMDS).
 //!
 //! Invariants
-//! - Only the environment of the process names files, or redirects the machine's secrets. Callers of [`AzureCredentials::from_host`] must not pass an authority that a mount's settings have named.
+//! - Only the environment of the process names files, or redirects the machine's secrets. Callers
+//!   of [`AzureCredentials::from_host`] must not pass an authority that a mount's settings have
+//!   named.
 //! - If a configured source fails, that is an error: the next source would be a different identity.
 //! - No error holds a secret or a token.
 
@@ -102,7 +105,8 @@ impl EntraClient<'_> {
     }
 }
 
-/// An Azure identity. Its tokens are cached for the whole process, so it can be created for each use.
+/// An Azure identity. Its tokens are cached for the whole process, so it can be created for each
+/// use.
 pub struct AzureCredentials {
     /// The endpoint that issues the tokens.
     url: String,
@@ -114,7 +118,8 @@ enum AzureCredentialSource {
     ClientSecret(Secret),
     /// The path of a PEM file with a certificate and its key.
     Certificate(String),
-    /// The path of a token of another issuer. It is read for each exchange, because Kubernetes replaces it.
+    /// The path of a token of another issuer. It is read for each exchange, because Kubernetes
+    /// replaces it.
     FederatedToken(String),
     /// The value of `IDENTITY_HEADER`, which authenticates to `IDENTITY_ENDPOINT`.
     IdentityHeader(Secret),
@@ -135,7 +140,9 @@ impl AzureCredentials {
         })
     }
 
-    /// Selects the machine's first configured source, without sending a request. As in Vault, `AZURE_AUTHORITY_HOST`, `AZURE_TENANT_ID` and `AZURE_CLIENT_ID` take precedence over `defaults`.
+    /// Selects the machine's first configured source, without sending a request. As in Vault,
+    /// `AZURE_AUTHORITY_HOST`, `AZURE_TENANT_ID` and `AZURE_CLIENT_ID` take precedence over
+    /// `defaults`.
     ///
     /// # Errors
     /// That source is incomplete or not supported.
@@ -192,7 +199,8 @@ impl AzureCredentials {
         })
     }
 
-    /// A token for `resource`, such as [`AzureCloud::resource_manager`]. `now` is Unix time in seconds.
+    /// A token for `resource`, such as [`AzureCloud::resource_manager`]. `now` is Unix time in
+    /// seconds.
     ///
     /// # Errors
     /// The source rejects the credentials, or has an outage.

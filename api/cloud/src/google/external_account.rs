@@ -1,4 +1,5 @@
-//! Workload identity federation: exchanges a token file of another issuer for an access token (RFC 8693).
+//! Workload identity federation: exchanges a token file of another issuer for an access token (RFC
+//! 8693).
 
 use serde::Deserialize;
 use serde_json::{Map, Value};

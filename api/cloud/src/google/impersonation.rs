@@ -21,13 +21,15 @@ use crate::access_token;
 const API_NAME: &str = "Google's IAM Credentials API";
 const API_URL: &str = "https://iamcredentials.googleapis.com";
 
-/// A service account to impersonate. The caller's own credentials need the role Service Account Token Creator on it.
+/// A service account to impersonate. The caller's own credentials need the role Service Account
+/// Token Creator on it.
 pub struct Impersonation<'a> {
     /// Its email address or unique ID.
     pub principal: &'a str,
     /// The Workspace user on whose behalf it acts, or empty.
     pub subject: &'a str,
-    /// Replaces the addresses of the IAM Credentials API and of the token endpoint. This server is sent an access token of the caller's own credentials.
+    /// Replaces the addresses of the IAM Credentials API and of the token endpoint. This server is
+    /// sent an access token of the caller's own credentials.
     pub base_url: Option<&'a str>,
 }
 
@@ -58,7 +60,8 @@ impl Impersonation<'_> {
         ))
     }
 
-    /// The service account's token for `scopes`, which are separated by spaces. `now` is Unix time in seconds.
+    /// The service account's token for `scopes`, which are separated by spaces. `now` is Unix time
+    /// in seconds.
     ///
     /// # Errors
     /// `credentials` fail or may not impersonate it, or Google has an outage.

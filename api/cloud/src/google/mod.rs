@@ -1,9 +1,11 @@
 //! Credentials for Google's APIs: a given key, or the machine's Application Default Credentials.
 //!
-//! The machine's sources, in order: `GOOGLE_CREDENTIALS`, `GOOGLE_APPLICATION_CREDENTIALS`, gcloud's file, the metadata server.
+//! The machine's sources, in order: `GOOGLE_CREDENTIALS`, `GOOGLE_APPLICATION_CREDENTIALS`,
+//! gcloud's file, the metadata server.
 //!
 //! Invariants
-//! - JSON that is given to [`GoogleCredentials::from_json`] never makes the server read a file or run a program.
+//! - JSON that is given to [`GoogleCredentials::from_json`] never makes the server read a file or
+//!   run a program.
 //! - If a configured source fails, that is an error: the next source would be a different identity.
 //! - No error holds a key or a token.
 
@@ -41,7 +43,8 @@ const TOKEN_URL: &str = "https://oauth2.googleapis.com/token";
 const TOKEN_ENDPOINT_NAME: &str = "Google's token endpoint";
 const METADATA_HOST: &str = "169.254.169.254";
 
-/// A Google identity. Its tokens are cached for the whole process, so it can be created for each use, which picks up replaced files.
+/// A Google identity. Its tokens are cached for the whole process, so it can be created for each
+/// use, which picks up replaced files.
 pub struct GoogleCredentials {
     source: GoogleCredentialSource,
     /// A hash of everything in `source`, which identifies its tokens in the cache.
@@ -76,10 +79,12 @@ fn parse_json<T: DeserializeOwned>(json: &str, expected: &str) -> Result<T, Cred
 }
 
 impl GoogleCredentials {
-    /// Parses JSON that may have come through the API: a service account key, or an `authorized_user`.
+    /// Parses JSON that may have come through the API: a service account key, or an
+    /// `authorized_user`.
     ///
     /// # Errors
-    /// It is neither. An `external_account` is rejected, because it names a local file and a server to send that file to.
+    /// It is neither. An `external_account` is rejected, because it names a local file and a server
+    /// to send that file to.
     pub fn from_json(json: &str) -> Result<Self, CredentialsError> {
         let credentials = Self::from_trusted_json(json)?;
         if matches!(
@@ -189,7 +194,8 @@ impl GoogleCredentials {
         self.delegated_token(scopes, "", now).await
     }
 
-    /// As [`GoogleCredentials::access_token`], on behalf of the Workspace user `subject` unless that is empty.
+    /// As [`GoogleCredentials::access_token`], on behalf of the Workspace user `subject` unless
+    /// that is empty.
     ///
     /// # Errors
     /// As there, and if there is a `subject` but this is not the key of a service account.

@@ -1,4 +1,5 @@
-//! The key of a service account, which signs a JWT that Google exchanges for an access token (RFC 7523).
+//! The key of a service account, which signs a JWT that Google exchanges for an access token (RFC
+//! 7523).
 
 use aws_lc_rs::signature::{RSA_PKCS1_SHA256, RsaKeyPair};
 use serde::Deserialize;

@@ -11,11 +11,13 @@ use zeroize::Zeroizing;
 /// The server's API, bound to one browser request.
 #[async_trait]
 pub trait ConsoleApi: Send + Sync + 'static {
-    /// Sends `request` to the API and returns its response. It is executed like any client's request, with the same token check, policies, limits and audit records.
+    /// Sends `request` to the API and returns its response. It is executed like any client's
+    /// request, with the same token check, policies, limits and audit records.
     async fn ask(&self, request: ApiCall<'_>) -> ApiResponse;
     /// Like [`ConsoleApi::ask`], for a response that is a file.
     async fn download(&self, request: ApiCall<'_>) -> Result<Response, ApiResponse>;
-    /// Derives a key from `salt` that is the same on all nodes of the cluster. It is only for cookies and form state. `None` while this node is sealed.
+    /// Derives a key from `salt` that is the same on all nodes of the cluster. It is only for
+    /// cookies and form state. `None` while this node is sealed.
     fn cookie_key(&self, salt: &[u8; 16]) -> Option<Zeroizing<[u8; 32]>>;
     /// The cluster's clock, in milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
@@ -60,7 +62,8 @@ pub struct ApiCall<'a> {
     pub body: Option<&'a Value>,
     /// The TTL for response wrapping, in seconds.
     pub wrap_ttl: Option<u64>,
-    /// Allows a stale read: this node may respond from its local state, however old, so that the request works without a leader.
+    /// Allows a stale read: this node may respond from its local state, however old, so that the
+    /// request works without a leader.
     pub stale: bool,
 }
 
@@ -73,7 +76,8 @@ pub struct ApiResponse {
     pub body: Value,
 }
 
-/// A response whose fields do not have the expected types. The decoder's error is dropped, because it may quote a secret.
+/// A response whose fields do not have the expected types. The decoder's error is dropped, because
+/// it may quote a secret.
 #[derive(Debug)]
 pub(crate) struct MalformedResponse;
 
@@ -103,7 +107,8 @@ impl ApiResponse {
         (200..300).contains(&self.status)
     }
 
-    /// Whether the cluster is unavailable or overloaded. Such a response says nothing about the request itself.
+    /// Whether the cluster is unavailable or overloaded. Such a response says nothing about the
+    /// request itself.
     pub(crate) fn is_unavailable(&self) -> bool {
         self.status == 429 || self.status >= 500
     }
@@ -113,14 +118,16 @@ impl ApiResponse {
         self.is_ok().then_some(self)
     }
 
-    /// Decodes `data`. A failed request without data gives the default, so check the status first where that matters. A success without data, such as a 204, is malformed.
+    /// Decodes `data`. A failed request without data gives the default, so check the status first
+    /// where that matters. A success without data, such as a 204, is malformed.
     pub(crate) fn parse_data<'a, T: Deserialize<'a> + Default>(
         &'a self,
     ) -> Result<T, MalformedResponse> {
         self.parse_part(json_field(&self.body, "data"))
     }
 
-    /// Like [`ApiResponse::parse_data`], for an endpoint whose fields are at the top level of the body.
+    /// Like [`ApiResponse::parse_data`], for an endpoint whose fields are at the top level of the
+    /// body.
     pub(crate) fn parse_body<'a, T: Deserialize<'a> + Default>(
         &'a self,
     ) -> Result<T, MalformedResponse> {

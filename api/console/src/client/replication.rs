@@ -15,7 +15,8 @@ pub(crate) fn is_secondary(status: &ApiResponse) -> bool {
     status.data_field("mode") == "secondary"
 }
 
-/// Whether the listener has `disable_replication_status_endpoints`, and so responds to [`status`] with 404.
+/// Whether the listener has `disable_replication_status_endpoints`, and so responds to [`status`]
+/// with 404.
 pub(crate) fn is_withheld(status: &ApiResponse) -> bool {
     status.status == 404
 }

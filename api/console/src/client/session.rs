@@ -1,9 +1,13 @@
 //! The session cookie: the user's token, encrypted so that only nodes of the cluster can read it.
 //!
-//! Cookie: base64url of `salt 16 | nonce 12 | ciphertext | tag 16`. The salt is the session's ID. The cookie is encrypted with AES-256-GCM under its own key, which every unsealed node derives from the salt. Plaintext: `expires_at_ms u64 BE | kind u8 | token`.
+//! Cookie: base64url of `salt 16 | nonce 12 | ciphertext | tag 16`. The salt is the session's ID.
+//! The cookie is encrypted with AES-256-GCM under its own key, which every unsealed node derives
+//! from the salt. Plaintext: `expires_at_ms u64 BE | kind u8 | token`.
 //!
 //! Invariants
-//! - A session ends when it or its token expires, and at a successful logout, for every copy of the cookie ([`session_lifecycle`](super::session_lifecycle)). Until the feature level allows stored sessions there is one exception, [`SessionKind::UserSuppliedTokenWithoutMarker`].
+//! - A session ends when it or its token expires, and at a successful logout, for every copy of the
+//!   cookie ([`session_lifecycle`](super::session_lifecycle)). Until the feature level allows
+//!   stored sessions there is one exception, [`SessionKind::UserSuppliedTokenWithoutMarker`].
 //! - Scripts cannot read the cookie, and browsers do not send it with another site's form.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, Nonce, RandomizedNonceKey};
@@ -13,7 +17,8 @@ use zeroize::Zeroizing;
 
 use super::api::ConsoleApi;
 
-/// The cookie's name over HTTPS. Because of the prefix, browsers accept it only from this exact host.
+/// The cookie's name over HTTPS. Because of the prefix, browsers accept it only from this exact
+/// host.
 pub(crate) const HTTPS_COOKIE_NAME: &str = "__Host-strongroom";
 /// The cookie's name over plain HTTP, as on a development server.
 pub(crate) const HTTP_COOKIE_NAME: &str = "strongroom";
@@ -21,19 +26,24 @@ pub(crate) const HTTP_COOKIE_NAME: &str = "strongroom";
 const SESSION_COOKIE_AAD: &[u8] = b"strongroom-console-session/1";
 /// Browsers do not store longer cookies.
 const MAX_COOKIE_LEN: usize = 3_800;
-/// The maximum number of sessions read from one request. A browser sends one cookie for HTTPS and one for HTTP.
+/// The maximum number of sessions read from one request. A browser sends one cookie for HTTPS and
+/// one for HTTP.
 const MAX_SESSIONS: usize = 4;
 
-/// How a session was created, which determines how it is closed. The first three kinds are used only until the feature level allows stored sessions ([`ConsoleApi::stores_sessions`]).
+/// How a session was created, which determines how it is closed. The first three kinds are used
+/// only until the feature level allows stored sessions ([`ConsoleApi::stores_sessions`]).
 ///
-/// A token from a login that cannot revoke itself, such as a batch token, is treated like one that the user supplied.
+/// A token from a login that cannot revoke itself, such as a batch token, is treated like one that
+/// the user supplied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionKind {
     /// The token was issued for this session. A logout revokes it.
     DedicatedToken,
-    /// The user logged in with a token that may also be used elsewhere. The session is open while its marker, an entry in the token's cubbyhole, exists.
+    /// The user logged in with a token that may also be used elsewhere. The session is open while
+    /// its marker, an entry in the token's cubbyhole, exists.
     UserSuppliedToken,
-    /// The user's token has no usable cubbyhole, and the console must not revoke it. Copies of the cookie work until they expire.
+    /// The user's token has no usable cubbyhole, and the console must not revoke it. Copies of the
+    /// cookie work until they expire.
     UserSuppliedTokenWithoutMarker,
     /// The session is open while the server stores it. The token was issued for it.
     StoredDedicatedToken,
@@ -48,7 +58,8 @@ pub(crate) struct ConsoleSession {
     pub(crate) kind: SessionKind,
     /// Milliseconds since the Unix epoch.
     pub(crate) expires_at_ms: u64,
-    /// Identifies the session, and is the salt of its cookie's key. For a stored session, the server generates it.
+    /// Identifies the session, and is the salt of its cookie's key. For a stored session, the
+    /// server generates it.
     pub(crate) id: [u8; 16],
 }
 
@@ -121,9 +132,11 @@ impl ConsoleSession {
         sessions.take(MAX_SESSIONS).collect()
     }
 
-    /// The `Set-Cookie` value for this session; `None` if the token is too long for a cookie, or this node is sealed.
+    /// The `Set-Cookie` value for this session; `None` if the token is too long for a cookie, or
+    /// this node is sealed.
     ///
-    /// `headers` are the request's. Its `Origin` shows whether the browser uses HTTPS, even behind a proxy.
+    /// `headers` are the request's. Its `Origin` shows whether the browser uses HTTPS, even behind
+    /// a proxy.
     pub(crate) fn set_cookie_header(
         &self,
         api: &dyn ConsoleApi,
@@ -147,7 +160,9 @@ pub(crate) fn cookie_values(headers: &HeaderMap, name: String) -> impl Iterator<
 
 /// The values of the console's cookie whose name ends with `suffix`.
 ///
-/// Any host of the same domain can set the plain HTTP cookie, and so plant its own session on a user. That cookie therefore comes last, and is ignored in requests from a console page that was loaded over HTTPS.
+/// Any host of the same domain can set the plain HTTP cookie, and so plant its own session on a
+/// user. That cookie therefore comes last, and is ignored in requests from a console page that was
+/// loaded over HTTPS.
 pub(crate) fn console_cookie_values<'h>(
     headers: &'h HeaderMap,
     suffix: &str,
@@ -176,7 +191,8 @@ pub(crate) fn generate_salt() -> Option<[u8; 16]> {
     Some(salt)
 }
 
-/// Encrypts `plaintext` so that only nodes of this cluster can read it, and only for the purpose that `aad` names. `None` if this node is sealed.
+/// Encrypts `plaintext` so that only nodes of this cluster can read it, and only for the purpose
+/// that `aad` names. `None` if this node is sealed.
 pub(crate) fn encrypt_value(
     api: &dyn ConsoleApi,
     aad: &[u8],

@@ -1,8 +1,11 @@
 //! The server's side of a session: storing it, checking that it is still open, and closing it.
 //!
-//! Invariant: an error from the server never counts as a confirmation that a session is open, or a thief of the cookie could exhaust a quota to suppress the response.
+//! Invariant: an error from the server never counts as a confirmation that a session is open, or a
+//! thief of the cookie could exhaust a quota to suppress the response.
 //!
-//! Two kinds of session have no record on the server, and count as open without a lookup: [`SessionKind::DedicatedToken`], which a logout ends by revoking its token, and, until the feature level allows stored sessions, [`SessionKind::UserSuppliedTokenWithoutMarker`].
+//! Two kinds of session have no record on the server, and count as open without a lookup:
+//! [`SessionKind::DedicatedToken`], which a logout ends by revoking its token, and, until the
+//! feature level allows stored sessions, [`SessionKind::UserSuppliedTokenWithoutMarker`].
 
 use std::time::Duration;
 
@@ -23,7 +26,8 @@ const REVOKE_SESSION_PATH: &str = "sys/internal/ui/session/revoke";
 /// How long a page that works without a leader waits for one to confirm the session.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Stores a new session on the server, which assigns its ID. Returns it unchanged if the feature level does not allow that.
+/// Stores a new session on the server, which assigns its ID. Returns it unchanged if the feature
+/// level does not allow that.
 pub(crate) async fn store(
     api: &dyn ConsoleApi,
     mut session: ConsoleSession,
@@ -54,7 +58,8 @@ pub(crate) async fn store(
     Ok(session)
 }
 
-/// Whether the session has not been closed by a logout. The caller must also check that its token is valid. With `allow_stale`, this node's local state is enough if no leader responds.
+/// Whether the session has not been closed by a logout. The caller must also check that its token
+/// is valid. With `allow_stale`, this node's local state is enough if no leader responds.
 pub(crate) async fn is_open(
     api: &dyn ConsoleApi,
     session: &ConsoleSession,
@@ -78,7 +83,8 @@ async fn check_open(
     let body = json!({ "id": session.encoded_id() });
     let request = match session.kind {
         SessionKind::DedicatedToken => return Ok(true),
-        // Once the server stores sessions, the user can log in again and get one that a logout closes.
+        // Once the server stores sessions, the user can log in again and get one that a logout
+        // closes.
         SessionKind::UserSuppliedTokenWithoutMarker => return Ok(!api.stores_sessions()),
         SessionKind::UserSuppliedToken => {
             calls::new_request(token, ApiMethod::Get, &marker_path, None)
@@ -101,11 +107,13 @@ async fn check_open(
     }
 }
 
-/// Closes the session without revoking its token. Returns `false` if that failed, or if this kind of session cannot be closed that way.
+/// Closes the session without revoking its token. Returns `false` if that failed, or if this kind
+/// of session cannot be closed that way.
 pub(crate) async fn close(api: &dyn ConsoleApi, session: &ConsoleSession) -> bool {
     match session.kind {
         SessionKind::DedicatedToken => false,
-        // Nothing needs closing once the server stores sessions: `check_open` then rejects this kind.
+        // Nothing needs closing once the server stores sessions: `check_open` then rejects this
+        // kind.
         SessionKind::UserSuppliedTokenWithoutMarker => api.stores_sessions(),
         SessionKind::UserSuppliedToken => {
             let token = Some(session.token.as_str());
@@ -116,7 +124,8 @@ pub(crate) async fn close(api: &dyn ConsoleApi, session: &ConsoleSession) -> boo
                 &session.cubbyhole_marker_path(),
             )
             .await;
-            // An error may mean that the session was already closed, or that a policy denies the request.
+            // An error may mean that the session was already closed, or that a policy denies the
+            // request.
             deleted.is_ok() || matches!(check_open(api, session, false).await, Ok(false))
         }
         SessionKind::StoredDedicatedToken | SessionKind::StoredUserSuppliedToken => {

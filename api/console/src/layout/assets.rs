@@ -1,6 +1,8 @@
 //! The style sheet, the script and the icon.
 //!
-//! An asset's URL contains the hash of its content, so browsers can cache it indefinitely. Behind a load balancer, the page and the asset may come from nodes of different versions. The hash then does not match, and the browser is told not to cache the asset.
+//! An asset's URL contains the hash of its content, so browsers can cache it indefinitely. Behind a
+//! load balancer, the page and the asset may come from nodes of different versions. The hash then
+//! does not match, and the browser is told not to cache the asset.
 
 pub(crate) struct Asset {
     pub(crate) name: &'static str,

@@ -1,6 +1,8 @@
 //! The frame, messages and components that all pages share.
 //!
-//! The class names in all pages are those of `assets/style.css`. `sound`, `look` and `act` color a success, a warning and an error; `soft` is secondary text; `unseen` is only for screen readers; `cover` and `covered` mask a secret.
+//! The class names in all pages are those of `assets/style.css`. `sound`, `look` and `act` color a
+//! success, a warning and an error; `soft` is secondary text; `unseen` is only for screen readers;
+//! `cover` and `covered` mask a secret.
 
 use axum::response::{IntoResponse, Redirect, Response};
 use http::{StatusCode, Uri, header};
@@ -173,7 +175,8 @@ pub(crate) fn warnings(body: &serde_json::Value) -> Markup {
     }
 }
 
-/// A secret value that is in the page, but hidden until the user shows it. The script's button copies it without showing it.
+/// A secret value that is in the page, but hidden until the user shows it. The script's button
+/// copies it without showing it.
 pub(crate) fn masked_value(name: &str, value: &str) -> Markup {
     html! {
         div.masked {
@@ -223,7 +226,8 @@ pub(crate) fn inline_code(text: &str) -> Markup {
     }
 }
 
-/// A part of a page that the script keeps up to date with server-sent events from `/ui/cluster/live`. `name` selects what that renders.
+/// A part of a page that the script keeps up to date with server-sent events from
+/// `/ui/cluster/live`. `name` selects what that renders.
 pub(crate) fn live_region(name: &str, content: &Markup) -> Markup {
     html! {
         p.alert.look hidden data-lost role="status" {

@@ -63,7 +63,8 @@ pub(crate) fn to_single_line(item: &str) -> String {
     item.replace(['\r', '\n'], "\u{fffd}")
 }
 
-/// Whether a connection URL has a password as a parameter. The API redacts only a password before the `@`.
+/// Whether a connection URL has a password as a parameter. The API redacts only a password before
+/// the `@`.
 pub(crate) fn has_password_parameter(url: &str) -> bool {
     let url = url.to_ascii_lowercase().replace([' ', '\''], "");
     let mut values = url.split("password=").skip(1);

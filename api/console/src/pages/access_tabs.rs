@@ -1,4 +1,5 @@
-//! The tabs of the access area. They are not in `access`, because the API explorer's page of namespaces shows them too.
+//! The tabs of the access area. They are not in `access`, because the API explorer's page of
+//! namespaces shows them too.
 
 use maud::Markup;
 

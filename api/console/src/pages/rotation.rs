@@ -1,8 +1,10 @@
-//! The warnings shown before a key of the cluster is rotated, on the keys page and in generated forms.
+//! The warnings shown before a key of the cluster is rotated, on the keys page and in generated
+//! forms.
 
 pub(super) const ROTATE_SEAL_PATH: &str = "sys/rotate/seal";
 
-/// What an operator must know before a write to `path`; `None` if that rotates none of the cluster's keys.
+/// What an operator must know before a write to `path`; `None` if that rotates none of the
+/// cluster's keys.
 pub(super) fn rotation_warning(path: &str) -> Option<&'static str> {
     match path {
         ROTATE_SEAL_PATH => Some(

@@ -1,7 +1,10 @@
-//! One-time links: a wrapped secret is shown to the first person who unwraps it, and to nobody else.
+//! One-time links: a wrapped secret is shown to the first person who unwraps it, and to nobody
+//! else.
 //!
 //! Invariants
-//! - The wrapping token is in the link's fragment, which browsers send to no server, so it appears in no log on the way. The script copies it into the form; without JavaScript, the recipient pastes it.
+//! - The wrapping token is in the link's fragment, which browsers send to no server, so it appears
+//!   in no log on the way. The script copies it into the form; without JavaScript, the recipient
+//!   pastes it.
 //! - Fetching the link unwraps nothing, so programs that generate link previews do not use it up.
 
 use axum::response::IntoResponse as _;
@@ -42,7 +45,8 @@ pub(crate) fn render_ttl_field() -> Markup {
     }
 }
 
-/// The lifetime selected in [`render_ttl_field`], in seconds; the shortest if the value is not one of the choices.
+/// The lifetime selected in [`render_ttl_field`], in seconds; the shortest if the value is not one
+/// of the choices.
 pub(crate) fn selected_ttl(form: &FormParams) -> u64 {
     let ttl = form.get("ttl").parse().ok();
     ttl.filter(|ttl| WRAP_TTL_CHOICES_SECONDS.contains(ttl))
@@ -203,7 +207,8 @@ pub(crate) async fn unwrap_secret(parts: Parts, FormBody(params): FormBody) -> P
     Ok(page::unauthenticated_page("Unwrapped secret", "", &content).into_response())
 }
 
-/// Renders the fields of any unwrapped response: a KV secret of either version, a login, or other data.
+/// Renders the fields of any unwrapped response: a KV secret of either version, a login, or other
+/// data.
 fn render_unwrapped_fields(body: &Value) -> Markup {
     let empty = Map::new();
     let data = json_field(body, "data").as_object();

@@ -1,13 +1,20 @@
-//! Stale forms: which values the user has edited, and which of those someone else has changed since the form was loaded.
+//! Stale forms: which values the user has edited, and which of those someone else has changed since
+//! the form was loaded.
 //!
-//! A form's *baseline* is a digest of each value that it was loaded with. The digests are encrypted, because a value may be a secret that the page does not show. Task pages carry the loaded values themselves instead, except for secret fields.
+//! A form's *baseline* is a digest of each value that it was loaded with. The digests are
+//! encrypted, because a value may be a secret that the page does not show. Task pages carry the
+//! loaded values themselves instead, except for secret fields.
 //!
-//! Callers pass *canonical texts*, which are equal if the values are; an empty text stands for no value.
+//! Callers pass *canonical texts*, which are equal if the values are; an empty text stands for no
+//! value.
 //!
 //! Invariants
-//! - A form without a readable baseline, such as one of an earlier release, conflicts wherever it differs from what is stored.
-//! - When the user confirms a conflict, that covers the stored values that it reported, and no later ones.
-//! - The check and the write are two requests. Unless the endpoint has check-and-set, a write between them is not detected.
+//! - A form without a readable baseline, such as one of an earlier release, conflicts wherever it
+//!   differs from what is stored.
+//! - When the user confirms a conflict, that covers the stored values that it reported, and no
+//!   later ones.
+//! - The check and the write are two requests. Unless the endpoint has check-and-set, a write
+//!   between them is not detected.
 
 use std::collections::BTreeMap;
 
@@ -103,7 +110,8 @@ pub(crate) struct FieldEdit {
 /// Why a form was not saved.
 pub(crate) struct FormSaveError {
     pub(crate) reason: String,
-    /// Goes inside the form. After a conflict, it has the newer values and the checkbox that replaces them.
+    /// Goes inside the form. After a conflict, it has the newer values and the checkbox that
+    /// replaces them.
     pub(crate) details: Markup,
 }
 
@@ -143,7 +151,8 @@ impl FormBaseline {
         loaded.is_some_and(|loaded| loaded.matches(name, text))
     }
 
-    /// Whether the user has changed the value. Without a baseline, any difference from the stored value counts.
+    /// Whether the user has changed the value. Without a baseline, any difference from the stored
+    /// value counts.
     pub(crate) fn is_edited(&self, edit: &FieldEdit) -> bool {
         match self.loaded {
             Some(_) => !self.was_loaded_with(&edit.name, &edit.submitted),
@@ -151,7 +160,8 @@ impl FormBaseline {
         }
     }
 
-    /// Fails if writing `edits` would replace a value that the user has neither loaded nor agreed to replace.
+    /// Fails if writing `edits` would replace a value that the user has neither loaded nor agreed
+    /// to replace.
     pub(crate) fn check_conflicts(
         &self,
         user: &ConsoleUser,

@@ -1,8 +1,12 @@
 //! Protection against cross-site requests: they may neither change nor reveal anything.
 //!
 //! Invariants
-//! - A form is accepted only if the browser says that a console page sent it. The evidence is `Sec-Fetch-Site`, which pages cannot set, or, where that is not sent (plain HTTP, old browsers), an `Origin` that matches the request's host.
-//! - A link on another site leads to a page, never to a secret value: its query parameters are dropped, except at the OpenID Connect URLs. This relies on `Sec-Fetch-Site`: a GET without that header is served as it is.
+//! - A form is accepted only if the browser says that a console page sent it. The evidence is
+//!   `Sec-Fetch-Site`, which pages cannot set, or, where that is not sent (plain HTTP, old
+//!   browsers), an `Origin` that matches the request's host.
+//! - A link on another site leads to a page, never to a secret value: its query parameters are
+//!   dropped, except at the OpenID Connect URLs. This relies on `Sec-Fetch-Site`: a GET without
+//!   that header is served as it is.
 //! - No page can be framed, and none runs a script other than the console's.
 //!
 //! Source: W3C Fetch Metadata Request Headers; OWASP, Cross-Site Request Forgery Prevention.
@@ -17,7 +21,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use super::oidc::accepts_cross_site_query;
 use crate::layout::page;
 
-/// Allows only the console's own style sheet and script, no frames, and no forms to other sites. Scripts can turn text into markup only through the Trusted Types policy `strongroom`.
+/// Allows only the console's own style sheet and script, no frames, and no forms to other sites.
+/// Scripts can turn text into markup only through the Trusted Types policy `strongroom`.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; \
                                        connect-src 'self'; img-src 'self'; form-action 'self'; \
                                        frame-ancestors 'none'; base-uri 'none'; \
@@ -82,7 +87,8 @@ fn classify_request(method: &Method, uri: &Uri, headers: &HeaderMap) -> CrossSit
             fetch_site.is_some_and(|fetch_site| !matches!(fetch_site, "same-origin" | "none"));
         return match is_cross_site {
             false => CrossSiteDecision::Allow,
-            // Another site may navigate here, but may not load the response as an image or from a script.
+            // Another site may navigate here, but may not load the response as an image or from a
+            // script.
             true if header_value("sec-fetch-mode") != Some("navigate") => CrossSiteDecision::Reject,
             true if uri.query().is_some() && !accepts_cross_site_query(uri.path()) => {
                 CrossSiteDecision::RedirectWithoutQuery

@@ -1,6 +1,8 @@
-//! Whether a write would replace something. Most endpoints create and update with the same request, so a form that creates checks first.
+//! Whether a write would replace something. Most endpoints create and update with the same request,
+//! so a form that creates checks first.
 //!
-//! The check and the write are two requests: an entry that another client creates between them is still replaced.
+//! The check and the write are two requests: an entry that another client creates between them is
+//! still replaced.
 
 use strongroom_kit::case::Case as _;
 

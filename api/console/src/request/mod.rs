@@ -1,4 +1,5 @@
-//! What pages share: a request's parameters, namespace and user, the user's page frame, and the checks of forms.
+//! What pages share: a request's parameters, namespace and user, the user's page frame, and the
+//! checks of forms.
 
 pub(crate) mod baseline;
 pub(crate) mod cross_site;

@@ -1,8 +1,11 @@
-//! The namespace that a browser works in. It is selected on a page, stored in a cookie, and added to every API request.
+//! The namespace that a browser works in. It is selected on a page, stored in a cookie, and added
+//! to every API request.
 //!
 //! Invariants
-//! - The selection grants no capability, and a link cannot change it, so a link cannot make a user type a password into another namespace.
-//! - A form that depends on the namespace is accepted only in the one that its page showed, because another tab may have selected a different one since.
+//! - The selection grants no capability, and a link cannot change it, so a link cannot make a user
+//!   type a password into another namespace.
+//! - A form that depends on the namespace is accepted only in the one that its page showed, because
+//!   another tab may have selected a different one since.
 
 use std::sync::Arc;
 
@@ -45,7 +48,8 @@ pub(crate) fn selected_namespace(headers: &HeaderMap) -> &str {
         .unwrap_or_default()
 }
 
-/// Binds `api` to the selected namespace or, at the URL of an OpenID Connect provider, to that provider's.
+/// Binds `api` to the selected namespace or, at the URL of an OpenID Connect provider, to that
+/// provider's.
 pub(crate) fn scope_to_namespace(api: SharedApi, parts: &Parts) -> SharedApi {
     let provider = oidc::parse_authorize_url(parts.uri.path());
     let namespace = provider
@@ -109,7 +113,8 @@ pub(crate) fn label(api: &dyn ConsoleApi) -> String {
     }
 }
 
-/// Adds [`NAMESPACE_INPUT`] to all forms of a page, so that none can omit it. Text is escaped, so `</form>` occurs only at the end of a form.
+/// Adds [`NAMESPACE_INPUT`] to all forms of a page, so that none can omit it. Text is escaped, so
+/// `</form>` occurs only at the end of a form.
 pub(crate) fn add_namespace_to_forms(api: &dyn ConsoleApi, page: Markup) -> Markup {
     if api.namespace().is_empty() {
         return page;
@@ -188,7 +193,8 @@ pub(crate) fn namespaced_api(parts: &Parts) -> Result<SharedApi, EarlyResponse> 
     Ok(scope_to_namespace(root_namespace_api(parts)?, parts))
 }
 
-/// The request's API handle in the root namespace, which also accepts the tokens of other namespaces.
+/// The request's API handle in the root namespace, which also accepts the tokens of other
+/// namespaces.
 pub(crate) fn root_namespace_api(parts: &Parts) -> Result<SharedApi, EarlyResponse> {
     parts.extensions.get::<SharedApi>().cloned().ok_or_else(|| {
         let error_page =

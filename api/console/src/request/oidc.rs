@@ -2,7 +2,8 @@
 
 use http::Uri;
 
-/// Whether other sites may send browsers to `path` with parameters: identity providers to the callback, and applications to the authorization endpoint.
+/// Whether other sites may send browsers to `path` with parameters: identity providers to the
+/// callback, and applications to the authorization endpoint.
 pub(crate) fn accepts_cross_site_query(path: &str) -> bool {
     path.starts_with("/ui/vault/auth/") && path.ends_with("/oidc/callback")
         || is_authorize_url(path)

@@ -1,6 +1,8 @@
 //! The logged-in user, as looked up before a page is rendered.
 //!
-//! Every page that needs a login starts with concurrent requests for the user's token, capabilities and visible mounts, the seal status, the child namespaces, and whether the session is open. The request for mounts needs no capability, so it also shows whether the token is still valid.
+//! Every page that needs a login starts with concurrent requests for the user's token, capabilities
+//! and visible mounts, the seal status, the child namespaces, and whether the session is open. The
+//! request for mounts needs no capability, so it also shows whether the token is still valid.
 
 use std::collections::BTreeMap;
 
@@ -70,7 +72,8 @@ const BUTTON_PATHS: [&str; 4] = [
     "sys/audit/",
     "sys/wrapping/wrap",
 ];
-/// Mount types that use seal wrap without the mount's `seal_wrap` setting. It should match `Mount::wants_seal_wrap` in the core.
+/// Mount types that use seal wrap without the mount's `seal_wrap` setting. It should match
+/// `Mount::wants_seal_wrap` in the core.
 const TYPES_SEAL_WRAPPED_BY_DEFAULT: [&str; 6] =
     ["database", "identity", "pki", "ssh", "totp", "transit"];
 
@@ -93,7 +96,8 @@ pub(crate) struct VisibleMount {
 /// The logged-in user of a request.
 pub(crate) struct ConsoleUser {
     pub(crate) api: SharedApi,
-    /// Whether reads may use this node's local state. Set for pages that must work without a leader.
+    /// Whether reads may use this node's local state. Set for pages that must work without a
+    /// leader.
     allow_stale: bool,
     pub(crate) session: ConsoleSession,
     /// The URI of the request.
@@ -107,7 +111,8 @@ pub(crate) struct ConsoleUser {
     pub(crate) secrets_engines: Vec<VisibleMount>,
     /// The auth methods that the user may see.
     pub(crate) auth_methods: Vec<VisibleMount>,
-    /// The capabilities at the paths of this file's constants. For other paths, use [`ConsoleUser::capabilities_at`].
+    /// The capabilities at the paths of this file's constants. For other paths, use
+    /// [`ConsoleUser::capabilities_at`].
     pub(crate) common_capabilities: PathCapabilities,
     /// Whether the seal is a PKCS#11 HSM, and the data cannot be decrypted without it.
     pub(crate) has_hsm: bool,
@@ -119,7 +124,8 @@ pub(crate) struct ConsoleUser {
 #[derive(Default)]
 pub(crate) struct PathCapabilities(BTreeMap<String, Vec<String>>);
 
-/// `folder/*`, which stands for any entry of a folder; `None` if `path` is no folder. For the folder itself, the API reports the rule that decides about listing it.
+/// `folder/*`, which stands for any entry of a folder; `None` if `path` is no folder. For the
+/// folder itself, the API reports the rule that decides about listing it.
 fn entry_wildcard(path: &str) -> Option<String> {
     path.ends_with('/').then(|| format!("{path}*"))
 }
@@ -132,7 +138,8 @@ impl PathCapabilities {
         json!({ "paths": all_paths.collect::<Vec<_>>() })
     }
 
-    /// Whether `capability` is granted at `path`, which must have been in the request. For a folder, any capability but `list` refers to its entries.
+    /// Whether `capability` is granted at `path`, which must have been in the request. For a
+    /// folder, any capability but `list` refers to its entries.
     pub(crate) fn allows(&self, capability: &str, path: &str) -> bool {
         let child_rule = match capability {
             "list" => None,
@@ -340,7 +347,8 @@ impl ConsoleUser {
         calls::send(&*self.api, self.token(), ApiMethod::Patch, path, Some(body)).await
     }
 
-    /// The user's capabilities at `paths`. If the query fails, all count as granted: they only decide what the console offers or tries, and the API checks each request.
+    /// The user's capabilities at `paths`. If the query fails, all count as granted: they only
+    /// decide what the console offers or tries, and the API checks each request.
     pub(crate) async fn capabilities_at(&self, paths: &[&str]) -> PathCapabilities {
         let response = self
             .post(

@@ -1,13 +1,16 @@
-//! A byte buffer that leaves no copy of its content in freed memory. Records of a device with `log_raw` are plaintext.
+//! A byte buffer that leaves no copy of its content in freed memory. Records of a device with
+//! `log_raw` are plaintext.
 
 use std::{io, ops::Deref};
 
 use zeroize::Zeroize as _;
 
-/// Size at which a batch of records is full. A buffer that is reused for batches keeps at most twice this capacity.
+/// Size at which a batch of records is full. A buffer that is reused for batches keeps at most
+/// twice this capacity.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
 
-/// Wipes what it held when it grows, is truncated or is dropped. Its spare capacity never holds data, so only used bytes are wiped.
+/// Wipes what it held when it grows, is truncated or is dropped. Its spare capacity never holds
+/// data, so only used bytes are wiped.
 #[derive(Default)]
 pub(super) struct AuditBuffer(Vec<u8>);
 

@@ -1,8 +1,10 @@
-//! The hash chain: every line of a device ends with its number, the hash of the line before it, and its own hash.
+//! The hash chain: every line of a device ends with its number, the hash of the line before it, and
+//! its own hash.
 //!
 //! `…,"chain":{"number":7,"previous":"<64 hex digits>","hash":"<64 hex digits>"}}`
 //!
-//! `hash` is the SHA-256 of everything in the line before `,"hash":`; no key is involved. If this format changes, existing files can no longer be verified.
+//! `hash` is the SHA-256 of everything in the line before `,"hash":`; no key is involved. If this
+//! format changes, existing files can no longer be verified.
 
 use std::io::Write as _;
 

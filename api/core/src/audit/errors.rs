@@ -1,11 +1,13 @@
 //! Decides which part of an error message an audit record shows in clear text.
 //!
-//! A message can quote the request, or the response of another system, and with it a secret. So only fixed phrases are shown. As in Vault,
-//! the whole message is in `response.data.error`, hashed.
+//! A message can quote the request, or the response of another system, and with it a secret. So
+//! only fixed phrases are shown. As in Vault, the whole message is in `response.data.error`,
+//! hashed.
 
 use std::borrow::Cow;
 
-/// Ends the note `(N …)` that the pipeline appends to a message after it has skipped the records of unauthenticated requests.
+/// Ends the note `(N …)` that the pipeline appends to a message after it has skipped the records of
+/// unauthenticated requests.
 const SUPPRESSED_NOTE_SUFFIX: &str = " earlier requests without a valid token were not recorded)";
 /// Replaces a message that contains none of the [`SAFE_PHRASES`].
 const FALLBACK_MESSAGE: &str = "request failed";

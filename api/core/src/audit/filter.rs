@@ -1,6 +1,8 @@
 //! Filters that select the records of an audit device: `mount_type == kv and path contains "app/"`.
 //!
-//! A subset of Vault's filter language: `==`, `!=`, `contains`, `not contains`, joined by `and`, `or`, `not` and parentheses; on `mount_point`, `mount_type`, `namespace`, `operation` and `path`. A value with spaces must be quoted.
+//! A subset of Vault's filter language: `==`, `!=`, `contains`, `not contains`, joined by `and`,
+//! `or`, `not` and parentheses; on `mount_point`, `mount_type`, `namespace`, `operation` and
+//! `path`. A value with spaces must be quoted.
 
 /// Maximum length of a filter, in bytes.
 const MAX_LENGTH: usize = 2048;
@@ -53,7 +55,9 @@ impl AuditFilter {
         }
     }
 
-    /// Like [`AuditFilter::matches`]. Version 0.1.0 recorded `create` as `update` and `help` as `read`, so a filter that does not name the newer operation still matches the requests that it matched then.
+    /// Like [`AuditFilter::matches`]. Version 0.1.0 recorded `create` as `update` and `help` as
+    /// `read`, so a filter that does not name the newer operation still matches the requests that
+    /// it matched then.
     pub(super) fn matches_with_legacy_operations(&self, input: &FilterInput<'_>) -> bool {
         let operation = match input.operation {
             "create" => "update",

@@ -1,4 +1,5 @@
-//! Replaces secrets in audit records by `hmac-sha256:` and their HMAC-SHA256 under the device's salt, as Vault does.
+//! Replaces secrets in audit records by `hmac-sha256:` and their HMAC-SHA256 under the device's
+//! salt, as Vault does.
 
 use memchr::{memchr, memchr2};
 use strongroom_kit::crypto::HmacSha256;
@@ -7,7 +8,8 @@ use super::buffer::AuditBuffer;
 
 const HMAC_PREFIX: &str = "hmac-sha256:";
 
-/// An HMAC keyed with a device's salt. Anyone who has the salt can brute-force the hash of a guessable value.
+/// An HMAC keyed with a device's salt. Anyone who has the salt can brute-force the hash of a
+/// guessable value.
 #[derive(Clone)]
 pub(super) struct AuditHasher(HmacSha256);
 
@@ -54,9 +56,12 @@ pub(super) enum NumberHashing {
     Hashed { except: &'static [&'static str] },
 }
 
-/// Appends a JSON text to `out`, on one line, with hashes in place of its values. Field names, booleans and `null` are unchanged. It neither recurses nor builds a tree, so deep nesting cannot overflow the stack, and no copy of a value is left behind.
+/// Appends a JSON text to `out`, on one line, with hashes in place of its values. Field names,
+/// booleans and `null` are unchanged. It neither recurses nor builds a tree, so deep nesting cannot
+/// overflow the stack, and no copy of a value is left behind.
 ///
-/// Returns `None` if the text has something that is not a JSON token (the grammar is not checked), or if `out` would exceed `max_len`. The caller must then discard what was appended.
+/// Returns `None` if the text has something that is not a JSON token (the grammar is not checked),
+/// or if `out` would exceed `max_len`. The caller must then discard what was appended.
 pub(super) fn hash_json_values(
     json: &[u8],
     rules: HashingRules<'_>,
@@ -184,7 +189,8 @@ fn string_token_length(text: &[u8]) -> Option<usize> {
     }
 }
 
-/// Decodes a quoted JSON string, into `scratch` if it has escapes. `serde_json` would leave the value in a buffer that is never wiped.
+/// Decodes a quoted JSON string, into `scratch` if it has escapes. `serde_json` would leave the
+/// value in a buffer that is never wiped.
 fn unescape_string<'t>(text: &'t [u8], scratch: &'t mut AuditBuffer) -> Option<&'t [u8]> {
     let mut rest = text.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
     if memchr(b'\\', rest).is_none() {
@@ -203,7 +209,8 @@ fn unescape_string<'t>(text: &'t [u8], scratch: &'t mut AuditBuffer) -> Option<&
     Some(scratch)
 }
 
-/// The character that the escape at the start of `text` stands for, and the escape's length. Source: RFC 8259, section 7.
+/// The character that the escape at the start of `text` stands for, and the escape's length.
+/// Source: RFC 8259, section 7.
 fn decode_escape(text: &[u8]) -> Option<(char, usize)> {
     let character = match text.get(1)? {
         byte @ (b'"' | b'\\' | b'/') => char::from(*byte),

@@ -1,4 +1,5 @@
-//! Writes the JSON objects of a record. Empty strings and lists, 0 and `false` are left out, as in Vault.
+//! Writes the JSON objects of a record. Empty strings and lists, 0 and `false` are left out, as in
+//! Vault.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -9,7 +10,8 @@ use super::buffer::AuditBuffer;
 /// A JSON object that is being written.
 pub(super) struct JsonObjectWriter<'o> {
     out: &'o mut AuditBuffer,
-    /// Size limit of each value: a longer string is truncated, and a list or map keeps the items that fit.
+    /// Size limit of each value: a longer string is truncated, and a list or map keeps the items
+    /// that fit.
     max_value_bytes: Option<usize>,
 }
 
@@ -59,7 +61,9 @@ impl<'o> JsonObjectWriter<'o> {
         self.out.extend_from_slice(json);
     }
 
-    /// Adds a field whose value `write` appends, in at most `max_bytes` bytes, and returns whether it did. `write` is given the length that the buffer may reach. If `write` returns `None`, nothing is added.
+    /// Adds a field whose value `write` appends, in at most `max_bytes` bytes, and returns whether
+    /// it did. `write` is given the length that the buffer may reach. If `write` returns `None`,
+    /// nothing is added.
     pub(super) fn try_field(
         &mut self,
         name: &str,
@@ -79,7 +83,8 @@ impl<'o> JsonObjectWriter<'o> {
         is_written
     }
 
-    /// Starts a field. `name` must need no escaping. Inlined, so that the copy has a constant length.
+    /// Starts a field. `name` must need no escaping. Inlined, so that the copy has a constant
+    /// length.
     #[inline(always)]
     pub(super) fn name(&mut self, name: &str) {
         if self.out.last() != Some(&b'{') {

@@ -1,13 +1,19 @@
-//! The audit log: records each request before it changes anything, and each response before it is sent.
+//! The audit log: records each request before it changes anything, and each response before it is
+//! sent.
 //!
-//! In: the details of each request and its response, and the stored table of devices. Out: lines in files, syslog or sockets, in the format of Vault's audit log.
+//! In: the details of each request and its response, and the stored table of devices. Out: lines in
+//! files, syslog or sockets, in the format of Vault's audit log.
 //!
 //! Invariants
-//! - A record counts as written when one of the devices that it matches has written it, or if it matches none. [The pipeline](crate::dispatch) waits for that before it changes anything or responds, and lists the exceptions.
-//! - Each device has its own queue and thread. One that blocks delays the records of the others only when its queue fills up, and then by a tenth of the write timeout.
+//! - A record counts as written when one of the devices that it matches has written it, or if it
+//!   matches none. [The pipeline](crate::dispatch) waits for that before it changes anything or
+//!   responds, and lists the exceptions.
+//! - Each device has its own queue and thread. One that blocks delays the records of the others
+//!   only when its queue fills up, and then by a tenth of the write timeout.
 //! - A device that has failed counts as healthy again only when it has written a record.
 //! - Every line of a device on a node holds the hash of the one before it.
-//! - A secret is written as its HMAC under the device's own salt, which is the same on all nodes. The operator can opt out with `log_raw`, and for single fields with `audit_non_hmac_*_keys`.
+//! - A secret is written as its HMAC under the device's own salt, which is the same on all nodes.
+//!   The operator can opt out with `log_raw`, and for single fields with `audit_non_hmac_*_keys`.
 
 mod buffer;
 mod chain;
@@ -72,7 +78,8 @@ pub(crate) const MAX_DEVICES: usize = 16;
 /// Maximum number of audited headers. Each is looked up in every request.
 pub(crate) const MAX_HEADERS: usize = 64;
 
-/// The stored audit configuration. It is one value, so that its log index shows whether a node's copy is current.
+/// The stored audit configuration. It is one value, so that its log index shows whether a node's
+/// copy is current.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditTable {
     /// Devices by path, without a trailing slash.
@@ -87,7 +94,8 @@ impl StoredRecord for AuditTable {
 }
 
 impl AuditTable {
-    /// Checks that a device can be added at `path`, which has no slash at either end. The error is for the operator.
+    /// Checks that a device can be added at `path`, which has no slash at either end. The error is
+    /// for the operator.
     pub(crate) fn check_can_enable(&self, path: &str) -> Result<(), String> {
         if path.is_empty() {
             return Err("missing path".to_owned());
@@ -126,7 +134,8 @@ pub struct AuditDeviceRecord {
 impl AuditDeviceRecord {
     /// Checks its type and options, without opening its target.
     pub(crate) fn validate(&self) -> Result<(), String> {
-        // Not in `AuditDeviceSettings::parse`: a stored device that has the option must keep working.
+        // Not in `AuditDeviceSettings::parse`: a stored device that has the option must keep
+        // working.
         if self
             .options
             .get("exclude")
@@ -140,7 +149,8 @@ impl AuditDeviceRecord {
         AuditDeviceSettings::parse(&self.kind, &self.options).map(drop)
     }
 
-    /// Checks on this node that the device can work alongside those of `table`. The error is for the operator who enables it.
+    /// Checks on this node that the device can work alongside those of `table`. The error is for
+    /// the operator who enables it.
     pub(crate) async fn probe(&self, table: &AuditTable) -> Result<(), String> {
         self.validate()?;
         let target = AuditDeviceSettings::parse(&self.kind, &self.options)?.target;
@@ -171,7 +181,8 @@ impl AuditDeviceRecord {
             }
         };
 
-        // Opening can block forever, for example a pipe without a reader, so it must not run on a thread that the runtime joins at shutdown.
+        // Opening can block forever, for example a pipe without a reader, so it must not run on a
+        // thread that the runtime joins at shutdown.
         let (result_tx, result_rx) = oneshot::channel();
         let thread_builder = std::thread::Builder::new().name("audit-try".to_owned());
         let spawned = thread_builder.spawn(move || result_tx.send(check()));
@@ -203,7 +214,8 @@ impl AuditDeviceRecord {
     }
 }
 
-/// Rejects a file that another device already writes, under any name: two writers would break each other's hash chain. `others` pairs each device's path with its file.
+/// Rejects a file that another device already writes, under any name: two writers would break each
+/// other's hash chain. `others` pairs each device's path with its file.
 fn check_file_unused(file: &Path, others: &[(String, PathBuf)]) -> Result<(), String> {
     let mut others = others.iter();
     match others.find(|(_, other)| other == file || sink::is_same_file(other, file)) {
@@ -255,7 +267,8 @@ struct ActiveAuditDevices {
 struct ActiveAuditDevice {
     path: String,
     stored: AuditDeviceRecord,
-    /// `None` if this version cannot parse the stored configuration, or the thread could not be started. The device then writes no records.
+    /// `None` if this version cannot parse the stored configuration, or the thread could not be
+    /// started. The device then writes no records.
     output: Option<(AuditDeviceSettings, AuditWriter)>,
     hasher: hash::AuditHasher,
     caller_cache: AuditCallerCache,
@@ -298,7 +311,8 @@ impl AuditBroker {
                 .all(|device| device.is_failing())
     }
 
-    /// Writes `record` to the failing devices, whatever their filters, and waits briefly for the outcome.
+    /// Writes `record` to the failing devices, whatever their filters, and waits briefly for the
+    /// outcome.
     pub(crate) async fn retest_failing_devices(&self, record: &AuditRecord<'_>) {
         let devices = self.devices.load_full();
         let mut tickets = Vec::new();
@@ -333,7 +347,9 @@ impl AuditBroker {
         self.devices.load().version
     }
 
-    /// Makes the next [`AuditBroker::apply_table`] reuse the unchanged devices of `previous`. After a restore, requests in flight still write through `previous`, and two writers on one file would fork its hash chain.
+    /// Makes the next [`AuditBroker::apply_table`] reuse the unchanged devices of `previous`. After
+    /// a restore, requests in flight still write through `previous`, and two writers on one file
+    /// would fork its hash chain.
     pub fn inherit_devices(&self, previous: &Self) {
         let devices = previous
             .devices
@@ -348,7 +364,8 @@ impl AuditBroker {
             .unwrap_or_else(PoisonError::into_inner) = devices;
     }
 
-    /// Replaces the devices by those of `table`, whose log index is `version`. Unchanged devices keep running. Older versions are ignored.
+    /// Replaces the devices by those of `table`, whose log index is `version`. Unchanged devices
+    /// keep running. Older versions are ignored.
     pub fn apply_table(&self, version: u64, table: &AuditTable) {
         // Checked before taking the lock, because every request calls this.
         if version <= self.version() {
@@ -400,7 +417,8 @@ impl AuditBroker {
         self.wait_until_written(queued).await
     }
 
-    /// Queues the request record without waiting. The results are for [`AuditBroker::wait_until_written`] and [`AuditBroker::log_response`].
+    /// Queues the request record without waiting. The results are for
+    /// [`AuditBroker::wait_until_written`] and [`AuditBroker::log_response`].
     pub(crate) async fn queue_request(
         &self,
         record: &AuditRecord<'_>,
@@ -432,7 +450,8 @@ impl AuditBroker {
         )
     }
 
-    /// Writes the response record. After an error, the response must not be sent. `cached` must be from the same request.
+    /// Writes the response record. After an error, the response must not be sent. `cached` must be
+    /// from the same request.
     pub(crate) async fn log_response(
         &self,
         record: &AuditRecord<'_>,
@@ -450,7 +469,8 @@ impl AuditBroker {
                 .data
                 .is_some_and(|data| data.len() > LARGE_RESPONSE_BYTES)
                 || record.fields.is_some_and(RequestFields::is_large);
-            // Does not wait for a permit of the CPU pool: the request may have committed, and its record must not be lost to the deadline.
+            // Does not wait for a permit of the CPU pool: the request may have committed, and its
+            // record must not be lost to the deadline.
             let format = || {
                 formatter.map(|formatter| {
                     formatter.format_record(record, Some(response), request_record)
@@ -492,7 +512,8 @@ impl AuditBroker {
     }
 }
 
-/// A record in the queues of the devices that had room for it. It is written whether or not a task waits for it.
+/// A record in the queues of the devices that had room for it. It is written whether or not a task
+/// waits for it.
 #[must_use]
 pub(crate) struct QueuedAuditRecord {
     tickets: Vec<AuditWriteTicket>,
@@ -544,7 +565,8 @@ async fn any_written(tickets: &[AuditWriteTicket]) -> bool {
 pub(crate) struct CachedRequestRecords {
     /// The devices themselves are not referenced, so that a disabled one closes its file at once.
     devices_version: u64,
-    /// Each with the index of its device, because filters may select other devices for the response.
+    /// Each with the index of its device, because filters may select other devices for the
+    /// response.
     records: Vec<(usize, FormattedRecord)>,
 }
 
@@ -559,7 +581,8 @@ impl CachedRequestRecords {
 }
 
 impl ActiveAuditDevices {
-    /// The devices that receive the record, with their indexes. A fallback device receives it if no other matches.
+    /// The devices that receive the record, with their indexes. A fallback device receives it if no
+    /// other matches.
     fn matching(
         &self,
         record: &AuditRecord<'_>,

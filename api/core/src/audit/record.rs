@@ -1,6 +1,7 @@
 //! Audit records in Vault's format, so that existing tools can read them.
 //!
-//! In: the borrowed details of a request and its response. Out: a JSON object for one device, with that device's hashes. Empty values, 0 and `false` are omitted, as in Vault.
+//! In: the borrowed details of a request and its response. Out: a JSON object for one device, with
+//! that device's hashes. Empty values, 0 and `false` are omitted, as in Vault.
 
 use std::{borrow::Cow, collections::BTreeMap, net::SocketAddr, ops::Range, sync::Arc};
 
@@ -23,7 +24,8 @@ use super::{
     settings::AuditFormat,
 };
 
-/// Size limit of the request data or the response data in a record. Larger data is recorded as one hash.
+/// Size limit of the request data or the response data in a record. Larger data is recorded as one
+/// hash.
 const MAX_DATA_BYTES: usize = 1 << 20;
 /// No value of a truncated record is cut shorter than this, so that a hash fits.
 const MIN_VALUE_BYTES: usize = 128;
@@ -79,7 +81,8 @@ pub struct AuditRecord<'a> {
     pub error: &'a str,
 }
 
-/// A token's name in storage, the log index of its last write, and the log index of the last policy change.
+/// A token's name in storage, the log index of its last write, and the log index of the last policy
+/// change.
 pub type AuthKey = (Arc<str>, u64, u64);
 
 /// The details of a token: the caller's, or one that a response issues.
@@ -183,7 +186,8 @@ pub fn operation(operation: Operation, creates: bool) -> &'static str {
     }
 }
 
-/// The ID by which Vault counts clients: the entity ID, or for a token without an entity a hash of its policies.
+/// The ID by which Vault counts clients: the entity ID, or for a token without an entity a hash of
+/// its policies.
 fn client_id(auth: &AuditAuth<'_>) -> String {
     if !auth.entity_id.is_empty() {
         return auth.entity_id.into();
@@ -206,7 +210,8 @@ impl<'a> AuditRecord<'a> {
         }
     }
 
-    /// Numbers in a response are hashed where a client may have stored them. Those that the server adds, such as versions, are not secret.
+    /// Numbers in a response are hashed where a client may have stored them. Those that the server
+    /// adds, such as versions, are not secret.
     fn response_number_hashing(&self) -> NumberHashing {
         let mount = self.mount.unwrap_or_default();
         let mount_point = mount.path.strip_prefix(self.namespace).unwrap_or_default();
@@ -236,7 +241,8 @@ pub(super) struct AuditFormatter<'d> {
     pub(super) audited_headers: &'d BTreeMap<String, AuditedHeader>,
 }
 
-/// One device's formatted fields of recent callers. It holds no plaintext token: a device with `log_raw` caches nothing.
+/// One device's formatted fields of recent callers. It holds no plaintext token: a device with
+/// `log_raw` caches nothing.
 pub(super) struct AuditCallerCache(Cache<AuthKey, Arc<FormattedCaller>>);
 
 impl Default for AuditCallerCache {
@@ -274,7 +280,9 @@ impl FormattedRecord {
 }
 
 impl AuditFormatter<'_> {
-    /// Formats a request record or, with `response`, a response record. The parts that `request_record` (this device's record of the same request) already has are copied, not hashed again.
+    /// Formats a request record or, with `response`, a response record. The parts that
+    /// `request_record` (this device's record of the same request) already has are copied, not
+    /// hashed again.
     pub(super) fn format_record(
         &self,
         record: &AuditRecord<'_>,
@@ -284,7 +292,8 @@ impl AuditFormatter<'_> {
         let mut formatted = self.format_with_limit(record, response, request_record, None);
         let mut limit = self.format.max_record_bytes / 2;
         while formatted.bytes.len() > self.format.max_record_bytes && limit >= MIN_VALUE_BYTES {
-            // Bypasses the caller cache, which must neither supply untruncated fields nor store truncated ones.
+            // Bypasses the caller cache, which must neither supply untruncated fields nor store
+            // truncated ones.
             let record = AuditRecord {
                 auth_key: None,
                 ..*record
@@ -591,7 +600,8 @@ impl AuditFormatter<'_> {
         }
     }
 
-    /// Writes the `data` field. Data that is too long, or not a JSON object, is written as one hash.
+    /// Writes the `data` field. Data that is too long, or not a JSON object, is written as one
+    /// hash.
     fn write_data(&self, out: &mut JsonObjectWriter<'_>, json: &[u8], rules: HashingRules<'_>) {
         if json == b"{}" {
             return;

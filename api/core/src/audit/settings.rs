@@ -1,4 +1,5 @@
-//! Parses the options of an audit device. In: the options as strings. Out: settings, or an error with Vault's text.
+//! Parses the options of an audit device. In: the options as strings. Out: settings, or an error
+//! with Vault's text.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -9,11 +10,13 @@ use super::{
     filter::AuditFilter,
 };
 
-/// Maximum length of a prefix or a syslog tag. A longer one could inject content other than records into a file.
+/// Maximum length of a prefix or a syslog tag. A longer one could inject content other than records
+/// into a file.
 pub(super) const MAX_PREFIX_LEN: usize = 32;
 /// The largest payload of a UDP datagram over IPv4, bytes.
 const MAX_UDP_BYTES: usize = 65_507;
-/// Bytes of a datagram to syslog: less than the default send buffer of a Unix socket on Linux, 212,992.
+/// Bytes of a datagram to syslog: less than the default send buffer of a Unix socket on Linux,
+/// 212,992.
 const MAX_SYSLOG_BYTES: usize = 200_000;
 
 /// The parsed options of an audit device.

@@ -4,8 +4,11 @@
 //!
 //! Invariants
 //! - A line counts as written when the kernel has all of it. Files are not synced.
-//! - A regular file that has content but no audit record is never appended to, and its mode is never changed, unless it is the server's own standard output or error.
-//! - The hash chain continues across errors and a new file. Across a restart it continues only for a file: the last line is read from it, or from the one that it was rotated to. Other targets start a new chain.
+//! - A regular file that has content but no audit record is never appended to, and its mode is
+//!   never changed, unless it is the server's own standard output or error.
+//! - The hash chain continues across errors and a new file. Across a restart it continues only for
+//!   a file: the last line is read from it, or from the one that it was rotated to. Other targets
+//!   start a new chain.
 
 use std::{
     fmt::Write as _,
@@ -39,9 +42,11 @@ const SYSLOG_SOCKET_PATH: &str = "/dev/log";
 const RECORD_START: &str = r#"{"time":"#;
 /// Bytes at the start of a file that are searched for a record.
 const HEAD_SCAN_BYTES: u64 = 64 << 10;
-/// Maximum number of directory entries that are searched for the rotated predecessor of an empty file.
+/// Maximum number of directory entries that are searched for the rotated predecessor of an empty
+/// file.
 const MAX_SIBLINGS: usize = 10_000;
-/// After this many bytes have been written to a file, the kernel is advised to drop them from the page cache.
+/// After this many bytes have been written to a file, the kernel is advised to drop them from the
+/// page cache.
 const PAGE_CACHE_RELEASE_BYTES: u64 = 2 << 20;
 
 /// A device's output, and the state of its hash chain.
@@ -90,7 +95,8 @@ impl AuditSink {
     pub(super) fn write(&mut self, records: &[&[u8]]) -> (usize, io::Result<()>) {
         let mut written = 0;
         let mut result = Ok(());
-        // Retries once, because a connection may have been closed, or a file moved to where nothing can be written.
+        // Retries once, because a connection may have been closed, or a file moved to where nothing
+        // can be written.
         for _ in 0..2 {
             let (count, outcome) = self.write_once(records.get(written..).unwrap_or_default());
             written += count;
@@ -140,7 +146,8 @@ impl AuditSink {
     }
 
     fn ensure_open(&mut self) -> io::Result<(&mut SinkOutput, &mut ChainLink)> {
-        // A deleted file, and a connection that the receiver has closed, accept a write and lose it.
+        // A deleted file, and a connection that the receiver has closed, accept a write and lose
+        // it.
         let is_gone = match &self.output {
             Some(SinkOutput::File { file, .. }) => file.metadata()?.nlink() == 0,
             Some(SinkOutput::Tcp(stream)) => is_closed(stream)?,
@@ -246,13 +253,16 @@ impl SinkOutput {
     }
 }
 
-/// Advises the kernel to start writing back the last `new_bytes` of a file, and to drop the earlier pages, which are on disk by now. A log would otherwise evict the node's data from the page cache. Writing into pages that were just freed is also about twice as fast.
+/// Advises the kernel to start writing back the last `new_bytes` of a file, and to drop the earlier
+/// pages, which are on disk by now. A log would otherwise evict the node's data from the page
+/// cache. Writing into pages that were just freed is also about twice as fast.
 fn release_page_cache(mut file: &File, new_bytes: u64) {
     // Pipes and devices have no pages, and ignored advice does no harm.
     let Ok(end) = file.stream_position() else {
         return;
     };
-    // Excludes the last pages, which are written next. The ranges of successive calls overlap, because the kernel keeps a page that is still dirty.
+    // Excludes the last pages, which are written next. The ranges of successive calls overlap,
+    // because the kernel keeps a page that is still dirty.
     let end = end - end % PAGE_CACHE_RELEASE_BYTES;
     let start = end.saturating_sub(new_bytes + 3 * PAGE_CACHE_RELEASE_BYTES);
     if let Some(length) = NonZero::new(end - start) {
@@ -341,7 +351,8 @@ fn open_file(path: &Path, mode: Option<u32>) -> io::Result<File> {
         return Ok(file);
     }
 
-    // Checked on every node, at every open: neither an operator nor anyone who can place a link in the log directory may damage another file that the server can write.
+    // Checked on every node, at every open: neither an operator nor anyone who can place a link in
+    // the log directory may damage another file that the server can write.
     let reader = File::open(path)?;
     if !is_same_inode(&metadata, &reader.metadata()?) {
         return Err(io::Error::other(
@@ -379,7 +390,9 @@ fn is_stdout_or_stderr(file: &Metadata) -> bool {
         .any(|output| is_same_inode(output, file))
 }
 
-/// Waits briefly until the file's previous writer (this server before it was sealed, or the previous process) has finished its last lines, so that there is one chain. A file that cannot be locked is used without a lock.
+/// Waits briefly until the file's previous writer (this server before it was sealed, or the
+/// previous process) has finished its last lines, so that there is one chain. A file that cannot be
+/// locked is used without a lock.
 fn lock_file(file: &File) {
     for _ in 0..50 {
         match file.try_lock() {
@@ -401,7 +414,8 @@ fn read_tail(path: &Path, max_bytes: usize) -> io::Result<Zeroizing<Vec<u8>>> {
     read_range(&File::open(path)?, start..metadata.len())
 }
 
-/// Reads `range`, or less if the file ends earlier. The bytes are plaintext if the device has `log_raw`.
+/// Reads `range`, or less if the file ends earlier. The bytes are plaintext if the device has
+/// `log_raw`.
 fn read_range(mut file: &File, range: Range<u64>) -> io::Result<Zeroizing<Vec<u8>>> {
     let length = range.end.saturating_sub(range.start);
     let capacity = usize::try_from(length).unwrap_or_default();
@@ -418,7 +432,8 @@ fn has_torn_last_line(target: &AuditTarget) -> io::Result<bool> {
     Ok(!matches!(read_tail(path, 1)?.last(), None | Some(b'\n')))
 }
 
-/// Whether a regular file is empty, holds records of Strongroom or Vault, or holds what a crash has left of its first records.
+/// Whether a regular file is empty, holds records of Strongroom or Vault, or holds what a crash has
+/// left of its first records.
 fn is_audit_log(file: &File) -> io::Result<bool> {
     let contains = |text: &[u8], part: &str| memmem::find(text, part.as_bytes()).is_some();
     let has_record = |text: &[u8]| {
@@ -453,7 +468,9 @@ fn find_last_link(target: &AuditTarget) -> io::Result<ChainLink> {
     Ok(last.unwrap_or(ChainLink::GENESIS))
 }
 
-/// The last link of the newest sibling of `path` whose name is that of `path` with a suffix, such as `audit.log.1` or `audit.log-20270101`. This finds a file that was rotated while the server was sealed or stopped.
+/// The last link of the newest sibling of `path` whose name is that of `path` with a suffix, such
+/// as `audit.log.1` or `audit.log-20270101`. This finds a file that was rotated while the server
+/// was sealed or stopped.
 fn last_link_of_rotated_file(path: &Path) -> Option<ChainLink> {
     let name = path.file_name()?.to_str()?;
     let folder = path

@@ -29,7 +29,8 @@ fn file(path: &Path) -> AuditDeviceRecord {
     device("file", &[("file_path", path.to_str().unwrap())])
 }
 
-/// Makes a pipe: to open it for writing blocks until somebody reads. A reader sees the end when the first writer leaves, so it has only one.
+/// Makes a pipe: to open it for writing blocks until somebody reads. A reader sees the end when the
+/// first writer leaves, so it has only one.
 fn pipe(path: PathBuf) -> PathBuf {
     let made = std::process::Command::new("mkfifo").arg(&path).status();
     assert!(made.unwrap().success());

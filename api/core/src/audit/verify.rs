@@ -1,8 +1,11 @@
 //! Verifies the hash chain of an audit device's files: `strongroom audit verify`.
 //!
-//! In: the files of one device of one node, the oldest first. Out: what is missing or changed, and where.
+//! In: the files of one device of one node, the oldest first. Out: what is missing or changed, and
+//! where.
 //!
-//! It cannot detect records that are missing after the last line, or a file whose later hashes were all recomputed, because the chain has no key. For that, compare the last hash with the one that a later run starts from, or with a copy stored elsewhere.
+//! It cannot detect records that are missing after the last line, or a file whose later hashes were
+//! all recomputed, because the chain has no key. For that, compare the last hash with the one that
+//! a later run starts from, or with a copy stored elsewhere.
 
 use std::{
     fmt,
@@ -29,7 +32,8 @@ pub enum AuditFindingKind {
     },
     /// The line's content does not match its hash.
     Changed,
-    /// The preceding record has the right number but not the hash that this line refers to, so it was replaced.
+    /// The preceding record has the right number but not the hash that this line refers to, so it
+    /// was replaced.
     Replaced,
     /// The line is out of order: lines or files were swapped or duplicated.
     Misplaced {
@@ -40,7 +44,8 @@ pub enum AuditFindingKind {
     },
     /// A new chain begins, because the device did not find its previous records.
     Restarted,
-    /// A run of lines that are not hash-chained records: another program wrote them, or they were cut off when the server was killed or the disk was full.
+    /// A run of lines that are not hash-chained records: another program wrote them, or they were
+    /// cut off when the server was killed or the disk was full.
     Foreign {
         /// The last such line.
         to: u64,
@@ -174,7 +179,8 @@ impl fmt::Display for AuditVerifyReport {
     }
 }
 
-/// Verifies the files of one device of one node. `files` yields each name with its reader, the oldest first.
+/// Verifies the files of one device of one node. `files` yields each name with its reader, the
+/// oldest first.
 pub fn verify<R: BufRead>(
     files: impl IntoIterator<Item = (String, R)>,
 ) -> io::Result<AuditVerifyReport> {
@@ -326,7 +332,8 @@ mod tests {
             let mut broken = whole.clone();
             let (at, other) = (at.index(count), other.index(count));
             match how {
-                // Of a missing end, only the last hash tells; of a missing start, only the first number.
+                // Of a missing end, only the last hash tells; of a missing start, only the first
+                // number.
                 0 => drop(broken.remove(at)),
                 1 => broken.swap(at, other),
                 _ => {

@@ -1,10 +1,13 @@
 //! A device's queue of records, and the thread that writes them.
 //!
-//! Records that arrive together form a *batch*. One task per batch wakes the thread, enforces the timeout, and notifies the waiting requests. So none of that is done for every request, or left undone when a client disconnects.
+//! Records that arrive together form a *batch*. One task per batch wakes the thread, enforces the
+//! timeout, and notifies the waiting requests. So none of that is done for every request, or left
+//! undone when a client disconnects.
 //!
 //! Invariants
 //! - The queue is bounded in bytes.
-//! - A request waits for a blocked device no longer than the write timeout for each record, plus a tenth of it if the queue is full.
+//! - A request waits for a blocked device no longer than the write timeout for each record, plus a
+//!   tenth of it if the queue is full.
 
 use std::{
     collections::VecDeque,
@@ -33,10 +36,12 @@ use super::{
 const MAX_QUEUE_BYTES: usize = 32 << 20;
 /// A generous estimate of the memory that a queued record takes besides its text.
 const RECORD_OVERHEAD_BYTES: usize = 256;
-/// A batch accepts more records, and a request waits for space, for the write timeout divided by this.
+/// A batch accepts more records, and a request waits for space, for the write timeout divided by
+/// this.
 const SHORT_WAIT_DIVISOR: u32 = 10;
 
-/// The handle of a device's writer thread. When it is dropped, the thread writes the queued records and exits.
+/// The handle of a device's writer thread. When it is dropped, the thread writes the queued records
+/// and exits.
 pub(super) struct AuditWriter {
     shared: Arc<AuditWriterShared>,
     thread: Thread,
@@ -70,7 +75,8 @@ struct AuditBatch {
     /// The records, concatenated.
     records: AuditBuffer,
     lengths: Vec<usize>,
-    /// Marks an empty batch that reopens the file or connection. That may block, and records that are already written must not wait for it.
+    /// Marks an empty batch that reopens the file or connection. That may block, and records that
+    /// are already written must not wait for it.
     is_reopen: bool,
     /// Sends the number of written records from the thread to the batch's task.
     written_tx: oneshot::Sender<usize>,
@@ -129,7 +135,8 @@ impl AuditWriter {
         })
     }
 
-    /// Whether the device wrote no record of its last batch in time, or has failed to reopen since. Only a written record clears this.
+    /// Whether the device wrote no record of its last batch in time, or has failed to reopen since.
+    /// Only a written record clears this.
     pub(super) fn is_failing(&self) -> bool {
         self.shared.is_failing.load(Ordering::Relaxed)
     }
@@ -198,7 +205,8 @@ impl AuditWriter {
 
     fn try_enqueue(&self, record: &[u8]) -> Option<AuditWriteTicket> {
         let mut queue = self.shared.queue();
-        // The last record may exceed the limit by any size. Otherwise small records would starve a large one.
+        // The last record may exceed the limit by any size. Otherwise small records would starve a
+        // large one.
         if queue.queued_bytes >= MAX_QUEUE_BYTES {
             return None;
         }
@@ -222,7 +230,8 @@ impl AuditWriter {
         Some(AuditWriteTicket { written, position })
     }
 
-    /// Creates an empty batch and spawns its task. The caller must queue it before releasing the queue lock, because the thread is woken only once.
+    /// Creates an empty batch and spawns its task. The caller must queue it before releasing the
+    /// queue lock, because the thread is woken only once.
     fn start_batch(&self, buffer: AuditBuffer, kind: BatchKind) -> AuditBatch {
         let is_reopen = kind == BatchKind::Reopen;
         let (written_tx, written_rx) = oneshot::channel();
@@ -285,7 +294,8 @@ impl AuditWriterThread {
         while let Some(batch) = self.next_batch() {
             let written = if batch.is_reopen {
                 let result = self.sink.reopen();
-                // A successful reopen does not prove that writes work, so it does not clear the failure.
+                // A successful reopen does not prove that writes work, so it does not clear the
+                // failure.
                 if result.is_err() {
                     self.shared.is_failing.store(true, Ordering::Relaxed);
                     self.log_health_change(result);

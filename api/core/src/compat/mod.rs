@@ -1,6 +1,7 @@
 //! The names of version 0.2.0 that have changed, as deprecated aliases for outside programs.
 //!
-//! Each module here is re-exported by the module of the same path (`http_response` by `http::response`), and `root` by the crate.
+//! Each module here is re-exported by the module of the same path (`http_response` by
+//! `http::response`), and `root` by the crate.
 #![allow(deprecated, reason = "the aliases name each other")]
 
 mod node;
@@ -30,7 +31,8 @@ use crate::{
     storage::{Batch, ReadSetGuard, Storage, StorageError},
 };
 
-/// Marks each item as deprecated, with the note that follows it, and hides it from the documentation.
+/// Marks each item as deprecated, with the note that follows it, and hides it from the
+/// documentation.
 macro_rules! deprecated {
     ($($item:item $note:literal)*) => {$(
         #[deprecated(since = "0.3.0", note = $note)]

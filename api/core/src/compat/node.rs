@@ -1,4 +1,5 @@
-//! The released `Node` trait and the functions that take it, for outside programs. Only its test uses this module.
+//! The released `Node` trait and the functions that take it, for outside programs. Only its test
+//! uses this module.
 
 use std::{sync::Arc, time::Instant};
 
@@ -52,10 +53,12 @@ impl Service {
     }
 }
 
-/// Declares [`Node`] with all the methods, and implements each named trait for [`Adapter`] by those that are listed under it.
+/// Declares [`Node`] with all the methods, and implements each named trait for [`Adapter`] by those
+/// that are listed under it.
 macro_rules! released_trait {
     ({ $($own:tt)* } $($part:ident { $($methods:tt)* })*) => {
-        /// The whole node as one trait, as in version 0.2.0. It gets no new methods: new programs implement [`LocalNode`].
+        /// The whole node as one trait, as in version 0.2.0. It gets no new methods: new programs
+        /// implement [`LocalNode`].
         #[allow(missing_docs, reason = "documented on `LocalNode` and its parts")]
         #[async_trait]
         pub trait Node: Send + Sync + 'static {
@@ -66,7 +69,8 @@ macro_rules! released_trait {
     };
 }
 
-/// Takes one method at a time, drops its default body, and collects a call of [`Node`]'s between the brackets.
+/// Takes one method at a time, drops its default body, and collects a call of [`Node`]'s between
+/// the brackets.
 macro_rules! delegate {
     ($part:ident [$($done:tt)*]) => {
         #[async_trait]

@@ -1,4 +1,5 @@
-//! Stage 4, audit: the request record before the handler runs, and the response record before the response is returned. [The pipeline](super) lists the exceptions.
+//! Stage 4, audit: the request record before the handler runs, and the response record before the
+//! response is returned. [The pipeline](super) lists the exceptions.
 
 use std::time::Duration;
 
@@ -83,7 +84,9 @@ pub(super) async fn log_request<'a>(
     })
 }
 
-/// Whether executing the request has no side effect, so that it may run while its record is being written. Seal wrap would call the HSM; a use of the token is written to storage, and so is a wrapped response.
+/// Whether executing the request has no side effect, so that it may run while its record is being
+/// written. Seal wrap would call the HSM; a use of the token is written to storage, and so is a
+/// wrapped response.
 fn is_plain_lookup(authorized: &AuthorizedRequest<'_>) -> bool {
     let ResponseSource::Handler(target) = authorized.source else {
         return false;
@@ -94,7 +97,8 @@ fn is_plain_lookup(authorized: &AuthorizedRequest<'_>) -> bool {
         && authorized.routed.request.wrap_ttl.is_none()
 }
 
-/// Waits for a record. `sys/metrics` is served even if that fails: it is how operators learn that no audit device works.
+/// Waits for a record. `sys/metrics` is served even if that fails: it is how operators learn that
+/// no audit device works.
 async fn wait_for_record(
     routed: &RoutedRequest<'_>,
     write: impl Future<Output = Result<(), ApiError>>,
@@ -165,7 +169,8 @@ async fn log_response(
                 || response.take_final_response(&routed.request.request_id),
                 Ok,
             );
-            // Emptied so that the drop wipes it faster: `zeroize` wipes a vector's elements byte by byte, and its spare capacity as a block.
+            // Emptied so that the drop wipes it faster: `zeroize` wipes a vector's elements byte by
+            // byte, and its spare capacity as a block.
             if let Some(data) = &mut response.handler_response.data {
                 data.clear();
             }
@@ -181,7 +186,8 @@ async fn log_response(
             }
             Ok(final_response)
         }
-        // The request is executed again, here or on the leader, and gets its response record then. `Overtaken` is a write conflict.
+        // The request is executed again, here or on the leader, and gets its response record then.
+        // `Overtaken` is a write conflict.
         Err(error @ (ApiError::NotLeader | ApiError::NoLeader | ApiError::Overtaken)) => Err(error),
         Err(error) => {
             if let Some(trail) = trail

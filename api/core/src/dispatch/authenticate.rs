@@ -25,7 +25,8 @@ impl AuthenticatedRequest<'_> {
 /// Checks the token as far as the endpoint requires one.
 ///
 /// # Errors
-/// Only if the lookup itself fails. A request with an invalid token continues, so that it is audited.
+/// Only if the lookup itself fails. A request with an invalid token continues, so that it is
+/// audited.
 pub(super) async fn authenticate<'a>(
     routed: &'a RoutedRequest<'a>,
 ) -> Result<AuthenticatedRequest<'a>, ApiError> {
@@ -49,7 +50,8 @@ pub(super) async fn authenticate<'a>(
     Ok(AuthenticatedRequest { routed, caller })
 }
 
-/// Looks up the caller. The inner error is the refusal for an endpoint that needs a token; the outer one is a failed lookup.
+/// Looks up the caller. The inner error is the refusal for an endpoint that needs a token; the
+/// outer one is a failed lookup.
 async fn authenticate_token(
     routed: &RoutedRequest<'_>,
 ) -> Result<Result<AuthenticatedCaller, ApiError>, ApiError> {
@@ -74,7 +76,8 @@ async fn authenticate_token(
     };
 
     if cached_token.entry.allows_address(request.client.ip()) {
-        // An earlier attempt of this request may have taken the token's last use, even under another leader. The request may then still finish.
+        // An earlier attempt of this request may have taken the token's last use, even under
+        // another leader. The request may then still finish.
         if cached_token.entry.is_used_up() && Box::pin(token_use::is_use_committed(routed)).await? {
             cached_token = cached_token.before_use();
         }
@@ -93,7 +96,9 @@ async fn authenticate_token(
         .map(Err)
 }
 
-/// The error for a stored token that cannot be used. As in Vault, one that is only used from the wrong address, or whose entity is disabled, is not reported as invalid: logging in again would not help.
+/// The error for a stored token that cannot be used. As in Vault, one that is only used from the
+/// wrong address, or whose entity is disabled, is not reported as invalid: logging in again would
+/// not help.
 async fn unusable_token_error(
     routed: &RoutedRequest<'_>,
     entry: &TokenEntry,

@@ -26,7 +26,8 @@ pub(super) struct AuthorizedRequest<'a> {
     pub(super) routed: &'a RoutedRequest<'a>,
     pub(super) caller: Option<&'a AuthenticatedCaller>,
     pub(super) source: ResponseSource<'a>,
-    /// The request writes something that does not exist yet. Only determined where capabilities or audit depend on it.
+    /// The request writes something that does not exist yet. Only determined where capabilities or
+    /// audit depend on it.
     pub(super) creates: bool,
     capabilities: Option<Capabilities>,
 }
@@ -104,7 +105,8 @@ pub(super) async fn authorize<'a>(
         ) => require_target(routed).map(ResponseSource::Handler),
     };
 
-    // A follower leaves refusals to the leader. It also cannot distinguish its own command from an earlier one with the same client-chosen ID, after which a use-limited token may be gone.
+    // A follower leaves refusals to the leader. It also cannot distinguish its own command from an
+    // earlier one with the same client-chosen ID, after which a use-limited token may be gone.
     let needs_leader = || {
         source.is_err()
             || (request.has_client_request_id && token_use::consumes_use(routed, caller))
@@ -131,7 +133,9 @@ pub(super) async fn authorize<'a>(
     })
 }
 
-/// The caller's capabilities on the path, if its policies allow the operation with these parameters. Under [strict policies](has_strict_policies), an endpoint that Vault lacks is also checked against the rules for its equivalents in Vault.
+/// The caller's capabilities on the path, if its policies allow the operation with these
+/// parameters. Under [strict policies](has_strict_policies), an endpoint that Vault lacks is also
+/// checked against the rules for its equivalents in Vault.
 fn granted_capabilities(
     routed: &RoutedRequest<'_>,
     caller: &AuthenticatedCaller,
@@ -186,7 +190,9 @@ fn require_target<'a>(routed: &RoutedRequest<'a>) -> Result<RouteTarget<'a>, Api
     Ok(target)
 }
 
-/// Whether the caller has the capabilities that the endpoint requires. `allowed` holds the capabilities on the path, if a policy allows the operation with these parameters. `exists` is the result of the existence check.
+/// Whether the caller has the capabilities that the endpoint requires. `allowed` holds the
+/// capabilities on the path, if a policy allows the operation with these parameters. `exists` is
+/// the result of the existence check.
 fn is_permitted(
     routed: &RoutedRequest<'_>,
     granted_by_policies: Option<Capabilities>,
@@ -210,7 +216,8 @@ fn is_permitted(
     let row = routed.target.and_then(|target| target.row);
     let required = match exists {
         Some(false) => Capabilities::CREATE,
-        // Existence is unknown: this is a replay, or the check was skipped or has failed, and the endpoint table repeats it where it matters. Either `create` or `update` will do here.
+        // Existence is unknown: this is a replay, or the check was skipped or has failed, and the
+        // endpoint table repeats it where it matters. Either `create` or `update` will do here.
         None if row.is_none_or(|row| row.checks_existence) => Capabilities::default(),
         Some(true) | None => Capabilities::for_operation(routed.request.operation),
     };
@@ -236,7 +243,9 @@ fn needs_existence_check(
             || routed.core.audit().is_enabled())
 }
 
-/// Runs the endpoint's existence check; `None` if that fails. Where capabilities depend on it, the endpoint table repeats it in the request's transaction, which makes it a precondition of the command.
+/// Runs the endpoint's existence check; `None` if that fails. Where capabilities depend on it, the
+/// endpoint table repeats it in the request's transaction, which makes it a precondition of the
+/// command.
 async fn run_existence_check(
     routed: &RoutedRequest<'_>,
     target: RouteTarget<'_>,

@@ -1,8 +1,13 @@
-//! The namespace boundary: determines which namespace a request belongs to, and whether it may enter.
+//! The namespace boundary: determines which namespace a request belongs to, and whether it may
+//! enter.
 //!
 //! Invariants
-//! - A request about a token or a lease is moved to the namespace of that token or lease before anything is decided. It is authorized and audited there, as if it had been sent there: moving grants the caller nothing.
-//! - Outside of its own namespace and those below it a token is refused, even by endpoints that accept any valid token. The one exception is `sys/internal/ui/mounts/` in an ancestor namespace.
+//! - A request about a token or a lease is moved to the namespace of that token or lease before
+//!   anything is decided. It is authorized and audited there, as if it had been sent there: moving
+//!   grants the caller nothing.
+//! - Outside of its own namespace and those below it a token is refused, even by endpoints that
+//!   accept any valid token. The one exception is `sys/internal/ui/mounts/` in an ancestor
+//!   namespace.
 
 use serde_json::Value;
 use strongroom_kit::{Operation, encoding};
@@ -19,7 +24,8 @@ use crate::{
     sys,
 };
 
-/// Has status 503, as in Vault. Like overload it is not logged, because clients keep sending requests.
+/// Has status 503, as in Vault. Like overload it is not logged, because clients keep sending
+/// requests.
 const NAMESPACE_LOCKED: ApiError = ApiError::Overloaded(
     "an administrator has locked this namespace; its API is unavailable until it is unlocked",
 );
@@ -73,7 +79,8 @@ pub(super) fn may_change_namespace(mounts: &MountTable, mount: &Mount) -> bool {
     !mounts.namespaces.is_empty() && matches!(mount.kind.as_str(), "cubbyhole" | "system" | "token")
 }
 
-/// Returns the same request in the namespace of the token or lease that it is about, or `None` if it is not moved.
+/// Returns the same request in the namespace of the token or lease that it is about, or `None` if
+/// it is not moved.
 pub(super) async fn move_to_owning_namespace(
     core: &Core,
     mounts: &MountTable,
@@ -100,7 +107,9 @@ pub(super) async fn move_to_owning_namespace(
         return Ok(None);
     };
 
-    // Clients address an ancestor of the token's namespace when they send no header, and a descendant when they send the one that they work in. A request to any other namespace is not moved.
+    // Clients address an ancestor of the token's namespace when they send no header, and a
+    // descendant when they send the one that they work in. A request to any other namespace is not
+    // moved.
     if let Some(token) = &request.token
         && let Some(token_namespace) = namespace_of(token).await?
         && !(token_namespace.contains(requested_namespace)
@@ -117,7 +126,8 @@ pub(super) async fn move_to_owning_namespace(
     })))
 }
 
-/// Whether a request looks up or removes tokens, leases or namespaces, which operators must do while a namespace is locked after a breach.
+/// Whether a request looks up or removes tokens, leases or namespaces, which operators must do
+/// while a namespace is locked after a breach.
 fn is_cleanup_request(operation: Operation, local_path: &str) -> bool {
     const CLEANUP_PREFIXES: [&str; 7] = [
         "auth/token/accessors",
@@ -148,7 +158,8 @@ pub(super) fn refusal(
     let local_path = namespace.local_path(&request.path);
     if let Some(token_namespace) = caller.map(|caller| &caller.cached_token.entry.namespace)
         && !token_namespace.contains(namespace)
-        // The CLI asks an ancestor namespace which mount holds `team/kv/app`, and gets only mounts that the token may see.
+        // The CLI asks an ancestor namespace which mount holds `team/kv/app`, and gets only mounts
+        // that the token may see.
         && !(namespace.contains(token_namespace) && local_path.starts_with("sys/internal/ui/mounts/"))
     {
         return Some(ApiError::permission_denied());
@@ -162,7 +173,8 @@ pub(super) fn refusal(
     }
 
     if !mounts.exists_and_not_deleting(namespace) {
-        // The namespace is being deleted, or is gone. Operators of an ancestor must be able to see the leases that block the deletion, and to force their removal.
+        // The namespace is being deleted, or is gone. Operators of an ancestor must be able to see
+        // the leases that block the deletion, and to force their removal.
         return (!local_path.starts_with("sys/leases")).then(namespaces::not_found);
     }
 

@@ -1,4 +1,5 @@
-//! Commits a request's command with its response, and detects whether another request with the same ID was applied first.
+//! Commits a request's command with its response, and detects whether another request with the same
+//! ID was applied first.
 
 use super::{
     DispatchMode,
@@ -15,9 +16,11 @@ use crate::{
 pub(super) enum RequestCommitOutcome {
     /// The command was applied at this log index.
     Applied(u64),
-    /// An earlier request with the same ID was applied at this log index, and had the same, empty response.
+    /// An earlier request with the same ID was applied at this log index, and had the same, empty
+    /// response.
     DuplicateEmpty(u64),
-    /// An earlier attempt, or another request with the same ID, was applied first, so its response is the one to return.
+    /// An earlier attempt, or another request with the same ID, was applied first, so its response
+    /// is the one to return.
     Duplicate(Replay),
 }
 
@@ -38,7 +41,9 @@ pub(super) async fn commit_command(
     );
     let committed = commit.await?;
 
-    // `first` is the original response, set if this ID was applied before. The preconditions of such a duplicate are not checked, so the token that this follower has accepted may be long revoked. The leader decides.
+    // `first` is the original response, set if this ID was applied before. The preconditions of
+    // such a duplicate are not checked, so the token that this follower has accepted may be long
+    // revoked. The leader decides.
     if committed.first.is_some()
         && request.has_client_request_id
         && matches!(routed.mode, DispatchMode::PrepareOnFollower)
@@ -69,7 +74,8 @@ pub(super) async fn commit_command(
     }
 }
 
-/// Refuses a request. If the request has yet to consume a use of its token, a client error consumes it, and is stored with it so that a retry is refused in the same way.
+/// Refuses a request. If the request has yet to consume a use of its token, a client error consumes
+/// it, and is stored with it so that a retry is refused in the same way.
 pub(super) async fn refuse(
     routed: &RoutedRequest<'_>,
     token_use: &TokenUse<'_>,
@@ -83,7 +89,8 @@ pub(super) async fn refuse(
         return Err(error);
     }
 
-    // Snapshots, metrics and the like are never forwarded to the leader, so this node must be able to commit the use as a follower.
+    // Snapshots, metrics and the like are never forwarded to the leader, so this node must be able
+    // to commit the use as a follower.
     let row = routed.target.and_then(|target| target.row);
     let is_never_forwarded = row.is_some_and(|row| row.has_effects && row.only_reads);
     let forwarding_storage = is_never_forwarded.then(|| token_use::storage_from_any_node(routed));

@@ -19,7 +19,8 @@ use crate::{
 };
 
 impl Execution<'_> {
-    /// Adds what the pipeline writes itself (a lease, a token, a token's use, a wrapped response), and commits.
+    /// Adds what the pipeline writes itself (a lease, a token, a token's use, a wrapped response),
+    /// and commits.
     pub(super) async fn commit(&self, output: HandlerOutput) -> Result<RequestOutcome, ApiError> {
         let HandlerOutput {
             response: mut handler_response,
@@ -106,7 +107,8 @@ impl Execution<'_> {
         refuse(self.routed, self.token_use, error).await
     }
 
-    /// Issues the lease or token of a response, and checks the lease count quotas. An error refuses the request, and `batch` is not committed.
+    /// Issues the lease or token of a response, and checks the lease count quotas. An error refuses
+    /// the request, and `batch` is not committed.
     async fn issue_lease_or_token(
         &self,
         batch: &mut Batch,
@@ -148,7 +150,9 @@ impl Execution<'_> {
             .issued_token
             .as_ref()
             .is_some_and(|issued| !issued.entry.is_batch);
-        // A wrapping token counts as a lease, except in the root namespace's `sys/`: its handlers may have committed something themselves, such as new keys, and that response must not be lost.
+        // A wrapping token counts as a lease, except in the root namespace's `sys/`: its handlers
+        // may have committed something themselves, such as new keys, and that response must not be
+        // lost.
         let wraps_response = request.wrap_ttl.is_some()
             && (response.data.is_some() || response.auth.is_some())
             && (!path.starts_with("sys/") || path == "sys/wrapping/wrap");
@@ -159,7 +163,9 @@ impl Execution<'_> {
     }
 }
 
-/// The response to store when a token is removed after its last use, or an empty record if the request's command has stored it. `None` if the request may be retried, and so still needs the token.
+/// The response to store when a token is removed after its last use, or an empty record if the
+/// request's command has stored it. `None` if the request may be retried, and so still needs the
+/// token.
 pub(super) fn last_use_replay_record(
     routed: &RoutedRequest<'_>,
     outcome: &Result<RequestOutcome, ApiError>,

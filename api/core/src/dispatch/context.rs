@@ -23,7 +23,9 @@ use crate::{
     sys::{self, LocalNode, Sys},
 };
 
-/// Serves an endpoint that is about this node and works while it is sealed, such as `sys/health`. It bypasses the pipeline: no token is checked, nothing is audited, and the handler's transaction cannot read storage.
+/// Serves an endpoint that is about this node and works while it is sealed, such as `sys/health`.
+/// It bypasses the pipeline: no token is checked, nothing is audited, and the handler's transaction
+/// cannot read storage.
 pub(crate) async fn serve_node_local(
     node: &Arc<dyn LocalNode>,
     request: &ApiRequest,

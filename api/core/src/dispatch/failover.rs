@@ -1,10 +1,15 @@
-//! Reroutes a request that needs this node's unavailable HSM, so that a node with a working HSM executes it.
+//! Reroutes a request that needs this node's unavailable HSM, so that a node with a working HSM
+//! executes it.
 //!
-//! The request ends here with `NotLeader`, and takes the path of any write: a follower forwards it, and a leader transfers leadership first. Its ID, its token use and its audit records are therefore treated as in any other change of leader.
+//! The request ends here with `NotLeader`, and takes the path of any write: a follower forwards it,
+//! and a leader transfers leadership first. Its ID, its token use and its audit records are
+//! therefore treated as in any other change of leader.
 //!
 //! Invariants
-//! - A request that may have changed an external system is not rerouted, and neither is one about this node.
-//! - A leader that no node can replace returns the HSM's error, so no request is rerouted in a loop.
+//! - A request that may have changed an external system is not rerouted, and neither is one about
+//!   this node.
+//! - A leader that no node can replace returns the HSM's error, so no request is rerouted in a
+//!   loop.
 
 use http::HeaderMap;
 use strongroom_kit::{Operation, Row};
@@ -36,7 +41,8 @@ pub(crate) fn is_node_local(operation: Operation, path: &str, headers: &HeaderMa
         || (path.starts_with("nodes/") && headers.contains_key(&CONSISTENCY))
 }
 
-/// Reroutes the request before its audit record is written, if it is likely to fail for lack of the HSM.
+/// Reroutes the request before its audit record is written, if it is likely to fail for lack of the
+/// HSM.
 pub(super) async fn reroute_if_at_risk(authorized: &AuthorizedRequest<'_>) -> Result<(), ApiError> {
     let ResponseSource::Handler(target) = authorized.source else {
         return Ok(());
@@ -50,7 +56,8 @@ pub(super) async fn reroute_if_at_risk(authorized: &AuthorizedRequest<'_>) -> Re
     let is_seal_wrapped = !target.mount.was_never_seal_wrapped();
     let needs_hsm =
         is_seal_wrapped && !(row.only_reads && target.mount.data_layer().may_be_cached());
-    // A failure after an external system was changed cannot be retried, so such a request first probes for an outage that has not been detected yet.
+    // A failure after an external system was changed cannot be retried, so such a request first
+    // probes for an outage that has not been detected yet.
     let is_at_risk = (needs_hsm && changes_external_system(row))
         || ((needs_hsm || !row.may_be_repeated) && node.has_lost_seal());
     if !is_at_risk || is_node_local(request.operation, &request.path, &request.headers) {
@@ -64,14 +71,16 @@ pub(super) async fn reroute_if_at_risk(authorized: &AuthorizedRequest<'_>) -> Re
     Ok(())
 }
 
-/// Forbids a retry if the handler may have had side effects. `has_progressed` means that it has succeeded, or has committed early, as it does before it changes an external system.
+/// Forbids a retry if the handler may have had side effects. `has_progressed` means that it has
+/// succeeded, or has committed early, as it does before it changes an external system.
 pub(super) fn record_side_effects(row: &Row, has_progressed: bool) {
     if !row.may_be_repeated || (changes_external_system(row) && has_progressed) {
         hsm_outage::forbid_retry();
     }
 }
 
-/// Returns `NotLeader` in place of `error` if the HSM has caused it and another attempt can succeed.
+/// Returns `NotLeader` in place of `error` if the HSM has caused it and another attempt can
+/// succeed.
 pub(crate) async fn reroute_on_hsm_error(
     node: &dyn LocalNode,
     request: &ApiRequest,
@@ -84,7 +93,8 @@ pub(crate) async fn reroute_on_hsm_error(
     }
     match Box::pin(defer_to_node_with_hsm(node, request)).await {
         SealFailover::Impossible => error,
-        // The outage may have just ended. A second failure has another cause, such as a missing key.
+        // The outage may have just ended. A second failure has another cause, such as a missing
+        // key.
         SealFailover::SealWorks if hsm_outage::was_rerouted() => error,
         SealFailover::SealWorks | SealFailover::OtherLeader => {
             hsm_outage::mark_rerouted();
@@ -93,7 +103,8 @@ pub(crate) async fn reroute_on_hsm_error(
     }
 }
 
-/// Whether the endpoint changes an external system. Excludes key rotation, whose row has the same flag but no effect outside its transaction.
+/// Whether the endpoint changes an external system. Excludes key rotation, whose row has the same
+/// flag but no effect outside its transaction.
 fn changes_external_system(row: &Row) -> bool {
     row.changes_other_system && row.has_effects
 }

@@ -41,11 +41,13 @@ pub(super) struct HandlerOutput {
     pub(super) response: Response,
     pub(super) batch: Batch,
     pub(super) effects: HandlerEffects,
-    /// The handler is an engine's and has read nothing, so an empty response need not be stored: a retry gets the same one.
+    /// The handler is an engine's and has read nothing, so an empty response need not be stored: a
+    /// retry gets the same one.
     pub(super) is_blind_write: bool,
 }
 
-/// On a follower, returns storage that tracks a read set: its command is conditional on the mount table, the caller's token and policies, and everything read through it.
+/// On a follower, returns storage that tracks a read set: its command is conditional on the mount
+/// table, the caller's token and policies, and everything read through it.
 pub(super) fn storage_with_read_set(
     audited: &AuditedRequest<'_>,
 ) -> Result<Option<Storage>, ApiError> {
@@ -117,7 +119,8 @@ impl<'a> Execution<'a> {
         let caller = self.caller;
 
         let is_follower = matches!(self.routed.mode, DispatchMode::PrepareOnFollower);
-        // `import` is a pair of log index and import state. Until an import is activated, engines must not change external systems.
+        // `import` is a pair of log index and import state. Until an import is activated, engines
+        // must not change external systems.
         let mut mount_storage = MountStorage::new(storage, mount)
             .with_unactivated_import(mounts.import.1.is_unactivated());
         if !is_follower {

@@ -5,7 +5,8 @@
 use super::{authenticate::AuthenticatedRequest, route::RoutedRequest};
 use crate::message::error::ApiError;
 
-/// First path segments below `sys/` of the endpoints that operators need while the data is incomplete. Health and seal status never reach this check.
+/// First path segments below `sys/` of the endpoints that operators need while the data is
+/// incomplete. Health and seal status never reach this check.
 const OPERATOR_ENDPOINTS: [&str; 15] = [
     "audit",
     "audit-hash",
@@ -24,7 +25,9 @@ const OPERATOR_ENDPOINTS: [&str; 15] = [
     "storage",
 ];
 
-/// Refuses a request while the data is incomplete, because the import is being loaded or discarded. This takes precedence over all other refusals: a client whose token is not loaded yet must not be told that it is invalid.
+/// Refuses a request while the data is incomplete, because the import is being loaded or discarded.
+/// This takes precedence over all other refusals: a client whose token is not loaded yet must not
+/// be told that it is invalid.
 pub(super) fn refusal_while_incomplete(
     authenticated: &AuthenticatedRequest<'_>,
 ) -> Option<ApiError> {
@@ -51,7 +54,8 @@ pub(super) fn refusal_while_incomplete(
     Some(refusal)
 }
 
-/// Refuses a request that would change an external system or rotate a key before the import is activated: the source cluster may still manage them.
+/// Refuses a request that would change an external system or rotate a key before the import is
+/// activated: the source cluster may still manage them.
 pub(super) fn refusal_until_activated(routed: &RoutedRequest<'_>) -> Option<ApiError> {
     let row = routed.target?.row?;
     if !row.changes_other_system || routed.request.wants_help {

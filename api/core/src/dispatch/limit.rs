@@ -19,7 +19,8 @@ use crate::{
     sys::LocalNode,
 };
 
-/// Refuses the request if it exceeds a rate-limit quota. The quota's decision is kept in the request's shared state, for the response headers.
+/// Refuses the request if it exceeds a rate-limit quota. The quota's decision is kept in the
+/// request's shared state, for the response headers.
 pub(crate) async fn enforce_rate_limit(
     node: &Arc<dyn LocalNode>,
     core: &Core,
@@ -27,7 +28,8 @@ pub(crate) async fn enforce_rate_limit(
     endpoint: EndpointProperties,
 ) -> Result<(), ApiError> {
     let mounts = match endpoint.placement {
-        // Without a valid token, the request may be refused before anything else refreshes the mount table.
+        // Without a valid token, the request may be refused before anything else refreshes the
+        // mount table.
         _ if request.cached_token.is_none() => current_mounts(core).await?,
         // The request is about to be forwarded, so nothing else on this node refreshes the table.
         Placement::Leader => current_mounts(core).await?,
@@ -35,7 +37,8 @@ pub(crate) async fn enforce_rate_limit(
         Placement::ThisNode | Placement::AnyNode => core.mounts().cached(),
     };
     let quotas = &mounts.quotas.1;
-    // An imported quota must not throttle its own import. `quotas` and `import` are pairs of log index and value.
+    // An imported quota must not throttle its own import. `quotas` and `import` are pairs of log
+    // index and value.
     if quotas.rates.is_empty() || mounts.import.1.is_incomplete() {
         return Ok(());
     }
@@ -79,7 +82,8 @@ pub(crate) async fn enforce_rate_limit(
         let quota_key = (path, accessor, relative_path, role.as_str());
         quotas.count_request(&mounts, request.client.ip(), quota_key, node.now_ms())
     };
-    // Counted where it is executed, or else where it was sent: a move to another namespace exempts no request from quotas.
+    // Counted where it is executed, or else where it was sent: a move to another namespace exempts
+    // no request from quotas.
     let decision = moved.and_then(|moved| count_request(&moved.path));
     let Some(decision) = decision.or_else(|| count_request(&request.path)) else {
         return Ok(());
@@ -111,7 +115,8 @@ pub(crate) async fn enforce_rate_limit(
     Err(refusal)
 }
 
-/// The current mount table, or the cached one if reading it needs a key that this node's HSM cannot decrypt: another node will then execute the request.
+/// The current mount table, or the cached one if reading it needs a key that this node's HSM cannot
+/// decrypt: another node will then execute the request.
 async fn current_mounts(core: &Core) -> Result<Arc<MountTable>, ApiError> {
     let current = core.mounts().current(core.storage()).await;
     match current.map_err(ApiError::from) {

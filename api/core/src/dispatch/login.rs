@@ -27,7 +27,8 @@ pub(super) enum LoginOutcome {
 }
 
 impl Execution<'_> {
-    /// Issues the token of a login, unless MFA prevents it. Also returns whether any entity's policies have changed.
+    /// Issues the token of a login, unless MFA prevents it. Also returns whether any entity's
+    /// policies have changed.
     pub(super) async fn log_in(
         &self,
         grant: &LoginGrant,
@@ -100,7 +101,8 @@ impl Execution<'_> {
         Ok((LoginOutcome::Issued { issued, policies }, changed_policies))
     }
 
-    /// Returns the outcome of a login whose required MFA credentials are missing or wrong, and `None` if the login may proceed.
+    /// Returns the outcome of a login whose required MFA credentials are missing or wrong, and
+    /// `None` if the login may proceed.
     async fn enforce_mfa(
         &self,
         transaction: &Transaction<'_>,

@@ -1,6 +1,7 @@
 //! Metrics of requests, and of the tokens and leases that they issue.
 //!
-//! Invariant: a write that a follower starts and then leaves to the leader is counted on the leader only.
+//! Invariant: a write that a follower starts and then leaves to the leader is counted on the leader
+//! only.
 
 use std::{sync::Once, time::Instant};
 
@@ -54,7 +55,8 @@ const TOKEN_CREATION_METRIC: &str = "vault.token.creation";
 const ROOT_TOKEN_CREATION_METRIC: &str = "vault.token.create_root";
 const LEASE_CREATION_METRIC: &str = "vault.secret.lease.creation";
 
-/// Marks the request as executed on this node, unless it is a follower's write, which may still be left to the leader.
+/// Marks the request as executed on this node, unless it is a follower's write, which may still be
+/// left to the leader.
 pub(super) fn record_routed(routed: &RoutedRequest<'_>) {
     if !matches!(routed.mode, DispatchMode::PrepareOnFollower) {
         mark_executed_here(routed);
@@ -80,7 +82,8 @@ pub(super) fn record_outcome(
     }
 }
 
-/// Times the handle and commit stages from `started_at`, and the creation of a token from `issue_started_at`.
+/// Times the handle and commit stages from `started_at`, and the creation of a token from
+/// `issue_started_at`.
 pub(super) fn record_execution(
     routed: &RoutedRequest<'_>,
     target: RouteTarget<'_>,
@@ -155,7 +158,8 @@ fn count_issued(routed: &RoutedRequest<'_>, response: &PipelineResponse) {
         describe_counter!(LEASE_CREATION_METRIC, "Leases issued by secrets engines");
     });
 
-    // Routed by the token's path, not the request's: a login with MFA completes at `sys/mfa/validate`.
+    // Routed by the token's path, not the request's: a login with MFA completes at
+    // `sys/mfa/validate`.
     if let Some(entry) = response.issued_token.as_ref().map(|issued| &issued.entry)
         && let Some((mount, _)) = routed.mounts.route(&entry.path)
     {

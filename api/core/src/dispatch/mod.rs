@@ -1,18 +1,35 @@
 //! The request pipeline: route → authenticate → authorize → audit → handle → commit.
 //!
-//! Each stage takes the type that the one before it returns, and only that stage can construct it. So a handler, a snapshot stream or a replayed response cannot be reached around a stage, and its response passes through [`AuditedRequest::finish`]. Three things bypass the stages: the endpoints that work on a sealed node ([`serve_node_local`]), metrics on a listener that serves them without a token, and a restore into a node that has no cluster.
+//! Each stage takes the type that the one before it returns, and only that stage can construct it.
+//! So a handler, a snapshot stream or a replayed response cannot be reached around a stage, and its
+//! response passes through [`AuditedRequest::finish`]. Three things bypass the stages: the
+//! endpoints that work on a sealed node ([`serve_node_local`]), metrics on a listener that serves
+//! them without a token, and a restore into a node that has no cluster.
 //!
-//! A request that is executed again under its ID, after a conflict or a change of leader, makes several *attempts*. A *replay* returns the response that an earlier attempt has committed.
+//! A request that is executed again under its ID, after a conflict or a change of leader, makes
+//! several *attempts*. A *replay* returns the response that an earlier attempt has committed.
 //!
 //! Invariants
-//! - What the handler wrote to its transaction, an issued token and a wrapped response are one command, which is applied only if nothing that the transaction read has changed. Other commands can come before it: a use of the token, an [early commit](crate::state::leases::EarlyCommit) before an external system is changed, and those of `sys/` handlers that work in steps.
-//! - The response is committed with the command, unless it is too long, so a retry gets the same one. A stored copy has the encryption layer of its [`origin`], unless it is only metadata.
-//! - A use of the caller's token is in that command, or is committed before the handler runs if the handler has other effects.
-//! - With audit devices, no handler starts and no response leaves before a device has its record. The exceptions: the two records of a plain lookup are awaited together; `sys/metrics` is served even without them; requests without a valid token that change nothing are recorded only within a budget; a refusal by a rate limit quota is recorded only if that is configured; and a failure before the audit stage, such as overload or a failed read, has no record.
-//! - A command prepared on a follower is also conditional on the token, the mount table, the policies and every other value that was read.
+//! - What the handler wrote to its transaction, an issued token and a wrapped response are one
+//!   command, which is applied only if nothing that the transaction read has changed. Other
+//!   commands can come before it: a use of the token, an [early
+//!   commit](crate::state::leases::EarlyCommit) before an external system is changed, and those of
+//!   `sys/` handlers that work in steps.
+//! - The response is committed with the command, unless it is too long, so a retry gets the same
+//!   one. A stored copy has the encryption layer of its [`origin`], unless it is only metadata.
+//! - A use of the caller's token is in that command, or is committed before the handler runs if the
+//!   handler has other effects.
+//! - With audit devices, no handler starts and no response leaves before a device has its record.
+//!   The exceptions: the two records of a plain lookup are awaited together; `sys/metrics` is
+//!   served even without them; requests without a valid token that change nothing are recorded only
+//!   within a budget; a refusal by a rate limit quota is recorded only if that is configured; and a
+//!   failure before the audit stage, such as overload or a failed read, has no record.
+//! - A command prepared on a follower is also conditional on the token, the mount table, the
+//!   policies and every other value that was read.
 //! - A DR secondary executes and replays only what [`secondary`] lists.
 //!
-//! A future is as large as its largest branch, and is copied when it is started. So branches that most requests do not take are boxed.
+//! A future is as large as its largest branch, and is copied when it is started. So branches that
+//! most requests do not take are boxed.
 
 mod audit;
 mod authenticate;
@@ -61,7 +78,8 @@ use crate::{message::error::ApiError, state::core::Core, sys::LocalNode};
 /// Takes a request through all stages on this node.
 ///
 /// # Errors
-/// `NotLeader` and `Overtaken` (a write conflict) mean that this attempt's command has changed nothing, and that the request is to be executed again.
+/// `NotLeader` and `Overtaken` (a write conflict) mean that this attempt's command has changed
+/// nothing, and that the request is to be executed again.
 pub(crate) async fn execute(
     node: &Arc<dyn LocalNode>,
     core: &Arc<Core>,

@@ -1,4 +1,5 @@
-//! Determines which mount has produced a response, and so which encryption layer its stored copies get.
+//! Determines which mount has produced a response, and so which encryption layer its stored copies
+//! get.
 
 use super::handle::Execution;
 use crate::{
@@ -9,7 +10,8 @@ use crate::{
 };
 
 impl Execution<'_> {
-    /// The origin of the response: the request's mount, unless that only passes on the response of another.
+    /// The origin of the response: the request's mount, unless that only passes on the response of
+    /// another.
     pub(super) async fn response_origin(
         &self,
         effects: &mut HandlerEffects,
@@ -47,7 +49,9 @@ impl Execution<'_> {
         })
     }
 
-    /// The layer of the response that is stored for a retry. The frequent writes that return only metadata need no HSM call for it, because that metadata is itself stored without seal wrap. `is_response_wrapped` means that the response holds a wrapping token.
+    /// The layer of the response that is stored for a retry. The frequent writes that return only
+    /// metadata need no HSM call for it, because that metadata is itself stored without seal wrap.
+    /// `is_response_wrapped` means that the response holds a wrapping token.
     pub(super) fn replay_layer(&self, origin: &ResponseOrigin, is_response_wrapped: bool) -> Layer {
         let is_metadata = match self.target.mount.kind.as_str() {
             "kv" | "generic" => self.routed.request.operation.is_write(),

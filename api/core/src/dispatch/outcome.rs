@@ -14,7 +14,8 @@ use crate::{
 
 /// The outcome of a request, before its response record is written.
 pub(super) enum RequestOutcome {
-    /// A handler's response, with its HTTP form if that is already fixed because it was committed or is streamed.
+    /// A handler's response, with its HTTP form if that is already fixed because it was committed
+    /// or is streamed.
     Handled(PipelineResponse, Option<FinalResponse>),
     /// The response that an earlier request with the same ID has committed.
     Replayed(FinalResponse),
@@ -55,7 +56,8 @@ impl PipelineResponse {
         }
     }
 
-    /// Like [`Self::render`] for a response that was not committed, but moves large data instead of copying it.
+    /// Like [`Self::render`] for a response that was not committed, but moves large data instead of
+    /// copying it.
     pub(super) fn take_final_response(
         &mut self,
         request_id: &RequestId,

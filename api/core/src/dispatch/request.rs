@@ -24,11 +24,14 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct ApiRequest {
     pub(crate) operation: Operation,
-    /// Full path: the namespace that the header names, and the decoded path after `/v1/`; may end with a slash.
+    /// Full path: the namespace that the header names, and the decoded path after `/v1/`; may end
+    /// with a slash.
     pub(crate) path: String,
-    /// Length of the prefix of `path` that came from the namespace header, and so must be a namespace.
+    /// Length of the prefix of `path` that came from the namespace header, and so must be a
+    /// namespace.
     pub(crate) namespace_header_len: usize,
-    /// The namespace that the request was sent to, if it has been moved to that of a token or lease.
+    /// The namespace that the request was sent to, if it has been moved to that of a token or
+    /// lease.
     pub(crate) moved_from: Option<crate::state::namespaces::Namespace>,
     /// The fields of the body or the query string.
     pub(crate) fields: RequestFields,
@@ -45,7 +48,8 @@ pub(crate) struct ApiRequest {
     pub(crate) token: Option<Zeroizing<String>>,
     /// The raw `Authorization` header, whether it holds a token or something else.
     pub(crate) authorization: Option<Zeroizing<String>>,
-    /// The token's entry as this node had it when the request arrived. It must be revalidated before the request is executed.
+    /// The token's entry as this node had it when the request arrived. It must be revalidated
+    /// before the request is executed.
     pub(crate) cached_token: Option<CachedToken>,
     /// MFA passcodes sent with a login: `X-Vault-MFA`.
     pub(crate) mfa_credentials: MfaPasscodes,
@@ -54,11 +58,13 @@ pub(crate) struct ApiRequest {
     pub(crate) certificates: Certificates,
     /// `X-Vault-No-Request-Forwarding: true`.
     pub(crate) no_forwarding: bool,
-    /// The client's listener accepts recovery shares in place of a token, for the operation at this path.
+    /// The client's listener accepts recovery shares in place of a token, for the operation at this
+    /// path.
     pub(crate) accepts_shares_without_token: bool,
     /// The client has set `X-Strongroom-Request-Id`, so that it can retry safely.
     pub(crate) has_client_request_id: bool,
-    /// The node that received the request from the client has sent it to a leader before, and does not know the outcome.
+    /// The node that received the request from the client has sent it to a leader before, and does
+    /// not know the outcome.
     pub(crate) is_retry: bool,
     /// Identifies the request in the Raft log and in the response.
     pub(crate) request_id: RequestId,
@@ -67,7 +73,8 @@ pub(crate) struct ApiRequest {
 }
 
 impl ApiRequest {
-    /// Whether the command at this log index, which has this request's ID, was sent by an attempt of this very HTTP request. Otherwise the client has used the ID before.
+    /// Whether the command at this log index, which has this request's ID, was sent by an attempt
+    /// of this very HTTP request. Otherwise the client has used the ID before.
     pub(super) fn is_own_command(&self, index: u64) -> bool {
         index > self.request_id.first_seen_index() && (self.is_retry || !self.has_client_request_id)
     }
@@ -78,7 +85,8 @@ impl ApiRequest {
 pub(crate) enum DispatchMode<'a> {
     /// Execute it. Only the leader can commit what it changes.
     Execute,
-    /// Execute it on a follower and send only the command to the leader. After any error, the leader decides again.
+    /// Execute it on a follower and send only the command to the leader. After any error, the
+    /// leader decides again.
     PrepareOnFollower,
     /// Return the response that was committed under its ID.
     Replay(&'a Replay),

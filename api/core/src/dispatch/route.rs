@@ -34,7 +34,8 @@ pub(crate) struct EndpointProperties {
     pub(crate) changes_mounts: bool,
     /// It belongs to a secrets engine or an auth method in this node's mount table.
     pub(crate) is_engine: bool,
-    /// It may be called without a token, so its handler may read other credentials: the client's certificate, address or MFA codes.
+    /// It may be called without a token, so its handler may read other credentials: the client's
+    /// certificate, address or MFA codes.
     pub(crate) reads_credentials: bool,
 }
 
@@ -73,7 +74,8 @@ impl EndpointProperties {
     }
 }
 
-/// The properties of the endpoint at `path`, according to this node's cached mount table. Without `core` (on a sealed node), only `sys/` is found.
+/// The properties of the endpoint at `path`, according to this node's cached mount table. Without
+/// `core` (on a sealed node), only `sys/` is found.
 pub(crate) fn endpoint_properties(
     core: Option<&Core>,
     operation: Operation,
@@ -81,7 +83,8 @@ pub(crate) fn endpoint_properties(
 ) -> EndpointProperties {
     if let Some(relative_path) = path.strip_prefix("sys/") {
         let row = sys::TABLE.row(operation, relative_path).ok();
-        // On a node-local path, this node also rejects unsupported operations itself, instead of forwarding them.
+        // On a node-local path, this node also rejects unsupported operations itself, instead of
+        // forwarding them.
         let other_operations = || {
             Operation::ALL
                 .into_iter()
@@ -110,7 +113,8 @@ pub(crate) fn endpoint_properties(
     }
 }
 
-/// `path` without its trailing slash, if it has one and the mount's `trim_request_trailing_slashes` applies.
+/// `path` without its trailing slash, if it has one and the mount's `trim_request_trailing_slashes`
+/// applies.
 fn trim_trailing_slash<'p>(mount: &Mount, operation: Operation, path: &'p str) -> Option<&'p str> {
     if mount.config.trim_request_trailing_slashes && operation.has_body() {
         path.strip_suffix('/')
@@ -119,7 +123,8 @@ fn trim_trailing_slash<'p>(mount: &Mount, operation: Operation, path: &'p str) -
     }
 }
 
-/// The request after [`trim_trailing_slash`], which is then what policies and audit devices see. `None` if nothing is trimmed.
+/// The request after [`trim_trailing_slash`], which is then what policies and audit devices see.
+/// `None` if nothing is trimmed.
 fn trimmed_request(mounts: &MountTable, request: &ApiRequest) -> Option<Box<ApiRequest>> {
     if !request.path.ends_with('/') {
         return None;
@@ -136,7 +141,8 @@ fn trimmed_request(mounts: &MountTable, request: &ApiRequest) -> Option<Box<ApiR
     }))
 }
 
-/// The request with [`DR_TOKEN_FIELD`] as its token, which is what policies, handlers and audit devices then see. `None` without the field.
+/// The request with [`DR_TOKEN_FIELD`] as its token, which is what policies, handlers and audit
+/// devices then see. `None` without the field.
 fn with_token_from_field(request: &ApiRequest) -> Option<Box<ApiRequest>> {
     let field = request.fields.get(DR_TOKEN_FIELD)?;
     let token = field
@@ -161,7 +167,8 @@ fn with_token_from_field(request: &ApiRequest) -> Option<Box<ApiRequest>> {
 /// The mount table that a request is decided on, and the request as it is rewritten before routing.
 pub(super) struct ResolvedRequest {
     mounts: Arc<MountTable>,
-    /// The request, if its path was trimmed, its token is in a field, or it belongs to the namespace of a token or lease.
+    /// The request, if its path was trimmed, its token is in a field, or it belongs to the
+    /// namespace of a token or lease.
     rewritten: Option<Box<ApiRequest>>,
     is_dr_secondary: bool,
 }
@@ -193,7 +200,8 @@ pub(super) struct RoutedRequest<'a> {
     mount: Option<&'a Mount>,
 }
 
-/// Reads the mount table, brings the audit devices up to date, and rewrites the request if necessary.
+/// Reads the mount table, brings the audit devices up to date, and rewrites the request if
+/// necessary.
 pub(super) async fn resolve(
     core: &Core,
     request: &ApiRequest,
@@ -288,15 +296,18 @@ impl ResolvedRequest {
 }
 
 impl RouteTarget<'_> {
-    /// Whether a follower can prepare the command: everything that the handler reads can be made a precondition of it.
+    /// Whether a follower can prepare the command: everything that the handler reads can be made a
+    /// precondition of it.
     fn runs_on_follower(self, feature_level: u32) -> bool {
         let Some(row) = self.row.filter(|row| row.placement == Placement::AnyNode) else {
             return false;
         };
         match self.table {
-            // These handlers read storage outside their transaction. A read is safe, because it has waited for the read index before it comes here.
+            // These handlers read storage outside their transaction. A read is safe, because it has
+            // waited for the read index before it comes here.
             MountEndpoints::System(_) => row.only_reads,
-            // Every login lists the MFA enforcements, and a listing can be a precondition only with folder versions.
+            // Every login lists the MFA enforcements, and a listing can be a precondition only with
+            // folder versions.
             MountEndpoints::Engine(_)
                 if self.mount.is_auth() && row.auth == AuthRequirement::None =>
             {
@@ -308,7 +319,8 @@ impl RouteTarget<'_> {
 }
 
 impl RoutedRequest<'_> {
-    /// The authentication that the endpoint requires. A missing endpoint needs the same capabilities as any other, so that a client cannot probe which exist.
+    /// The authentication that the endpoint requires. A missing endpoint needs the same
+    /// capabilities as any other, so that a client cannot probe which exist.
     pub(super) fn auth_requirement(&self) -> AuthRequirement {
         let row = self.target.and_then(|target| target.row);
         row.map_or(AuthRequirement::Capability, |row| row.auth)
@@ -316,7 +328,8 @@ impl RoutedRequest<'_> {
 
     /// The error for a request without a target.
     pub(super) fn no_target_error(&self) -> ApiError {
-        // An unsupported mount does not return 404, which clients take for a secret that does not exist.
+        // An unsupported mount does not return 404, which clients take for a secret that does not
+        // exist.
         let unsupported = self.mount.and_then(|mount| mount.check_supported().err());
         unsupported
             .unwrap_or_else(|| sys::no_handler_error(self.namespace.local_path(&self.request.path)))

@@ -1,8 +1,10 @@
 //! The gate of a DR secondary: which endpoints it serves, and to which callers.
 //!
 //! Invariants
-//! - An endpoint is refused, whatever the token, unless it is listed here, works on a sealed node, or saves a snapshot.
-//! - Only a DR operation token or a batch token authenticates. An operation token has no stored entry: every request checks it against the current keyring.
+//! - An endpoint is refused, whatever the token, unless it is listed here, works on a sealed node,
+//!   or saves a snapshot.
+//! - Only a DR operation token or a batch token authenticates. An operation token has no stored
+//!   entry: every request checks it against the current keyring.
 
 use std::net::IpAddr;
 
@@ -28,7 +30,8 @@ const UNAUTHENTICATED_PATTERNS: &[&str] = &[
     "storage/raft/bootstrap/challenge",
 ];
 
-/// Patterns below `sys/` that operators may use. None of them changes replicated data or returns a secret from it.
+/// Patterns below `sys/` that operators may use. None of them changes replicated data or returns a
+/// secret from it.
 const OPERATOR_PATTERNS: &[&str] = &[
     "config/state/sanitized",
     "ha-status",
@@ -116,7 +119,8 @@ pub(super) async fn is_dr_secondary(core: &Core, request: &ApiRequest) -> Result
     if barrier.dr_role().mode == DrMode::Disabled {
         return Ok(false);
     }
-    // A primary's node that cannot decrypt a new keyring must still report metrics, step down and seal.
+    // A primary's node that cannot decrypt a new keyring must still report metrics, step down and
+    // seal.
     if let Err(error) = barrier.catch_up().await
         && (barrier.dr_role().is_secondary()
             || endpoint_access(request.operation, &request.path) == SecondaryAccess::Disabled)
@@ -176,7 +180,8 @@ pub(super) fn not_an_operator_error() -> ApiError {
     ApiError::DeniedBecause(reason.to_owned())
 }
 
-/// Names the cause if `error` is that no audit device works. A secondary's operator can neither list the devices nor change them.
+/// Names the cause if `error` is that no audit device works. A secondary's operator can neither
+/// list the devices nor change them.
 pub(super) fn explain_audit_failure(routed: &RoutedRequest<'_>, error: ApiError) -> ApiError {
     if !routed.is_dr_secondary || error != ApiError::from(AuditError) {
         return error;

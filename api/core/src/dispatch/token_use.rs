@@ -1,6 +1,9 @@
 //! Counts the uses of a token with `num_uses`.
 //!
-//! Invariant: a request that [consumes a use](consumes_use) has no effect without it. Where a handler's only effect is its transaction, the use is in the same command. Otherwise the use is committed first, under an ID derived from the request's, so that a retry does not take a second one.
+//! Invariant: a request that [consumes a use](consumes_use) has no effect without it. Where a
+//! handler's only effect is its transaction, the use is in the same command. Otherwise the use is
+//! committed first, under an ID derived from the request's, so that a retry does not take a second
+//! one.
 
 use std::{
     iter,
@@ -33,11 +36,13 @@ pub(super) enum TokenUse<'a> {
     NotConsumed,
     /// One use, in the request's command.
     Pending(&'a AuthenticatedCaller),
-    /// One use, which is committed. The caller's entry is as it was before, with the log index of the use.
+    /// One use, which is committed. The caller's entry is as it was before, with the log index of
+    /// the use.
     Committed(Box<AuthenticatedCaller>),
 }
 
-/// Whether the request consumes a use. Reads that need no capability, such as the mount lookups that clients send automatically, consume none, and neither does a replay.
+/// Whether the request consumes a use. Reads that need no capability, such as the mount lookups
+/// that clients send automatically, consume none, and neither does a replay.
 pub(super) fn consumes_use(
     routed: &RoutedRequest<'_>,
     caller: Option<&AuthenticatedCaller>,
@@ -65,7 +70,8 @@ impl<'a> TokenUse<'a> {
         }
     }
 
-    /// Commits the use now if the handler has effects outside its transaction. Must be called only after the request is audited.
+    /// Commits the use now if the handler has effects outside its transaction. Must be called only
+    /// after the request is audited.
     pub(super) async fn begin(
         routed: &RoutedRequest<'_>,
         caller: Option<&'a AuthenticatedCaller>,
@@ -96,7 +102,8 @@ impl<'a> TokenUse<'a> {
         }
     }
 
-    /// Adds a pending use to the request's command. `renewed`: the ID and new entry of a token that the request changes.
+    /// Adds a pending use to the request's command. `renewed`: the ID and new entry of a token that
+    /// the request changes.
     pub(super) async fn add_to(
         &self,
         storage: &Storage,
@@ -119,7 +126,8 @@ impl<'a> TokenUse<'a> {
             .is_some_and(|caller| caller.cached_token.entry.num_uses == 1)
     }
 
-    /// Removes the token after its last use. `replay_record` is the response to store, or empty if another command has stored it.
+    /// Removes the token after its last use. `replay_record` is the response to store, or empty if
+    /// another command has stored it.
     pub(super) async fn remove_token(&self, routed: &RoutedRequest<'_>, replay_record: &[u8]) {
         let Some(AuthenticatedCaller { cached_token, .. }) = self.caller_after_commit() else {
             return;
@@ -147,12 +155,14 @@ impl<'a> TokenUse<'a> {
     }
 }
 
-/// Storage that can commit from a follower too: a snapshot or `sys/seal` is executed where it arrives.
+/// Storage that can commit from a follower too: a snapshot or `sys/seal` is executed where it
+/// arrives.
 pub(super) fn storage_from_any_node(routed: &RoutedRequest<'_>) -> Storage {
     routed.core.storage().guarded(Arc::default())
 }
 
-/// The request IDs under which the use is committed. They stay the same when the request is executed again, and differ from its own ID, so a use does not count as its command.
+/// The request IDs under which the use is committed. They stay the same when the request is
+/// executed again, and differ from its own ID, so a use does not count as its command.
 fn use_request_ids(routed: &RoutedRequest<'_>) -> impl Iterator<Item = RequestId> + use<> {
     let request = routed.request;
     let first_id = request.shared.id.get();

@@ -21,7 +21,8 @@ use crate::{
     state::{core::Core, mounts, namespaces::Namespace, token::AuthenticatedCaller},
 };
 
-/// For a request without a valid token, the size limit of the recorded path, token, error, data, and all headers together.
+/// For a request without a valid token, the size limit of the recorded path, token, error, data,
+/// and all headers together.
 const MAX_UNAUTHENTICATED_BYTES: usize = 1024;
 /// Marks the record of a replayed response.
 const REPLAYED_WARNING: &str =
@@ -48,7 +49,8 @@ pub(super) struct AuditTrail<'a> {
     policies: Cow<'a, [String]>,
     auth_key: Option<AuthKey>,
     request_record: OnceLock<LoggedRequest>,
-    /// Set by [`AuditTrail::unauthenticated`]: how many such requests before this one were not recorded.
+    /// Set by [`AuditTrail::unauthenticated`]: how many such requests before this one were not
+    /// recorded.
     suppressed_count: Option<u64>,
     /// See [`AuditTrail::abbreviated`].
     is_abbreviated: bool,
@@ -97,7 +99,9 @@ impl<'a> AuditTrail<'a> {
         })
     }
 
-    /// The trail of a request that has no valid token and changes nothing. Any client can send those, so their records are abbreviated and have no request data, and this returns `None` once the budget of the address or the node is used up.
+    /// The trail of a request that has no valid token and changes nothing. Any client can send
+    /// those, so their records are abbreviated and have no request data, and this returns `None`
+    /// once the budget of the address or the node is used up.
     pub(super) fn unauthenticated(core: &'a Core, subject: AuditSubject<'a>) -> Option<Self> {
         let trail = Self::new(core.audit(), subject)?;
         let budget = core.audit_budget();
@@ -109,7 +113,8 @@ impl<'a> AuditTrail<'a> {
         })
     }
 
-    /// Truncates a long path, and omits long headers and data. For a request that an unauthenticated client can send.
+    /// Truncates a long path, and omits long headers and data. For a request that an
+    /// unauthenticated client can send.
     pub(super) fn abbreviated(self) -> Self {
         Self {
             is_abbreviated: true,

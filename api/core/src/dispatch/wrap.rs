@@ -104,7 +104,8 @@ impl Execution<'_> {
         let layer = response_wrapping::response_layer(self.storage, origin.layer);
         batch.put(storage_path, std::mem::take(&mut *value), layer);
 
-        // The conversion that follows a change of the mount's layer would miss this value. A follower's command is already conditional on the whole mount table.
+        // The conversion that follows a change of the mount's layer would miss this value. A
+        // follower's command is already conditional on the whole mount table.
         if let Some(mount) = self.routed.mounts.find_by_uuid(&origin.mount_uuid)
             && mount.may_change_seal_wrap()
             && !self.storage.tracks_read_set()

@@ -1,6 +1,8 @@
-//! Converts the encrypted records of format 0, the stored format before version 0.1.0, to feature level 1. No request runs this code.
+//! Converts the encrypted records of format 0, the stored format before version 0.1.0, to feature
+//! level 1. No request runs this code.
 //!
-//! In: every encrypted record of a state of format 0. Out: the few records to write and to delete; all others are valid as they are.
+//! In: every encrypted record of a state of format 0. Out: the few records to write and to delete;
+//! all others are valid as they are.
 //!
 //! | Format 0 | Level 1 |
 //! |---|---|
@@ -37,7 +39,8 @@ use crate::{
 /// The mount types of format 0.
 const MOUNT_TYPES: [&str; 5] = ["kv", "generic", "cubbyhole", "system", "identity"];
 
-/// Why records cannot be converted. A record is named by its path, cut off before any secret's name.
+/// Why records cannot be converted. A record is named by its path, cut off before any secret's
+/// name.
 #[derive(Debug, thiserror::Error)]
 pub enum Format0RecordError {
     /// The record, or its name, does not decrypt.
@@ -65,7 +68,8 @@ pub enum Format0RecordError {
 /// # Errors
 /// When `barrier` cannot encrypt a name.
 pub fn later_key_prefixes(barrier: &dyn Barrier) -> Result<[Vec<u8>; 2], BarrierError> {
-    // The second prefix is needed because 0.1.0 restored snapshots of format 0 unconverted, and such a cluster is usable after `generate-root`.
+    // The second prefix is needed because 0.1.0 restored snapshots of format 0 unconverted, and
+    // such a cluster is usable after `generate-root`.
     Ok([
         barrier.key("sys/rights-version")?,
         barrier.prefix("sys/token/root")?,

@@ -1,4 +1,5 @@
-//! Fuzz targets for JSON bodies, forms and request targets, and through them the kit's field decoder.
+//! Fuzz targets for JSON bodies, forms and request targets, and through them the kit's field
+//! decoder.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Uri, header::CONTENT_TYPE};
@@ -80,7 +81,8 @@ fn request_target_seeds() -> Vec<Vec<u8>> {
     ])
 }
 
-/// Asserts that an accepted body is within its limit, and reads back the same once it is stored as JSON.
+/// Asserts that an accepted body is within its limit, and reads back the same once it is stored as
+/// JSON.
 fn check_body(content_type: &'static str, input: &[u8]) -> bool {
     let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);
     let bounds = BodyBounds {
@@ -126,7 +128,8 @@ fn check_request_target(input: &[u8]) -> bool {
     true
 }
 
-/// Asserts that a client can write back what it reads, and that an update of a missing role equals a creation.
+/// Asserts that a client can write back what it reads, and that an update of a missing role equals
+/// a creation.
 fn check_round_trip(fields: &Map<String, Value>) {
     let Some(role) = parse_params::<FuzzRole>(fields) else {
         return;

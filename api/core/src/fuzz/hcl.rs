@@ -26,7 +26,8 @@ fn policy_seeds() -> Vec<Vec<u8>> {
     ])
 }
 
-/// Asserts that the tree survives a round trip through JSON, and that an allowed request gets the capabilities that are reported for its path.
+/// Asserts that the tree survives a round trip through JSON, and that an allowed request gets the
+/// capabilities that are reported for its path.
 fn check_policy(input: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(input) else {
         return false;

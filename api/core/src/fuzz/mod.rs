@@ -5,7 +5,8 @@ mod bodies;
 mod hcl;
 mod templates;
 
-/// A function that returns valid inputs, and one that checks an input and returns whether the parser accepted it.
+/// A function that returns valid inputs, and one that checks an input and returns whether the
+/// parser accepted it.
 pub type FuzzTarget = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
 
 /// Request bodies, query strings and the fields in them.

@@ -78,7 +78,8 @@ fn check_identity_template(input: &[u8]) -> bool {
         acl.capabilities_for(path.as_str(), Operation::Read)
             .contains(Capabilities::READ)
     };
-    // A template that has wildcards of its own, or the victim's name as text, may match the victim's path legitimately.
+    // A template that has wildcards of its own, or the victim's name as text, may match the
+    // victim's path legitimately.
     let is_exact = !template.contains(['+', '*', '\u{10ffff}']);
     if is_exact && path.contains('\u{10ffff}') {
         for name in ["*", "+", "+/*", "{{identity.entity.name}}"] {

@@ -1,10 +1,17 @@
-//! Admission: the token is looked up before any of the body is read, and determines the resources that the request may use.
+//! Admission: the token is looked up before any of the body is read, and determines the resources
+//! that the request may use.
 //!
 //! Invariants
-//! - A request without a valid token gets a small body, a short time to send it, and a slot from which it may be evicted ([`FairSlotPool`](crate::slots::FairSlotPool)). It ends with 403, unless the endpoint needs no token.
-//! - A valid token is not refused because this node lags, unless the client has requested a stale read: a token that is not found here is looked up again once this node has applied the leader's read index, or is left to the leader.
-//! - Nor is it refused because this node has lost its HSM, unless the request is about this node: the request is admitted, and the node that executes it decides.
-//! - Admission grants no access: the node that executes the request looks the token up again at that moment.
+//! - A request without a valid token gets a small body, a short time to send it, and a slot from
+//!   which it may be evicted ([`FairSlotPool`](crate::slots::FairSlotPool)). It ends with 403,
+//!   unless the endpoint needs no token.
+//! - A valid token is not refused because this node lags, unless the client has requested a stale
+//!   read: a token that is not found here is looked up again once this node has applied the
+//!   leader's read index, or is left to the leader.
+//! - Nor is it refused because this node has lost its HSM, unless the request is about this node:
+//!   the request is admitted, and the node that executes it decides.
+//! - Admission grants no access: the node that executes the request looks the token up again at
+//!   that moment.
 
 use std::{
     pin::pin,
@@ -37,19 +44,22 @@ use crate::{
     state::{core::Core, mounts::AUTH_PREFIX, namespaces, token::CachedToken},
 };
 
-/// Largest body of a request without a valid token. It must fit a certificate for a join, or the keys for an init.
+/// Largest body of a request without a valid token. It must fit a certificate for a join, or the
+/// keys for an init.
 const MAX_UNAUTHENTICATED_BODY_BYTES: usize = 256 << 10;
 /// Timeout for reading the whole body of a request without a valid token.
 const UNAUTHENTICATED_BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum memory that is allocated for a body before it arrives.
 const MAX_PREALLOCATED_BODY_BYTES: usize = 32 << 10;
-/// How much of a refused request's body is still read: a client that is cut off while it sends does not see the response.
+/// How much of a refused request's body is still read: a client that is cut off while it sends does
+/// not see the response.
 const MAX_DRAIN_BYTES: usize = 32 << 20;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A request that has passed admission.
 pub(super) struct AdmittedRequest<'s> {
-    /// The state of the unsealed node. `None` only on a sealed node, for endpoints about the node itself.
+    /// The state of the unsealed node. `None` only on a sealed node, for endpoints about the node
+    /// itself.
     pub(super) core: Option<Arc<Core>>,
     /// The entry of the request's token, if admission has found it.
     pub(super) cached_token: Option<CachedToken>,
@@ -60,10 +70,12 @@ pub(super) struct AdmittedRequest<'s> {
 
 /// The capacity that an admitted request holds until it is done.
 pub(super) enum AdmissionPermit<'s> {
-    /// The request has a valid token, or one that exists but cannot be decrypted without this node's HSM.
+    /// The request has a valid token, or one that exists but cannot be decrypted without this
+    /// node's HSM.
     Authenticated(RequestPermit<'s>),
     Unauthenticated(FairSlot),
-    /// A query for the node's status. It is never limited, or an overloaded node would be taken for a dead one.
+    /// A query for the node's status. It is never limited, or an overloaded node would be taken for
+    /// a dead one.
     NodeStatus,
 }
 
@@ -94,7 +106,8 @@ impl AdmissionRequest<'_> {
 }
 
 impl HttpServer {
-    /// Identifies the caller and acquires a permit. Waits until `deadline` at most for auto-unseal or a leader.
+    /// Identifies the caller and acquires a permit. Waits until `deadline` at most for auto-unseal
+    /// or a leader.
     pub(super) async fn admit(
         &self,
         admission: AdmissionRequest<'_>,
@@ -172,7 +185,8 @@ impl HttpServer {
         })
     }
 
-    /// Admits a request whose token is not in this node's cache. It counts as unauthenticated until the token is found.
+    /// Admits a request whose token is not in this node's cache. It counts as unauthenticated until
+    /// the token is found.
     async fn admit_after_lookup(
         &self,
         admission: AdmissionRequest<'_>,
@@ -186,11 +200,13 @@ impl HttpServer {
             let tokens = core.tokens();
             let storage = core.storage();
             if storage.barrier().dr_role().is_secondary() {
-                // The node has just been unsealed. The pipeline knows which tokens a secondary accepts.
+                // The node has just been unsealed. The pipeline knows which tokens a secondary
+                // accepts.
                 return Ok((core, None));
             }
 
-            // The path may be a login, or another unauthenticated endpoint, of a mount that is not in this node's table yet.
+            // The path may be a login, or another unauthenticated endpoint, of a mount that is not
+            // in this node's table yet.
             let may_be_login =
                 admission.path.contains(AUTH_PREFIX) && !admission.path.starts_with("auth/token/");
             if may_be_login || core.mounts().cached().route(admission.path).is_none() {
@@ -221,14 +237,16 @@ impl HttpServer {
                 return Ok((core, token_entry));
             }
 
-            // The token is invalid, or this node lags. A malformed consistency header must not keep an invalid token from quotas and audit.
+            // The token is invalid, or this node lags. A malformed consistency header must not keep
+            // an invalid token from quotas and audit.
             let consistency = request::read_consistency(admission.headers).unwrap_or_default();
             if consistency.stale && consistency.seen_index.is_none() {
                 // The client has asked for a decision on this node's current state.
                 return Err(invalid_token());
             }
             if !consistency.stale && !self.from_follower && self.node.falls_behind() {
-                // Catching up may take long, so the leader decides. Until then the request is unauthenticated.
+                // Catching up may take long, so the leader decides. Until then the request is
+                // unauthenticated.
                 return Ok((core, None));
             }
 
@@ -247,7 +265,8 @@ impl HttpServer {
                     request::forwarded_request_id(admission.headers, storage.committed())
                 && storage.idempotency_record(&id).await?.is_some()
             {
-                // The request was executed, and its token expired or was revoked then or since. This attempt only fetches the stored response.
+                // The request was executed, and its token expired or was revoked then or since.
+                // This attempt only fetches the stored response.
                 return Ok((core, None));
             }
             match self.filter_unexpired(token_entry) {
@@ -283,7 +302,8 @@ impl HttpServer {
         })
     }
 
-    /// Admits a request whose lookup has failed because of this node's HSM, if another node can execute it. Otherwise returns `error`.
+    /// Admits a request whose lookup has failed because of this node's HSM, if another node can
+    /// execute it. Otherwise returns `error`.
     fn admit_if_hsm_failed(
         &self,
         error: ApiError,
@@ -300,7 +320,8 @@ impl HttpServer {
             return self.admit_unauthenticated(core, admission);
         }
 
-        // The lookup calls the HSM only to decrypt an entry that it has found, so the token was issued by this cluster.
+        // The lookup calls the HSM only to decrypt an entry that it has found, so the token was
+        // issued by this cluster.
         let permit = self
             .settings
             .limits
@@ -314,7 +335,8 @@ impl HttpServer {
         })
     }
 
-    /// Returns the node's core. Waits for it if the node is about to have one, as during auto-unseal.
+    /// Returns the node's core. Waits for it if the node is about to have one, as during
+    /// auto-unseal.
     pub(super) async fn wait_for_core(&self, deadline: Instant) -> Result<Arc<Core>, ApiError> {
         if let Some(core) = self.node.core() {
             return Ok(core);
@@ -331,7 +353,8 @@ impl HttpServer {
         })
     }
 
-    /// Discards a bounded part of a body that is not needed, so that its client sees the response and keeps the connection.
+    /// Discards a bounded part of a body that is not needed, so that its client sees the response
+    /// and keeps the connection.
     pub(super) async fn drain_body<B: RequestBody>(&self, client: ClientAddr, body: B) {
         if body.is_end_stream() {
             return;
@@ -348,7 +371,8 @@ impl HttpServer {
     }
 }
 
-/// The error for a request without a token to an endpoint that needs one. An unknown namespace is reported as such, so that a user who logs in to a mistyped one does not doubt the password.
+/// The error for a request without a token to an endpoint that needs one. An unknown namespace is
+/// reported as such, so that a user who logs in to a mistyped one does not doubt the password.
 fn missing_token_error(core: &Core, headers: &HeaderMap) -> ApiError {
     let namespace = match request::namespace(headers) {
         Ok(namespace) => namespace,
@@ -361,7 +385,8 @@ fn missing_token_error(core: &Core, headers: &HeaderMap) -> ApiError {
     }
 }
 
-/// Whether a body that is not needed must still be read: HTTP/1 would close the connection without notice, while the client sends this request or its next.
+/// Whether a body that is not needed must still be read: HTTP/1 would close the connection without
+/// notice, while the client sends this request or its next.
 pub(super) fn must_drain_body(head: &Parts) -> bool {
     head.version < Version::HTTP_2 && !head.headers.contains_key(header::EXPECT)
 }
@@ -420,7 +445,9 @@ impl AdmissionPermit<'_> {
         )
     }
 
-    /// Protects the request's slot from eviction, because its execution begins. The slots of unauthenticated requests are shared fairly among top-level namespaces and the root namespace's mounts: a login can wait long for an external system.
+    /// Protects the request's slot from eviction, because its execution begins. The slots of
+    /// unauthenticated requests are shared fairly among top-level namespaces and the root
+    /// namespace's mounts: a login can wait long for an external system.
     pub(super) fn protect_from_eviction(
         &self,
         core: Option<&Core>,
@@ -439,7 +466,8 @@ impl AdmissionPermit<'_> {
     }
 }
 
-/// Reads all of `body`, up to `max_bytes`. `reserve_memory` is called with each additional number of KiB, and may refuse it.
+/// Reads all of `body`, up to `max_bytes`. `reserve_memory` is called with each additional number
+/// of KiB, and may refuse it.
 async fn read_to_limit<B: RequestBody>(
     body: B,
     max_bytes: usize,
@@ -472,7 +500,8 @@ async fn read_to_limit<B: RequestBody>(
     Ok(buffer.freeze())
 }
 
-/// Discards a bounded part of the body of a refused request, such as a restore, so that its client gets to read the response.
+/// Discards a bounded part of the body of a refused request, such as a restore, so that its client
+/// gets to read the response.
 pub async fn drain(body: &mut BodyStream) {
     let drain = async {
         let mut drained_bytes = 0;

@@ -1,9 +1,14 @@
-//! A client's certificate: presented in the TLS handshake, or forwarded by an authorized load balancer.
+//! A client's certificate: presented in the TLS handshake, or forwarded by an authorized load
+//! balancer.
 //!
 //! Invariants
-//! - A client that presents a certificate has its key: the handshake has proved it, here or at the load balancer. Nothing else is checked: the code that uses a certificate decides which CAs it trusts.
-//! - With `client_cert_header` set, an authorized load balancer's own certificate is never taken for its client's. Without it, the certificate is always that of the TLS peer.
-//! - The certificate header between nodes is trusted only on a request that another node forwards, never from a client.
+//! - A client that presents a certificate has its key: the handshake has proved it, here or at the
+//!   load balancer. Nothing else is checked: the code that uses a certificate decides which CAs it
+//!   trusts.
+//! - With `client_cert_header` set, an authorized load balancer's own certificate is never taken
+//!   for its client's. Without it, the certificate is always that of the TLS peer.
+//! - The certificate header between nodes is trusted only on a request that another node forwards,
+//!   never from a client.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -18,7 +23,8 @@ static CLIENT_CHAIN_HEADER: HeaderName =
 /// Maximum size of a header that carries a chain.
 const MAX_CHAIN_BYTES: usize = 48 << 10;
 
-/// Returns the certificates of the request's client. Always removes [`CLIENT_CHAIN_HEADER`] from `headers`.
+/// Returns the certificates of the request's client. Always removes [`CLIENT_CHAIN_HEADER`] from
+/// `headers`.
 pub(super) fn client_certificates(
     from_follower: bool,
     connection: &ApiConnection,
@@ -66,7 +72,8 @@ fn malformed_error() -> ApiError {
     ApiError::BadRequest("failed to parse the client certificate".to_owned())
 }
 
-/// Decodes the formats that load balancers use: PEM, DER in base64, between colons (RFC 9440), several separated by commas, and all of these percent-encoded.
+/// Decodes the formats that load balancers use: PEM, DER in base64, between colons (RFC 9440),
+/// several separated by commas, and all of these percent-encoded.
 fn decode(value: &HeaderValue) -> Result<Certificates, ApiError> {
     let text = value.to_str().map_err(|_| malformed_error())?;
     if text.len() > MAX_CHAIN_BYTES {

@@ -1,8 +1,10 @@
-//! A client's address: that of the connection's peer, or the one that an authorized load balancer reports.
+//! A client's address: that of the connection's peer, or the one that an authorized load balancer
+//! reports.
 //!
 //! Invariants
 //! - `X-Forwarded-For` is trusted only on connections from addresses that the configuration lists.
-//! - The address header between nodes is trusted only on a request that another node forwards, never from a client.
+//! - The address header between nodes is trusted only on a request that another node forwards,
+//!   never from a client.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -31,7 +33,8 @@ pub struct ApiConnection {
 }
 
 impl ApiConnection {
-    /// A connection from `address`. `slot` is protected from eviction as soon as a request has a valid token.
+    /// A connection from `address`. `slot` is protected from eviction as soon as a request has a
+    /// valid token.
     #[must_use]
     pub fn new(address: IpAddr, slot: Option<FairSlot>) -> Self {
         Self {
@@ -60,7 +63,8 @@ impl ApiConnection {
     /// Runs `future`, which serves the whole connection, unless the connection is evicted first.
     ///
     /// # Errors
-    /// [`EvictedError`] if its slot was needed for another client before it had presented a valid token.
+    /// [`EvictedError`] if its slot was needed for another client before it had presented a valid
+    /// token.
     pub async fn run_until_evicted<F: Future>(&self, future: F) -> Result<F::Output, EvictedError> {
         match &self.slot {
             Some(slot) => slot.run_until_evicted(future).await,
@@ -84,7 +88,8 @@ pub fn is_in_networks(networks: &[IpNet], address: IpAddr) -> bool {
     networks.iter().any(|network| network.contains(&address))
 }
 
-/// A listener's handling of `X-Forwarded-For`. The field names are those of Vault's settings without their prefix.
+/// A listener's handling of `X-Forwarded-For`. The field names are those of Vault's settings
+/// without their prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForwardedFor {
     /// Trusted load balancers. If empty, the header and the other fields are ignored.
@@ -125,7 +130,8 @@ impl ForwardedFor {
             return Ok(peer);
         }
 
-        // Several headers are equivalent to one with commas. The last address is the one that the load balancer saw itself.
+        // Several headers are equivalent to one with commas. The last address is the one that the
+        // load balancer saw itself.
         let values = headers.get_all(FORWARDED_FOR).iter().rev();
         let mut hops = values.flat_map(|value| value.to_str().unwrap_or("?").rsplit(','));
         let Some(hop) = hops.nth(self.hop_skips) else {
@@ -152,7 +158,8 @@ fn parse_address(text: &str) -> Option<IpAddr> {
     bare.parse().ok().or_else(with_port)
 }
 
-/// Returns the address of the request's client. Always removes [`CLIENT_ADDR_HEADER`] from `headers`.
+/// Returns the address of the request's client. Always removes [`CLIENT_ADDR_HEADER`] from
+/// `headers`.
 pub(super) fn client_address(
     from_follower: bool,
     connection: &ApiConnection,

@@ -24,7 +24,8 @@ pub(super) async fn handle_cors_request<B: RequestBody>(
     connection: &ApiConnection,
 ) -> Response<HttpResponseBody> {
     let web = match service.0.node.core() {
-        // `web` is a pair of log index and settings. If the current mount table cannot be read, the cached settings apply.
+        // `web` is a pair of log index and settings. If the current mount table cannot be read, the
+        // cached settings apply.
         Some(core) => match core.mounts().current(core.storage()).await {
             Ok(table) => table.web.1.clone(),
             Err(_) => core.mounts().cached().web.1.clone(),

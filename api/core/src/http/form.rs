@@ -1,8 +1,9 @@
 //! Form-encoded text: query strings, and request bodies sent by `curl -d key=value`.
 //!
-//! `curl -d` labels every body as a form, JSON included, so the content decides. Almost any text is a valid form with one
-//! long field name. Read that way, a request would run without its parameters, and the audit log, which hashes values but not
-//! names, would hold the whole body in clear text. So a body is a form only if it cannot be mistyped JSON.
+//! `curl -d` labels every body as a form, JSON included, so the content decides. Almost any text is
+//! a valid form with one long field name. Read that way, a request would run without its
+//! parameters, and the audit log, which hashes values but not names, would hold the whole body in
+//! clear text. So a body is a form only if it cannot be mistyped JSON.
 
 use std::borrow::Cow;
 
@@ -93,7 +94,8 @@ fn percent_decode(text: &str) -> Option<String> {
         .map(Cow::into_owned)
 }
 
-/// Whether `name` may appear without a value, as in `curl -d force`. Excludes what a script prints for a variable that it failed to set.
+/// Whether `name` may appear without a value, as in `curl -d force`. Excludes what a script prints
+/// for a variable that it failed to set.
 fn is_flag(name: &str) -> bool {
     let is_name = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
     let unset = ["null", "nil", "none", "undefined", "nan"];
@@ -102,7 +104,8 @@ fn is_flag(name: &str) -> bool {
         && !unset.iter().any(|word| name.eq_ignore_ascii_case(word))
 }
 
-/// Whether `encoded` can be the name of a form field. A form encoder escapes all of the rejected characters, so only other kinds of text have them.
+/// Whether `encoded` can be the name of a form field. A form encoder escapes all of the rejected
+/// characters, so only other kinds of text have them.
 fn is_field_name(encoded: &str) -> bool {
     let is_forbidden = |c: char| c.is_control() || matches!(c, '"' | '“' | '”');
     encoded.trim() == encoded

@@ -21,7 +21,8 @@ impl HttpServer {
     /// Forwards a read that this node would have to wait for, and returns the leader's response.
     ///
     /// # Errors
-    /// `OutcomeUnknown` if the request may have written something there. Any other error means that there is no usable response, or that this node leads.
+    /// `OutcomeUnknown` if the request may have written something there. Any other error means that
+    /// there is no usable response, or that this node leads.
     pub(super) async fn read_at_leader(
         &self,
         request: &ApiRequest,
@@ -30,7 +31,8 @@ impl HttpServer {
         if request.no_forwarding || !matches!(self.node.role(), NodeRole::Follower { .. }) {
             return Err(ApiError::NotLeader);
         }
-        // If it writes something there and the response is lost, a retry must be recognized as the same request.
+        // If it writes something there and the response is lost, a retry must be recognized as the
+        // same request.
         let encode_id = RequestId::to_forwarded;
         let response = self
             .forward(
@@ -47,7 +49,8 @@ impl HttpServer {
         Ok(response)
     }
 
-    /// Sends the request to the leader, with its ID formatted by `encode_id`. After `NotLeader` or `NoLeader`, nothing was written.
+    /// Sends the request to the leader, with its ID formatted by `encode_id`. After `NotLeader` or
+    /// `NoLeader`, nothing was written.
     pub(super) async fn forward(
         &self,
         request: &ApiRequest,
@@ -75,7 +78,8 @@ impl HttpServer {
     }
 }
 
-/// Converts the outcome of forwarding to a response or an error. After `NotLeader` or `NoLeader`, nothing was written.
+/// Converts the outcome of forwarding to a response or an error. After `NotLeader` or `NoLeader`,
+/// nothing was written.
 pub(super) fn from_leader_response(
     outcome: Result<Response<Bytes>, ForwardError>,
 ) -> Result<HttpResponse, ApiError> {

@@ -104,7 +104,8 @@ impl HttpServer {
         })
     }
 
-    /// Builds a request whose body is not read, or is streamed, with its query as its fields and a new ID. Its response is never wrapped, so a policy that requires wrapping refuses it.
+    /// Builds a request whose body is not read, or is streamed, with its query as its fields and a
+    /// new ID. Its response is never wrapped, so a policy that requires wrapping refuses it.
     pub(super) fn request_without_body(
         &self,
         head: RequestHead,
@@ -119,8 +120,8 @@ impl HttpServer {
     }
 }
 
-/// Vault Enterprise can read from a loaded snapshot, or recover a value from one, on any path. If that were ignored, the request would
-/// read or overwrite live data.
+/// Vault Enterprise can read from a loaded snapshot, or recover a value from one, on any path. If
+/// that were ignored, the request would read or overwrite live data.
 fn refuse_loaded_snapshot(query: &[(String, String)], headers: &HeaderMap) -> Result<(), ApiError> {
     let in_query = query.iter().any(|(name, value)| {
         matches!(name.as_str(), "read_snapshot_id" | "recover_snapshot_id") && !value.is_empty()

@@ -6,7 +6,8 @@
 
 use crate::message::error::ApiError;
 
-/// Upper bound on the memory of a parsed value. Every number is a string of its own, so that it keeps its digits, and an array has capacity for at least four values.
+/// Upper bound on the memory of a parsed value. Every number is a string of its own, so that it
+/// keeps its digits, and an array has capacity for at least four values.
 const VALUE_BYTES: usize = 128;
 /// Additional memory of a string, besides its text: it may be a key.
 const STRING_BYTES: usize = 128;
@@ -85,7 +86,8 @@ impl JsonLimits {
         }
     }
 
-    /// Checks a JSON text, which need not be valid. Returns the KiB that parsing it takes, besides its text.
+    /// Checks a JSON text, which need not be valid. Returns the KiB that parsing it takes, besides
+    /// its text.
     pub(super) fn check_json(&self, body: &[u8], has_token: bool) -> Result<usize, ApiError> {
         let mut counts = JsonCounts {
             values: 1,

@@ -1,9 +1,11 @@
 //! Limits on requests in flight, and on the bytes of their bodies.
 //!
-//! Clients' requests with a valid token, forwarded requests with a valid token, and unauthenticated requests have separate pools, so that none of them can starve the others.
+//! Clients' requests with a valid token, forwarded requests with a valid token, and unauthenticated
+//! requests have separate pools, so that none of them can starve the others.
 //!
 //! Invariants
-//! - Nothing waits here: a request over a limit is refused at once, with 503 and `Retry-After`, or evicts another unauthenticated one, so that no queue grows.
+//! - Nothing waits here: a request over a limit is refused at once, with 503 and `Retry-After`, or
+//!   evicts another unauthenticated one, so that no queue grows.
 //! - Counting a request that has a valid token takes no lock.
 
 use std::{
@@ -28,9 +30,11 @@ use crate::{
 
 /// Maximum number of requests in flight in each pool: as many as one listener accepts connections.
 const MAX_REQUESTS: usize = 8192;
-/// Memory for the bodies of clients' requests; forwarded requests get as much again. A body costs a few times its size while it is decoded.
+/// Memory for the bodies of clients' requests; forwarded requests get as much again. A body costs a
+/// few times its size while it is decoded.
 const MAX_BODY_MEMORY_BYTES: usize = 256 << 20;
-/// Ratio of [`SlotLifetime::Brief`] slots to [`SlotLifetime::UntilDone`] slots. A request in the latter may hold a body in memory, and few are needed at a time.
+/// Ratio of [`SlotLifetime::Brief`] slots to [`SlotLifetime::UntilDone`] slots. A request in the
+/// latter may hold a body in memory, and few are needed at a time.
 const BRIEF_SLOTS_PER_BODY_SLOT: usize = 32;
 
 /// The request pools that all listeners of a node share. Clones share them too.
@@ -47,7 +51,8 @@ struct RequestPools {
 /// How long a request without a valid token needs its slot, which selects the pool.
 #[derive(Clone, Copy)]
 pub(super) enum SlotLifetime {
-    /// For work that holds no body and can be evicted at any time, such as a token lookup or a rejection.
+    /// For work that holds no body and can be evicted at any time, such as a token lookup or a
+    /// rejection.
     Brief,
     /// Until the request is done, including its body.
     UntilDone,
@@ -74,7 +79,8 @@ impl Default for RequestLimits {
 }
 
 impl RequestLimits {
-    /// Allows `max_requests` and `memory` bytes of bodies for clients with a valid token; the same for other nodes; and `max_requests` unauthenticated requests, few of which may have a body.
+    /// Allows `max_requests` and `memory` bytes of bodies for clients with a valid token; the same
+    /// for other nodes; and `max_requests` unauthenticated requests, few of which may have a body.
     #[must_use]
     pub fn new(max_requests: usize, memory: usize) -> Self {
         let pool = || RequestPool {
@@ -86,13 +92,15 @@ impl RequestLimits {
         Self(Arc::new(RequestPools {
             clients: pool(),
             followers: pool(),
-            // The names are released values of a metric label. "Strangers" are unauthenticated clients.
+            // The names are released values of a metric label. "Strangers" are unauthenticated
+            // clients.
             unauthenticated: FairSlotPool::new(max_requests, "strangers"),
             unauthenticated_bodies: FairSlotPool::new(bodies, "strangers_bodies"),
         }))
     }
 
-    /// The default limits for listeners that accept bodies of up to `largest_body` bytes, raised if necessary so that two of that size fit.
+    /// The default limits for listeners that accept bodies of up to `largest_body` bytes, raised if
+    /// necessary so that two of that size fit.
     #[must_use]
     pub fn for_bodies(largest_body: usize) -> Self {
         Self::new(
@@ -101,7 +109,8 @@ impl RequestLimits {
         )
     }
 
-    /// The pool for requests with a valid token: those of clients, or those that another node forwards.
+    /// The pool for requests with a valid token: those of clients, or those that another node
+    /// forwards.
     pub(super) fn pool(&self, from_follower: bool) -> &RequestPool {
         if from_follower {
             &self.0.followers

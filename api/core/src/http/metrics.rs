@@ -1,6 +1,7 @@
 //! Admission of `sys/metrics`, which has to work while the cluster does not.
 //!
-//! Invariant: it never waits long for a leader. Without one, the token is checked against this node's own state, as in a stale read.
+//! Invariant: it never waits long for a leader. Without one, the token is checked against this
+//! node's own state, as in a stale read.
 
 use std::time::{Duration, Instant};
 
@@ -34,7 +35,8 @@ pub enum MetricsAccess {
 }
 
 impl HttpServer {
-    /// Serves `sys/metrics` outside the pool of authenticated requests, so that a node whose pool is full can still report that.
+    /// Serves `sys/metrics` outside the pool of authenticated requests, so that a node whose pool
+    /// is full can still report that.
     pub(super) async fn serve_metrics(&self, head: RequestHead) -> Result<HttpResponse, ApiError> {
         let limits = &self.settings.limits;
         let slot = limits.acquire_unauthenticated(head.client.ip(), SlotLifetime::Brief)?;

@@ -1,12 +1,18 @@
-//! HTTP around the [pipeline](crate::dispatch): decode the head → admit → read the body → choose the node → execute, forward or retry.
+//! HTTP around the [pipeline](crate::dispatch): decode the head → admit → read the body → choose
+//! the node → execute, forward or retry.
 //!
 //! Invariants
-//! - A read is served here once this node has applied the leader's read index, unless the client requests a stale one. A node that lags forwards it instead. Only the leader commits writes.
+//! - A read is served here once this node has applied the leader's read index, unless the client
+//!   requests a stale one. A node that lags forwards it instead. Only the leader commits writes.
 //! - A request that a follower has forwarded is never forwarded again.
-//! - A request that [needs an HSM](crate::dispatch::failover) which this node has lost goes to the leader, or waits for the next one.
-//! - No body is kept before the token is looked up, except within the limits for unauthenticated requests ([`admit`]).
-//! - No read or write is decided on the state of a leader that has been deposed, whether it knows that or not. The exceptions are stale reads, metrics, and endpoints about the node itself.
-//! - Every request has its response by its deadline, though a stream may go on; a panic in a handler is a 500, never the end of the process.
+//! - A request that [needs an HSM](crate::dispatch::failover) which this node has lost goes to the
+//!   leader, or waits for the next one.
+//! - No body is kept before the token is looked up, except within the limits for unauthenticated
+//!   requests ([`admit`]).
+//! - No read or write is decided on the state of a leader that has been deposed, whether it knows
+//!   that or not. The exceptions are stale reads, metrics, and endpoints about the node itself.
+//! - Every request has its response by its deadline, though a stream may go on; a panic in a
+//!   handler is a 500, never the end of the process.
 //! - The server log has neither path nor content of a request: names of secrets are secrets.
 
 mod admit;
@@ -130,7 +136,8 @@ impl Service {
         }))
     }
 
-    /// Handles a request that has arrived on `connection`. Errors, timeouts and panics all become responses.
+    /// Handles a request that has arrived on `connection`. Errors, timeouts and panics all become
+    /// responses.
     pub async fn handle<B: RequestBody>(
         &self,
         request: Request<B>,
@@ -179,7 +186,8 @@ impl Service {
         });
         let presents_wrapping_token = sys::access::wrapping::presents_wrapping_token(&request);
 
-        // This future is large, so it is pinned where it is created, not moved from one adapter into the next.
+        // This future is large, so it is pinned where it is created, not moved from one adapter
+        // into the next.
         let future = pin!(self.route_request(request, connection, deadline, Arc::clone(&shared)));
         let mut future = pin!(hsm_outage::scope(future));
         let mut in_flight_guard = None;

@@ -1,6 +1,7 @@
 //! Admission of `sys/monitor`, whose response has no end.
 //!
-//! Invariant: it is never forwarded. Forwarded responses are buffered, and the client wants this node's log.
+//! Invariant: it is never forwarded. Forwarded responses are buffered, and the client wants this
+//! node's log.
 
 use super::{
     ApiConnection, HttpServer, head::RequestHead, read::wait_for_consistency, request,

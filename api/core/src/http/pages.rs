@@ -1,8 +1,10 @@
 //! Routes outside `/v1`: the console, which calls the API in this process with the user's token.
 //!
 //! Invariants
-//! - [`ConsoleApiClient::send`] is the same pipeline that clients come through, with the user's token, address and connection.
-//! - A form's body has the limits of an unauthenticated request, because the session is not checked before it is read.
+//! - [`ConsoleApiClient::send`] is the same pipeline that clients come through, with the user's
+//!   token, address and connection.
+//! - A form's body has the limits of an unauthenticated request, because the session is not checked
+//!   before it is read.
 
 use axum::{Router, body::Body};
 use bytes::Bytes;
@@ -23,7 +25,10 @@ use crate::{
     ports::BodyStream,
 };
 
-/// The headers of the browser's request that its API requests get too. They describe the user to audit devices and to rules on client addresses, and carry the request ID, by which a form that a load balancer sends twice is applied once. That ID is bound to path and body, so a page's requests can share it.
+/// The headers of the browser's request that its API requests get too. They describe the user to
+/// audit devices and to rules on client addresses, and carry the request ID, by which a form that a
+/// load balancer sends twice is applied once. That ID is bound to path and body, so a page's
+/// requests can share it.
 const PASSTHROUGH_HEADERS: [HeaderName; 3] = [
     HeaderName::from_static(REQUEST_ID),
     HeaderName::from_static("x-forwarded-for"),

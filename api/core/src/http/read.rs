@@ -15,7 +15,8 @@ use crate::{
     state::core::Core,
 };
 
-/// More log entries than a node can apply within [`MAX_LEADER_WAIT`](super::timeouts::MAX_LEADER_WAIT). Waiting for a larger lag is pointless.
+/// More log entries than a node can apply within
+/// [`MAX_LEADER_WAIT`](super::timeouts::MAX_LEADER_WAIT). Waiting for a larger lag is pointless.
 pub(super) const MAX_AWAITED_INDEX_LAG: u64 = 5_000_000;
 
 /// How recent the state is that a read is served from.
@@ -79,14 +80,16 @@ pub(super) async fn wait_for_consistency(
     })
 }
 
-/// The last `X-Vault-Index` header that a thread has built. It stays the same until something is written.
+/// The last `X-Vault-Index` header that a thread has built. It stays the same until something is
+/// written.
 struct CachedIndexHeader {
     cluster: String,
     index: u64,
     value: HeaderValue,
 }
 
-/// The `X-Vault-Index` header for log index `applied`, in the format that Vault's clients send back.
+/// The `X-Vault-Index` header for log index `applied`, in the format that Vault's clients send
+/// back.
 pub(super) fn vault_index_header(core: &Core, applied: u64) -> Option<HeaderValue> {
     thread_local! {
         static CACHED_HEADER: RefCell<Option<CachedIndexHeader>> = const { RefCell::new(None) };

@@ -17,7 +17,8 @@ pub(super) fn redirect(target: &str, query: Option<&str>) -> HttpResponse {
     response
 }
 
-/// Resolves literal `//`, `/./` and `/../` in a path; `None` if it has none. Percent-encoded ones are refused later.
+/// Resolves literal `//`, `/./` and `/../` in a path; `None` if it has none. Percent-encoded ones
+/// are refused later.
 pub(super) fn clean_path(path: &str) -> Option<String> {
     let inner = path.strip_prefix('/')?;
     let body = inner.strip_suffix('/').unwrap_or(inner);

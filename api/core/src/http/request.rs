@@ -27,8 +27,8 @@ use crate::{
 
 /// Parsed bodies up to this size, which nearly all are, are not counted against the memory limit.
 const MAX_UNCOUNTED_KIB: usize = 16;
-/// `serde_json` takes an object whose first field has this name for a number. A secret with such a field would be changed, or could not
-/// be parsed again once it is stored.
+/// `serde_json` takes an object whose first field has this name for a number. A secret with such a
+/// field would be changed, or could not be parsed again once it is stored.
 const RESERVED_NAME: &str = "$serde_json::private::Number";
 /// Longest path, bytes.
 const MAX_PATH_BYTES: usize = 8 << 10;
@@ -186,13 +186,15 @@ pub(crate) struct BodyBounds<'l, F> {
     pub(crate) reserve_memory: F,
 }
 
-/// The fields of a request's body: a JSON object, or a form (`curl -d key=value`); an empty body has none.
+/// The fields of a request's body: a JSON object, or a form (`curl -d key=value`); an empty body
+/// has none.
 pub(crate) fn parse_body(
     headers: &HeaderMap,
     body: &Bytes,
     mut bounds: BodyBounds<'_, impl FnMut(usize) -> Result<(), ApiError>>,
 ) -> Result<Map<String, Value>, ApiError> {
-    // Editors on Windows begin a file with a byte order mark, which RFC 8259 §8.1 lets a parser ignore.
+    // Editors on Windows begin a file with a byte order mark, which RFC 8259 §8.1 lets a parser
+    // ignore.
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     let is_form =
         media_type(headers) == Some("application/x-www-form-urlencoded") && !form::is_json(body);
@@ -279,7 +281,8 @@ pub(crate) fn authorization(headers: &HeaderMap) -> Option<Zeroizing<String>> {
     Some(Zeroizing::new(value.to_owned()))
 }
 
-/// MFA passcodes by the ID or name of their method: `X-Vault-MFA: my_totp:123456`, once or several times.
+/// MFA passcodes by the ID or name of their method: `X-Vault-MFA: my_totp:123456`, once or several
+/// times.
 pub(crate) fn mfa_credentials(headers: &HeaderMap) -> MfaPasscodes {
     let mut credentials = MfaPasscodes::new();
     for (_, value) in headers
@@ -295,7 +298,8 @@ pub(crate) fn mfa_credentials(headers: &HeaderMap) -> MfaPasscodes {
     credentials
 }
 
-/// The path in `X-Vault-Namespace`, with a trailing slash; empty for the root. An invalid namespace name is refused here.
+/// The path in `X-Vault-Namespace`, with a trailing slash; empty for the root. An invalid namespace
+/// name is refused here.
 pub(crate) fn namespace(headers: &HeaderMap) -> Result<String, ApiError> {
     let Some(value) = first_header(headers, NAMESPACE) else {
         return Ok(String::new());
@@ -314,7 +318,8 @@ pub(crate) fn namespace(headers: &HeaderMap) -> Result<String, ApiError> {
 /// The consistency that a client requests for a read.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReadConsistency {
-    /// Read this node's current state, without contacting the leader: `X-Strongroom-Consistency: stale`.
+    /// Read this node's current state, without contacting the leader:
+    /// `X-Strongroom-Consistency: stale`.
     pub(crate) stale: bool,
     /// The cluster ID and the log index that the client has seen: `X-Vault-Index`.
     pub(crate) seen_index: Option<(String, u64)>,
@@ -322,7 +327,8 @@ pub(crate) struct ReadConsistency {
     pub(crate) when_behind: LagBehavior,
 }
 
-/// What a read does if its node is behind the index that the client has seen. This can only happen to a stale read.
+/// What a read does if its node is behind the index that the client has seen. This can only happen
+/// to a stale read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum LagBehavior {
     /// Waits for the index: `await-state`.
@@ -499,7 +505,8 @@ mod tests {
         parse_body(&HeaderMap::new(), body)
     }
 
-    /// Bytes that a parsed value takes, as far as can be told from outside: what vectors and strings have room for.
+    /// Bytes that a parsed value takes, as far as can be told from outside: what vectors and
+    /// strings have room for.
     fn size(value: &Value) -> usize {
         size_of::<Value>()
             + match value {
@@ -688,7 +695,8 @@ mod tests {
 
     #[test]
     fn numbers_keep_their_digits() {
-        // An exponent may be spelled in another way (`1E5` comes back as `1e+5`), its digits stay too.
+        // An exponent may be spelled in another way (`1E5` comes back as `1e+5`), its digits stay
+        // too.
         let text = r#"{"a":1234567890123456789012345,"b":1.10,"c":1.50e+5,"d":-0.0}"#;
         let parsed = json_fields(&Bytes::from_static(text.as_bytes())).unwrap();
         assert_eq!(serde_json::to_string(&parsed).unwrap(), text);

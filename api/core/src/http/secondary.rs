@@ -1,6 +1,8 @@
-//! Admission on a node whose state says that its cluster is a DR secondary. The pipeline decides again: see [`secondary`].
+//! Admission on a node whose state says that its cluster is a DR secondary. The pipeline decides
+//! again: see [`secondary`].
 //!
-//! Invariant: before a request is refused, the node waits briefly for the leader's read index, if there is a leader, in case the cluster has been promoted.
+//! Invariant: before a request is refused, the node waits briefly for the leader's read index, if
+//! there is a leader, in case the cluster has been promoted.
 
 use std::{
     sync::Arc,

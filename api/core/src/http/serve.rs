@@ -46,7 +46,8 @@ enum ReadOutcome {
 }
 
 impl HttpServer {
-    /// Serves a request whose body is not streamed. `body` is taken only if it is needed, so that the caller can drain it otherwise.
+    /// Serves a request whose body is not streamed. `body` is taken only if it is needed, so that
+    /// the caller can drain it otherwise.
     pub(super) async fn serve<B: RequestBody>(
         &self,
         head: RequestHead,
@@ -124,7 +125,8 @@ impl HttpServer {
         Ok(response)
     }
 
-    /// Reads the body if the operation has one, and returns it with the request's fields. Refreshes `facts` if admission has waited.
+    /// Reads the body if the operation has one, and returns it with the request's fields. Refreshes
+    /// `facts` if admission has waited.
     async fn read_body_and_fields<B: RequestBody>(
         &self,
         head: &RequestHead,
@@ -139,7 +141,9 @@ impl HttpServer {
         };
 
         if admitted.has_waited {
-            // A disconnect goes unnoticed while the body is unread. Yielding lets the connection be polled once more, so that a request that its client has abandoned is not executed later.
+            // A disconnect goes unnoticed while the body is unread. Yielding lets the connection be
+            // polled once more, so that a request that its client has abandoned is not executed
+            // later.
             tokio::task::yield_now().await;
             // The node may have learned of the mount meanwhile.
             *endpoint = head.endpoint_properties(admitted.core.as_deref());
@@ -184,7 +188,8 @@ impl HttpServer {
         Ok(request)
     }
 
-    /// Serves the request if it is a read: on the leader if this node lags, and otherwise here, once the state is recent enough.
+    /// Serves the request if it is a read: on the leader if this node lags, and otherwise here,
+    /// once the state is recent enough.
     async fn try_serve_as_read(
         &self,
         core: &Arc<Core>,
@@ -232,17 +237,21 @@ impl HttpServer {
         endpoint: EndpointProperties,
         consistency: &ReadConsistency,
     ) -> bool {
-        // The token was used up or revoked by an earlier attempt of the request, so this attempt only fetches the stored response, as a write does. A DR secondary is exempt, because its admission sets `cached_token` for no request.
+        // The token was used up or revoked by an earlier attempt of the request, so this attempt
+        // only fetches the stored response, as a write does. A DR secondary is exempt, because its
+        // admission sets `cached_token` for no request.
         let is_replay_only = self.from_follower
             && request.cached_token.is_none()
             && request.token.is_some()
             && !core.storage().barrier().dr_role().is_secondary();
-        // A read that belongs on the leader is served here if the client accepts stale data: there may be no leader.
+        // A read that belongs on the leader is served here if the client accepts stale data: there
+        // may be no leader.
         let is_stale_read = consistency.stale && !request.operation.is_write();
         !is_replay_only && (is_read_for_any_node(endpoint) || is_stale_read)
     }
 
-    /// Whether a linearizable read is better forwarded, because this node would have to catch up first.
+    /// Whether a linearizable read is better forwarded, because this node would have to catch up
+    /// first.
     fn should_read_at_leader(&self, request: &ApiRequest, consistency: &ReadConsistency) -> bool {
         !consistency.stale
             && !self.from_follower
@@ -250,7 +259,10 @@ impl HttpServer {
             && !failover::is_node_local(request.operation, &request.path, &request.headers)
     }
 
-    /// Ends a request that was not admitted. One without a valid token, or for an unknown namespace, counts against rate limit quotas and is audited. One that a DR secondary does not serve is only audited: refused clients must not use up the quota that a promotion needs. Other errors are not audited.
+    /// Ends a request that was not admitted. One without a valid token, or for an unknown
+    /// namespace, counts against rate limit quotas and is audited. One that a DR secondary does not
+    /// serve is only audited: refused clients must not use up the quota that a promotion needs.
+    /// Other errors are not audited.
     pub(super) async fn reject(
         &self,
         head: RequestHead,
@@ -307,7 +319,8 @@ fn expects_body(head: &RequestHead) -> bool {
             && sys::seal::shares::is_share_endpoint(&head.path))
 }
 
-/// The consistency that the client requests, without the options that it or the endpoint may not use.
+/// The consistency that the client requests, without the options that it or the endpoint may not
+/// use.
 fn effective_consistency(
     request: &ApiRequest,
     endpoint: EndpointProperties,
@@ -320,7 +333,8 @@ fn effective_consistency(
     if sys::seal::shares::is_share_endpoint(&request.path)
         || !(request.operation.is_write() || endpoint.read_only)
     {
-        // Only the leader has the state of an operation that collects recovery shares, or can execute a read that writes.
+        // Only the leader has the state of an operation that collects recovery shares, or can
+        // execute a read that writes.
         consistency.stale = false;
     }
     Ok(consistency)
@@ -330,7 +344,8 @@ fn is_read_for_any_node(endpoint: EndpointProperties) -> bool {
     endpoint.read_only && endpoint.placement == Placement::AnyNode
 }
 
-/// Whether a read has failed because it writes something (a use of its token, a wrapped response) that could not be committed here, or because it needs this node's lost HSM.
+/// Whether a read has failed because it writes something (a use of its token, a wrapped response)
+/// that could not be committed here, or because it needs this node's lost HSM.
 fn must_retry_as_write(
     error: &ApiError,
     request: &ApiRequest,

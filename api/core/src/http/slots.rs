@@ -1,11 +1,16 @@
 //! A bounded number of slots for unauthenticated clients, shared fairly between their addresses.
 //!
-//! When all are taken, the oldest unprotected slot of the address that holds the most is evicted. So no address can lock others out with unprotected slots, and there is no per-address limit, which would be too small where a load balancer makes thousands of clients look like one. A new request or connection gets a slot unless all are protected, and a quick one, as those of honest clients are, is done before it is evicted.
+//! When all are taken, the oldest unprotected slot of the address that holds the most is evicted.
+//! So no address can lock others out with unprotected slots, and there is no per-address limit,
+//! which would be too small where a load balancer makes thousands of clients look like one. A new
+//! request or connection gets a slot unless all are protected, and a quick one, as those of honest
+//! clients are, is done before it is evicted.
 //!
 //! Invariants
 //! - No more than `capacity` slots are held at any time; nothing waits here.
 //! - A slot that is [protected](FairSlot::protect) is never evicted.
-//! - IPv6 addresses are grouped by their first 64 bits, because a single customer controls the rest.
+//! - IPv6 addresses are grouped by their first 64 bits, because a single customer controls the
+//!   rest.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -79,7 +84,8 @@ impl FairSlotPool {
         }))
     }
 
-    /// Acquires a slot for a client at `address`, and evicts another if necessary. Returns `None` if all are protected.
+    /// Acquires a slot for a client at `address`, and evicts another if necessary. Returns `None`
+    /// if all are protected.
     #[must_use]
     pub fn acquire(&self, address: IpAddr) -> Option<FairSlot> {
         let source = client_network(address);
@@ -188,7 +194,9 @@ impl FairSlot {
         Ok(())
     }
 
-    /// Like [`FairSlot::protect`], if `group` has fewer protected slots than the pool has left for all groups. So a group whose requests hang gets half of the pool, the next a quarter, and so on.
+    /// Like [`FairSlot::protect`], if `group` has fewer protected slots than the pool has left for
+    /// all groups. So a group whose requests hang gets half of the pool, the next a quarter, and so
+    /// on.
     pub(crate) fn protect_in_group(&self, group: &str) -> Result<(), EvictedError> {
         let mut state = self.pool.lock();
         let remaining = self
@@ -295,7 +303,8 @@ mod tests {
     }
 
     proptest! {
-        /// However they come, go and are kept: the books are right, and nobody holds much more than the others.
+        /// However they come, go and are kept: the books are right, and nobody holds much more than
+        /// the others.
         #[test]
         fn the_books_are_right(steps in prop::collection::vec((0_u8..4, 0_u8..5), 0..200)) {
             let places = FairSlotPool::new(8, "tests");

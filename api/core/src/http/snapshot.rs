@@ -1,10 +1,14 @@
-//! Routes a snapshot save or restore to the node that executes it. Only the bodies are special: both pass through the pipeline.
+//! Routes a snapshot save or restore to the node that executes it. Only the bodies are special:
+//! both pass through the pipeline.
 //!
 //! Invariants
 //! - A body is never in memory as a whole, in either direction.
-//! - A snapshot is this node's state once it has applied the leader's read index. If a stale one is requested, it is served even without a read index. Any node serves it.
-//! - No data of a restore is accepted without a valid token, except on a node that belongs to no cluster.
-//! - A restore is executed by the leader. Its body can be sent there only once, so it is not retried.
+//! - A snapshot is this node's state once it has applied the leader's read index. If a stale one is
+//!   requested, it is served even without a read index. Any node serves it.
+//! - No data of a restore is accepted without a valid token, except on a node that belongs to no
+//!   cluster.
+//! - A restore is executed by the leader. Its body can be sent there only once, so it is not
+//!   retried.
 
 use std::{
     sync::Arc,
@@ -57,7 +61,8 @@ impl RequestHead {
 }
 
 impl HttpServer {
-    /// Serves a snapshot save or restore. With `must_drain`, the body of a refused request is drained.
+    /// Serves a snapshot save or restore. With `must_drain`, the body of a refused request is
+    /// drained.
     pub(super) async fn serve_snapshot(
         &self,
         head: RequestHead,
@@ -128,7 +133,8 @@ impl HttpServer {
     ) -> Result<HttpResponse, ApiError> {
         let consistency = request::read_consistency(&request.headers)?;
         if consistency.stale {
-            // A client may send that header with every request. Its snapshots are stale only if no read index arrives in time.
+            // A client may send that header with every request. Its snapshots are stale only if no
+            // read index arrives in time.
             let deadline = leader_deadline.min(Instant::now() + STALE_LEADER_TIMEOUT);
             if let Err(error) = core.storage().linearize(deadline).await {
                 tracing::warn!(%error, "serving a stale snapshot, which may lack recent writes");
@@ -148,7 +154,8 @@ impl HttpServer {
         loop {
             match self.node.role() {
                 NodeRole::Leader => {
-                    // This node may have been deposed without knowing, and would then miss new tokens and revocations.
+                    // This node may have been deposed without knowing, and would then miss new
+                    // tokens and revocations.
                     core.storage().linearize(leader_deadline).await?;
                     return self.execute(core, request, DispatchMode::Execute).await;
                 }

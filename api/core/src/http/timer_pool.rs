@@ -1,10 +1,15 @@
 //! Reusable timers for time-outs that nearly every request sets and that rarely fire.
 //!
-//! A timer that is created and dropped enters and leaves the runtime's timer wheel, under its lock. One that is only reset to a later time does neither, so finished timers are pooled and reset. One [`TimerPool`] for each task works best: its timer then wakes the same task every time, and no other thread touches it.
+//! A timer that is created and dropped enters and leaves the runtime's timer wheel, under its lock.
+//! One that is only reset to a later time does neither, so finished timers are pooled and reset.
+//! One [`TimerPool`] for each task works best: its timer then wakes the same task every time, and
+//! no other thread touches it.
 //!
 //! Invariants
-//! - All timers of one [`TimerPool`] have about the same timeout, or resetting one is no cheaper than creating one.
-//! - No more than [`MAX_POOLED_TIMERS`] are pooled. A pooled timer may fire and wake a task that no longer waits for it.
+//! - All timers of one [`TimerPool`] have about the same timeout, or resetting one is no cheaper
+//!   than creating one.
+//! - No more than [`MAX_POOLED_TIMERS`] are pooled. A pooled timer may fire and wake a task that no
+//!   longer waits for it.
 
 use std::{
     future::{Future, poll_fn},
@@ -61,7 +66,8 @@ impl TimerPool {
                 return Poll::Ready(Ok(output));
             }
             let timer = timer.get_or_insert_with(|| self.sleep_until(deadline));
-            // Exempt from the task's cooperative budget: a future that uses it up would otherwise never time out.
+            // Exempt from the task's cooperative budget: a future that uses it up would otherwise
+            // never time out.
             pin!(tokio::task::coop::unconstrained(timer))
                 .poll(context)
                 .map(|()| Err(Elapsed))

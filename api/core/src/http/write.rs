@@ -34,7 +34,9 @@ const CONFLICT_LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 impl HttpServer {
     /// Executes a write on the leader, and waits for one if there is none.
     ///
-    /// The write is sent again after a loss of leadership, or of the connection to the leader: its ID ensures that it is applied at most once. `maybe_applied` means that an earlier attempt may have been applied.
+    /// The write is sent again after a loss of leadership, or of the connection to the leader: its
+    /// ID ensures that it is applied at most once. `maybe_applied` means that an earlier attempt
+    /// may have been applied.
     pub(super) async fn execute_write(
         &self,
         core: &Arc<Core>,
@@ -44,7 +46,8 @@ impl HttpServer {
         mut maybe_applied: bool,
     ) -> Result<HttpResponse, ApiError> {
         let leader_deadline = leader_wait_deadline(request.deadline);
-        // Whether nothing can have been committed under this ID yet. A client may have used its own ID before.
+        // Whether nothing can have been committed under this ID yet. A client may have used its own
+        // ID before.
         let mut is_first_attempt = !request.has_client_request_id;
 
         if self.can_prepare_on_follower(&request, endpoint) {
@@ -62,7 +65,10 @@ impl HttpServer {
             // The next leader must recognize what an attempt here has committed.
             is_first_attempt &=
                 !maybe_applied && !request.shared.has_used_token.load(Ordering::Relaxed);
-            // A command is rejected if its request was first seen before the oldest idempotency record, and this node's commit index may be that old. So for a first attempt the leader supplies the index. Later attempts carry the index at which the request arrived here.
+            // A command is rejected if its request was first seen before the oldest idempotency
+            // record, and this node's commit index may be that old. So for a first attempt the
+            // leader supplies the index. Later attempts carry the index at which the request
+            // arrived here.
             let encode_id = if is_first_attempt {
                 RequestId::to_first_forwarded
             } else {
@@ -96,7 +102,8 @@ impl HttpServer {
                     let leader = leader_api_addr.trim_end_matches('/');
                     return Ok(redirect(&format!("{leader}{target}"), None));
                 }
-                // The leader is known, so a slow operation there, such as removing much data, gets the request's full time.
+                // The leader is known, so a slow operation there, such as removing much data, gets
+                // the request's full time.
                 NodeRole::Follower { .. } => {
                     self.forward(
                         &request,
@@ -146,7 +153,10 @@ impl HttpServer {
 
     /// Executes a write on this node, which considers itself the leader.
     ///
-    /// A committed change proves that it leads, so a write that succeeds needs no further check. Any other response (nothing to do, no such mount, permission denied) was decided on this node's own state, which is stale if another node has been elected without its knowledge. Such a response is returned only after leadership is confirmed.
+    /// A committed change proves that it leads, so a write that succeeds needs no further check.
+    /// Any other response (nothing to do, no such mount, permission denied) was decided on this
+    /// node's own state, which is stale if another node has been elected without its knowledge.
+    /// Such a response is returned only after leadership is confirmed.
     async fn execute_as_leader(
         &self,
         core: &Arc<Core>,
@@ -161,13 +171,15 @@ impl HttpServer {
         if endpoint.changes_mounts {
             mounts_guard = Some(core.mounts().acquire_change_permit().await);
         }
-        // Clears the flag that the request has changed something. An earlier attempt, maybe as a follower, says nothing about this one.
+        // Clears the flag that the request has changed something. An earlier attempt, maybe as a
+        // follower, says nothing about this one.
         request.request_id.take_changed();
 
         for attempt in 0..MAX_CONFLICT_ATTEMPTS {
             let mut replay = None;
             if maybe_applied || self.from_follower || request.has_client_request_id {
-                // An earlier attempt may have been applied, and then its response is the one to return.
+                // An earlier attempt may have been applied, and then its response is the one to
+                // return.
                 match storage.idempotency_record(&request.request_id).await? {
                     Some(IdempotencyRecord::Applied {
                         index,
@@ -175,7 +187,9 @@ impl HttpServer {
                     }) if !stored_response.is_empty() => {
                         replay = Some(Replay::new(index, stored_response));
                     }
-                    // No response is stored, because the command was one step of several or its response was empty. The request is executed again, and its ID keeps that command from being applied twice.
+                    // No response is stored, because the command was one step of several or its
+                    // response was empty. The request is executed again, and its ID keeps that
+                    // command from being applied twice.
                     Some(IdempotencyRecord::Applied { .. }) | None => {}
                     Some(IdempotencyRecord::CheckFailed) => {
                         request.request_id = request.request_id.derive_retry();
@@ -198,13 +212,15 @@ impl HttpServer {
                 // A write conflict: a value that the request has read has changed since.
                 Err(ApiError::Overtaken) if !has_written => {
                     request.request_id = request.request_id.derive_retry();
-                    // Conflicting requests are retried one at a time, unless one of them takes long.
+                    // Conflicting requests are retried one at a time, unless one of them takes
+                    // long.
                     if conflict_guard.is_none() {
                         let lock_result =
                             tokio::time::timeout(CONFLICT_LOCK_TIMEOUT, core.conflict_lock()).await;
                         conflict_guard = lock_result.ok();
                     }
-                    // A login or a lease is conditional on the mount table, and would lose to every change in a long queue.
+                    // A login or a lease is conditional on the mount table, and would lose to every
+                    // change in a long queue.
                     let mounts_changed =
                         core.mounts().current(storage).await?.version != mounts_version;
                     if endpoint.is_engine && attempt > 0 && mounts_changed && mounts_guard.is_none()
@@ -213,7 +229,8 @@ impl HttpServer {
                     }
                     continue;
                 }
-                // The HSM failed and works again, so this node still leads. It retries itself: only one such retry is allowed, and a forwarding follower could not count it.
+                // The HSM failed and works again, so this node still leads. It retries itself: only
+                // one such retry is allowed, and a forwarding follower could not count it.
                 Err(ApiError::NotLeader)
                     if is_rerouted
                         && !has_written
@@ -222,7 +239,8 @@ impl HttpServer {
                 {
                     continue;
                 }
-                // The next leader must know that its attempt is a retry, or it consumes another use of the token.
+                // The next leader must know that its attempt is a retry, or it consumes another use
+                // of the token.
                 Err(ApiError::NotLeader | ApiError::NoLeader)
                     if request.has_client_request_id
                         && request.shared.has_used_token.load(Ordering::Relaxed) =>
@@ -277,7 +295,9 @@ fn should_retry(
     }
 }
 
-/// The outcome to report to the client. A refusal applies only to the last attempt. If an earlier one may have been applied, it says nothing about the request: a token that has revoked itself is refused afterwards.
+/// The outcome to report to the client. A refusal applies only to the last attempt. If an earlier
+/// one may have been applied, it says nothing about the request: a token that has revoked itself is
+/// refused afterwards.
 fn final_outcome(
     outcome: Result<HttpResponse, ApiError>,
     maybe_applied: bool,

@@ -1,4 +1,5 @@
-//! Builds the namespaces and mounts of an import, so that they can keep the identifiers they had in the source cluster.
+//! Builds the namespaces and mounts of an import, so that they can keep the identifiers they had in
+//! the source cluster.
 
 use serde_json::{Map, Value};
 use strongroom_kit::{Failure, fields::StringMap};
@@ -28,7 +29,8 @@ pub fn built_in(namespace: &Namespace) -> [Mount; 4] {
     mounts::built_in_mounts(namespace)
 }
 
-/// Sets the state of the namespace whose `sys/` mount is `system`. It is locked unless `unlock_key` is empty.
+/// Sets the state of the namespace whose `sys/` mount is `system`. It is locked unless `unlock_key`
+/// is empty.
 pub fn set_state(system: &mut Mount, custom_metadata: StringMap, unlock_key: &str) {
     system.state.custom_metadata = custom_metadata;
     system.state.lock = if unlock_key.is_empty() {

@@ -1,4 +1,5 @@
-//! Functions with which `strongroom operator import` builds its [`ImportItem`]s. Nothing here needs a cluster, and no request uses it.
+//! Functions with which `strongroom operator import` builds its [`ImportItem`]s. Nothing here needs
+//! a cluster, and no request uses it.
 
 pub mod layout;
 pub mod settings;
@@ -11,8 +12,8 @@ pub use crate::state::import::{
 };
 use crate::state::mounts::Mount;
 
-/// The secrets engine or auth method of `mount`; `None` for `auth/token/` and types that do not exist here. For `sys/`, the
-/// endpoints that need only its storage.
+/// The secrets engine or auth method of `mount`; `None` for `auth/token/` and types that do not
+/// exist here. For `sys/`, the endpoints that need only its storage.
 #[must_use]
 pub fn engine(mount: &Mount) -> Option<&'static Endpoints> {
     if mount.kind == "system" {

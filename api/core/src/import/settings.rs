@@ -28,7 +28,8 @@ pub(super) static ENDPOINTS: LazyLock<Endpoints> = LazyLock::new(|| {
     Endpoints::new("system", "Imported settings", parts.into_iter().flatten())
 });
 
-/// Collects all quotas, which are stored as one value. Its methods take the fields of the requests to `sys/quotas`, with exact types.
+/// Collects all quotas, which are stored as one value. Its methods take the fields of the requests
+/// to `sys/quotas`, with exact types.
 pub struct QuotaSet {
     quotas: Quotas,
     mounts: MountTable,
@@ -70,7 +71,8 @@ fn decode<T: DeserializeOwned>(fields: &Map<String, Value>) -> Result<T, Failure
         .map_err(|_| Failure::bad_request("a field has an unexpected type"))
 }
 
-/// Builds the item for an audit device. Also returns the reason why the server will not enable it, if its type or an option is not supported. Its target is not opened.
+/// Builds the item for an audit device. Also returns the reason why the server will not enable it,
+/// if its type or an option is not supported. Its target is not opened.
 pub fn audit_device(
     path: &str,
     kind: String,

@@ -1,4 +1,5 @@
-//! Warns about an import that has not been activated: until then, expired credentials stay valid in other systems.
+//! Warns about an import that has not been activated: until then, expired credentials stay valid in
+//! other systems.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,9 @@
-//! The leader's deletion of a namespace: it revokes its tokens and leases, waits until no revocation is pending, and removes its data and mounts.
+//! The leader's deletion of a namespace: it revokes its tokens and leases, waits until no
+//! revocation is pending, and removes its data and mounts.
 //!
 //! Invariants
-//! - The remaining work is whatever is still stored, and the `sys/` mount is removed last, so the next leader can continue.
+//! - The remaining work is whatever is still stored, and the `sys/` mount is removed last, so the
+//!   next leader can continue.
 //! - An engine keeps its data as long as it has pending revocations.
 
 use std::sync::Arc;
@@ -21,7 +23,8 @@ use crate::{
 /// Mounts that one command removes.
 const MOUNTS_PER_COMMAND: usize = 100;
 
-/// Deletes as much as it can of a namespace that is tainted, that is, marked for deletion. Must be called again as long as the namespace is in the mount table.
+/// Deletes as much as it can of a namespace that is tainted, that is, marked for deletion. Must be
+/// called again as long as the namespace is in the mount table.
 pub(crate) async fn remove_namespace(
     core: &Core,
     namespace: &Namespace,
@@ -37,7 +40,8 @@ pub(crate) async fn remove_namespace(
         return Ok(());
     };
 
-    // This revokes all tokens too: only root tokens have no lease, and a child namespace has none of them.
+    // This revokes all tokens too: only root tokens have no lease, and a child namespace has none
+    // of them.
     leases::revoke_prefix(storage, namespace.path(), &id, clock).await?;
     for mount in table.in_namespace(namespace).iter() {
         if leases::has_pending_revocations(storage, &mount.uuid).await? {
@@ -48,7 +52,8 @@ pub(crate) async fn remove_namespace(
     loop {
         sys::mounts::endpoints::remove_folder(storage, &folder, &id, clock).await?;
 
-        // Otherwise all but one of the namespaces that are deleted together would lose the race for the table, and wait for another round.
+        // Otherwise all but one of the namespaces that are deleted together would lose the race for
+        // the table, and wait for another round.
         let _guard = core.mounts().acquire_change_permit().await;
         let table = core.mounts().current(storage).await?;
         let other_mounts = table

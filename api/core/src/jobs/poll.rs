@@ -1,12 +1,15 @@
 //! Decides when the leader scans a queue in storage again.
 //!
-//! A scan steps over RocksDB's tombstones of all entries that have left the queue since the last compaction. After a bulk revocation, even an empty queue is therefore slow to scan, and it stays so for as long as little is written.
+//! A scan steps over RocksDB's tombstones of all entries that have left the queue since the last
+//! compaction. After a bulk revocation, even an empty queue is therefore slow to scan, and it stays
+//! so for as long as little is written.
 
 use std::time::{Duration, Instant};
 
 /// A read that takes up to this long causes no pause.
 const NORMAL_READ_DURATION: Duration = Duration::from_millis(10);
-/// The pause after a scan, as a multiple of the time by which its reads exceeded [`NORMAL_READ_DURATION`].
+/// The pause after a scan, as a multiple of the time by which its reads exceeded
+/// [`NORMAL_READ_DURATION`].
 const PAUSE_FACTOR: u32 = 50;
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
@@ -22,7 +25,8 @@ pub(super) struct ScanPacer {
 }
 
 impl ScanPacer {
-    /// Begins a scan, unless it is too early, or nothing was written since one that left nothing to do.
+    /// Begins a scan, unless it is too early, or nothing was written since one that left nothing to
+    /// do.
     pub(super) fn try_begin(&mut self, applied: u64) -> bool {
         let is_early = self
             .not_before

@@ -22,7 +22,8 @@ const MAX_BATCH_CONFLICTS: u32 = 3;
 /// Maximum number of attempts to write a single value.
 const MAX_SINGLE_VALUE_ATTEMPTS: usize = 16;
 
-/// Advances the rewrap by one bounded step. Returns `false` if there is nothing to do. Only the leader can call this.
+/// Advances the rewrap by one bounded step. Returns `false` if there is nothing to do. Only the
+/// leader can call this.
 ///
 /// # Errors
 /// After any error the next step continues, on whichever node leads then.
@@ -48,7 +49,8 @@ pub async fn step(storage: &Storage, now_ms: u64, deadline: Instant) -> Result<b
     }
 }
 
-/// Re-encrypts the next values, and commits them with the new position. With `one_per_command`, each value gets a command of its own.
+/// Re-encrypts the next values, and commits them with the new position. With `one_per_command`,
+/// each value gets a command of its own.
 async fn try_step(
     storage: &Storage,
     now_ms: u64,
@@ -146,7 +148,8 @@ async fn try_step(
     Ok(())
 }
 
-/// Writes the value of `outcome` in a command of its own, and re-encrypts it again if a concurrent write has replaced it.
+/// Writes the value of `outcome` in a command of its own, and re-encrypts it again if a concurrent
+/// write has replaced it.
 async fn rewrap_single_value(
     storage: &Storage,
     key: &[u8],

@@ -1,11 +1,16 @@
-//! Converts a mount's data after its seal wrap is turned on or off, or changes its mode: by a tune, the cluster's default mode, or `disable_sealwrap`.
+//! Converts a mount's data after its seal wrap is turned on or off, or changes its mode: by a tune,
+//! the cluster's default mode, or `disable_sealwrap`.
 //!
-//! The change applies at once to new writes. The leader converts the existing values, a bounded number at a time. A new leader scans from the mount's start, which needs no HSM for values that are already converted.
+//! The change applies at once to new writes. The leader converts the existing values, a bounded
+//! number at a time. A new leader scans from the mount's start, which needs no HSM for values that
+//! are already converted.
 //!
 //! Invariants
-//! - A mount that was ever changed reads values in every form that it has had, so no order of events makes one unreadable.
+//! - A mount that was ever changed reads values in every form that it has had, so no order of
+//!   events makes one unreadable.
 //! - A value is replaced only if neither it nor the mount has changed since it was read.
-//! - When seal wrap is turned on, all of the mount's values are converted, not just secrets: only the engine knows which those are.
+//! - When seal wrap is turned on, all of the mount's values are converted, not just secrets: only
+//!   the engine knows which those are.
 
 use std::time::Instant;
 
@@ -45,7 +50,8 @@ pub struct SealWrapConverter {
     wrapped_responses: WrappedResponsePass,
 }
 
-/// The conversion that [`SealWrapConverter::last_key`] belongs to. The scan restarts when it changes.
+/// The conversion that [`SealWrapConverter::last_key`] belongs to. The scan restarts when it
+/// changes.
 #[derive(Default, PartialEq, Eq)]
 struct CursorScope {
     mount_uuid: String,
@@ -62,7 +68,8 @@ enum ConversionProgress {
 }
 
 impl SealWrapConverter {
-    /// Takes one bounded step. Returns `false` if there is nothing to do. Only the leader can call this; `disable_sealwrap` is its setting of that name.
+    /// Takes one bounded step. Returns `false` if there is nothing to do. Only the leader can call
+    /// this; `disable_sealwrap` is its setting of that name.
     ///
     /// # Errors
     /// After any error the next step continues, on whichever node leads then.
@@ -87,7 +94,8 @@ impl SealWrapConverter {
             })
         };
 
-        // Settings come first: they determine the layer of new writes, and a conversion may take hours.
+        // Settings come first: they determine the layer of new writes, and a conversion may take
+        // hours.
         for mount in mounts() {
             let must_toggle_suspension = if disable_sealwrap {
                 mount.data_layer() != Layer::Barrier
@@ -173,7 +181,8 @@ impl SealWrapConverter {
         let mut batch = Batch::default();
         let mut bytes = 0;
         let mut last_key = None;
-        // Each value with direct seal wrap takes an HSM call: a slow HSM must leave time to commit what was read.
+        // Each value with direct seal wrap takes an HSM call: a slow HSM must leave time to commit
+        // what was read.
         let started_at = Instant::now();
         let time_budget = deadline.saturating_duration_since(started_at) / 4;
 
@@ -235,7 +244,8 @@ impl SealWrapConverter {
     }
 }
 
-/// What the operator must bring about so that no value has direct seal wrap, as a clause for an error message. `None` if no value has it or will get it.
+/// What the operator must bring about so that no value has direct seal wrap, as a clause for an
+/// error message. `None` if no value has it or will get it.
 ///
 /// # Errors
 /// The mount table or the settings cannot be read.

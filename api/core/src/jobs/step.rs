@@ -1,4 +1,5 @@
-//! One step of the expiry sweep or the token cleanup: its bounds, its reads of tokens, and its command.
+//! One step of the expiry sweep or the token cleanup: its bounds, its reads of tokens, and its
+//! command.
 
 use std::time::{Duration, Instant};
 

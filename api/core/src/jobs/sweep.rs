@@ -1,11 +1,18 @@
-//! The leader's expiry sweep: revokes expired tokens and leases, and removes what revoked tokens have left.
+//! The leader's expiry sweep: revokes expired tokens and leases, and removes what revoked tokens
+//! have left.
 //!
-//! An expired token is refused on every node from the moment it expires, swept or not; the sweep only removes its data. An expired lease becomes a pending revocation, which the [workers](super::workers) carry out.
+//! An expired token is refused on every node from the moment it expires, swept or not; the sweep
+//! only removes its data. An expired lease becomes a pending revocation, which the
+//! [workers](super::workers) carry out.
 //!
 //! Invariants
-//! - Everything that expires in the same [`EXPIRY_BUCKET_SECS`](crate::token) is listed in one bucket, a folder that is found by its name. No token is read before its bucket is due, however many there are, and a new leader continues at once.
-//! - Work is done in bounded steps, each of which records what is left. If a leader fails in between, the next one does the rest.
-//! - Nothing blocks the remaining cleanup: not its size, not a damaged entry, not a clock that was wrong for a while.
+//! - Everything that expires in the same [`EXPIRY_BUCKET_SECS`](crate::token) is listed in one
+//!   bucket, a folder that is found by its name. No token is read before its bucket is due, however
+//!   many there are, and a new leader continues at once.
+//! - Work is done in bounded steps, each of which records what is left. If a leader fails in
+//!   between, the next one does the rest.
+//! - Nothing blocks the remaining cleanup: not its size, not a damaged entry, not a clock that was
+//!   wrong for a while.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -33,7 +40,8 @@ use crate::{
 const NEXT_BUCKET_PATH: &str = "sys/expiry-next";
 /// Number of empty buckets after which the checkpoint is written even though nothing was found.
 const CHECKPOINT_INTERVAL_BUCKETS: u64 = 3600 / EXPIRY_BUCKET_SECS;
-/// Number of buckets after which all stored buckets are listed. A request that was slow, or whose clock was behind, puts its lease into a bucket that has been swept already.
+/// Number of buckets after which all stored buckets are listed. A request that was slow, or whose
+/// clock was behind, puts its lease into a bucket that has been swept already.
 const RESCAN_INTERVAL_BUCKETS: u64 = 600 / EXPIRY_BUCKET_SECS;
 const LEASE_EXPIRATION_METRIC: &str = "vault.expire.lease_expiration";
 
@@ -52,7 +60,8 @@ pub struct ExpirySweeper {
 }
 
 impl ExpirySweeper {
-    /// Runs one round. Only the leader can; it should do so about every second, and when [`Core::wait_for_sweep_request`] returns.
+    /// Runs one round. Only the leader can; it should do so about every second, and when
+    /// [`Core::wait_for_sweep_request`] returns.
     ///
     /// # Errors
     /// After any error the next round does the rest, on whichever node leads then.
@@ -90,13 +99,15 @@ impl ExpirySweeper {
         version_result.and(expiry_result).and(cleanup_result)
     }
 
-    /// Waits for the running tasks: revocations of leases, and the engines' periodic tasks. For tests; a server never waits.
+    /// Waits for the running tasks: revocations of leases, and the engines' periodic tasks. For
+    /// tests; a server never waits.
     pub async fn finish(&mut self) {
         self.workers.join_all().await;
     }
 }
 
-/// Whether the cluster is a DR secondary. A primary refreshes its keyring first: a new leader may not have decrypted the keyring that a demotion has written yet.
+/// Whether the cluster is a DR secondary. A primary refreshes its keyring first: a new leader may
+/// not have decrypted the keyring that a demotion has written yet.
 async fn is_secondary(storage: &Storage) -> Result<bool, BarrierError> {
     let barrier = storage.barrier();
     if barrier.dr_role().mode == DrMode::Primary {
@@ -118,7 +129,8 @@ struct ExpiryScan {
 }
 
 impl ExpiryScan {
-    /// Revokes what has expired in a bounded number of steps, and requests another round if that was not enough.
+    /// Revokes what has expired in a bounded number of steps, and requests another round if that
+    /// was not enough.
     async fn run(&mut self, core: &Core, now_ms: u64) -> Result<(), ApiError> {
         let storage = core.storage();
         let current_bucket = now_ms / 1000 / EXPIRY_BUCKET_SECS;
@@ -179,14 +191,16 @@ impl ExpiryScan {
     }
 }
 
-/// The buckets before `current` that may not be empty. Those before `first` were empty when they were last read.
+/// The buckets before `current` that may not be empty. Those before `first` were empty when they
+/// were last read.
 async fn candidate_buckets(
     storage: &Storage,
     first: u64,
     current: u64,
 ) -> Result<BTreeSet<u64>, StorageError> {
     let mut buckets = BTreeSet::new();
-    // A larger gap means that no leader has swept for long, or that the clock has jumped. Listing the stored buckets, below, is then cheaper than probing each.
+    // A larger gap means that no leader has swept for long, or that the clock has jumped. Listing
+    // the stored buckets, below, is then cheaper than probing each.
     if current - first <= 2 * CHECKPOINT_INTERVAL_BUCKETS {
         buckets.extend(first..current);
     }

@@ -1,10 +1,13 @@
 //! Removes what revoked and expired tokens have left: child tokens, leases, and cubbyholes.
 //!
-//! Revoking a token leaves a *marker* in [`REVOKED_FOLDER`], which means that this cleanup is still to be done.
+//! Revoking a token leaves a *marker* in [`REVOKED_FOLDER`], which means that this cleanup is still
+//! to be done.
 //!
 //! Invariants
-//! - A token's marker is deleted only after one step has read each of its folders from start to end.
-//! - Positions are only in memory. After an error or a change of leader, the next pass over the markers finds all that is left.
+//! - A token's marker is deleted only after one step has read each of its folders from start to
+//!   end.
+//! - Positions are only in memory. After an error or a change of leader, the next pass over the
+//!   markers finds all that is left.
 
 use super::{
     poll::ScanPacer,
@@ -20,7 +23,8 @@ use crate::{
     storage::{Batch, FolderCursor, Layer},
 };
 
-/// Maximum number of tokens queued in memory: a batch for each level of the deepest tree. Further ones are found by their markers.
+/// Maximum number of tokens queued in memory: a batch for each level of the deepest tree. Further
+/// ones are found by their markers.
 const MAX_PENDING_TOKENS: usize = 256 * BATCH_SIZE;
 
 /// The leader's position in the cleanup of revoked tokens.
@@ -114,7 +118,8 @@ impl RevokedTokenCursor {
         }
     }
 
-    /// Removes as many of the token's children, leases and cubbyhole secrets as the budget of `step` allows.
+    /// Removes as many of the token's children, leases and cubbyhole secrets as the budget of
+    /// `step` allows.
     async fn remove_dependents(
         mut self,
         core: &Core,
@@ -151,7 +156,8 @@ impl RevokedTokenCursor {
             leases::revoke_by_token(storage, id, &mut self.leases, now_ms, budget, batch).await?;
         }
 
-        // The marker's value is the namespace's path, followed by the name of the token's cubbyhole folder.
+        // The marker's value is the namespace's path, followed by the name of the token's cubbyhole
+        // folder.
         let mounts = core.mounts().current(storage).await?;
         let owner = String::from_utf8_lossy(&owner.value);
         let (namespace, owner) = owner.split_at(owner.rfind('/').map_or(0, |offset| offset + 1));

@@ -1,8 +1,13 @@
-//! The leader's background work: revocations and periodic tasks of each mount, and deletion of namespaces.
+//! The leader's background work: revocations and periodic tasks of each mount, and deletion of
+//! namespaces.
 //!
 //! Invariants
-//! - Each mount has its own periodic task, and each external system its own revocation task, so one that hangs or fails holds up no other while slots are free. There are at most [`MAX_TASKS`] at a time, and [`MAX_TASKS_PER_TENANT`] of each kind for a *tenant*: a top-level namespace and all below it.
-//! - The remaining work is in storage. The tasks are aborted when leadership is lost, and the next leader starts them again.
+//! - Each mount has its own periodic task, and each external system its own revocation task, so one
+//!   that hangs or fails holds up no other while slots are free. There are at most [`MAX_TASKS`] at
+//!   a time, and [`MAX_TASKS_PER_TENANT`] of each kind for a *tenant*: a top-level namespace and
+//!   all below it.
+//! - The remaining work is in storage. The tasks are aborted when leadership is lost, and the next
+//!   leader starts them again.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -35,7 +40,8 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_TASKS: usize = 64;
 /// Maximum number of concurrent tasks of one kind for a top-level namespace and all below it.
 const MAX_TASKS_PER_TENANT: usize = 8;
-/// First pause after an external system was unavailable. It doubles each time, up to [`MAX_BACKOFF`].
+/// First pause after an external system was unavailable. It doubles each time, up to
+/// [`MAX_BACKOFF`].
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// Timeout for one run of a mount's periodic task.
@@ -96,9 +102,11 @@ impl LeaderTasks {
         let now = Instant::now();
         let clock = RevocationClock::new(now_ms, None);
         let table = core.mounts().current(core.storage()).await?;
-        // `import` is a pair of log index and import state. Until an import is activated, nothing is revoked and no periodic task runs.
+        // `import` is a pair of log index and import state. Until an import is activated, nothing
+        // is revoked and no periodic task runs.
         let is_paused = table.import.1.is_unactivated();
-        // Hash order makes the order of mounts and queues differ each time, so that the same ones do not always miss a slot.
+        // Hash order makes the order of mounts and queues differ each time, so that the same ones
+        // do not always miss a slot.
         let mut mounts = HashMap::new();
         if !is_paused {
             mounts.extend(table.periodic().map(|mount| (mount.uuid.as_str(), mount)));
@@ -166,7 +174,8 @@ impl LeaderTasks {
             let tenant = system_mount.namespace.tenant();
             let took_last_slot = self.free_slots(LeaderTaskKind::NamespaceRemoval, tenant) == 1;
             self.spawn_if_ready(key, tenant, now, |state| {
-                // The deletion may wait for days for a database, so it releases its slot between rounds.
+                // The deletion may wait for days for a database, so it releases its slot between
+                // rounds.
                 state.not_before = Some(now + NAMESPACE_REMOVAL_INTERVAL);
                 run_namespace_removal(
                     Arc::clone(core),
@@ -312,7 +321,8 @@ async fn run_periodic_task(
     }
 }
 
-/// Runs one round of deleting a namespace. If it `took_last_slot`, other deletions may be waiting, so it requests another sweep.
+/// Runs one round of deleting a namespace. If it `took_last_slot`, other deletions may be waiting,
+/// so it requests another sweep.
 async fn run_namespace_removal(
     core: Arc<Core>,
     namespace: Namespace,

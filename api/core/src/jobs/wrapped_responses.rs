@@ -1,5 +1,6 @@
-//! Converts wrapped responses whose layer is not that of the mount that produced them: after a change of its seal wrap, an upgrade or an
-//! import. A new leader checks all cubbyholes once, which needs no HSM where nothing is to be converted.
+//! Converts wrapped responses whose layer is not that of the mount that produced them: after a
+//! change of its seal wrap, an upgrade or an import. A new leader checks all cubbyholes once, which
+//! needs no HSM where nothing is to be converted.
 
 use std::time::Instant;
 
@@ -113,7 +114,8 @@ async fn convert_response(
     let Some(mount) = token.and_then(|token| response_wrapping::origin_mount(table, &token)) else {
         return Ok(());
     };
-    // As for the mount's own values, `disable_sealwrap` removes seal wrap from nothing that is stored.
+    // As for the mount's own values, `disable_sealwrap` removes seal wrap from nothing that is
+    // stored.
     if !mount.is_supported()
         || mount
             .seal_wrap_changed
@@ -135,7 +137,8 @@ async fn convert_response(
     Ok(())
 }
 
-/// Whether a wrapped response has direct seal wrap. One whose mount was disabled keeps it until its token is gone.
+/// Whether a wrapped response has direct seal wrap. One whose mount was disabled keeps it until its
+/// token is gone.
 pub(super) async fn any_has_direct_wrap(
     storage: &Storage,
     table: &MountTable,

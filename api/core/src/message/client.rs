@@ -36,7 +36,8 @@ impl From<IpAddr> for ClientAddr {
     }
 }
 
-/// The certificates that a client has presented, in DER, its own first; empty if it has presented none.
+/// The certificates that a client has presented, in DER, its own first; empty if it has presented
+/// none.
 pub type Certificates = Arc<[Vec<u8>]>;
 
 /// The network that counts as one client for limits: an IPv4 address, or an IPv6 /64.

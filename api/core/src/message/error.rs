@@ -1,7 +1,9 @@
 //! Every way a request can fail, and the one place where that becomes an HTTP status.
 //!
 //! Invariants
-//! - The details of an internal error go to the server log only. Other messages go to the client, and may quote its request or an external system, so the audit log shows only fixed phrases of them.
+//! - The details of an internal error go to the server log only. Other messages go to the client,
+//!   and may quote its request or an external system, so the audit log shows only fixed phrases of
+//!   them.
 //! - Every variant is listed in [`http_mapping`]; there is no default.
 
 use http::{HeaderValue, StatusCode, header};
@@ -22,14 +24,15 @@ use crate::{
 /// The error of a request.
 pub type ApiError = strongroom_kit::Failure;
 
-/// Vault's error for a token that is unknown, expired or revoked. Vault Agent and Proxy log in again when they find `invalid token` in a
-/// 403, so no other refusal may contain these words.
+/// Vault's error for a token that is unknown, expired or revoked. Vault Agent and Proxy log in
+/// again when they find `invalid token` in a 403, so no other refusal may contain these words.
 pub(crate) fn invalid_token() -> ApiError {
     let text = "2 errors occurred:\n\t* permission denied\n\t* invalid token\n\n";
     ApiError::DeniedBecause(text.to_owned())
 }
 
-/// Whether the request was refused because its token is missing, invalid, or cannot be used by this client.
+/// Whether the request was refused because its token is missing, invalid, or cannot be used by this
+/// client.
 pub(crate) fn is_unauthenticated(error: &ApiError) -> bool {
     *error == ApiError::Denied || *error == invalid_token()
 }
@@ -39,7 +42,9 @@ pub(crate) trait HttpErrorMapping {
     /// The HTTP status of the error.
     fn status(&self) -> StatusCode;
 
-    /// The response for a client or a follower. Errors are logged here, once, at the level in [`http_mapping`]. Client errors are not, nor are failures of external systems, overload, and errors that a follower resolves by retrying.
+    /// The response for a client or a follower. Errors are logged here, once, at the level in
+    /// [`http_mapping`]. Client errors are not, nor are failures of external systems, overload, and
+    /// errors that a follower resolves by retrying.
     fn into_response(self, to_follower: bool) -> HttpResponse;
 }
 
@@ -75,7 +80,8 @@ impl HttpErrorMapping for ApiError {
     }
 }
 
-/// Whether a status means that nothing was done, and that a retry may succeed without any intervention: a sealed node unseals itself.
+/// Whether a status means that nothing was done, and that a retry may succeed without any
+/// intervention: a sealed node unseals itself.
 pub(crate) fn is_retryable_status(status: StatusCode) -> bool {
     matches!(
         status,
@@ -97,9 +103,11 @@ enum ErrorBody {
     Empty,
 }
 
-/// The status, log level and body of an error, and the value of [`NOT_LEADER`] that tells a forwarding follower the outcome.
+/// The status, log level and body of an error, and the value of [`NOT_LEADER`] that tells a
+/// forwarding follower the outcome.
 ///
-/// `Overtaken` is a write conflict, `NoRoom` a nearly full disk. `Refused` and `Away` mean that an external system has rejected a call or is unreachable.
+/// `Overtaken` is a write conflict, `NoRoom` a nearly full disk. `Refused` and `Away` mean that an
+/// external system has rejected a call or is unreachable.
 #[rustfmt::skip]
 fn http_mapping(error: &ApiError) -> (StatusCode, ErrorLogLevel<'_>, ErrorBody, Option<&'static str>) {
     use {ApiError as E, StatusCode as S};
@@ -178,7 +186,8 @@ impl From<InitError> for ApiError {
             | InitError::Elsewhere(_)
             | InitError::Undecided(_)
             | InitError::Hsm(_) => Self::Unavailable(error.to_string()),
-            // The reason can be returned: there are no secrets yet, and the caller is the operator who must act.
+            // The reason can be returned: there are no secrets yet, and the caller is the operator
+            // who must act.
             InitError::Failed(reason) => {
                 tracing::error!(why = %reason, "initialization failed");
                 Self::Unavailable(format!("initialization failed: {reason}"))

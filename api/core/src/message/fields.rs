@@ -5,7 +5,8 @@ use zeroize::Zeroizing;
 
 /// The first value of the header with this lower-case name.
 ///
-/// A request has few headers, and most lookups are for absent ones, so a scan is faster than parsing and hashing the name.
+/// A request has few headers, and most lookups are for absent ones, so a scan is faster than
+/// parsing and hashing the name.
 pub(crate) fn first_header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h HeaderValue> {
     headers.get(
         headers

@@ -2,7 +2,8 @@
 
 use http::HeaderName;
 
-/// Set on a response to a follower if the request did not complete: `nothing-done` or `unknown`. Never reaches a client.
+/// Set on a response to a follower if the request did not complete: `nothing-done` or `unknown`.
+/// Never reaches a client.
 pub static NOT_LEADER: HeaderName = HeaderName::from_static("x-strongroom-not-leader");
 /// [`CONSISTENCY`] as text.
 pub(crate) const CONSISTENCY_NAME: &str = "x-strongroom-consistency";
@@ -16,5 +17,6 @@ pub(crate) static VAULT_INDEX: HeaderName = HeaderName::from_static("x-vault-ind
 pub(crate) const NOTHING_DONE: &str = "nothing-done";
 /// A value of [`NOT_LEADER`]: the node led, and cannot tell whether the write will be applied.
 pub(crate) const OUTCOME_UNKNOWN: &str = "unknown";
-/// On a forwarded request whose ID the client has chosen: `first`, or `retry` once an earlier attempt may have been applied.
+/// On a forwarded request whose ID the client has chosen: `first`, or `retry` once an earlier
+/// attempt may have been applied.
 pub(crate) static CLIENT_CHOSEN_ID: HeaderName = HeaderName::from_static("x-strongroom-own-id");

@@ -1,6 +1,9 @@
-//! Distinguishes a request that failed because this node's HSM is unavailable from other failures with status 503.
+//! Distinguishes a request that failed because this node's HSM is unavailable from other failures
+//! with status 503.
 //!
-//! Engines pass errors on as a [`Failure`], which has no variant for that; a new one would break released code that matches on it. So the cause is recorded beside the error, in the task that serves the request. Outside a request nothing is recorded.
+//! Engines pass errors on as a [`Failure`], which has no variant for that; a new one would break
+//! released code that matches on it. So the cause is recorded beside the error, in the task that
+//! serves the request. Outside a request nothing is recorded.
 
 use std::cell::Cell;
 
@@ -28,13 +31,15 @@ pub(crate) fn record_failure(reason: String) -> Failure {
     Failure::Unavailable(reason)
 }
 
-/// Whether the HSM has caused `error`, and the request may be executed again. True once for each failure.
+/// Whether the HSM has caused `error`, and the request may be executed again. True once for each
+/// failure.
 pub(crate) fn take_retryable(error: &Failure) -> bool {
     let take = |state: &HsmOutageState| state.has_failed.take() && !state.is_retry_forbidden.get();
     matches!(error, Failure::Unavailable(_)) && OUTAGE_STATE.try_with(take).unwrap_or(false)
 }
 
-/// Records that the request may have had an effect which its ID does not deduplicate, such as one in another system.
+/// Records that the request may have had an effect which its ID does not deduplicate, such as one
+/// in another system.
 pub(crate) fn forbid_retry() {
     let _ = OUTAGE_STATE.try_with(|state| state.is_retry_forbidden.set(true));
 }

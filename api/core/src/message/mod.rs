@@ -1,4 +1,5 @@
-//! The parts of requests and responses that every layer above storage uses: errors, the response envelope, headers.
+//! The parts of requests and responses that every layer above storage uses: errors, the response
+//! envelope, headers.
 
 pub(crate) mod client;
 pub mod error;
@@ -13,5 +14,6 @@ pub(crate) mod request_state;
 pub mod response;
 pub(crate) mod upload;
 
-/// The version that clients see: that of the compatible Vault API, by which they enable features, with Strongroom's own as build metadata.
+/// The version that clients see: that of the compatible Vault API, by which they enable features,
+/// with Strongroom's own as build metadata.
 pub const VERSION: &str = concat!("1.20.0+strongroom.", env!("CARGO_PKG_VERSION"));

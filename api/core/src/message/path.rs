@@ -1,6 +1,7 @@
 //! Rules for the characters and segments of a request's path.
 
-/// Whether a character is invisible, or changes how the rest is displayed, so that it could make different names look the same. Letters that merely look alike are not detected.
+/// Whether a character is invisible, or changes how the rest is displayed, so that it could make
+/// different names look the same. Letters that merely look alike are not detected.
 pub(crate) fn is_unprintable(character: char) -> bool {
     character.is_control()
         || matches!(character,
@@ -17,7 +18,8 @@ pub(crate) enum InvalidPathError {
     Unprintable,
 }
 
-/// Rejects relative segments and unprintable characters, as for URLs, in a path that arrives in a request's body.
+/// Rejects relative segments and unprintable characters, as for URLs, in a path that arrives in a
+/// request's body.
 pub(crate) fn validate_path(path: &str) -> Result<(), InvalidPathError> {
     if path.split('/').any(|segment| matches!(segment, "." | "..")) {
         return Err(InvalidPathError::Relative);

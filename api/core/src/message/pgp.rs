@@ -1,9 +1,11 @@
 //! Encrypts secrets, such as key shares, to operators' PGP keys.
 //!
-//! In: a public key as clients send it, and a secret. Out: a PGP message, binary, as `gpg --decrypt` takes it.
+//! In: a public key as clients send it, and a secret. Out: a PGP message, binary, as
+//! `gpg --decrypt` takes it.
 //!
 //! Invariants
-//! - An accepted key is usable for encryption: that is tested before any secret is generated for it.
+//! - An accepted key is usable for encryption: that is tested before any secret is generated for
+//!   it.
 //! - Revoked and expired keys are refused, and so are subkeys that the key's owner has not signed.
 
 use bytes::Bytes;
@@ -35,7 +37,8 @@ enum PgpEncryptionKey {
 }
 
 impl PgpKey {
-    /// Reads a public key, binary in base64 or armored, and verifies its signatures in the CPU pool.
+    /// Reads a public key, binary in base64 or armored, and verifies its signatures in the CPU
+    /// pool.
     pub(crate) async fn from_text(text: &str, now_ms: u64) -> Result<Self, Failure> {
         let text = text.to_owned();
         cpu_pool::run_on_cpu_pool(move || Self::parse(&text, now_ms)).await?

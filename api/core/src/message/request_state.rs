@@ -12,7 +12,8 @@ use uuid::Uuid;
 
 use super::rate_limit_decision::RateLimitDecision;
 
-/// Describes a request for log lines, metrics, forwarding and `sys/in-flight-req`, and records what its attempts on this node have done.
+/// Describes a request for log lines, metrics, forwarding and `sys/in-flight-req`, and records what
+/// its attempts on this node have done.
 pub(crate) struct SharedRequestState {
     pub(crate) method: Method,
     /// Never written to the server log: names of secrets are secrets.
@@ -31,7 +32,8 @@ pub(crate) struct SharedRequestState {
 }
 
 impl SharedRequestState {
-    /// The span for log lines about the request. Created on demand, because most requests log nothing.
+    /// The span for log lines about the request. Created on demand, because most requests log
+    /// nothing.
     pub(crate) fn span(&self) -> Span {
         tracing::info_span!(
             "request",

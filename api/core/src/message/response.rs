@@ -25,15 +25,18 @@ use zeroize::Zeroizing;
 pub use crate::compat::http_response::*;
 use crate::ports::{BodyStream, BoxError};
 
-/// Maximum size of a response that is stored with its command. A longer one is stored as [`TOO_LONG_MARKER`].
+/// Maximum size of a response that is stored with its command. A longer one is stored as
+/// [`TOO_LONG_MARKER`].
 const MAX_RECORDED_RESPONSE_BYTES: usize = 24_000;
 /// The whole record of a response that is too long to store.
 const TOO_LONG_MARKER: u8 = 0xff;
 /// Set in the first byte of a stored response, the high byte of its status, if headers follow.
 const HAS_HEADERS: u8 = 0x80;
-/// Set in the same byte if the body matches [`DATA_ONLY_ENVELOPE`]. Only the request ID and the data are then stored.
+/// Set in the same byte if the body matches [`DATA_ONLY_ENVELOPE`]. Only the request ID and the
+/// data are then stored.
 const IS_DATA_ONLY: u8 = 0x40;
-/// The envelope of a response that has only data: the parts before the request ID, between that and the data, and after the data.
+/// The envelope of a response that has only data: the parts before the request ID, between that and
+/// the data, and after the data.
 const DATA_ONLY_ENVELOPE: [&[u8]; 3] = [
     br#"{"request_id":""#,
     br#"","lease_id":"","renewable":false,"lease_duration":0,"data":"#,
@@ -53,7 +56,8 @@ pub(crate) fn to_json_object(value: &impl Serialize) -> Result<Map<String, Value
     }
 }
 
-/// The envelope's own fields. A field of `data` that is repeated at the top level must not replace one of them.
+/// The envelope's own fields. A field of `data` that is repeated at the top level must not replace
+/// one of them.
 const ENVELOPE_FIELDS: [&str; 8] = [
     "request_id",
     "lease_id",
@@ -178,7 +182,8 @@ impl HttpResponse {
         Ok(http_response)
     }
 
-    /// Like [`Self::from_response`], for a response that is only sent, not stored or wrapped. Large data is moved out of it instead of copied.
+    /// Like [`Self::from_response`], for a response that is only sent, not stored or wrapped. Large
+    /// data is moved out of it instead of copied.
     pub(crate) fn from_response_zero_copy(
         response: &mut kit::Response,
         request_id: &str,
@@ -198,7 +203,8 @@ impl HttpResponse {
         Ok(http_response)
     }
 
-    /// A response without a body, with the handler's headers and its status or else `default_status`.
+    /// A response without a body, with the handler's headers and its status or else
+    /// `default_status`.
     fn from_status_and_headers(
         response: &kit::Response,
         default_status: StatusCode,
@@ -226,7 +232,8 @@ impl HttpResponse {
         Ok(http_response)
     }
 
-    /// Encodes the response for storage, so that a retry gets it again: status, non-default headers, body.
+    /// Encodes the response for storage, so that a retry gets it again: status, non-default
+    /// headers, body.
     pub(crate) fn to_idempotency_record(&self) -> Zeroizing<Vec<u8>> {
         static DEFAULT_HEADERS: LazyLock<HeaderMap> =
             LazyLock::new(|| HttpResponse::empty(StatusCode::OK).headers);
@@ -332,7 +339,8 @@ fn split_data_only_envelope(body: &[u8]) -> Option<[&[u8]; 2]> {
     Some([id, rest.strip_prefix(between)?.strip_suffix(after)?])
 }
 
-/// Encodes Vault's envelope around a response, and returns it with the offset at which the data ends. It is written by hand, so that reading a secret neither parses nor serializes it.
+/// Encodes Vault's envelope around a response, and returns it with the offset at which the data
+/// ends. It is written by hand, so that reading a secret neither parses nor serializes it.
 fn encode_envelope(
     response: &kit::Response,
     request_id: &str,
@@ -424,7 +432,8 @@ impl AsRef<[u8]> for ZeroizingBody {
 
 impl Drop for ZeroizingBody {
     fn drop(&mut self) {
-        // Emptied so that `Zeroizing` wipes it faster: it wipes a vector's elements byte by byte, and its spare capacity as a block.
+        // Emptied so that `Zeroizing` wipes it faster: it wipes a vector's elements byte by byte,
+        // and its spare capacity as a block.
         self.0.clear();
     }
 }

@@ -1,4 +1,5 @@
-//! The barrier: encryption of every stored name and value. A [`Barrier`] does no I/O, except in [`Barrier::catch_up`].
+//! The barrier: encryption of every stored name and value. A [`Barrier`] does no I/O, except in
+//! [`Barrier::catch_up`].
 
 use async_trait::async_trait;
 use zeroize::Zeroizing;
@@ -35,7 +36,8 @@ pub struct FolderChild {
     pub name: String,
     /// Whether the stored key lies deeper, so that the child is a folder.
     pub is_folder: bool,
-    /// If the child is a folder, no stored key below it sorts after this one, so a listing can skip to here.
+    /// If the child is a folder, no stored key below it sorts after this one, so a listing can skip
+    /// to here.
     pub skip_to: Vec<u8>,
 }
 
@@ -61,19 +63,22 @@ pub struct KeysInUse {
     pub term: u32,
     /// The version of the seal key.
     pub seal_key: u32,
-    /// The log index since which they are in use: every value written at a higher one was encrypted by these keys, or by newer ones.
+    /// The log index since which they are in use: every value written at a higher one was encrypted
+    /// by these keys, or by newer ones.
     pub since: u64,
     /// The number of restores so far. Each replaces all data, and with it the log indexes.
     pub restores: u64,
 }
 
-/// The software layer: AES-256-GCM bound to the path, names encrypted. Does no I/O and never blocks, except for [`Barrier::catch_up`].
+/// The software layer: AES-256-GCM bound to the path, names encrypted. Does no I/O and never
+/// blocks, except for [`Barrier::catch_up`].
 ///
-/// Paths are `/`-separated, no leading or trailing slash, no empty segment. A folder is a path with no trailing
-/// slash, or `""` for the top.
+/// Paths are `/`-separated, no leading or trailing slash, no empty segment. A folder is a path with
+/// no trailing slash, or `""` for the top.
 #[async_trait]
 pub trait Barrier: Send + Sync + 'static {
-    /// Returns the key under which `path` is stored (not an encryption key): every segment encrypted deterministically.
+    /// Returns the key under which `path` is stored (not an encryption key): every segment
+    /// encrypted deterministically.
     fn key(&self, path: &str) -> Result<Vec<u8>, BarrierError>;
     /// The prefix shared by the stored keys of everything below `folder`.
     fn prefix(&self, folder: &str) -> Result<Vec<u8>, BarrierError>;
@@ -87,25 +92,31 @@ pub trait Barrier: Send + Sync + 'static {
     fn hmac(&self, purpose: &'static str, data: &[u8]) -> [u8; 32];
     /// Facts about the active key.
     fn status(&self) -> BarrierKeyStatus;
-    /// The inverse of [`Barrier::key`]. Returns `None` for a stored key that has no path, because it is readable without the keyring.
+    /// The inverse of [`Barrier::key`]. Returns `None` for a stored key that has no path, because
+    /// it is readable without the keyring.
     fn path(&self, stored_key: &[u8]) -> Result<Option<String>, BarrierError>;
     /// The key term in the header of `ciphertext`; `None` if it is not a barrier ciphertext.
     fn term(&self, ciphertext: &[u8]) -> Option<u32>;
     /// The keys that encrypt new values.
     fn keys_in_use(&self) -> KeysInUse;
-    /// The precondition on the stored keyring for a command that writes values encrypted from now on. If the keys have been replaced, the command writes nothing and the request is executed again. So nothing is ever stored under an old key.
+    /// The precondition on the stored keyring for a command that writes values encrypted from now
+    /// on. If the keys have been replaced, the command writes nothing and the request is executed
+    /// again. So nothing is ever stored under an old key.
     fn condition(&self) -> Option<(Vec<u8>, Precondition)> {
         None
     }
-    /// The cluster's role in DR replication. It is part of the keyring, so a change of it fails every command with an earlier
-    /// [`Barrier::condition`].
+    /// The cluster's role in DR replication. It is part of the keyring, so a change of it fails
+    /// every command with an earlier [`Barrier::condition`].
     fn dr_role(&self) -> DrRole {
         DrRole::default()
     }
-    /// Refreshes the keyring: returns once this node uses the newest keys in its state, and at once if it already does. Called after reading a value of an unknown term, or after a command has failed [`Barrier::condition`].
+    /// Refreshes the keyring: returns once this node uses the newest keys in its state, and at once
+    /// if it already does. Called after reading a value of an unknown term, or after a command has
+    /// failed [`Barrier::condition`].
     ///
     /// # Errors
-    /// `HsmUnavailable` if there are newer keys, and they could not be decrypted within a few seconds.
+    /// `HsmUnavailable` if there are newer keys, and they could not be decrypted within a few
+    /// seconds.
     async fn catch_up(&self) -> Result<(), BarrierError> {
         Ok(())
     }

@@ -75,7 +75,8 @@ pub struct ClusterMember {
     pub upgrade_version: String,
     /// The node's redundancy zone. Empty if it has none.
     pub redundancy_zone: String,
-    /// When the leader last heard from the node (Vault's "echo"), in RFC 3339 format. Known only on the leader, and never for the leader itself.
+    /// When the leader last heard from the node (Vault's "echo"), in RFC 3339 format. Known only on
+    /// the leader, and never for the leader itself.
     pub last_echo: Option<String>,
 }
 

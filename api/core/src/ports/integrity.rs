@@ -12,7 +12,8 @@ pub use crate::compat::ports_integrity::*;
 pub struct ClusterIntegrityReport {
     /// Whether every node is `healthy`.
     pub healthy: bool,
-    /// The log index at which the digests were computed. `null` without a quorum, in which case the nodes only verify their checksums.
+    /// The log index at which the digests were computed. `null` without a quorum, in which case the
+    /// nodes only verify their checksums.
     pub index: Option<u64>,
     /// Every node of the cluster, non-voters included.
     pub nodes: Vec<NodeVerification>,
@@ -25,8 +26,9 @@ pub struct NodeVerification {
     pub node_id: String,
     /// Whether the node is a voter.
     pub voter: bool,
-    /// The result for the node: `healthy`, `damaged`, `diverged` (its digest differs from the majority's), `undecided` (digests differ
-    /// and there is no majority), `unsupported` (version 0.1.0) or `incomplete`.
+    /// The result for the node: `healthy`, `damaged`, `diverged` (its digest differs from the
+    /// majority's), `undecided` (digests differ and there is no majority), `unsupported` (version
+    /// 0.1.0) or `incomplete`.
     pub status: &'static str,
     /// A description of the problem. Empty if the node is healthy.
     pub detail: String,

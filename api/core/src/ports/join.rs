@@ -18,11 +18,13 @@ pub struct JoinRequest {
     pub leader_client_key: String,
     /// The server name to verify in the TLS certificate. Defaults to the host of `leader_api_addr`.
     pub leader_tls_servername: String,
-    /// Whether the node joins in the background and retries until it succeeds. The response then has `joined` set to false.
+    /// Whether the node joins in the background and retries until it succeeds. The response then
+    /// has `joined` set to false.
     pub retry: bool,
     /// Whether the node joins as a permanent non-voter.
     pub non_voter: bool,
-    /// Must be empty: `auto_join` is supported only in the `retry_join` stanza of the server configuration.
+    /// Must be empty: `auto_join` is supported only in the `retry_join` stanza of the server
+    /// configuration.
     pub auto_join: String,
 }
 

@@ -43,10 +43,12 @@ pub struct KmsPublicKey {
     pub der: Vec<u8>,
 }
 
-/// The HSMs that hold managed keys. An error has status 400 if it needs intervention, and 503 if a later retry may succeed.
+/// The HSMs that hold managed keys. An error has status 400 if it needs intervention, and 503 if a
+/// later retry may succeed.
 #[async_trait]
 pub trait Kms: Send + Sync {
-    /// Logs in with a PIN that has not been verified yet, and finds the key. With `generate`, generates a key of `key_type` if there is none.
+    /// Logs in with a PIN that has not been verified yet, and finds the key. With `generate`,
+    /// generates a key of `key_type` if there is none.
     async fn register(
         &self,
         key: &KmsKey,
@@ -54,7 +56,8 @@ pub trait Kms: Send + Sync {
         generate: bool,
     ) -> Result<KmsPublicKey, KmsError>;
 
-    /// Signs `digest`; see [`strongroom_kit::managed::ManagedKeySigner::sign`]. Only for a key that [`Kms::register`] has accepted. The signature is verified with `public_key`.
+    /// Signs `digest`; see [`strongroom_kit::managed::ManagedKeySigner::sign`]. Only for a key that
+    /// [`Kms::register`] has accepted. The signature is verified with `public_key`.
     async fn sign(
         &self,
         key: &KmsKey,

@@ -1,4 +1,5 @@
-//! Disaster recovery (DR) replication: the cluster's role, its status, and the operations that change them.
+//! Disaster recovery (DR) replication: the cluster's role, its status, and the operations that
+//! change them.
 
 use std::time::Instant;
 
@@ -25,7 +26,8 @@ pub enum DrMode {
     Secondary,
 }
 
-/// The DR mode according to the keyring that this node uses. [`Barrier::catch_up`](super::Barrier::catch_up) refreshes it.
+/// The DR mode according to the keyring that this node uses.
+/// [`Barrier::catch_up`](super::Barrier::catch_up) refreshes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DrRole {
     /// See [`DrMode`].
@@ -100,7 +102,8 @@ impl DrSealProtection {
 pub struct DrPeer {
     /// The ID of the secondary. Empty for a primary.
     pub node_id: String,
-    /// The API address of the peer's leader at the last contact. Empty if this cluster's leader has had none.
+    /// The API address of the peer's leader at the last contact. Empty if this cluster's leader has
+    /// had none.
     pub api_address: String,
     /// The cluster address of the peer's leader at the last contact.
     pub cluster_address: String,
@@ -112,10 +115,12 @@ pub struct DrPeer {
     pub last_remote_wal: u64,
     /// The age of the oldest change that the secondary has not confirmed, in milliseconds.
     pub lag_ms: u64,
-    /// What can open the secondary's data, as it last reported to this cluster's leader. Omitted if unknown, and for a primary.
+    /// What can open the secondary's data, as it last reported to this cluster's leader. Omitted if
+    /// unknown, and for a primary.
     #[serde(skip_serializing_if = "DrSealProtection::is_unknown")]
     pub seal_protection: DrSealProtection,
-    /// Whether the secondary's data can be opened without an HSM in a way that this cluster's cannot. Omitted if false.
+    /// Whether the secondary's data can be opened without an HSM in a way that this cluster's
+    /// cannot. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_weaker_seal: bool,
 }
@@ -133,11 +138,13 @@ pub struct DrStatus {
     pub cluster_id: String,
     /// The number of primaries that the replicated data has had. Each promotion raises it.
     pub epoch: u64,
-    /// The last applied index of this cluster's log. On a demoted primary, the index of the demotion.
+    /// The last applied index of this cluster's log. On a demoted primary, the index of the
+    /// demotion.
     pub last_wal: u64,
     /// On a secondary, the index in the primary's log through which it has all changes.
     pub last_remote_wal: u64,
-    /// The address that secondaries connect to instead of those of the primary's nodes. Empty if there is none.
+    /// The address that secondaries connect to instead of those of the primary's nodes. Empty if
+    /// there is none.
     pub primary_cluster_addr: String,
     /// The IDs of the secondaries that have been activated.
     pub known_secondaries: Vec<String>,
@@ -151,17 +158,22 @@ pub struct DrStatus {
     pub known_primary_cluster_addrs: Vec<String>,
     /// The primary of a secondary.
     pub primaries: Vec<DrPeer>,
-    /// Whether a secondary has a complete copy of the data and is not superseded, so that it can be promoted.
+    /// Whether a secondary has a complete copy of the data and is not superseded, so that it can be
+    /// promoted.
     pub promotable: bool,
-    /// Whether a secondary has every write of a primary that was demoted, so that a promotion loses nothing.
+    /// Whether a secondary has every write of a primary that was demoted, so that a promotion loses
+    /// nothing.
     pub drained: bool,
-    /// On a secondary, how far its copy is behind the primary, in milliseconds. On a primary, the largest lag of a secondary.
+    /// On a secondary, how far its copy is behind the primary, in milliseconds. On a primary, the
+    /// largest lag of a secondary.
     pub lag_ms: u64,
     /// The number of records that a secondary has received of a full copy in progress.
     pub synced_records: u64,
-    /// Whether another cluster has taken over as the primary, and this cluster does not have its data yet.
+    /// Whether another cluster has taken over as the primary, and this cluster does not have its
+    /// data yet.
     pub superseded: bool,
-    /// Whether this cluster was promoted and its former primary has not confirmed that it has stopped serving.
+    /// Whether this cluster was promoted and its former primary has not confirmed that it has
+    /// stopped serving.
     pub former_primary_unconfirmed: bool,
     /// Why replication is not making progress. Empty if it is.
     pub last_error: String,
@@ -178,15 +190,19 @@ pub struct SecondaryTokenRequest {
     pub id: String,
     /// The time within which the token must be used, in seconds. Must not be 0.
     pub ttl: u64,
-    /// The result of [`DrReplication::generate_public_key`] on the secondary. If empty, the token contains a private key.
+    /// The result of [`DrReplication::generate_public_key`] on the secondary. If empty, the token
+    /// contains a private key.
     pub public_key: String,
-    /// Whether a primary with an HSM may send its data to a secondary without one, or with a break-glass key.
+    /// Whether a primary with an HSM may send its data to a secondary without one, or with a
+    /// break-glass key.
     pub allow_without_hsm: bool,
 }
 
-/// DR replication. Only the leader can change anything; when an operation returns, this node uses the result.
+/// DR replication. Only the leader can change anything; when an operation returns, this node uses
+/// the result.
 ///
-/// Every operation validates its input, the mode and the feature level itself. Those that return strings return warnings.
+/// Every operation validates its input, the mode and the feature level itself. Those that return
+/// strings return warnings.
 #[async_trait]
 pub trait DrReplication: Send + Sync {
     /// Returns the replication status, on any node. `None` while the node is sealed.
@@ -199,7 +215,8 @@ pub trait DrReplication: Send + Sync {
     ) -> Result<(), ClusterError>;
     /// Disables replication on a primary, and removes its secondaries.
     async fn disable_primary(&self, deadline: Instant) -> Result<(), ClusterError>;
-    /// Makes a primary a secondary without a primary. Its secondaries can still fetch what they lack.
+    /// Makes a primary a secondary without a primary. Its secondaries can still fetch what they
+    /// lack.
     async fn demote(&self, deadline: Instant) -> Result<(), ClusterError>;
     /// Issues a single-use activation token, which grants a copy of all data.
     async fn secondary_token(
@@ -211,9 +228,11 @@ pub trait DrReplication: Send + Sync {
     async fn revoke_secondary(&self, id: &str, deadline: Instant) -> Result<(), ClusterError>;
     /// Generates the key pair for this cluster's next activation, and returns the public key.
     async fn generate_public_key(&self, deadline: Instant) -> Result<String, ClusterError>;
-    /// Redeems an activation token and makes the cluster a secondary. Its data is replaced in the background.
+    /// Redeems an activation token and makes the cluster a secondary. Its data is replaced in the
+    /// background.
     async fn enable_secondary(&self, token: &str, deadline: Instant) -> Result<(), ClusterError>;
-    /// Gives a secondary another primary by an activation `token`, other `addresses` of its primary, or both. One may be empty.
+    /// Gives a secondary another primary by an activation `token`, other `addresses` of its
+    /// primary, or both. One may be empty.
     async fn update_primary(
         &self,
         token: &str,
@@ -229,7 +248,8 @@ pub trait DrReplication: Send + Sync {
     ) -> Result<Vec<String>, ClusterError>;
     /// Disables replication on a secondary, which then serves the data that it has.
     async fn disable_secondary(&self, deadline: Instant) -> Result<Vec<String>, ClusterError>;
-    /// Makes `token` a DR operation token of this secondary, until it is deleted or the cluster stops being a secondary.
+    /// Makes `token` a DR operation token of this secondary, until it is deleted or the cluster
+    /// stops being a secondary.
     async fn add_operation_token(&self, token: &str, deadline: Instant)
     -> Result<(), ClusterError>;
     /// Invalidates a DR operation token. An unknown token is not an error.
@@ -238,6 +258,7 @@ pub trait DrReplication: Send + Sync {
         token: &str,
         deadline: Instant,
     ) -> Result<(), ClusterError>;
-    /// Whether `token` is a DR operation token, according to the keyring that this node uses. Cheap, on any node.
+    /// Whether `token` is a DR operation token, according to the keyring that this node uses.
+    /// Cheap, on any node.
     fn is_operation_token(&self, token: &str) -> bool;
 }

@@ -1,9 +1,14 @@
-//! Identifies a request in the replicated log, across its commands, its retries and changes of leader.
+//! Identifies a request in the replicated log, across its commands, its retries and changes of
+//! leader.
 //!
 //! Invariants
-//! - A command is applied at most once per ID, so each command of a request has its own ID. It is derived from the request's ID, so a retry on any node derives the same command IDs.
-//! - An ID carries the log index at which the request was first seen. The log rejects a command that arrives so long after that index that the record of an earlier copy may have been dropped.
-//! - All IDs that are derived from a request's ID share one flag, which shows at the end of the request whether a command with any of them was committed.
+//! - A command is applied at most once per ID, so each command of a request has its own ID. It is
+//!   derived from the request's ID, so a retry on any node derives the same command IDs.
+//! - An ID carries the log index at which the request was first seen. The log rejects a command
+//!   that arrives so long after that index that the record of an earlier copy may have been
+//!   dropped.
+//! - All IDs that are derived from a request's ID share one flag, which shows at the end of the
+//!   request whether a command with any of them was committed.
 
 use std::{
     fmt,
@@ -26,7 +31,8 @@ pub struct RequestId {
 }
 
 impl RequestId {
-    /// Creates a request ID. `first_seen_index` is the commit index when the request was first seen, before any copy was forwarded.
+    /// Creates a request ID. `first_seen_index` is the commit index when the request was first
+    /// seen, before any copy was forwarded.
     #[must_use]
     pub fn new(id: Uuid, first_seen_index: u64) -> Self {
         Self {
@@ -36,9 +42,12 @@ impl RequestId {
         }
     }
 
-    /// Generates an ID for a request that has none. `now_ms` is the wall clock time. For `first_seen_index`, see [`RequestId::new`].
+    /// Generates an ID for a request that has none. `now_ms` is the wall clock time. For
+    /// `first_seen_index`, see [`RequestId::new`].
     ///
-    /// The ID is a hash of a secret seed and a counter, which saves a system call. The hash includes both clocks in case a virtual machine is started twice from one memory snapshot: a write with the ID of another would be mistaken for its retry.
+    /// The ID is a hash of a secret seed and a counter, which saves a system call. The hash
+    /// includes both clocks in case a virtual machine is started twice from one memory snapshot: a
+    /// write with the ID of another would be mistaken for its retry.
     pub(crate) fn generate(now_ms: u64, first_seen_index: u64) -> Self {
         static SEED: LazyLock<(Uuid, Instant)> = LazyLock::new(|| (Uuid::new_v4(), Instant::now()));
         static COUNT: AtomicU64 = AtomicU64::new(0);
@@ -57,14 +66,16 @@ impl RequestId {
         )
     }
 
-    /// Generates an ID that belongs to no request, for a command that is never sent again under the same ID.
+    /// Generates an ID that belongs to no request, for a command that is never sent again under the
+    /// same ID.
     #[must_use]
     pub fn random() -> Self {
         // No earlier copy exists, so the command can never arrive too late.
         Self::new(Uuid::new_v4(), u64::MAX)
     }
 
-    /// Derives the ID of one of a request's commands. `name` identifies the step, and also its subject if a retry could select a different one.
+    /// Derives the ID of one of a request's commands. `name` identifies the step, and also its
+    /// subject if a retry could select a different one.
     #[must_use]
     pub fn derive_step(&self, name: &str) -> Self {
         let digest = Sha256::new()
@@ -80,13 +91,15 @@ impl RequestId {
         }
     }
 
-    /// Derives the ID for the next attempt after a failed precondition. The log remembers the failure under the current ID.
+    /// Derives the ID for the next attempt after a failed precondition. The log remembers the
+    /// failure under the current ID.
     #[must_use]
     pub fn derive_retry(&self) -> Self {
         self.derive_step("again")
     }
 
-    /// Derives an ID that no retry will derive again, for a command that may or must be applied on every attempt.
+    /// Derives an ID that no retry will derive again, for a command that may or must be applied on
+    /// every attempt.
     #[must_use]
     pub fn derive_unique(&self) -> Self {
         Self {
@@ -112,12 +125,14 @@ impl RequestId {
         format!("{}@{}", self.id, self.first_seen_index)
     }
 
-    /// Formats the ID for the first forwarded copy of a request, as `UUID@`. The receiver supplies the first-seen index.
+    /// Formats the ID for the first forwarded copy of a request, as `UUID@`. The receiver supplies
+    /// the first-seen index.
     pub(crate) fn to_first_forwarded(&self) -> String {
         format!("{}@", self.id)
     }
 
-    /// Parses either forwarded form. `commit_index` is the current commit index, which replaces a missing first-seen index.
+    /// Parses either forwarded form. `commit_index` is the current commit index, which replaces a
+    /// missing first-seen index.
     pub(crate) fn parse_forwarded(text: &str, commit_index: u64) -> Option<Self> {
         let (id, first_seen_index) = text.split_once('@')?;
         let first_seen_index = if first_seen_index.is_empty() {

@@ -12,9 +12,11 @@ pub const WARNING_HEADER: &str = "x-strongroom-warning";
 /// How a snapshot is restored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RestoreOptions {
-    /// Creates a cluster on an uninitialized node. The request was not authenticated, so any other node must reject it.
+    /// Creates a cluster on an uninitialized node. The request was not authenticated, so any other
+    /// node must reject it.
     pub creates_cluster: bool,
-    /// Accepts checksums that this cluster's seal key did not encrypt, and members that cannot be queried.
+    /// Accepts checksums that this cluster's seal key did not encrypt, and members that cannot be
+    /// queried.
     pub force: bool,
     /// Runs the checks and changes nothing.
     pub verify_only: bool,

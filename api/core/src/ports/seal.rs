@@ -26,13 +26,16 @@ pub struct SealKeyStatus {
 pub struct ClusterKeys {
     /// The seal keys.
     pub seal: Vec<SealKeyStatus>,
-    /// The term and installation time (milliseconds since the Unix epoch) of each barrier key, in ascending order. The last key is active.
+    /// The term and installation time (milliseconds since the Unix epoch) of each barrier key, in
+    /// ascending order. The last key is active.
     pub barrier: Vec<(u32, u64)>,
     /// The nodes that still need an older seal key to auto-unseal.
     pub behind: Vec<String>,
-    /// When the break-glass key was last used to install a new seal key, in milliseconds since the Unix epoch.
+    /// When the break-glass key was last used to install a new seal key, in milliseconds since the
+    /// Unix epoch.
     pub break_glass_used_ms: Option<u64>,
-    /// What blocks a seal key rotation: why the new key is not active yet, or why it is not confirmed that every member is configured for the active key.
+    /// What blocks a seal key rotation: why the new key is not active yet, or why it is not
+    /// confirmed that every member is configured for the active key.
     pub waits_for: Option<String>,
 }
 
@@ -71,7 +74,8 @@ pub struct SealStatus {
     pub initialized: bool,
     /// Whether the node is sealed.
     pub sealed: bool,
-    /// The threshold: the number of unseal key shares required, or of recovery key shares with auto-unseal.
+    /// The threshold: the number of unseal key shares required, or of recovery key shares with
+    /// auto-unseal.
     pub t: u32,
     /// The total number of unseal key shares, or of recovery key shares with auto-unseal.
     pub n: u32,
@@ -101,10 +105,12 @@ pub struct SealStatus {
     /// Whether the node was removed from the cluster. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub removed_from_cluster: bool,
-    /// Whether, with multiple seals, a seal that is not an HSM can decrypt all data on its own. Omitted if false.
+    /// Whether, with multiple seals, a seal that is not an HSM can decrypt all data on its own.
+    /// Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub opens_without_hsm: bool,
-    /// Whether the node is a FIPS build, whose cryptographic module is in FIPS mode. Omitted if false.
+    /// Whether the node is a FIPS build, whose cryptographic module is in FIPS mode. Omitted if
+    /// false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub fips_mode: bool,
     /// The name and version of the FIPS module. Omitted unless the node is in FIPS mode.
@@ -126,32 +132,37 @@ pub struct InitRequest {
     pub secret_threshold: Option<u32>,
     /// Ignored. Accepted for compatibility with Vault clients.
     pub stored_shares: Option<u32>,
-    /// Base64-encoded PGP public keys that encrypt the unseal key shares, one for each share. Only for the Shamir seal.
+    /// Base64-encoded PGP public keys that encrypt the unseal key shares, one for each share. Only
+    /// for the Shamir seal.
     pub pgp_keys: Option<Vec<String>>,
-    /// The number of recovery key shares to generate, up to 255. Only for auto-unseal. With an explicit 0, they can be generated later
-    /// at `sys/rotate/recovery/init`.
+    /// The number of recovery key shares to generate, up to 255. Only for auto-unseal. With an
+    /// explicit 0, they can be generated later at `sys/rotate/recovery/init`.
     pub recovery_shares: Option<u32>,
-    /// The number of recovery key shares required to reconstruct the recovery key. Only for auto-unseal.
+    /// The number of recovery key shares required to reconstruct the recovery key. Only for
+    /// auto-unseal.
     pub recovery_threshold: Option<u32>,
-    /// Base64-encoded PGP public keys that encrypt the recovery key shares, one for each share. Only for auto-unseal.
+    /// Base64-encoded PGP public keys that encrypt the recovery key shares, one for each share.
+    /// Only for auto-unseal.
     pub recovery_pgp_keys: Option<Vec<String>>,
     /// A base64-encoded PGP public key that encrypts the initial root token.
     pub root_token_pgp_key: Option<String>,
-    /// The number of shares of a break-glass key, which can unseal the cluster if the seal key is lost. Only for auto-unseal. 0
-    /// generates no such key.
+    /// The number of shares of a break-glass key, which can unseal the cluster if the seal key is
+    /// lost. Only for auto-unseal. 0 generates no such key.
     pub break_glass_shares: Option<u32>,
     /// The number of break-glass key shares required to reconstruct the key, at least 2.
     pub break_glass_threshold: Option<u32>,
     /// Base64-encoded PGP public keys that encrypt the break-glass key shares, one for each share.
     pub break_glass_pgp_keys: Option<Vec<String>>,
-    /// The feature level that the cluster starts at. Defaults to the highest; a lower one lets nodes of an older version join.
+    /// The feature level that the cluster starts at. Defaults to the highest; a lower one lets
+    /// nodes of an older version join.
     pub feature_level: Option<u32>,
 }
 
 /// The action that a `sys/unseal` request asks for.
 #[derive(Debug)]
 pub enum UnsealStep {
-    /// Submits one share of the unseal key or, for a seal migration, of whichever key the operators hold in shares.
+    /// Submits one share of the unseal key or, for a seal migration, of whichever key the operators
+    /// hold in shares.
     Share {
         /// The key share.
         share: Zeroizing<Vec<u8>>,
@@ -195,7 +206,8 @@ pub struct NewShares {
 
 /// The secrets that `sys/init` returns exactly once. Zeroized on drop.
 pub struct InitResult {
-    /// Shares of the recovery key, or of the unseal key if operators unseal the nodes. They have the layout of [`NewShares::shares`].
+    /// Shares of the recovery key, or of the unseal key if operators unseal the nodes. They have
+    /// the layout of [`NewShares::shares`].
     pub recovery_keys: Vec<Zeroizing<Vec<u8>>>,
     /// Shares of the break-glass key, if one was requested.
     pub break_glass_keys: Vec<Zeroizing<Vec<u8>>>,
@@ -212,13 +224,15 @@ pub enum InitError {
     /// Another init is running, or the node is joining a cluster.
     #[error("initialization or a join is in progress")]
     InProgress,
-    /// The node at this address is creating a cluster, or trying to. Nothing has changed on this node.
+    /// The node at this address is creating a cluster, or trying to. Nothing has changed on this
+    /// node.
     #[error(
         "{0} is being initialized at the same time, so this node was not initialized: \
          initialize only one node, and the others join it"
     )]
     Elsewhere(String),
-    /// The node at this address has just started and may belong to a cluster. Nothing has changed on this node.
+    /// The node at this address has just started and may belong to a cluster. Nothing has changed
+    /// on this node.
     #[error(
         "{0} has just started and does not know yet whether it is in a cluster, \
          so this node was not initialized: try again"
@@ -227,7 +241,8 @@ pub enum InitError {
     /// A parameter is invalid. The message is for the caller.
     #[error("{0}")]
     BadRequest(String),
-    /// The HSM returned an error or is unavailable. The message is for the caller and contains no secrets.
+    /// The HSM returned an error or is unavailable. The message is for the caller and contains no
+    /// secrets.
     #[error("{0}")]
     Hsm(String),
     /// Any other error. The details are in the log.

@@ -12,9 +12,11 @@ pub enum OuterEncryption {
     Barrier,
     /// A data key that the seal key wraps.
     Envelope,
-    /// An envelope for a value that the seal key cannot encrypt in one call: the key is RSA, or the value is too long.
+    /// An envelope for a value that the seal key cannot encrypt in one call: the key is RSA, or the
+    /// value is too long.
     EnvelopeOnly,
-    /// The seal key itself, which encrypted the whole value in a single call, as for the root key, the keyring and root tokens.
+    /// The seal key itself, which encrypted the whole value in a single call, as for the root key,
+    /// the keyring and root tokens.
     Whole,
     /// The seal key itself, in chunks: direct seal wrap.
     Direct,
@@ -27,7 +29,8 @@ pub struct ValueHeader {
     pub outer: OuterEncryption,
     /// The version of the seal key; for [`OuterEncryption::Barrier`], the key term.
     pub version: u32,
-    /// A bit mask of the seals whose keys (the parts of that version) wrapped the value. Bit `n` stands for the `n`th encryption key of that version in [`SealInventory::keys`].
+    /// A bit mask of the seals whose keys (the parts of that version) wrapped the value. Bit `n`
+    /// stands for the `n`th encryption key of that version in [`SealInventory::keys`].
     pub parts: u8,
 }
 
@@ -58,7 +61,8 @@ pub struct ReportedKey {
     pub seal_type: &'static str,
     /// The label of the key.
     pub label: String,
-    /// The `CKA_ID` of a key in an HSM, in hex. For another key, the ID of the static, transit or cloud key that encrypts it.
+    /// The `CKA_ID` of a key in an HSM, in hex. For another key, the ID of the static, transit or
+    /// cloud key that encrypts it.
     pub id: String,
     /// The version of the seal key that this key belongs to.
     pub version: u32,

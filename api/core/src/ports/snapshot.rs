@@ -3,7 +3,8 @@
 /// Why a snapshot was not taken or not restored.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The uploaded snapshot cannot be restored. The message is for the caller. Nothing has changed.
+    /// The uploaded snapshot cannot be restored. The message is for the caller. Nothing has
+    /// changed.
     #[error("{0}")]
     BadSnapshot(String),
     /// The snapshot's checksums were not encrypted by this cluster's seal key. Nothing has changed.

@@ -1,4 +1,5 @@
-//! The replicated key space. A [`Store`] sees only what is written to disk: ciphertext under encrypted names, apart from the few plaintext records that a node reads before it is unsealed.
+//! The replicated key space. A [`Store`] sees only what is written to disk: ciphertext under
+//! encrypted names, apart from the few plaintext records that a node reads before it is unsealed.
 
 use std::{fmt, ops::ControlFlow, time::Instant};
 
@@ -7,8 +8,8 @@ use bytes::Bytes;
 
 /// A stored value with the log index of the command that last wrote it.
 ///
-/// The pair (stored key, `mod_index`) names one immutable value, so anything derived from it may be cached under that
-/// pair without ever being invalidated.
+/// The pair (stored key, `mod_index`) names one immutable value, so anything derived from it may be
+/// cached under that pair without ever being invalidated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VersionedValue {
     /// Raft log index of the write.
@@ -29,9 +30,12 @@ pub enum Precondition {
 /// An atomic change of the key space, stored as one log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredBatch {
-    /// The idempotency key: a batch with this ID is applied at most once, however often it is sent. A batch whose ID is all zeros is applied every time.
+    /// The idempotency key: a batch with this ID is applied at most once, however often it is sent.
+    /// A batch whose ID is all zeros is applied every time.
     pub request_id: [u8; 16],
-    /// A log index, not a time: the commit index when the request was first seen. The batch is rejected if it arrives so long after this index that the record of an earlier copy may have been dropped.
+    /// A log index, not a time: the commit index when the request was first seen. The batch is
+    /// rejected if it arrives so long after this index that the record of an earlier copy may have
+    /// been dropped.
     pub seen_at: u64,
     /// The preconditions. If any fails, the whole batch is rejected.
     pub checks: Vec<(Vec<u8>, Precondition)>,
@@ -39,7 +43,8 @@ pub struct StoredBatch {
     pub puts: Vec<(Vec<u8>, Bytes)>,
     /// Keys to remove, after all `puts` are applied. Removing an absent key is not an error.
     pub deletes: Vec<Vec<u8>>,
-    /// The encrypted response to the request, or empty for none. If the batch is applied, the response is retained for as long as the request ID.
+    /// The encrypted response to the request, or empty for none. If the batch is applied, the
+    /// response is retained for as long as the request ID.
     pub answer: Bytes,
 }
 
@@ -48,11 +53,13 @@ pub struct StoredBatch {
 pub struct Committed {
     /// The log index at which the batch was applied.
     pub index: u64,
-    /// The original response, if a batch with the same request ID was applied earlier. `None` if this batch was the first.
+    /// The original response, if a batch with the same request ID was applied earlier. `None` if
+    /// this batch was the first.
     pub first: Option<Bytes>,
 }
 
-/// The recorded outcome of an earlier request. `Response` is ciphertext in the store, and plaintext in the layers above.
+/// The recorded outcome of an earlier request. `Response` is ciphertext in the store, and plaintext
+/// in the layers above.
 #[derive(Clone, PartialEq, Eq)]
 pub enum IdempotencyRecord<Response = Bytes> {
     /// The request's batch was applied.
@@ -104,7 +111,8 @@ pub enum StoreError {
     /// Nothing was written: a precondition of the batch failed.
     #[error("a precondition of the write failed")]
     CheckFailed,
-    /// Nothing was written or read: a restore has replaced all data, including the keyring that this store was opened with.
+    /// Nothing was written or read: a restore has replaced all data, including the keyring that
+    /// this store was opened with.
     #[error("the data has just been replaced by a snapshot restore")]
     Superseded,
     /// Nothing was written: on a DR secondary, only replication may change that value.
@@ -118,7 +126,8 @@ pub enum StoreError {
     Fatal(String),
 }
 
-/// Receives a stored key and steers the walk: `Continue(None)` goes to the next key, `Continue(Some(bytes))` skips to the first key that sorts after `bytes`, and `Break` stops.
+/// Receives a stored key and steers the walk: `Continue(None)` goes to the next key,
+/// `Continue(Some(bytes))` skips to the first key that sorts after `bytes`, and `Break` stops.
 pub type KeyVisitor = Box<dyn FnMut(&[u8]) -> ControlFlow<(), Option<Vec<u8>>> + Send>;
 
 /// A key that was written or deleted, and whether it exists afterwards.
@@ -126,8 +135,8 @@ pub type KeyChange = (Vec<u8>, bool);
 
 /// Records changes to stored keys until it is dropped; see [`Store::watch`].
 pub trait KeyWatch: Send + Sync {
-    /// The keys that this node has written or deleted since the last call. `None`: changes were lost,
-    /// because there were too many or the node's state was replaced.
+    /// The keys that this node has written or deleted since the last call. `None`: changes were
+    /// lost, because there were too many or the node's state was replaced.
     fn changes(&self) -> Result<Option<Vec<KeyChange>>, StoreError>;
 }
 
@@ -165,13 +174,17 @@ pub trait Store: Send + Sync + 'static {
         limit: usize,
     ) -> Result<Vec<Bytes>, StoreError>;
 
-    /// Calls `visitor` with the keys that start with `prefix`, in byte order and from one consistent view, on a thread that may block on disk I/O. The walk continues until `visitor` stops it, even if the future is dropped.
+    /// Calls `visitor` with the keys that start with `prefix`, in byte order and from one
+    /// consistent view, on a thread that may block on disk I/O. The walk continues until `visitor`
+    /// stops it, even if the future is dropped.
     async fn walk(&self, prefix: &[u8], visitor: KeyVisitor) -> Result<(), StoreError>;
 
-    /// Replicates and applies `batch`, unless a batch with its request ID was applied before. Works only on the leader.
+    /// Replicates and applies `batch`, unless a batch with its request ID was applied before. Works
+    /// only on the leader.
     async fn commit(&self, batch: StoredBatch, deadline: Instant) -> Result<Committed, StoreError>;
 
-    /// Like [`Store::commit`], but ignores [`Store::max_entry_size`]. For the server's own maintenance, which must not stall.
+    /// Like [`Store::commit`], but ignores [`Store::max_entry_size`]. For the server's own
+    /// maintenance, which must not stall.
     async fn commit_maintenance(
         &self,
         batch: StoredBatch,
@@ -185,10 +198,13 @@ pub trait Store: Send + Sync + 'static {
         usize::MAX
     }
 
-    /// The idempotency record of this request ID in this node's applied state. On a leader, `None` means that there is no such batch, that it is in flight on this node, or that its record is too old and was dropped.
+    /// The idempotency record of this request ID in this node's applied state. On a leader, `None`
+    /// means that there is no such batch, that it is in flight on this node, or that its record is
+    /// too old and was dropped.
     async fn outcome(&self, request_id: [u8; 16]) -> Result<Option<IdempotencyRecord>, StoreError>;
 
-    /// The log indexes and responses of up to `limit` idempotency records after `index`, in order. A response may be empty.
+    /// The log indexes and responses of up to `limit` idempotency records after `index`, in order.
+    /// A response may be empty.
     async fn responses_after(
         &self,
         index: u64,
@@ -203,7 +219,8 @@ pub trait Store: Send + Sync + 'static {
         Ok(self.get(key).await?.map(|stored| stored.mod_index))
     }
 
-    /// Hints that the store can evict the value under `key` from its cache: the caller caches it, and will only call [`Store::mod_index`].
+    /// Hints that the store can evict the value under `key` from its cache: the caller caches it,
+    /// and will only call [`Store::mod_index`].
     fn release(&self, key: &[u8]);
 
     /// Like [`Store::commit`], but works on any node: a follower forwards the batch to the leader.
@@ -213,8 +230,9 @@ pub trait Store: Send + Sync + 'static {
         deadline: Instant,
     ) -> Result<Committed, StoreError>;
 
-    /// Starts to record changes to the keys that start with `prefix`. A walk that starts later sees all earlier changes.
-    /// The default watch always reports lost changes, so each page of a list walks its folder.
+    /// Starts to record changes to the keys that start with `prefix`. A walk that starts later sees
+    /// all earlier changes. The default watch always reports lost changes, so each page of a list
+    /// walks its folder.
     fn watch(&self, prefix: &[u8]) -> Result<Box<dyn KeyWatch>, StoreError> {
         let _ = prefix;
         Ok(Box::new(NoopKeyWatch))
@@ -223,15 +241,20 @@ pub trait Store: Send + Sync + 'static {
     /// This node's applied index. Must be cheap: every request calls it.
     fn applied(&self) -> u64;
 
-    /// The commit index as far as this node knows. Anything proposed from now on gets a higher index. Cheap.
+    /// The commit index as far as this node knows. Anything proposed from now on gets a higher
+    /// index. Cheap.
     fn committed(&self) -> u64;
 
-    /// The term in which this node believes that it is the leader, or `None` if it is not the leader. Cheap.
+    /// The term in which this node believes that it is the leader, or `None` if it is not the
+    /// leader. Cheap.
     fn leading_term(&self) -> Option<u64>;
 
-    /// Confirms that no other node has been the leader since this one took over in `term`. Decisions based on this node's state before the call are then as valid as those based on linearized state.
+    /// Confirms that no other node has been the leader since this one took over in `term`.
+    /// Decisions based on this node's state before the call are then as valid as those based on
+    /// linearized state.
     ///
     /// # Errors
-    /// `NotLeader` if another node has been the leader, or may have been; `NoQuorum` if that cannot be determined before `deadline`.
+    /// `NotLeader` if another node has been the leader, or may have been; `NoQuorum` if that cannot
+    /// be determined before `deadline`.
     async fn confirm_leader(&self, term: u64, deadline: Instant) -> Result<(), StoreError>;
 }

@@ -7,7 +7,8 @@ use std::{
 
 use metrics::{Histogram, describe_histogram, histogram};
 
-/// A distribution of durations, for a `static`. It is registered at its first use; after that, recording takes no lock.
+/// A distribution of durations, for a `static`. It is registered at its first use; after that,
+/// recording takes no lock.
 pub struct Timer {
     name: &'static str,
     help: &'static str,
@@ -22,7 +23,8 @@ pub struct TimerGuard {
 }
 
 impl Timer {
-    /// Creates a timer. `name` is the dotted metric name, and `help` is its description for operators.
+    /// Creates a timer. `name` is the dotted metric name, and `help` is its description for
+    /// operators.
     #[must_use]
     pub const fn new(name: &'static str, help: &'static str) -> Self {
         Self {

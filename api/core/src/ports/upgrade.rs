@@ -1,4 +1,5 @@
-//! What the members of a cluster report about [feature levels](strongroom_kit::feature), and which level that allows.
+//! What the members of a cluster report about [feature levels](strongroom_kit::feature), and which
+//! level that allows.
 
 /// The active feature level, and the levels that each member has just reported.
 #[derive(Clone, Debug, PartialEq, Eq)]

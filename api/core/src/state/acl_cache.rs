@@ -1,7 +1,9 @@
-//! A cache of compiled ACLs. Each entry records the stored keys that it was compiled from, so a change to any other policy, entity or group leaves it valid.
+//! A cache of compiled ACLs. Each entry records the stored keys that it was compiled from, so a
+//! change to any other policy, entity or group leaves it valid.
 //!
 //! Invariants
-//! - An entry is used only after its [`AclSources`] have been compared with storage, so entries never need to be invalidated.
+//! - An entry is used only after its [`AclSources`] have been compared with storage, so entries
+//!   never need to be invalidated.
 //! - An ACL is large, so it stays in memory only while a cached token refers to it.
 
 use std::sync::{Arc, Weak};
@@ -17,7 +19,8 @@ const CACHE_BYTES: u64 = 32 << 20;
 const ENTRY_OVERHEAD_BYTES: usize = 512;
 const ITEM_OVERHEAD_BYTES: usize = 48;
 
-/// Namespace, entity ID and policy names of a token: all that its ACL depends on besides [`AclSources`].
+/// Namespace, entity ID and policy names of a token: all that its ACL depends on besides
+/// [`AclSources`].
 pub(super) type AclCacheKey = (Namespace, String, Vec<String>);
 
 /// The stored keys that were read to compile an ACL.
@@ -36,7 +39,8 @@ impl AclSources {
         }
     }
 
-    /// Whether the keys that were found have not been written since. If so, their values were the same at every moment in between.
+    /// Whether the keys that were found have not been written since. If so, their values were the
+    /// same at every moment in between.
     pub(super) async fn are_unchanged(&self, storage: &Storage) -> Result<bool, StorageError> {
         for (key, index) in &self.present {
             if storage.mod_index(key).await? != Some(*index) {

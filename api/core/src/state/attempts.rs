@@ -11,7 +11,8 @@ use crate::{message::pgp::PgpKey, ports::ShamirConfig};
 
 /// The key shares submitted so far for one operation.
 pub(crate) struct ShareCollection {
-    /// Identifies this collection, so that a share is never added to a later one than it was meant for. Not secret.
+    /// Identifies this collection, so that a share is never added to a later one than it was meant
+    /// for. Not secret.
     pub(crate) nonce: String,
     /// Distinct shares, fewer than the threshold.
     pub(crate) shares: Vec<Zeroizing<Vec<u8>>>,
@@ -29,7 +30,8 @@ impl ShareCollection {
         self.shares.len()
     }
 
-    /// Adds a share, ignoring duplicates. Once `threshold` is reached, removes and returns all shares.
+    /// Adds a share, ignoring duplicates. Once `threshold` is reached, removes and returns all
+    /// shares.
     pub(crate) fn add_share(
         &mut self,
         share: Zeroizing<Vec<u8>>,
@@ -45,7 +47,8 @@ impl ShareCollection {
         Some(std::mem::take(&mut self.shares))
     }
 
-    /// Puts `shares` back after a failure that they did not cause, so that only the last one must be submitted again.
+    /// Puts `shares` back after a failure that they did not cause, so that only the last one must
+    /// be submitted again.
     pub(crate) fn restore_all_but_last(&mut self, mut shares: Vec<Zeroizing<Vec<u8>>>) {
         shares.pop();
         self.shares = shares;

@@ -1,6 +1,8 @@
-//! Limits how many requests without a valid token a node audits. Any client can send those, and a node whose audit devices have filled their disk rejects every request.
+//! Limits how many requests without a valid token a node audits. Any client can send those, and a
+//! node whose audit devices have filled their disk rejects every request.
 //!
-//! Each client address (for IPv6, each /64 network) has a budget of its own, so that one address cannot use up the node's budget and hide the others.
+//! Each client address (for IPv6, each /64 network) has a budget of its own, so that one address
+//! cannot use up the node's budget and hide the others.
 
 use std::{
     collections::HashMap,
@@ -30,7 +32,8 @@ const PER_NODE: AuditRateLimit = AuditRateLimit {
 };
 
 impl AuditRateLimit {
-    /// Spends one request of a budget, which is represented by the time at which it is full again. Returns the new time, or `None` if the budget is exhausted.
+    /// Spends one request of a budget, which is represented by the time at which it is full again.
+    /// Returns the new time, or `None` if the budget is exhausted.
     fn spend(&self, full_at_ms: u64, now_ms: u64) -> Option<u64> {
         let max_full_at_ms = now_ms.saturating_add(self.burst * self.interval_ms);
         // `full_at_ms` exceeds this bound only if the clock was set back.
@@ -67,7 +70,8 @@ impl Default for AuditBudget {
 }
 
 impl AuditBudget {
-    /// Returns `None` if a request from `address` must not be audited. Otherwise returns the number of requests suppressed since the last audited one.
+    /// Returns `None` if a request from `address` must not be audited. Otherwise returns the number
+    /// of requests suppressed since the last audited one.
     pub(crate) fn try_acquire(&self, address: IpAddr, now_ms: u64) -> Option<u64> {
         let address = client_network(address);
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -30,7 +30,8 @@ pub struct AutopilotConfig {
     pub min_quorum: u64,
     /// How long a server must be healthy before it becomes a voter.
     pub server_stabilization_time: u64,
-    /// Whether upgrade migrations are disabled, so that servers with a new version are treated like all others.
+    /// Whether upgrade migrations are disabled, so that servers with a new version are treated like
+    /// all others.
     pub disable_upgrade_migration: bool,
 }
 

@@ -1,6 +1,8 @@
-//! Authenticates a token: checks its ancestors, and compiles its own policies and its entity's into [`EffectivePolicies`].
+//! Authenticates a token: checks its ancestors, and compiles its own policies and its entity's into
+//! [`EffectivePolicies`].
 //!
-//! Invariant: a token is valid only while its ancestors and its namespace exist. Its policies belong to that namespace, and their paths are relative to it.
+//! Invariant: a token is valid only while its ancestors and its namespace exist. Its policies
+//! belong to that namespace, and their paths are relative to it.
 
 use std::sync::Arc;
 
@@ -25,11 +27,13 @@ use crate::{
 
 /// The maximum number of attempts to load a token's policies while concurrent changes interfere.
 const MAX_ATTEMPTS: usize = 16;
-/// The maximum number of group records with individual preconditions in a login's batch. That many take a third of the default `max_entry_size`.
+/// The maximum number of group records with individual preconditions in a login's batch. That many
+/// take a third of the default `max_entry_size`.
 const MAX_GROUP_PRECONDITIONS: usize = 1536;
 
 impl Core {
-    /// The stored key whose `mod_index` is the policy version: the index of the last change that can affect capabilities.
+    /// The stored key whose `mod_index` is the policy version: the index of the last change that
+    /// can affect capabilities.
     pub(crate) fn policy_version_key(&self) -> Result<&[u8], ApiError> {
         self.policies().version_key(self.storage())
     }
@@ -95,7 +99,9 @@ impl Core {
         let mut cached_acl = policies.acls.get(&cache_key);
 
         for _ in 0..MAX_ATTEMPTS {
-            // The reads are consistent only if nothing changed between them. Records that exist prove that by their own log indexes, so a token with many groups is not recompiled after every unrelated change.
+            // The reads are consistent only if nothing changed between them. Records that exist
+            // prove that by their own log indexes, so a token with many groups is not recompiled
+            // after every unrelated change.
             let version = policies.version(storage).await?;
             let mounts = self.mounts().current(storage).await?;
             let Some(valid_until_ms) =
@@ -170,7 +176,8 @@ impl Core {
             };
 
             identity_policies.clone_from(&resolved_entity.policies);
-            // Otherwise an attacker with the barrier keys and disk access could give any entity root privileges.
+            // Otherwise an attacker with the barrier keys and disk access could give any entity
+            // root privileges.
             identity_policies.retain(|name| name != token::ROOT_POLICY);
             subject = resolved_entity.into();
         }
@@ -189,7 +196,9 @@ impl Core {
         })
     }
 
-    /// Like [`to_batch`], for a login's changes to an identity store. Preconditions on thousands of groups would not fit in one Raft entry. They are checked here instead, and replaced by one on the policy version, which every group change bumps.
+    /// Like [`to_batch`], for a login's changes to an identity store. Preconditions on thousands of
+    /// groups would not fit in one Raft entry. They are checked here instead, and replaced by one
+    /// on the policy version, which every group change bumps.
     pub(crate) async fn login_batch(
         &self,
         mount_storage: &MountStorage<'_>,
@@ -229,7 +238,8 @@ impl Core {
         Ok(batch)
     }
 
-    /// Returns the caller that `token` authenticates, or `None` if it is not valid. Reads this node's state, so call [`Storage::linearize`] first.
+    /// Returns the caller that `token` authenticates, or `None` if it is not valid. Reads this
+    /// node's state, so call [`Storage::linearize`] first.
     pub(crate) async fn authenticate_token(
         &self,
         token: &str,
@@ -257,7 +267,9 @@ impl Core {
     }
 }
 
-/// The earliest expiry time of the token's ancestors, or 0 if none expires. `None` if an ancestor has expired or was revoked, the token's namespace is gone or being deleted, or an import has invalidated the token.
+/// The earliest expiry time of the token's ancestors, or 0 if none expires. `None` if an ancestor
+/// has expired or was revoked, the token's namespace is gone or being deleted, or an import has
+/// invalidated the token.
 async fn ancestors_valid_until_ms(
     storage: &Storage,
     mounts: &MountTable,

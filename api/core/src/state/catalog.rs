@@ -1,7 +1,7 @@
 //! The engines and auth methods of this program.
 //!
-//! `strongroom-api` registers them when the program is linked, so that the core does not depend on their crates and none of its public
-//! functions needs them as an argument.
+//! `strongroom-api` registers them when the program is linked, so that the core does not depend on
+//! their crates and none of its public functions needs them as an argument.
 
 use std::collections::BTreeMap;
 

@@ -117,7 +117,9 @@ impl Core {
         &self.audit
     }
 
-    /// Checks, without a client request, whether this node can audit again: applies changes to the audit table, and writes a test record to each failing device. [`AuditBroker::is_failing`] reports the result.
+    /// Checks, without a client request, whether this node can audit again: applies changes to the
+    /// audit table, and writes a test record to each failing device. [`AuditBroker::is_failing`]
+    /// reports the result.
     pub async fn retest_audit(&self, time_ms: u64) {
         match self.mounts.current(&self.storage).await {
             Ok(mounts) => self.audit.apply_table(mounts.audit.0, &mounts.audit.1),
@@ -134,7 +136,8 @@ impl Core {
         self.audit.retest_failing_devices(&record).await;
     }
 
-    /// Audits an event that happened at `time_ms`, while the node was sealed, as a request to `path`.
+    /// Audits an event that happened at `time_ms`, while the node was sealed, as a request to
+    /// `path`.
     ///
     /// # Errors
     /// Fails if there is no leader by `deadline`, or if the audit devices fail.
@@ -168,7 +171,8 @@ impl Core {
         self.conflict_lock.lock().await
     }
 
-    /// Makes the commits that count a use of a token with `num_uses` run one at a time, so that concurrent ones do not waste log entries.
+    /// Makes the commits that count a use of a token with `num_uses` run one at a time, so that
+    /// concurrent ones do not waste log entries.
     pub(crate) async fn token_use_lock(&self) -> MutexGuard<'_, ()> {
         self.token_use_lock.lock().await
     }

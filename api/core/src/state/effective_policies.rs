@@ -1,9 +1,15 @@
-//! A token's effective policies: its own and its entity's, compiled and cached until one of them changes.
+//! A token's effective policies: its own and its entity's, compiled and cached until one of them
+//! changes.
 //!
-//! The *policy version* is the log index of the last write of [`POLICY_VERSION_PATH`]. Bumping it, which means writing that key, invalidates the effective policies that are cached with tokens on every node.
+//! The *policy version* is the log index of the last write of [`POLICY_VERSION_PATH`]. Bumping it,
+//! which means writing that key, invalidates the effective policies that are cached with tokens on
+//! every node.
 //!
 //! Invariants
-//! - Every batch that changes a policy, an entity or a group, or revokes a token with children, also bumps the policy version. Cached effective policies are used only while it is unchanged, which costs one lookup per request, whatever the number of policies. After a change, an ACL is recompiled only if a record that it was compiled from has changed (`acl_cache.rs`).
+//! - Every batch that changes a policy, an entity or a group, or revokes a token with children,
+//!   also bumps the policy version. Cached effective policies are used only while it is unchanged,
+//!   which costs one lookup per request, whatever the number of policies. After a change, an ACL is
+//!   recompiled only if a record that it was compiled from has changed (`acl_cache.rs`).
 
 use std::{
     collections::HashMap,
@@ -46,7 +52,8 @@ pub(crate) struct EffectivePolicies {
     pub(crate) acl: Arc<Acl>,
     /// The policies that the token has through its entity and groups.
     pub(crate) identity_policies: Vec<String>,
-    /// The earliest expiry time of the token's ancestors when this was derived, or 0 if none expires.
+    /// The earliest expiry time of the token's ancestors when this was derived, or 0 if none
+    /// expires.
     pub(super) valid_until_ms: u64,
 }
 
@@ -65,7 +72,8 @@ impl EffectivePolicies {
         Arc::clone(&ROOT_POLICIES)
     }
 
-    /// Converts a full path in `namespace` to the form that the token's policies use. `None` if the path is outside the token's namespace.
+    /// Converts a full path in `namespace` to the form that the token's policies use. `None` if the
+    /// path is outside the token's namespace.
     pub(crate) fn request_path<'p>(
         &self,
         namespace: &Namespace,
@@ -100,7 +108,8 @@ struct CachedPolicy {
     policy: Arc<AclPolicy>,
 }
 
-/// Adds a write of the policy version to `batch`, which invalidates all cached [`EffectivePolicies`].
+/// Adds a write of the policy version to `batch`, which invalidates all cached
+/// [`EffectivePolicies`].
 pub(crate) fn bump_version(batch: &mut Batch) {
     batch.put(POLICY_VERSION_PATH, b"1".to_vec(), Layer::Barrier);
 }
@@ -123,7 +132,9 @@ impl PolicyCache {
         Ok(storage.mod_index(key).await?.unwrap_or_default())
     }
 
-    /// Reads a policy, also under the other lowercase forms of `name` (see [`case`]). Different software versions may have stored the token's policy name and the policy in different forms, and a `deny` must hold even then.
+    /// Reads a policy, also under the other lowercase forms of `name` (see [`case`]). Different
+    /// software versions may have stored the token's policy name and the policy in different forms,
+    /// and a `deny` must hold even then.
     pub(super) async fn read_policy(
         &self,
         storage: &Storage,

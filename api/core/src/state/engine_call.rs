@@ -27,7 +27,8 @@ pub(crate) enum EngineCall<'a> {
     Periodic,
 }
 
-/// Runs `call` in the mount's engine. Returns the TTLs and internal data of a renewed lease, if the engine sets them, and the batch to commit.
+/// Runs `call` in the mount's engine. Returns the TTLs and internal data of a renewed lease, if the
+/// engine sets them, and the batch to commit.
 pub(crate) async fn run(
     core: &Core,
     (mounts, mount): (&MountTable, &Mount),

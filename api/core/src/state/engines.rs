@@ -11,12 +11,14 @@ type EngineLookup = fn(&str) -> Option<&'static Endpoints>;
 
 static TEST_ENGINES: OnceLock<EngineLookup> = OnceLock::new();
 
-/// Registers extra engines for tests. Only the first call in a process has an effect, and the server never calls it.
+/// Registers extra engines for tests. Only the first call in a process has an effect, and the
+/// server never calls it.
 pub fn add_for_tests(engines: EngineLookup) {
     let _ = TEST_ENGINES.set(engines);
 }
 
-/// The endpoints for a mount of type `kind` with these options, or `None` if there is no such engine.
+/// The endpoints for a mount of type `kind` with these options, or `None` if there is no such
+/// engine.
 pub(crate) fn endpoints_for(
     kind: &str,
     options: Option<&BTreeMap<String, String>>,

@@ -1,7 +1,8 @@
 //! The state of an import from Vault or OpenBao, and what the cluster may do in each phase.
 //!
 //! Invariants
-//! - [`ImportState`] is loaded with the mount table and changes its version, so every request sees the phase as of the same moment as the mounts.
+//! - [`ImportState`] is loaded with the mount table and changes its version, so every request sees
+//!   the phase as of the same moment as the mounts.
 //! - [`ImportPhase::Active`] is final.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +20,9 @@ pub(crate) enum ImportPhase {
     Loading,
     /// The data is being removed, and no clients are served.
     Discarding,
-    /// The data is complete, but the import is not activated (a "rehearsal"): the cluster serves clients, but changes no external system and rotates no key. The import can still be discarded.
+    /// The data is complete, but the import is not activated (a "rehearsal"): the cluster serves
+    /// clients, but changes no external system and rotates no key. The import can still be
+    /// discarded.
     Loaded,
     /// An operator has activated the import: the cluster has taken over from the source cluster.
     Active,
@@ -46,7 +49,8 @@ pub(crate) struct ImportState {
     pub(crate) root_tokens: BTreeSet<String>,
     /// The salts of the audit devices that the import has enabled, by path.
     pub(crate) enabled_devices: BTreeMap<String, Secret>,
-    /// The salts of the devices that the import could not enable. The next device enabled at that path gets the salt.
+    /// The salts of the devices that the import could not enable. The next device enabled at that
+    /// path gets the salt.
     pub(crate) unused_salts: BTreeMap<String, Secret>,
     /// The audited headers that the import has added.
     pub(crate) added_headers: BTreeSet<String>,
@@ -62,7 +66,8 @@ impl ImportState {
         matches!(self.phase, ImportPhase::Loading | ImportPhase::Discarding)
     }
 
-    /// Whether there is an import that is not activated. External systems must then not be changed, because the source cluster may still manage them.
+    /// Whether there is an import that is not activated. External systems must then not be changed,
+    /// because the source cluster may still manage them.
     pub(crate) fn is_unactivated(&self) -> bool {
         !matches!(self.phase, ImportPhase::None | ImportPhase::Active)
     }
@@ -80,7 +85,8 @@ impl ImportState {
         ))
     }
 
-    /// Fails while an import [is not activated](ImportState::is_unactivated). The status is 400 rather than 503, because a retry would not help.
+    /// Fails while an import [is not activated](ImportState::is_unactivated). The status is 400
+    /// rather than 503, because a retry would not help.
     pub(crate) fn require_external_changes_allowed(&self) -> Result<(), Failure> {
         if !self.is_unactivated() {
             return Ok(());

@@ -1,6 +1,7 @@
 //! Stored managed keys, and their use by the engine of a mount.
 //!
-//! Invariant: only mounts of the root namespace can use managed keys, because the administrator of a namespace could otherwise allow any key.
+//! Invariant: only mounts of the root namespace can use managed keys, because the administrator of
+//! a namespace could otherwise allow any key.
 
 use std::sync::Arc;
 
@@ -44,23 +45,26 @@ pub(crate) struct ManagedKeySettings {
     pub(crate) slot: String,
     /// The label of the PKCS#11 token. An alternative to `slot`.
     pub(crate) token_label: String,
-    /// The user PIN of the PKCS#11 token. Required for every write, unless only `any_mount` changes. Reads return `redacted`.
+    /// The user PIN of the PKCS#11 token. Required for every write, unless only `any_mount`
+    /// changes. Reads return `redacted`.
     pub(crate) pin: Secret,
     /// The label (`CKA_LABEL`) of the key, or of both keys of a pair.
     pub(crate) key_label: String,
     /// The ID (`CKA_ID`) of the key in hexadecimal. Needed if the label is not unique.
     pub(crate) key_id: String,
-    /// The PKCS#11 mechanism, by number or name: `0x0001` (`CKM_RSA_PKCS`), `0x000D` (`CKM_RSA_PKCS_PSS`), `0x1041` (`CKM_ECDSA`) or
-    /// `0x1087` (`CKM_AES_GCM`).
+    /// The PKCS#11 mechanism, by number or name: `0x0001` (`CKM_RSA_PKCS`), `0x000D`
+    /// (`CKM_RSA_PKCS_PSS`), `0x1041` (`CKM_ECDSA`) or `0x1087` (`CKM_AES_GCM`).
     pub(crate) mechanism: String,
     /// Whether the key is generated in the HSM if it does not exist.
     pub(crate) allow_generate_key: bool,
-    /// The key size in bits: 2048, 3072 or 4096 to generate an RSA key, and 0 or 256 for an AES key.
+    /// The key size in bits: 2048, 3072 or 4096 to generate an RSA key, and 0 or 256 for an AES
+    /// key.
     pub(crate) key_bits: u32,
     /// The curve of an ECDSA key. Required to generate one.
     #[schemars(extend("enum" = ["P256", "P384", "P521"]))]
     pub(crate) curve: String,
-    /// The permitted uses of the key. If set, it must include `sign` for a key pair, or `encrypt` and `decrypt` for an AES key.
+    /// The permitted uses of the key. If set, it must include `sign` for a key pair, or `encrypt`
+    /// and `decrypt` for an AES key.
     pub(crate) usages: Vec<String>,
     /// Whether to open read/write sessions, for PKCS#11 modules that require them.
     pub(crate) force_rw_session: bool,
@@ -127,7 +131,8 @@ impl ManagedKeySettings {
         }
     }
 
-    /// Finds the key in the HSM and checks it against the settings. A missing key is generated only if `is_new` and the settings allow it.
+    /// Finds the key in the HSM and checks it against the settings. A missing key is generated only
+    /// if `is_new` and the settings allow it.
     pub(crate) async fn register_and_verify(
         &self,
         kms: &dyn Kms,
@@ -180,9 +185,11 @@ fn parse_number(text: &str) -> Option<u64> {
 pub(crate) struct ManagedKeyRecord {
     pub(crate) id: String,
     pub(crate) settings: ManagedKeySettings,
-    /// What identified the key in the HSM when it was registered: its public key, or the fingerprint of an AES key.
+    /// What identified the key in the HSM when it was registered: its public key, or the
+    /// fingerprint of an AES key.
     pub(crate) public: KmsPublicKey,
-    /// Whether the request set `force_rw_session`, even to `false`: Terraform distinguishes that from an omitted setting. `None` if the record was written at feature level 1.
+    /// Whether the request set `force_rw_session`, even to `false`: Terraform distinguishes that
+    /// from an omitted setting. `None` if the record was written at feature level 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) has_force_rw_session: Option<bool>,
 }
@@ -365,7 +372,9 @@ impl ManagedKeyCipher for ManagedKeyHandle {
     }
 }
 
-/// Hides the cause from the client: it names HSM tokens and files, and even unauthenticated requests, such as for a CRL, can use a managed key. `operation` names the test endpoint that shows the cause.
+/// Hides the cause from the client: it names HSM tokens and files, and even unauthenticated
+/// requests, such as for a CRL, can use a managed key. `operation` names the test endpoint that
+/// shows the cause.
 fn unavailable_error(error: &Failure, operation: &str) -> Failure {
     tracing::debug!(%error, "a managed key operation failed");
     hsm_outage::record_failure(format!(

@@ -1,10 +1,14 @@
-//! The state of an unsealed node: [`core::Core`] and the stored records behind it. This module has no request handlers.
+//! The state of an unsealed node: [`core::Core`] and the stored records behind it. This module has
+//! no request handlers.
 //!
 //! Each layer uses only those before it:
-//! 1. The settings that the mount table holds besides mounts: `namespaces`, `quotas`, `web`, `import_state`.
-//! 2. Records and caches, whose functions take a `Storage`: `mounts`, `effective_policies`, `token`, `leases`, and `mount_storage`, the engines' view of storage.
+//! 1. The settings that the mount table holds besides mounts: `namespaces`, `quotas`, `web`,
+//!    `import_state`.
+//! 2. Records and caches, whose functions take a `Storage`: `mounts`, `effective_policies`,
+//!    `token`, `leases`, and `mount_storage`, the engines' view of storage.
 //! 3. `core`, which owns the caches.
-//! 4. Operations that take a `Core`: `callers`, `managed_keys`, `engine_call`, `revocation`, `import`, `usage`.
+//! 4. Operations that take a `Core`: `callers`, `managed_keys`, `engine_call`, `revocation`,
+//!    `import`, `usage`.
 
 mod acl_cache;
 pub(crate) mod attempts;

@@ -27,7 +27,8 @@ pub(crate) struct MountStorage<'a> {
     folder: String,
     data_layer: Layer,
     early_commit: Option<&'a EarlyCommit<'a>>,
-    /// The stored keys of the paths read so far. `Some` only for a request that is expected to write.
+    /// The stored keys of the paths read so far. `Some` only for a request that is expected to
+    /// write.
     stored_keys: Option<Mutex<StoredKeyMemo>>,
     /// Whether there is an import that is not activated.
     is_import_unactivated: bool,
@@ -46,7 +47,8 @@ impl<'a> MountStorage<'a> {
         }
     }
 
-    /// Sets whether there is an import that is not activated, which is the result of [`StorageView::is_import_rehearsal`].
+    /// Sets whether there is an import that is not activated, which is the result of
+    /// [`StorageView::is_import_rehearsal`].
     pub(crate) fn with_unactivated_import(mut self, is_import_unactivated: bool) -> Self {
         self.is_import_unactivated = is_import_unactivated;
         self
@@ -58,7 +60,8 @@ impl<'a> MountStorage<'a> {
         self
     }
 
-    /// Creates an empty batch that reuses the stored keys of the paths read here, instead of encrypting the names again.
+    /// Creates an empty batch that reuses the stored keys of the paths read here, instead of
+    /// encrypting the names again.
     pub(crate) fn new_batch(&self) -> Batch {
         let stored_keys = self
             .stored_keys()
@@ -71,7 +74,9 @@ impl<'a> MountStorage<'a> {
         Some(stored_keys.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Records a read. The reads of a writing transaction become preconditions through [`to_batch`], so only their stored keys are remembered here. Any other read joins the read set of a follower's write; see [`Storage::record_read`].
+    /// Records a read. The reads of a writing transaction become preconditions through
+    /// [`to_batch`], so only their stored keys are remembered here. Any other read joins the read
+    /// set of a follower's write; see [`Storage::record_read`].
     fn record_read(
         &self,
         path: String,
@@ -84,7 +89,8 @@ impl<'a> MountStorage<'a> {
         }
     }
 
-    /// Fails in a write that a follower executes, which is then forwarded to the leader. For reads that cannot be expressed as a precondition of the command.
+    /// Fails in a write that a follower executes, which is then forwarded to the leader. For reads
+    /// that cannot be expressed as a precondition of the command.
     fn require_leader(&self) -> Result<(), ApiError> {
         if self.storage.tracks_read_set() {
             return Err(ApiError::NotLeader);
@@ -104,14 +110,17 @@ impl<'a> MountStorage<'a> {
         Ok(self.storage.list(&self.full_folder_path(folder)).await?)
     }
 
-    /// Reads the record at `path`, and extracts its label: the text that a listing shows for it instead of its stored name.
+    /// Reads the record at `path`, and extracts its label: the text that a listing shows for it
+    /// instead of its stored name.
     async fn read_label(&self, path: String, label: LabelFn) -> Result<Option<String>, ApiError> {
         let stored = self.get(&path, false).await?;
         let label = stored.map(|stored| label(&stored.value)).transpose();
         Ok(label.map_err(StorageError::Malformed)?)
     }
 
-    /// Reads a value that lacks the mount's current layer. If the layer has changed since this request read the mount table, any layer is accepted. Otherwise only the other form of seal wrap (envelope or direct) is, and only if the mount's seal wrap was ever changed.
+    /// Reads a value that lacks the mount's current layer. If the layer has changed since this
+    /// request read the mount table, any layer is accepted. Otherwise only the other form of seal
+    /// wrap (envelope or direct) is, and only if the mount's seal wrap was ever changed.
     async fn read_after_layer_change(
         &self,
         path: &str,
@@ -144,7 +153,8 @@ impl<'a> MountStorage<'a> {
         [self.folder.as_str(), "/", path].concat()
     }
 
-    /// The encryption layer for a value, depending on whether the engine declares it as seal-wrapped.
+    /// The encryption layer for a value, depending on whether the engine declares it as
+    /// seal-wrapped.
     pub(crate) fn layer(&self, seal_wrap: bool) -> Layer {
         if seal_wrap {
             self.data_layer
@@ -157,7 +167,8 @@ impl<'a> MountStorage<'a> {
 #[async_trait]
 impl StorageView for MountStorage<'_> {
     async fn get(&self, path: &str, seal_wrap: bool) -> Result<Option<StoredValue>, ApiError> {
-        // The stored bytes decide the layer (`None`) if the barrier is all that the value needs, or if the mount once stored its secrets without seal wrap.
+        // The stored bytes decide the layer (`None`) if the barrier is all that the value needs, or
+        // if the mount once stored its secrets without seal wrap.
         let seal_wrap_change = self.mount.seal_wrap_changed;
         let is_layer_required = seal_wrap_change.is_none_or(|change| change.always_wrapped);
         let expected_layer = self.layer(seal_wrap);
@@ -236,7 +247,8 @@ impl StorageView for MountStorage<'_> {
     }
 
     async fn list_versioned(&self, folder: &str) -> Result<Vec<String>, ApiError> {
-        // Below this level, a node may change a folder without updating the folder's version, so that version cannot stand for the listing in a precondition.
+        // Below this level, a node may change a folder without updating the folder's version, so
+        // that version cannot stand for the listing in a precondition.
         if self.feature_level() < Feature::FolderVersions.level() {
             self.require_leader()?;
         }
@@ -290,7 +302,8 @@ impl strongroom_kit::IdentityLookup for EmptyLookups {
     }
 }
 
-/// Builds the batch with a handler's writes, on the precondition that nothing it has read has changed.
+/// Builds the batch with a handler's writes, on the precondition that nothing it has read has
+/// changed.
 pub(crate) fn to_batch(mount_storage: &MountStorage<'_>, changes: ReadWriteSet) -> Batch {
     let mut batch = mount_storage.new_batch();
     let mut writes = changes.writes;
@@ -301,13 +314,15 @@ pub(crate) fn to_batch(mount_storage: &MountStorage<'_>, changes: ReadWriteSet) 
         _ => false,
     };
     if !are_paths_distinct {
-        // Keep only the last write to each path: a batch's deletions are applied after its puts (`StoredBatch::deletes`), whatever order the handler wrote them in.
+        // Keep only the last write to each path: a batch's deletions are applied after its puts
+        // (`StoredBatch::deletes`), whatever order the handler wrote them in.
         let mut seen_paths = HashSet::new();
         writes.reverse();
         writes.retain(|write| seen_paths.insert(write.path.clone()));
     }
 
-    // Without this precondition, a conversion after a change of the mount's layer could miss these writes. A follower's write needs none: it is conditional on the whole mount table.
+    // Without this precondition, a conversion after a change of the mount's layer could miss these
+    // writes. A follower's write needs none: it is conditional on the whole mount table.
     let has_secrets = writes
         .iter()
         .any(|write| write.wrapped && write.value.is_some());

@@ -1,11 +1,19 @@
-//! Namespaces: parts of a cluster with mounts, policies, tokens, identities and leases of their own.
+//! Namespaces: parts of a cluster with mounts, policies, tokens, identities and leases of their
+//! own.
 //!
-//! Inside the server, a path is a *full path* that starts at the root namespace (`team/app/kv/db`). Clients send and see *local paths* (`kv/db`). All mounts are in one table under their full paths, so routing takes one lookup in any namespace. A namespace exists as long as its `sys/` mount, which also holds its [`NamespaceState`].
+//! Inside the server, a path is a *full path* that starts at the root namespace (`team/app/kv/db`).
+//! Clients send and see *local paths* (`kv/db`). All mounts are in one table under their full
+//! paths, so routing takes one lookup in any namespace. A namespace exists as long as its `sys/`
+//! mount, which also holds its [`NamespaceState`].
 //!
 //! Invariants
-//! - A namespace is identified by its ID, never by its path: one that is recreated under the same name inherits nothing.
-//! - A token has capabilities only in its own namespace and its descendants, whatever its policies say.
-//! - Whatever a request names (a mount, a lease, a token, a policy) is looked up only in the request's namespace, not in its descendants, because the ACL check covered only that namespace.
+//! - A namespace is identified by its ID, never by its path: one that is recreated under the same
+//!   name inherits nothing.
+//! - A token has capabilities only in its own namespace and its descendants, whatever its policies
+//!   say.
+//! - Whatever a request names (a mount, a lease, a token, a policy) is looked up only in the
+//!   request's namespace, not in its descendants, because the ACL check covered only that
+//!   namespace.
 //! - Nothing that a request issues in a namespace is committed after the namespace's deletion.
 
 use serde::{Deserialize, Serialize};
@@ -42,7 +50,8 @@ pub(crate) struct NamespaceState {
     pub(crate) lock: Option<String>,
 }
 
-/// Whether `name` is a valid namespace name. No valid name is a wildcard in a policy, or needs escaping in a URL or a header.
+/// Whether `name` is a valid namespace name. No valid name is a wildcard in a policy, or needs
+/// escaping in a URL or a header.
 pub(crate) fn is_valid_name(name: &str) -> bool {
     table::is_generic_name(name) && !RESERVED_NAMES.contains(&name)
 }
@@ -73,7 +82,9 @@ impl Namespace {
         &self.path
     }
 
-    /// The tenant: the name of the top-level namespace that is or contains this one, or `None` for the root. Limits apply per tenant, because a tenant can create more namespaces below its own.
+    /// The tenant: the name of the top-level namespace that is or contains this one, or `None` for
+    /// the root. Limits apply per tenant, because a tenant can create more namespaces below its
+    /// own.
     pub(crate) fn tenant(&self) -> Option<&str> {
         self.path.split_once('/').map(|(name, _)| name)
     }
@@ -95,14 +106,16 @@ impl Namespace {
 
     /// Converts any full path to a local path. Returns `None` if it is outside this namespace.
     pub(crate) fn try_local_path<'p>(&self, full_path: &'p str) -> Option<&'p str> {
-        // Avoids comparing with the root's empty path: that showed up in profiles, in glibc's AVX-512 code.
+        // Avoids comparing with the root's empty path: that showed up in profiles, in glibc's
+        // AVX-512 code.
         if self.is_root() {
             return Some(full_path);
         }
         full_path.strip_prefix(&self.path)
     }
 
-    /// Formats any full path relative to this namespace. A path outside it gets a leading slash, so that it cannot be mistaken for a local path.
+    /// Formats any full path relative to this namespace. A path outside it gets a leading slash, so
+    /// that it cannot be mistaken for a local path.
     pub(crate) fn display_path(&self, full_path: &str) -> String {
         let local_path = full_path.strip_prefix(&self.path);
         local_path.map_or_else(|| format!("/{full_path}"), str::to_owned)
@@ -126,7 +139,8 @@ impl Namespace {
         (!self.is_root()).then(|| format!("namespaces/{}", self.id))
     }
 
-    /// The lease ID that clients see: the local path, followed by this namespace's ID so that the lease can be found from any namespace.
+    /// The lease ID that clients see: the local path, followed by this namespace's ID so that the
+    /// lease can be found from any namespace.
     pub(crate) fn lease_id(&self, full_path: &str) -> String {
         if self.is_root() {
             return full_path.to_owned();

@@ -1,4 +1,6 @@
-//! Finds a policy that is stored in the legacy lowercase form of its name, that of version 0.2.0 (see [`strongroom_kit::case`]). That form cannot be computed from Vault's, so the stored names are listed and compared by their *loose form*, which is the same for both.
+//! Finds a policy that is stored in the legacy lowercase form of its name, that of version 0.2.0
+//! (see [`strongroom_kit::case`]). That form cannot be computed from Vault's, so the stored names
+//! are listed and compared by their *loose form*, which is the same for both.
 
 use std::{
     collections::HashMap,
@@ -23,7 +25,8 @@ struct LegacyPolicyListing {
 pub(super) struct LegacyPolicyNames(Mutex<HashMap<String, LegacyPolicyListing>>);
 
 impl LegacyPolicyNames {
-    /// The stored name in `folder` whose loose form is `loose`, other than `loose` itself. `policy_version` must have been read before the call.
+    /// The stored name in `folder` whose loose form is `loose`, other than `loose` itself.
+    /// `policy_version` must have been read before the call.
     pub(super) async fn find(
         &self,
         storage: &Storage,

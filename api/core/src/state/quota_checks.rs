@@ -1,4 +1,5 @@
-//! Finds the quota that applies to a request or a lease, and counts the request or lease against it.
+//! Finds the quota that applies to a request or a lease, and counts the request or lease against
+//! it.
 //!
 //! Invariants
 //! - If several quotas match a path, only the most specific one applies.
@@ -35,7 +36,8 @@ const RECOUNT_PAUSE_FACTOR: u32 = 20;
 const QUOTAS_API_PREFIX: &str = "sys/quotas/";
 
 impl Quotas {
-    /// The most specific of `quotas` that applies in `namespace`, with its name. `scope` returns a quota's scope and whether it is inheritable.
+    /// The most specific of `quotas` that applies in `namespace`, with its name. `scope` returns a
+    /// quota's scope and whether it is inheritable.
     fn most_specific<'q, T>(
         (quotas, index): (&'q BTreeMap<String, T>, &QuotaIndex),
         scope: impl Fn(&'q T) -> (&'q QuotaScope, bool),
@@ -60,7 +62,8 @@ impl Quotas {
         quotas.get_key_value(best?.1)
     }
 
-    /// Counts a request from `address` to the full `path`, which is `relative_path` in `mount`. Returns `None` if no quota applies.
+    /// Counts a request from `address` to the full `path`, which is `relative_path` in `mount`.
+    /// Returns `None` if no quota applies.
     pub(crate) fn count_request(
         &self,
         mounts: &MountTable,
@@ -105,7 +108,9 @@ impl Quotas {
         })
     }
 
-    /// Rejects a new lease in `mount`, requested at `path`, if the lease count quota is reached. The count is refreshed periodically and incremented for the leases that this node has issued since, so a cluster may slightly exceed the quota.
+    /// Rejects a new lease in `mount`, requested at `path`, if the lease count quota is reached.
+    /// The count is refreshed periodically and incremented for the leases that this node has issued
+    /// since, so a cluster may slightly exceed the quota.
     pub(crate) async fn admit_lease(
         &self,
         storage: &Storage,
@@ -178,7 +183,8 @@ fn count_violation(metric: &'static str, quota: &str) {
 }
 
 impl QuotaScope {
-    /// The path in the form that operators write, or `None` if its mount or namespace no longer exists.
+    /// The path in the form that operators write, or `None` if its mount or namespace no longer
+    /// exists.
     pub(crate) fn path(&self, mounts: &MountTable) -> Option<String> {
         if self.mount.is_empty() {
             if !mounts.exists_and_not_deleting(&self.namespace) {

@@ -2,8 +2,10 @@
 //!
 //! Invariants
 //! - Without quotas, the cost to a request is one check of an empty list.
-//! - A request is compared only with the quotas of its own mount and path, and of its enclosing namespaces.
-//! - Each node counts its own clients by address, in bounded memory. An IPv6 /64 network is one client.
+//! - A request is compared only with the quotas of its own mount and path, and of its enclosing
+//!   namespaces.
+//! - Each node counts its own clients by address, in bounded memory. An IPv6 /64 network is one
+//!   client.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -46,9 +48,11 @@ pub(crate) struct QuotaConfig {
     pub(crate) enable_rate_limit_audit_logging: bool,
     /// Whether responses include headers with the rate limit and the number of remaining requests.
     pub(crate) enable_rate_limit_response_headers: bool,
-    /// Paths that are exempt from rate limit quotas, relative to the root namespace. A trailing `*` matches a prefix.
+    /// Paths that are exempt from rate limit quotas, relative to the root namespace. A trailing `*`
+    /// matches a prefix.
     pub(crate) rate_limit_exempt_paths: Vec<String>,
-    /// Additional paths that are exempt from rate limit quotas, relative to the root namespace. A trailing `*` matches a prefix.
+    /// Additional paths that are exempt from rate limit quotas, relative to the root namespace. A
+    /// trailing `*` matches a prefix.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) absolute_rate_limit_exempt_paths: Vec<String>,
 }
@@ -79,9 +83,11 @@ impl Default for QuotaConfig {
 pub(crate) struct QuotaScope {
     #[serde(default, skip_serializing_if = "Namespace::is_root")]
     pub(crate) namespace: Namespace,
-    /// The accessor of the mount, so that its quotas follow a remount and stop applying when the mount is disabled. Empty for the whole namespace.
+    /// The accessor of the mount, so that its quotas follow a remount and stop applying when the
+    /// mount is disabled. Empty for the whole namespace.
     pub(crate) mount: String,
-    /// The path relative to the mount. A trailing `*` matches a prefix, and an empty path matches everything.
+    /// The path relative to the mount. A trailing `*` matches a prefix, and an empty path matches
+    /// everything.
     pub(crate) inside: String,
     /// Restricts the quota to logins with this role. Empty for all requests.
     pub(crate) role: String,
@@ -115,13 +121,15 @@ type ClientWindows = Cache<(String, IpAddr), Arc<Mutex<RateLimitWindow>>>;
 #[derive(Default)]
 pub(super) struct QuotaCounters {
     pub(super) clients: OnceLock<ClientWindows>,
-    /// The lease count of each quota. It is locked during a recount, so that concurrent requests count only once.
+    /// The lease count of each quota. It is locked during a recount, so that concurrent requests
+    /// count only once.
     pub(super) leases: OnceLock<HashMap<String, tokio::sync::Mutex<Option<CachedLeaseCount>>>>,
     rate_index: OnceLock<QuotaIndex>,
     count_index: OnceLock<QuotaIndex>,
 }
 
-/// The quotas of one type, by the accessor of their mount or, if they have none, the path of their namespace.
+/// The quotas of one type, by the accessor of their mount or, if they have none, the path of their
+/// namespace.
 #[derive(Default)]
 pub(super) struct QuotaIndex(HashMap<String, QuotaIndexEntry>);
 
@@ -212,7 +220,8 @@ pub(super) struct QuotaSpecificity {
 }
 
 impl QuotaScope {
-    /// The scope's specificity, if it applies to a request to `path` in the mount with this accessor.
+    /// The scope's specificity, if it applies to a request to `path` in the mount with this
+    /// accessor.
     pub(super) fn specificity_for(
         &self,
         mount_accessor: &str,
@@ -234,7 +243,8 @@ impl QuotaScope {
     }
 }
 
-/// Whether `path` matches `pattern`. A trailing `*` matches a prefix, and an empty pattern matches everything.
+/// Whether `path` matches `pattern`. A trailing `*` matches a prefix, and an empty pattern matches
+/// everything.
 pub(super) fn matches_path(pattern: &str, path: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(prefix) => path.starts_with(prefix),
@@ -257,7 +267,8 @@ impl Quotas {
             .get_or_init(|| QuotaIndex::new(scopes))
     }
 
-    /// Whether the mount with this accessor has a role-specific rate limit, so that a login's role must be resolved.
+    /// Whether the mount with this accessor has a role-specific rate limit, so that a login's role
+    /// must be resolved.
     pub(crate) fn needs_login_role(&self, accessor: &str) -> bool {
         let entry = self.rate_index().0.get(accessor);
         entry.is_some_and(|entry| entry.names.keys().any(|role| !role.is_empty()))
@@ -271,7 +282,8 @@ impl RateLimitWindow {
         now_ms: u64,
     ) -> RateLimitDecision {
         let interval_ms = quota.interval.0.saturating_mul(1000).max(1000);
-        // If the clock was set back, shift the window so that the client need not wait for it to catch up. A step of less than an interval comes from requests that arrive out of order.
+        // If the clock was set back, shift the window so that the client need not wait for it to
+        // catch up. A step of less than an interval comes from requests that arrive out of order.
         if now_ms.saturating_add(interval_ms) < self.started_ms {
             self.blocked_until_ms = self
                 .blocked_until_ms

@@ -1,8 +1,12 @@
-//! Response wrapping: where a wrapped response is stored, and which encryption layer it has: that of the mount that produced it.
+//! Response wrapping: where a wrapped response is stored, and which encryption layer it has: that
+//! of the mount that produced it.
 //!
 //! Invariants
-//! - The wrapping token identifies that mount by its UUID, because the creation path may have only passed the response on, as `sys/mfa/validate` does. For a token without the UUID, the creation path decides.
-//! - A wrapped response is read in whichever layer it has, and without the cache. Requiring a layer would not stop a forger who has the barrier key, because only the barrier protects the token.
+//! - The wrapping token identifies that mount by its UUID, because the creation path may have only
+//!   passed the response on, as `sys/mfa/validate` does. For a token without the UUID, the creation
+//!   path decides.
+//! - A wrapped response is read in whichever layer it has, and without the cache. Requiring a layer
+//!   would not stop a forger who has the barrier key, because only the barrier protects the token.
 
 use strongroom_kit::{Feature, record};
 
@@ -32,7 +36,8 @@ impl ResponseOrigin {
         }
     }
 
-    /// The origin of the response at `path`, which belongs to the wrapping token `entry`. If its mount is gone, the response keeps its current layer.
+    /// The origin of the response at `path`, which belongs to the wrapping token `entry`. If its
+    /// mount is gone, the response keeps its current layer.
     pub(crate) async fn for_wrapped_response(
         storage: &Storage,
         table: &MountTable,
@@ -57,7 +62,8 @@ impl ResponseOrigin {
     }
 }
 
-/// Whether wrapped responses may have seal wrap. Versions below this feature level can read only those without it.
+/// Whether wrapped responses may have seal wrap. Versions below this feature level can read only
+/// those without it.
 pub(crate) fn may_have_seal_wrap(storage: &Storage) -> bool {
     storage.feature_level() >= Feature::SealWrappedResponses.level()
 }
@@ -122,7 +128,8 @@ pub(crate) async fn wrapping_token_at(
     Ok(entry.filter(is_wrapping_token))
 }
 
-/// Treats a damaged value as missing: a damaged token must not stop the seal report or a conversion.
+/// Treats a damaged value as missing: a damaged token must not stop the seal report or a
+/// conversion.
 async fn read_if_undamaged(storage: &Storage, path: &str) -> Result<Option<Vec<u8>>, StorageError> {
     match storage.get(path, Layer::Barrier).await {
         Ok(entry) => Ok(entry.map(|entry| entry.value.to_vec())),

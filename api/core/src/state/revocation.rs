@@ -1,8 +1,10 @@
 //! Executes pending revocations: revokes the secrets of leases that have expired or were revoked.
 //!
 //! Invariants
-//! - A pending revocation remains until its engine reports success, an operator forces its removal, or its mount no longer exists.
-//! - A rejected revocation blocks no others, and is retried with exponential backoff. An unreachable external system delays only the revocations in its own queue.
+//! - A pending revocation remains until its engine reports success, an operator forces its removal,
+//!   or its mount no longer exists.
+//! - A rejected revocation blocks no others, and is retried with exponential backoff. An
+//!   unreachable external system delays only the revocations in its own queue.
 
 use std::{
     pin::pin,
@@ -33,7 +35,8 @@ use crate::{
 
 /// The number of revocations of one mount that run concurrently.
 const CONCURRENT_REVOCATIONS: usize = 8;
-/// The maximum number of attempts at a revocation while concurrent changes to the mount's data interfere.
+/// The maximum number of attempts at a revocation while concurrent changes to the mount's data
+/// interfere.
 const MAX_ATTEMPTS: usize = 8;
 /// The delay before the second attempt. It doubles with each attempt, up to [`MAX_BACKOFF`].
 const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
@@ -66,7 +69,8 @@ pub(crate) async fn attempt_revocation(
     deadline: Instant,
 ) -> Result<RevocationOutcome, ApiError> {
     let storage = core.storage();
-    // Nothing is revoked while an import is not activated. That does not count as a failed attempt, and must not let a forced revocation drop the record.
+    // Nothing is revoked while an import is not activated. That does not count as a failed attempt,
+    // and must not let a forced revocation drop the record.
     let mounts = core.mounts().current(storage).await?;
     mounts.import.1.require_external_changes_allowed()?;
 
@@ -184,7 +188,9 @@ fn schedule_retry(queue_path: &str, due_ms: u64, batch: &mut Batch) {
     batch.delete(format!("{DUE_REVOCATIONS_FOLDER}/{queue_path}"));
 }
 
-/// Stores the error of a failed attempt. A rejected revocation is retried after a backoff. If the external system is unreachable, the revocation stays due and runs as soon as the system responds.
+/// Stores the error of a failed attempt. A rejected revocation is retried after a backoff. If the
+/// external system is unreachable, the revocation stays due and runs as soon as the system
+/// responds.
 fn record_failure(
     queue_path: &str,
     mut revocation: PendingRevocation,
@@ -246,7 +252,10 @@ async fn commit(storage: &Storage, batch: Batch, deadline: Instant) -> Result<()
     Ok(())
 }
 
-/// Runs the due revocations of a queue, `<mount UUID>/<external system>`, concurrently. Returns `Unreachable` and stops if that system is unreachable; the rest stay due. Otherwise returns `Revoked`, even if some were rejected. With `is_probe`, attempts just one of them to check whether the system responds again.
+/// Runs the due revocations of a queue, `<mount UUID>/<external system>`, concurrently. Returns
+/// `Unreachable` and stops if that system is unreachable; the rest stay due. Otherwise returns
+/// `Revoked`, even if some were rejected. With `is_probe`, attempts just one of them to check
+/// whether the system responds again.
 pub(crate) async fn revoke_due(
     core: &Core,
     queue: &str,
@@ -288,7 +297,8 @@ pub(crate) async fn revoke_due(
     }
 }
 
-/// Attempts the revocations and returns their outcomes. Starts no more after one finds the external system unreachable.
+/// Attempts the revocations and returns their outcomes. Starts no more after one finds the external
+/// system unreachable.
 async fn revoke_concurrently(
     core: &Core,
     queue_paths: Vec<String>,
@@ -305,7 +315,8 @@ async fn revoke_concurrently(
     let mut conflicted = Vec::new();
     loop {
         let (queue_path, outcome) = match attempts.next().await {
-            // Revocations that write the same record, such as the CRL of their certificates, conflict. They run one at a time at the end.
+            // Revocations that write the same record, such as the CRL of their certificates,
+            // conflict. They run one at a time at the end.
             Some((queue_path, Err(ApiError::Overtaken))) => {
                 conflicted.push(queue_path);
                 continue;
@@ -346,7 +357,8 @@ pub(crate) async fn revoke_one(
     }
 }
 
-/// Executes the pending revocations in `scan` whose lease ID passes `filter`. With `force`, those that fail are dropped.
+/// Executes the pending revocations in `scan` whose lease ID passes `filter`. With `force`, those
+/// that fail are dropped.
 ///
 /// # Errors
 /// The engine's first error, if a revocation remains pending. It is retried in the background.
@@ -363,7 +375,8 @@ pub(crate) async fn revoke_matching(
         page.retain(|revocation| filter(&revocation.id));
         let mut remaining: Vec<_> = page.iter().map(PendingRevocation::queue_path).collect();
 
-        // A forced revocation tries every external system, but waits for an unreachable one only once.
+        // A forced revocation tries every external system, but waits for an unreachable one only
+        // once.
         let queue = page
             .first()
             .map(|first| format!("{}/{}", first.mount, first.system));

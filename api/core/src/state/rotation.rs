@@ -2,7 +2,8 @@
 //!
 //! The decision depends on the stored settings, the status of the active key, and the time.
 //!
-//! Invariant: unless an operator disables it, a key is rotated well before it reaches its limit of encryptions.
+//! Invariant: unless an operator disables it, a key is rotated well before it reaches its limit of
+//! encryptions.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,12 +14,14 @@ use crate::{
     storage::{Layer, Storage, StorageError},
 };
 
-/// The number of encryptions after which a key is rotated automatically. This is Vault's value: 90% of what NIST SP 800-38D §8.3 allows.
+/// The number of encryptions after which a key is rotated automatically. This is Vault's value: 90%
+/// of what NIST SP 800-38D §8.3 allows.
 const MAX_OPERATIONS: u64 = 3_865_470_566;
 /// A lower limit would cause constant rotation.
 const MIN_OPERATIONS: u64 = 1_000_000;
 const MIN_INTERVAL_SECS: u64 = 24 * 3600;
-/// The default maximum TTL of a token. Batch tokens are encrypted by the barrier and held by clients, so they need their key for that long.
+/// The default maximum TTL of a token. Batch tokens are encrypted by the barrier and held by
+/// clients, so they need their key for that long.
 const DEFAULT_RETIRE_AFTER_SECS: u64 = 768 * 3600;
 
 /// The automatic rotation settings of the barrier key.
@@ -31,8 +34,8 @@ pub struct RotationConfig {
     pub interval: Seconds,
     /// The number of encryptions that triggers a rotation, from 1,000,000 to 3,865,470,566.
     pub max_operations: u64,
-    /// How long a replaced key is kept. It is deleted after that time, once no stored value needs it, which invalidates the batch
-    /// tokens that it encrypted.
+    /// How long a replaced key is kept. It is deleted after that time, once no stored value needs
+    /// it, which invalidates the batch tokens that it encrypted.
     pub retire_after: Seconds,
 }
 
@@ -80,7 +83,8 @@ impl RotationConfig {
         Ok(())
     }
 
-    /// The terms whose keys were replaced long enough ago to be deleted. `terms` is in ascending order, each with its installation time.
+    /// The terms whose keys were replaced long enough ago to be deleted. `terms` is in ascending
+    /// order, each with its installation time.
     #[must_use]
     pub fn retired(&self, terms: &[(u32, u64)], now_ms: u64) -> Vec<u32> {
         let pairs = terms.iter().zip(terms.iter().skip(1));

@@ -1,6 +1,8 @@
-//! The report on whether each physical seal key may be destroyed. A physical key is the actual key in an HSM, a cloud service or the configuration that a version of the seal key uses.
+//! The report on whether each physical seal key may be destroyed. A physical key is the actual key
+//! in an HSM, a cloud service or the configuration that a version of the seal key uses.
 //!
-//! Invariant: a key may be destroyed only if it has no [`KeyRetentionReason`], and anything unknown counts as a reason.
+//! Invariant: a key may be destroyed only if it has no [`KeyRetentionReason`], and anything unknown
+//! counts as a reason.
 
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -11,17 +13,21 @@ use super::rewrap::ValueCounts;
 pub use crate::compat::seal_keys::*;
 use crate::ports::ClusterKeys;
 
-/// A key in an HSM, a static key, a transit key, a cloud key or key version, or one set of unseal keys.
+/// A key in an HSM, a static key, a transit key, a cloud key or key version, or one set of unseal
+/// keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct PhysicalKey {
     /// The name of the seal that uses the key, or used it last.
     pub seal: String,
-    /// The type of the key's seal: `pkcs11`, `awskms`, `gcpckms`, `azurekeyvault`, `static`, `transit` or `shamir`.
+    /// The type of the key's seal: `pkcs11`, `awskms`, `gcpckms`, `azurekeyvault`, `static`,
+    /// `transit` or `shamir`.
     #[serde(rename = "type")]
     pub seal_type: String,
-    /// The label in the HSM, the ID of a static key, the path of a transit key, the ARN of an AWS key, the name of a Google or Azure key version, or `unseal-key`.
+    /// The label in the HSM, the ID of a static key, the path of a transit key, the ARN of an AWS
+    /// key, the name of a Google or Azure key version, or `unseal-key`.
     pub label: String,
-    /// The `CKA_ID` of an HSM key, in hexadecimal. For unseal keys, the number of rekeys that preceded them. Otherwise empty.
+    /// The `CKA_ID` of an HSM key, in hexadecimal. For unseal keys, the number of rekeys that
+    /// preceded them. Otherwise empty.
     pub id: String,
     /// The purpose of the key.
     pub purpose: KeyPurpose,
@@ -29,7 +35,8 @@ pub struct PhysicalKey {
     pub state: PhysicalKeyState,
     /// The latest version of the seal key that uses this physical key. `null` if none is recorded.
     pub version: Option<u32>,
-    /// The number of stored values that needed the key at the end of the last rewrap. `null` if they have not been counted.
+    /// The number of stored values that needed the key at the end of the last rewrap. `null` if
+    /// they have not been counted.
     pub values: Option<u64>,
     /// Whether the key can be destroyed without affecting the cluster or its scheduled snapshots.
     pub may_destroy: bool,
@@ -89,7 +96,8 @@ pub enum ReasonCode {
     ValuesUnknown,
     /// An enabled seal of a node names the key as its current one.
     NodeConfiguration,
-    /// A node names the key as `previous_key` or in a disabled seal, and may fail to start without it.
+    /// A node names the key as `previous_key` or in a disabled seal, and may fail to start without
+    /// it.
     StillConfigured,
     /// A node has not stored the current keys on its disk.
     NodeBehind,

@@ -1,4 +1,5 @@
-//! The stored CORS and UI header settings. They are loaded with the mount table, so both are always of the same version.
+//! The stored CORS and UI header settings. They are loaded with the mount table, so both are always
+//! of the same version.
 
 use std::collections::BTreeMap;
 
@@ -25,13 +26,15 @@ impl StoredRecord for WebSettings {
 pub(crate) struct CorsConfig {
     /// Whether CORS is enabled.
     pub(crate) enabled: bool,
-    /// The origins that may send cross-origin requests, such as `https://example.com`. A single `*` allows all origins.
+    /// The origins that may send cross-origin requests, such as `https://example.com`. A single `*`
+    /// allows all origins.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) allowed_origins: Vec<String>,
     /// The request headers that cross-origin requests may set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) allowed_headers: Vec<String>,
-    /// Whether browsers may send credentials, such as cookies and client certificates, with cross-origin requests.
+    /// Whether browsers may send credentials, such as cookies and client certificates, with
+    /// cross-origin requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) allow_credentials: Option<bool>,
 }

@@ -10,13 +10,16 @@ use zeroize::Zeroizing;
 use super::{Layer, LayerSource, ReencryptedValue, local::is_cluster_local};
 use crate::ports::{Barrier, BarrierError, Precondition, RequestId, SealWrap, StoredBatch};
 
-/// A marker that a command writes if it has a partly wrapped value: one that was wrapped while one of several seals was unavailable. Only the marker's log index matters, which tells the leader that a rewrap is needed.
+/// A marker that a command writes if it has a partly wrapped value: one that was wrapped while one
+/// of several seals was unavailable. Only the marker's log index matters, which tells the leader
+/// that a rewrap is needed.
 pub const PARTLY_WRAPPED: &str = "sys/partly-wrapped";
 
 /// The number of concurrent HSM calls for the directly wrapped values of one command.
 const CONCURRENT_DIRECT_WRAPS: usize = 16;
 
-/// Changes to logical paths that are applied atomically. Deletions are applied after writes, whatever order they were added in.
+/// Changes to logical paths that are applied atomically. Deletions are applied after writes,
+/// whatever order they were added in.
 #[derive(Default)]
 pub struct Batch {
     checks: Vec<(String, Precondition)>,
@@ -29,14 +32,16 @@ pub struct Batch {
     pub(super) layer_sources: Vec<LayerSource>,
 }
 
-/// The stored keys of the first few paths that a request has read. Its command needs them again for preconditions and writes.
+/// The stored keys of the first few paths that a request has read. Its command needs them again for
+/// preconditions and writes.
 #[derive(Default)]
 pub(crate) struct StoredKeyMemo(Vec<(String, Vec<u8>)>);
 
 impl StoredKeyMemo {
     const MAX_ENTRIES: usize = 4;
 
-    /// Remembers `key`, the result of [`Storage::stored_key`](super::Storage::stored_key) for `path`.
+    /// Remembers `key`, the result of [`Storage::stored_key`](super::Storage::stored_key) for
+    /// `path`.
     pub(crate) fn add(&mut self, path: String, key: Vec<u8>) {
         if self.0.len() < Self::MAX_ENTRIES {
             self.0.push((path, key));
@@ -56,7 +61,8 @@ impl StoredKeyMemo {
 }
 
 impl Batch {
-    /// Creates an empty batch that reuses `stored_keys`. It must be committed to the storage that they came from.
+    /// Creates an empty batch that reuses `stored_keys`. It must be committed to the storage that
+    /// they came from.
     pub(crate) fn with_stored_keys(stored_keys: StoredKeyMemo) -> Self {
         Self {
             stored_keys,
@@ -70,7 +76,8 @@ impl Batch {
         self
     }
 
-    /// Adds a precondition on the value at a key from [`Storage::stored_key`](super::Storage::stored_key).
+    /// Adds a precondition on the value at a key from
+    /// [`Storage::stored_key`](super::Storage::stored_key).
     pub fn check_stored(&mut self, key: Vec<u8>, precondition: Precondition) -> &mut Self {
         self.stored_checks.push((key, precondition));
         self
@@ -92,14 +99,16 @@ impl Batch {
         self.stored_deletes.append(&mut other.stored_deletes);
     }
 
-    /// Adds preconditions and changes that are already in their stored form, such as those of the root key and the keyring.
+    /// Adds preconditions and changes that are already in their stored form, such as those of the
+    /// root key and the keyring.
     pub fn append_stored(&mut self, other: StoredBatch) {
         self.stored_checks.extend(other.checks);
         self.stored_puts.extend(other.puts);
         self.stored_deletes.extend(other.deletes);
     }
 
-    /// Returns the writes, then the deletions (`None`), by logical path. Preconditions and changes by stored key are dropped.
+    /// Returns the writes, then the deletions (`None`), by logical path. Preconditions and changes
+    /// by stored key are dropped.
     pub(crate) fn into_changes(self) -> Vec<(String, Option<(ZeroizingVec, Layer)>)> {
         let puts = self.puts.into_iter();
         let puts = puts.map(|(path, value, layer)| (path, Some((value, layer))));
@@ -116,7 +125,8 @@ impl Batch {
             && self.stored_deletes.is_empty())
     }
 
-    /// Whether the batch changes data that a DR secondary receives from its primary. Re-encrypted values do not count, because their content is unchanged.
+    /// Whether the batch changes data that a DR secondary receives from its primary. Re-encrypted
+    /// values do not count, because their content is unchanged.
     pub(super) fn changes_replicated_data(
         &self,
         barrier: &dyn Barrier,
@@ -147,7 +157,8 @@ impl Batch {
         self
     }
 
-    /// Writes a result of [`Storage::reencrypt`](super::Storage::reencrypt), on the precondition that neither the value nor the keys have changed since.
+    /// Writes a result of [`Storage::reencrypt`](super::Storage::reencrypt), on the precondition
+    /// that neither the value nor the keys have changed since.
     pub(crate) fn put_reencrypted(&mut self, reencrypted: ReencryptedValue) -> &mut Self {
         self.check_stored(
             reencrypted.key.clone(),
@@ -173,7 +184,8 @@ impl Batch {
         self
     }
 
-    /// Removes a value by its stored key, as [`Storage::stored_keys`](super::Storage::stored_keys) returns it.
+    /// Removes a value by its stored key, as [`Storage::stored_keys`](super::Storage::stored_keys)
+    /// returns it.
     pub fn delete_stored(&mut self, key: Vec<u8>) -> &mut Self {
         self.stored_deletes.push(key);
         self
@@ -183,7 +195,8 @@ impl Batch {
 /// A batch that is ready for the store.
 pub(crate) struct EncryptedBatch {
     pub(crate) batch: StoredBatch,
-    /// The barrier ciphertext of each seal-wrapped value by stored key, or `None` if it must not be cached.
+    /// The barrier ciphertext of each seal-wrapped value by stored key, or `None` if it must not be
+    /// cached.
     pub(super) unwrapped: HashMap<Vec<u8>, Option<Bytes>>,
 }
 
@@ -213,7 +226,8 @@ pub(crate) async fn encrypt(
     for (path, mut value, layer) in batch.puts {
         let key = stored_keys.stored_key(barrier, &path)?;
         let ciphertext = barrier.encrypt(&path, &value)?;
-        // Clearing is faster: `zeroize` wipes a vector's contents byte by byte, but its spare capacity as a block.
+        // Clearing is faster: `zeroize` wipes a vector's contents byte by byte, but its spare
+        // capacity as a block.
         value.clear();
         let value = match layer {
             Layer::Barrier => ciphertext,

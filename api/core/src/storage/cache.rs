@@ -1,4 +1,5 @@
-//! Caches of values with their seal wrap removed ("unwrapped"), and of parsed values. An entry is valid while its log index is the stored one.
+//! Caches of values with their seal wrap removed ("unwrapped"), and of parsed values. An entry is
+//! valid while its log index is the stored one.
 
 use std::{hash::Hash, sync::Arc};
 
@@ -32,7 +33,9 @@ pub(super) struct StorageCaches {
 }
 
 impl Storage {
-    /// Returns the value at `path` as parsed by `parse`, with the log index of its write, and the stored key of `path`. The value may have any layer. With `caches_absence`, a missing value is cached too; use it only for paths that no client can choose.
+    /// Returns the value at `path` as parsed by `parse`, with the log index of its write, and the
+    /// stored key of `path`. The value may have any layer. With `caches_absence`, a missing value
+    /// is cached too; use it only for paths that no client can choose.
     pub(crate) async fn get_parsed(
         &self,
         path: &str,
@@ -71,7 +74,8 @@ impl Storage {
         Ok((cached.parsed, cached.stored_key))
     }
 
-    /// Like [`Storage::stored_key`], but encrypts `path` only once. For the few paths that most writes check.
+    /// Like [`Storage::stored_key`], but encrypts `path` only once. For the few paths that most
+    /// writes check.
     pub(crate) fn cached_stored_key(&self, path: &str) -> Result<Vec<u8>, StorageError> {
         let keys = &self.caches.stored_keys;
         keys.get_or_insert_with(path, || self.stored_key(path))
@@ -93,9 +97,11 @@ impl Storage {
         self.caches.unwrapped.clear();
     }
 
-    /// Lets the store drop its own cached copy of a value of `len` bytes that is cached here unwrapped.
+    /// Lets the store drop its own cached copy of a value of `len` bytes that is cached here
+    /// unwrapped.
     pub(super) fn evict_store_copy(&self, key: &[u8], len: usize) {
-        // If this cache is nearly full, keep the copy in the store's larger cache, so that an eviction here does not cause a disk read.
+        // If this cache is nearly full, keep the copy in the store's larger cache, so that an
+        // eviction here does not cause a disk read.
         if len >= MIN_STORE_EVICTION_BYTES
             && self.caches.unwrapped.weight() < UNWRAPPED_CACHE_BYTES / 4 * 3
         {
@@ -114,7 +120,8 @@ where
         // No entry can be larger than a shard.
         .shards(4)
         .weight_capacity(bytes)
-        // Sizes the history of evicted keys, by which the cache detects repeated reads. Nothing is allocated in advance.
+        // Sizes the history of evicted keys, by which the cache detects repeated reads. Nothing is
+        // allocated in advance.
         .estimated_items_capacity(bytes as usize / (2 * ENTRY_OVERHEAD_BYTES))
         .build();
     let options = options.expect("valid options");
@@ -130,7 +137,8 @@ where
 #[derive(Clone)]
 pub(super) struct CachedParsedValue {
     pub(super) stored_key: Arc<[u8]>,
-    /// The value and the log index of its write. `None` if nothing is stored, as for settings that were never changed.
+    /// The value and the log index of its write. `None` if nothing is stored, as for settings that
+    /// were never changed.
     pub(super) parsed: Option<(ParsedValue, u64)>,
     /// The estimated memory use of the value.
     pub(super) memory_bytes: usize,

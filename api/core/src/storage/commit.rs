@@ -24,10 +24,12 @@ static DELETE_TIMER: Timer = Timer::new(
     "Time to encrypt and commit a transaction, once for each value deleted, in milliseconds",
 );
 
-/// The total size of values at which a background job finishes its command, unless `max_entry_size` is low.
+/// The total size of values at which a background job finishes its command, unless `max_entry_size`
+/// is low.
 const MAINTENANCE_BATCH_BYTES: usize = 256 << 10;
 
-/// The reads that a request on a follower is based on, and the outcome of its write. They "guard" its command as preconditions; this is not a lock guard.
+/// The reads that a request on a follower is based on, and the outcome of its write. They "guard"
+/// its command as preconditions; this is not a lock guard.
 #[derive(Debug, Default)]
 pub struct ReadSetGuard {
     /// Stored keys, each with the log index of its last write when it was read.
@@ -69,12 +71,14 @@ impl ReadSetGuard {
 }
 
 impl Storage {
-    /// Whether this storage turns its reads into preconditions of the command, because it prepares that on a node that need not be the leader; see [`Storage::guarded`].
+    /// Whether this storage turns its reads into preconditions of the command, because it prepares
+    /// that on a node that need not be the leader; see [`Storage::guarded`].
     pub(crate) fn tracks_read_set(&self) -> bool {
         self.read_set_guard.is_some()
     }
 
-    /// If this storage [tracks its read set](Storage::tracks_read_set), makes the command conditional on `key` still having this `mod_index`.
+    /// If this storage [tracks its read set](Storage::tracks_read_set), makes the command
+    /// conditional on `key` still having this `mod_index`.
     pub(crate) fn record_read(&self, key: &[u8], mod_index: Option<u64>) {
         if let Some(guard) = &self.read_set_guard {
             let precondition = mod_index.map_or(Precondition::Absent, Precondition::ModIndex);
@@ -84,10 +88,12 @@ impl Storage {
 
     /// Encrypts and replicates `batch`, and returns its log index.
     ///
-    /// A `request_id` is applied at most once, however often it is sent. A request that commits several times derives an ID for each commit with [`RequestId::derive_step`].
+    /// A `request_id` is applied at most once, however often it is sent. A request that commits
+    /// several times derives an ID for each commit with [`RequestId::derive_step`].
     ///
     /// # Errors
-    /// After `CheckFailed`, recompute the batch and retry under [`RequestId::derive_retry`]. A handler that has not committed anything yet leaves that to its caller.
+    /// After `CheckFailed`, recompute the batch and retry under [`RequestId::derive_retry`]. A
+    /// handler that has not committed anything yet leaves that to its caller.
     pub async fn commit(
         &self,
         batch: Batch,
@@ -98,7 +104,9 @@ impl Storage {
         Ok(committed.await?.index)
     }
 
-    /// Like [`Storage::commit`], for batches that the server sizes itself: rewrap, expiry, and bulk removal. They may exceed `max_entry_size`, because no client could make them smaller and they would fail forever.
+    /// Like [`Storage::commit`], for batches that the server sizes itself: rewrap, expiry, and bulk
+    /// removal. They may exceed `max_entry_size`, because no client could make them smaller and
+    /// they would fail forever.
     pub(crate) async fn commit_maintenance(
         &self,
         batch: Batch,
@@ -112,15 +120,20 @@ impl Storage {
         storage.commit(batch, request_id, deadline).await
     }
 
-    /// The size at which a background job finishes its command. One and a half times as much still fits `max_entry_size`.
+    /// The size at which a background job finishes its command. One and a half times as much still
+    /// fits `max_entry_size`.
     pub(crate) fn max_batch_bytes(&self) -> usize {
         MAINTENANCE_BATCH_BYTES.min(self.store.max_entry_size() / 2)
     }
 
-    /// Like [`Storage::commit`], for a request that generates something. `response`, at most 32 KiB minus the encryption overhead, is stored with the outcome. Returns the log index and, if the request was executed before, the original response. In that case nothing of `batch` was written, and the client must get the original response instead of this one.
+    /// Like [`Storage::commit`], for a request that generates something. `response`, at most 32 KiB
+    /// minus the encryption overhead, is stored with the outcome. Returns the log index and, if the
+    /// request was executed before, the original response. In that case nothing of `batch` was
+    /// written, and the client must get the original response instead of this one.
     ///
     /// # Errors
-    /// As [`Storage::commit`]. Also `Unknown` if the original response can no longer be decrypted, because a restore has replaced the keys.
+    /// As [`Storage::commit`]. Also `Unknown` if the original response can no longer be decrypted,
+    /// because a restore has replaced the keys.
     pub async fn commit_with(
         &self,
         batch: Batch,
@@ -136,10 +149,13 @@ impl Storage {
         Ok((committed.index, original_response))
     }
 
-    /// The outcome of the command with this `request_id` in this node's applied state; see [`crate::ports::Store::outcome`].
+    /// The outcome of the command with this `request_id` in this node's applied state; see
+    /// [`crate::ports::Store::outcome`].
     ///
     /// # Errors
-    /// `Unknown` if it was applied and its response can no longer be decrypted; see [`Storage::commit_with`]. `HsmUnavailable` if it was applied and its response is seal-wrapped while the HSM is unavailable.
+    /// `Unknown` if it was applied and its response can no longer be decrypted; see
+    /// [`Storage::commit_with`]. `HsmUnavailable` if it was applied and its response is
+    /// seal-wrapped while the HSM is unavailable.
     pub async fn idempotency_record(
         &self,
         request_id: &RequestId,
@@ -157,7 +173,8 @@ impl Storage {
         })
     }
 
-    /// Like [`Storage::commit_with`], but encrypts `response` with `layer`. The original response is returned encrypted, for [`Storage::decrypt_original_response`].
+    /// Like [`Storage::commit_with`], but encrypts `response` with `layer`. The original response
+    /// is returned encrypted, for [`Storage::decrypt_original_response`].
     pub(crate) async fn commit_response(
         &self,
         mut batch: Batch,
@@ -172,10 +189,12 @@ impl Storage {
             batch.check_stored(key, precondition);
         }
 
-        // Read these before anything is encrypted, because the keys may be replaced meanwhile. The precondition makes the command fail if the stored keyring has changed.
+        // Read these before anything is encrypted, because the keys may be replaced meanwhile. The
+        // precondition makes the command fail if the stored keyring has changed.
         let seal_key_version = self.barrier.keys_in_use().seal_key;
         let keyring_precondition = self.barrier.condition();
-        // Check the DR role after taking the precondition: the role is in the keyring, so a node that has not seen a demotion yet has an outdated precondition.
+        // Check the DR role after taking the precondition: the role is in the keyring, so a node
+        // that has not seen a demotion yet has an outdated precondition.
         if self.barrier.dr_role().is_secondary() && batch.changes_replicated_data(&*self.barrier)? {
             return Err(StoreError::Secondary.into());
         }
@@ -218,7 +237,10 @@ impl Storage {
         };
         request_id.mark_changed();
 
-        // A value is often read right after its write, so caching it saves an HSM decryption. Cache only what is certainly stored: a retried request was applied with the first copy's envelopes, and of two values for one key only one wins. A follower caches nothing, because the next read seldom reaches the same follower.
+        // A value is often read right after its write, so caching it saves an HSM decryption. Cache
+        // only what is certainly stored: a retried request was applied with the first copy's
+        // envelopes, and of two values for one key only one wins. A follower caches nothing,
+        // because the next read seldom reaches the same follower.
         if committed.first.is_none()
             && wrapped_count == unwrapped.len()
             && self.read_set_guard.is_none()

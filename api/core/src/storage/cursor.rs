@@ -1,13 +1,15 @@
 //! Reads a folder page by page, in the order of its stored keys.
 //!
-//! Bulk deletions need this: a scan from the start of a folder steps over the tombstone of every key that was deleted there and not yet
-//! compacted away, so one such scan for each batch is quadratic.
+//! Bulk deletions need this: a scan from the start of a folder steps over the tombstone of every
+//! key that was deleted there and not yet compacted away, so one such scan for each batch is
+//! quadratic.
 
 use bytes::Bytes;
 
 use super::{Storage, StorageError};
 
-/// A position in one folder. Pages are not a consistent view: a key that is written before the position is not returned.
+/// A position in one folder. Pages are not a consistent view: a key that is written before the
+/// position is not returned.
 #[derive(Default)]
 pub(crate) struct FolderCursor {
     after: Option<Bytes>,
@@ -45,7 +47,8 @@ impl FolderCursor {
         decrypt_names(storage, folder, &keys)
     }
 
-    /// Like [`FolderCursor::next_keys`], for a caller that deletes the keys. Wraps around at the end, so the result is empty only if the folder is.
+    /// Like [`FolderCursor::next_keys`], for a caller that deletes the keys. Wraps around at the
+    /// end, so the result is empty only if the folder is.
     pub(crate) async fn remaining_keys(
         &mut self,
         storage: &Storage,

@@ -1,18 +1,26 @@
-//! The encryption layers of stored values, and the precondition that a value's layer has not changed.
+//! The encryption layers of stored values, and the precondition that a value's layer has not
+//! changed.
 
 use super::{Storage, StorageEntry, StorageError};
 use crate::ports::Precondition;
 
-/// How a value is encrypted at rest. A read that specifies a layer accepts only that one. A read that needs only the barrier's protection may specify none, and then accepts the layer in the value's header.
+/// How a value is encrypted at rest. A read that specifies a layer accepts only that one. A read
+/// that needs only the barrier's protection may specify none, and then accepts the layer in the
+/// value's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layer {
     /// The barrier only.
     Barrier,
-    /// The barrier, plus a data key that the HSM wraps. Many values share a data key, which stays in the node's memory for a while.
+    /// The barrier, plus a data key that the HSM wraps. Many values share a data key, which stays
+    /// in the node's memory for a while.
     SealWrapped,
-    /// The barrier, plus the seal key itself, in a single call. For short values that the server chooses, such as root tokens, independently of any mount's settings. A data key from a node's memory does not suffice to create such a value. Costs an HSM call for each write.
+    /// The barrier, plus the seal key itself, in a single call. For short values that the server
+    /// chooses, such as root tokens, independently of any mount's settings. A data key from a
+    /// node's memory does not suffice to create such a value. Costs an HSM call for each write.
     HsmSealed,
-    /// Direct seal wrap, which a mount can choose instead of envelopes: the barrier, plus the seal key itself, in chunks and so for values of any size. Its stored format differs from that of [`Layer::HsmSealed`]. Costs an HSM call for every 8 KiB that are written or read.
+    /// Direct seal wrap, which a mount can choose instead of envelopes: the barrier, plus the seal
+    /// key itself, in chunks and so for values of any size. Its stored format differs from that of
+    /// [`Layer::HsmSealed`]. Costs an HSM call for every 8 KiB that are written or read.
     Direct {
         /// Whether the barrier ciphertext may be cached, so that a repeated read needs no HSM call.
         cached: bool,
@@ -69,7 +77,9 @@ impl Storage {
             .await
     }
 
-    /// The precondition that the record at `path` is the one written at `mod_index`, or a later one that passes `is_same`. A rewrap, or tuning a mount, rewrites the record without a relevant change.
+    /// The precondition that the record at `path` is the one written at `mod_index`, or a later one
+    /// that passes `is_same`. A rewrap, or tuning a mount, rewrites the record without a relevant
+    /// change.
     pub(crate) async fn unchanged_precondition(
         &self,
         path: &str,

@@ -26,7 +26,8 @@ struct ListingState<T> {
 }
 
 impl Storage {
-    /// The sorted names directly under `folder`, from one consistent view. A name with a trailing slash is a folder.
+    /// The sorted names directly under `folder`, from one consistent view. A name with a trailing
+    /// slash is a folder.
     ///
     /// # Errors
     /// `TooManyNames` if there are more than [`MAX_LISTED`].
@@ -39,7 +40,8 @@ impl Storage {
         Ok(names)
     }
 
-    /// Like [`Storage::list`], but returns an arbitrary subset of up to `limit` names. For callers that repeat until none are left.
+    /// Like [`Storage::list`], but returns an arbitrary subset of up to `limit` names. For callers
+    /// that repeat until none are left.
     pub async fn list_up_to(
         &self,
         folder: &str,
@@ -58,7 +60,8 @@ impl Storage {
         Ok(names)
     }
 
-    /// Calls `add` with the names directly under `folder`, from one consistent view and in no particular order, until it returns `false`.
+    /// Calls `add` with the names directly under `folder`, from one consistent view and in no
+    /// particular order, until it returns `false`.
     pub(super) async fn fold_names<T: Default + Send + 'static>(
         &self,
         folder: &str,

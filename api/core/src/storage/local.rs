@@ -1,6 +1,8 @@
-//! The values that describe one cluster, and that DR replication therefore neither sends nor replaces.
+//! The values that describe one cluster, and that DR replication therefore neither sends nor
+//! replaces.
 
-/// Each is a path or a folder. The records with plaintext names, such as the wrapped root key and the seal configuration, are local as well.
+/// Each is a path or a folder. The records with plaintext names, such as the wrapped root key and
+/// the seal configuration, are local as well.
 pub const LOCAL_PATHS: [&str; 11] = [
     "core/backup",
     "core/raft",

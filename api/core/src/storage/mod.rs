@@ -1,12 +1,22 @@
-//! The storage layer, which combines the store, the barrier and seal wrap. It translates between logical paths with plaintext, and stored keys with ciphertext.
+//! The storage layer, which combines the store, the barrier and seal wrap. It translates between
+//! logical paths with plaintext, and stored keys with ciphertext.
 //!
-//! Callers pass logical paths (`core/mounts/…`), plaintext and a [`Layer`] per value. Reads return plaintext with the log index of its write, and writes are atomic batches.
+//! Callers pass logical paths (`core/mounts/…`), plaintext and a [`Layer`] per value. Reads return
+//! plaintext with the log index of its write, and writes are atomic batches.
 //!
 //! Invariants
-//! - Whatever is written by logical path reaches the store only as ciphertext under an encrypted name.
-//! - A reader that requires seal wrap specifies the layer, and the stored bytes then do not decide it. Otherwise an attacker who knows the barrier keys could strip the HSM's layer from a value by storing one without it. A reader that needs only the barrier's protection may accept any layer (`Storage::read`).
-//! - A cached value carries the log index of its write. Key and index identify one immutable value and are compared with storage on use, so an entry is never wrong and never needs to be invalidated. A cached absence is compared too.
-//! - Of a seal-wrapped value, only the barrier ciphertext is cached, and not even that for uncached direct seal wrap. Parsed values are cached in plaintext, so callers use `Storage::get_parsed` only for values that need no seal wrap.
+//! - Whatever is written by logical path reaches the store only as ciphertext under an encrypted
+//!   name.
+//! - A reader that requires seal wrap specifies the layer, and the stored bytes then do not decide
+//!   it. Otherwise an attacker who knows the barrier keys could strip the HSM's layer from a value
+//!   by storing one without it. A reader that needs only the barrier's protection may accept any
+//!   layer (`Storage::read`).
+//! - A cached value carries the log index of its write. Key and index identify one immutable value
+//!   and are compared with storage on use, so an entry is never wrong and never needs to be
+//!   invalidated. A cached absence is compared too.
+//! - Of a seal-wrapped value, only the barrier ciphertext is cached, and not even that for uncached
+//!   direct seal wrap. Parsed values are cached in plaintext, so callers use `Storage::get_parsed`
+//!   only for values that need no seal wrap.
 
 mod batch;
 mod cache;
@@ -73,7 +83,8 @@ pub struct Storage {
     barrier: Arc<dyn Barrier>,
     seal_wrap: Arc<dyn SealWrap>,
     caches: Arc<StorageCaches>,
-    /// Set on a copy for a request that this node executes without being the leader; see [`Storage::guarded`].
+    /// Set on a copy for a request that this node executes without being the leader; see
+    /// [`Storage::guarded`].
     read_set_guard: Option<Arc<ReadSetGuard>>,
     feature_level: Arc<AtomicU32>,
     /// Set on a copy for [`Storage::commit_maintenance`].
@@ -104,7 +115,8 @@ impl Storage {
         }
     }
 
-    /// The [feature level](strongroom_kit::feature) that writes may use. A node that lags has a lower one, whose formats every node can read.
+    /// The [feature level](strongroom_kit::feature) that writes may use. A node that lags has a
+    /// lower one, whose formats every node can read.
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         self.feature_level.load(Ordering::Relaxed)
@@ -115,7 +127,9 @@ impl Storage {
         self.feature_level.fetch_max(level, Ordering::Relaxed);
     }
 
-    /// A copy of this storage for one request on a node that need not be the leader. Its commits are applied only if every read in `guard` is still current. That is checked when the command is applied, so the reads are as valid as reads on the leader at that moment.
+    /// A copy of this storage for one request on a node that need not be the leader. Its commits
+    /// are applied only if every read in `guard` is still current. That is checked when the command
+    /// is applied, so the reads are as valid as reads on the leader at that moment.
     #[must_use]
     pub fn guarded(&self, guard: Arc<ReadSetGuard>) -> Self {
         Self {
@@ -151,7 +165,8 @@ impl Storage {
         Ok(self.store.confirm_leader(term, deadline).await?)
     }
 
-    /// The highest log index that this node knows to be committed, whether or not it has applied it.
+    /// The highest log index that this node knows to be committed, whether or not it has applied
+    /// it.
     #[must_use]
     pub fn committed(&self) -> u64 {
         self.store.committed()
@@ -166,7 +181,8 @@ impl Storage {
     /// The value at `path`, which was written with `layer`.
     ///
     /// # Errors
-    /// `HsmUnavailable` for an uncached seal-wrapped value while the HSM is unavailable. `Damaged` if the value fails authentication or has another layer.
+    /// `HsmUnavailable` for an uncached seal-wrapped value while the HSM is unavailable. `Damaged`
+    /// if the value fails authentication or has another layer.
     pub async fn get(
         &self,
         path: &str,
@@ -178,7 +194,9 @@ impl Storage {
         Ok(stored)
     }
 
-    /// Like [`Storage::get`], given the stored `key` of `path`, but does not [record the read](Storage::record_read). Without a `layer`, the value's header decides it, for a reader that needs only the barrier's protection.
+    /// Like [`Storage::get`], given the stored `key` of `path`, but does not [record the
+    /// read](Storage::record_read). Without a `layer`, the value's header decides it, for a reader
+    /// that needs only the barrier's protection.
     pub(crate) async fn read(
         &self,
         path: &str,
@@ -189,7 +207,8 @@ impl Storage {
         self.read_with(path, key, layer, may_cache).await
     }
 
-    /// Like [`Storage::read`]. Unless `may_cache`, the seal unwraps the value on every read, and it is not cached.
+    /// Like [`Storage::read`]. Unless `may_cache`, the seal unwraps the value on every read, and it
+    /// is not cached.
     pub(crate) async fn read_with(
         &self,
         path: &str,
@@ -200,7 +219,8 @@ impl Storage {
         let _timing = GET_TIMER.start();
         let expects_cacheable_seal_wrap =
             may_cache && layer.is_some_and(|layer| layer != Layer::Barrier);
-        // A cache hit needs only the log index, not the stored value, which the store may no longer have in memory.
+        // A cache hit needs only the log index, not the stored value, which the store may no longer
+        // have in memory.
         if expects_cacheable_seal_wrap
             && let Some((mod_index, ciphertext)) = self.caches.unwrapped.get(key)
             && self.store.mod_index(key).await? == Some(mod_index)
@@ -237,7 +257,8 @@ impl Storage {
         Ok(Some(StorageEntry { value, mod_index }))
     }
 
-    /// Decrypts what the barrier of any node has encrypted for `path`, refreshing the keyring if necessary.
+    /// Decrypts what the barrier of any node has encrypted for `path`, refreshing the keyring if
+    /// necessary.
     ///
     /// # Errors
     /// As [`Barrier::decrypt`] and [`Barrier::catch_up`].
@@ -261,14 +282,16 @@ impl Storage {
         Ok(self.barrier.key(path)?)
     }
 
-    /// The log index of the last write of a stored key, without decrypting anything. While it is unchanged, anything derived from the value is still valid.
+    /// The log index of the last write of a stored key, without decrypting anything. While it is
+    /// unchanged, anything derived from the value is still valid.
     pub async fn mod_index(&self, stored_key: &[u8]) -> Result<Option<u64>, StorageError> {
         Ok(self.store.mod_index(stored_key).await?)
     }
 }
 
 impl Storage {
-    /// Rejects a newly wrapped value if a seal key older than `seal_key_version` wrapped it, as happens while a restore checks a snapshot. No rewrap would revisit such a value.
+    /// Rejects a newly wrapped value if a seal key older than `seal_key_version` wrapped it, as
+    /// happens while a restore checks a snapshot. No rewrap would revisit such a value.
     fn reject_older_seal_key(
         &self,
         wrapped: &[u8],

@@ -1,4 +1,5 @@
-//! Re-encryption of stored values: for a rewrap, which moves them to the current barrier key and seal key, and for the conversion of a mount whose seal wrap setting has changed.
+//! Re-encryption of stored values: for a rewrap, which moves them to the current barrier key and
+//! seal key, and for the conversion of a mount whose seal wrap setting has changed.
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, future::join_all, stream};
@@ -17,23 +18,28 @@ pub(crate) struct ReencryptedValue {
     pub(super) key: Vec<u8>,
     /// The log index of the write that stored the original value.
     pub(super) mod_index: u64,
-    /// The precondition that the keyring is still the one from before the encryption ([`crate::ports::Barrier::condition`]). The one that a commit adds by itself is taken later, and would miss a key change in between.
+    /// The precondition that the keyring is still the one from before the encryption
+    /// ([`crate::ports::Barrier::condition`]). The one that a commit adds by itself is taken later,
+    /// and would miss a key change in between.
     pub(super) keyring_precondition: Option<(Vec<u8>, Precondition)>,
     pub(crate) value: Bytes,
 }
 
 /// The result of [`Storage::reencrypt`] for one stored value.
 pub(crate) struct ReencryptOutcome {
-    /// The version of the seal key that wraps the value after re-encryption. `None` if only the barrier protects it.
+    /// The version of the seal key that wraps the value after re-encryption. `None` if only the
+    /// barrier protects it.
     pub(crate) seal_key_version: Option<u32>,
     /// `None` if the value is already encrypted with the current keys.
     pub(crate) reencrypted: Option<ReencryptedValue>,
-    /// Whether the rewrap has just committed `reencrypted`. Always `false` until its caller does so.
+    /// Whether the rewrap has just committed `reencrypted`. Always `false` until its caller does
+    /// so.
     pub(crate) is_committed: bool,
 }
 
 impl ReencryptOutcome {
-    /// The number of bytes that the value adds to a command: the value itself, and its key in both a check and a put.
+    /// The number of bytes that the value adds to a command: the value itself, and its key in both
+    /// a check and a put.
     pub(crate) fn command_bytes(&self) -> usize {
         const FRAMING_BYTES: usize = 32;
         let reencrypted = self.reencrypted.as_ref();
@@ -53,7 +59,10 @@ pub(crate) struct StoredValueInfo {
 }
 
 impl Storage {
-    /// Re-encrypts the value under a stored key with the current keys, in the same layers, if it is protected by keys other than `keys` or was wrapped while one of several seals was unavailable. Writes nothing. Returns `None` if there is no such value, or if it is one of those that are readable before unseal, which the barrier does not encrypt.
+    /// Re-encrypts the value under a stored key with the current keys, in the same layers, if it is
+    /// protected by keys other than `keys` or was wrapped while one of several seals was
+    /// unavailable. Writes nothing. Returns `None` if there is no such value, or if it is one of
+    /// those that are readable before unseal, which the barrier does not encrypt.
     ///
     /// # Errors
     /// `Damaged` or `UnknownTerm` if the value is permanently unreadable.
@@ -66,7 +75,8 @@ impl Storage {
             .await
     }
 
-    /// Yields each key with its stored value, in order. Keys are read in small groups, so that disk reads share a thread's wakeup.
+    /// Yields each key with its stored value, in order. Keys are read in small groups, so that disk
+    /// reads share a thread's wakeup.
     pub(crate) fn read_ahead(
         &self,
         keys: Vec<Bytes>,
@@ -107,7 +117,8 @@ impl Storage {
                 let unwrapped = self.seal_wrap.unwrap_direct(&path, &stored.value).await?;
                 (Layer::Direct { cached: false }, unwrapped)
             }
-            // Try it as an envelope first. That fails with `Damaged` for a value that the HSM itself has encrypted.
+            // Try it as an envelope first. That fails with `Damaged` for a value that the HSM
+            // itself has encrypted.
             Some(_) => match self.seal_wrap.unwrap(&path, &stored.value).await {
                 Err(BarrierError::Damaged) => {
                     let unwrapped = self.seal_wrap.hsm_open(&path, &stored.value).await?;
@@ -117,9 +128,12 @@ impl Storage {
             },
         };
 
-        // Take the precondition before reading the DR role, so that a role change fails the command.
+        // Take the precondition before reading the DR role, so that a role change fails the
+        // command.
         let keyring_precondition = self.barrier.condition();
-        // On a DR secondary, a replicated value keeps its barrier ciphertext. Only the primary encrypts such values, because it counts the uses of the barrier key that both clusters share.
+        // On a DR secondary, a replicated value keeps its barrier ciphertext. Only the primary
+        // encrypts such values, because it counts the uses of the barrier key that both clusters
+        // share.
         let is_replicated = self.barrier.dr_role().is_secondary() && !is_cluster_local(&path);
         let has_old_term =
             !is_replicated && self.barrier.term(&ciphertext) != Some(keys_in_use.term);
@@ -175,7 +189,8 @@ impl Storage {
         }))
     }
 
-    /// Returns the path and value under a stored key if the value is not stored in the form of `layer`. With `only_seal_wrapped`, values that only the barrier protects are skipped.
+    /// Returns the path and value under a stored key if the value is not stored in the form of
+    /// `layer`. With `only_seal_wrapped`, values that only the barrier protects are skipped.
     pub(crate) async fn read_if_in_other_layer(
         &self,
         key: &[u8],

@@ -1,6 +1,10 @@
 //! The response that is stored with a command, for a retry of its request.
 //!
-//! It is kept with the outcome of its request ID, not under a stored key: no rewrap, backup snapshot or DR replication covers it, and it is never cached. A response that cannot be decrypted makes the outcome of a retry unknown, and never lets the request be applied again. An older version, which expects only the barrier, treats a seal-wrapped response in the same way, so seal-wrapping responses needs no feature level.
+//! It is kept with the outcome of its request ID, not under a stored key: no rewrap, backup
+//! snapshot or DR replication covers it, and it is never cached. A response that cannot be
+//! decrypted makes the outcome of a retry unknown, and never lets the request be applied again. An
+//! older version, which expects only the barrier, treats a seal-wrapped response in the same way,
+//! so seal-wrapping responses needs no feature level.
 
 use bytes::Bytes;
 use zeroize::Zeroizing;
@@ -10,11 +14,14 @@ use crate::ports::{BarrierError, RequestId, StoreError};
 
 /// The longest seal-wrapped response that a command carries, in bytes. A longer one is omitted.
 const MAX_STORED_RESPONSE_BYTES: usize = 32 << 10;
-/// Replaces a response that could not be seal-wrapped, or is too long once it is. It is too short to be decoded as a response.
+/// Replaces a response that could not be seal-wrapped, or is too long once it is. It is too short
+/// to be decoded as a response.
 const OMITTED_MARKER: [u8; 1] = [0xff];
 
 impl Storage {
-    /// Encrypts `response` in `layer`, with an envelope for `HsmSealed`. If the seal wrap fails, the response is omitted: a request does not fail for the sake of its retry. The exception is uncached direct seal wrap, whose secrets are not returned without the HSM.
+    /// Encrypts `response` in `layer`, with an envelope for `HsmSealed`. If the seal wrap fails,
+    /// the response is omitted: a request does not fail for the sake of its retry. The exception is
+    /// uncached direct seal wrap, whose secrets are not returned without the HSM.
     pub(super) async fn encrypt_response(
         &self,
         request_id: &RequestId,
@@ -38,7 +45,8 @@ impl Storage {
     /// Decrypts the response of the command `request_id`, in whichever layer it has.
     ///
     /// # Errors
-    /// `HsmUnavailable`, or `Unknown` if its keys no longer exist: responses survive a restore, and outlive a retired key.
+    /// `HsmUnavailable`, or `Unknown` if its keys no longer exist: responses survive a restore, and
+    /// outlive a retired key.
     pub(super) async fn decrypt_response(
         &self,
         request_id: &RequestId,
@@ -61,7 +69,9 @@ impl Storage {
         plaintext.map_err(|_unreadable| StoreError::Unknown.into())
     }
 
-    /// Decrypts [`Committed::first`](crate::ports::Committed::first), the response of the earlier command with the same request ID. Every error is `Unknown`: any other would claim that the command was not applied.
+    /// Decrypts [`Committed::first`](crate::ports::Committed::first), the response of the earlier
+    /// command with the same request ID. Every error is `Unknown`: any other would claim that the
+    /// command was not applied.
     pub(crate) async fn decrypt_original_response(
         &self,
         request_id: &RequestId,

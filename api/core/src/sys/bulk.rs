@@ -1,6 +1,8 @@
-//! Runs bulk revocations and deletions in tasks of their own, so that they continue when their request times out or its client disconnects.
+//! Runs bulk revocations and deletions in tasks of their own, so that they continue when their
+//! request times out or its client disconnects.
 //!
-//! Such a task stops at the first error, including a loss of leadership. Its request then fails, and a retry does the remaining work.
+//! Such a task stops at the first error, including a loss of leadership. Its request then fails,
+//! and a retry does the remaining work.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +17,8 @@ use crate::state::core::Core;
 
 type BulkTargetLock = tokio::sync::Mutex<()>;
 
-/// The locks of running or waiting work, by the memory address of its [`Core`] and its target, which is a text that identifies what the work revokes or deletes.
+/// The locks of running or waiting work, by the memory address of its [`Core`] and its target,
+/// which is a text that identifies what the work revokes or deletes.
 static LOCKS: Mutex<BTreeMap<(usize, String), Weak<BulkTargetLock>>> = Mutex::new(BTreeMap::new());
 
 /// Limits concurrent tasks. Further work runs in its request, and is cancelled with it.
@@ -31,9 +34,11 @@ fn lock_for_target(core: &Core, target: String) -> Arc<BulkTargetLock> {
     lock
 }
 
-/// Runs `work` to completion, even if this future is dropped, unless [`TASK_PERMITS`] are used up. Each of its steps must have a deadline.
+/// Runs `work` to completion, even if this future is dropped, unless [`TASK_PERMITS`] are used up.
+/// Each of its steps must have a deadline.
 ///
-/// It first waits for earlier work on the same `target`, without a task: if this future is dropped meanwhile, `work` never starts.
+/// It first waits for earlier work on the same `target`, without a task: if this future is dropped
+/// meanwhile, `work` never starts.
 pub(super) async fn run_to_completion(
     core: &Core,
     target: String,

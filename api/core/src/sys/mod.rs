@@ -1,4 +1,6 @@
-//! `sys/…`: status and administration. One table of endpoints, put together from the `endpoints()` of the files below. `token/` has the separate table of `auth/token/`, and `node/` the traits that handlers call the node through.
+//! `sys/…`: status and administration. One table of endpoints, put together from the `endpoints()`
+//! of the files below. `token/` has the separate table of `auth/token/`, and `node/` the traits
+//! that handlers call the node through.
 
 pub(crate) mod access;
 mod bulk;
@@ -27,7 +29,8 @@ pub(crate) use self::{
 };
 use crate::message::error::ApiError;
 
-/// The endpoints that every namespace has. An endpoint belongs here only if everything that it reads and changes belongs to [`Sys::namespace`].
+/// The endpoints that every namespace has. An endpoint belongs here only if everything that it
+/// reads and changes belongs to [`Sys::namespace`].
 fn namespace_endpoints() -> Vec<Endpoint<Sys>> {
     let parts = [
         mounts::endpoints::endpoints(),

@@ -1,4 +1,5 @@
-//! All endpoint tables together, for generated documentation and for tests that cover every endpoint.
+//! All endpoint tables together, for generated documentation and for tests that cover every
+//! endpoint.
 
 use strongroom_kit::{Endpoints, Row, equivalent::VaultEquivalents};
 
@@ -10,7 +11,8 @@ use crate::sys;
 
 /// The endpoints below one path.
 pub struct ApiSection {
-    /// The mount path. For an engine or auth method that can be enabled at any path, it is the type, as in `kv-v2/` and `auth/approle/`.
+    /// The mount path. For an engine or auth method that can be enabled at any path, it is the
+    /// type, as in `kv-v2/` and `auth/approle/`.
     pub path: String,
     /// The type to enable it as. `None` if it always exists.
     pub kind: Option<&'static str>,
@@ -57,7 +59,8 @@ pub fn parts() -> Vec<ApiSection> {
     parts
 }
 
-/// If Vault lacks the endpoint of this row of [`parts`], the Vault endpoints that the row declares to have the same effect.
+/// If Vault lacks the endpoint of this row of [`parts`], the Vault endpoints that the row declares
+/// to have the same effect.
 #[must_use]
 pub fn equivalents(row: &Row) -> Option<&'static VaultEquivalents> {
     let methods = catalog().auth_methods().into_iter();

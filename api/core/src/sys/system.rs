@@ -1,4 +1,5 @@
-//! The request context of the endpoints under `sys/` and `auth/token/`: the node, its core, the caller, and the effects of the handler.
+//! The request context of the endpoints under `sys/` and `auth/token/`: the node, its core, the
+//! caller, and the effects of the handler.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -27,16 +28,21 @@ use crate::{
     storage::Batch,
 };
 
-/// The per-request state of a `sys/` or `auth/token/` endpoint, other than its stored data. Handlers get it as `cx.engine`.
+/// The per-request state of a `sys/` or `auth/token/` endpoint, other than its stored data.
+/// Handlers get it as `cx.engine`.
 pub(crate) struct Sys {
     pub(crate) node: Arc<dyn LocalNode>,
-    /// `None` while the node is sealed. Then only the endpoints that every node handles locally are called.
+    /// `None` while the node is sealed. Then only the endpoints that every node handles locally are
+    /// called.
     pub(crate) unsealed_core: Option<Arc<Core>>,
     /// The namespace that the request runs in.
     pub(crate) namespace: Namespace,
-    /// The namespace that the request was sent to. It differs from `namespace` if the request was moved to the namespace of the token or lease that it refers to.
+    /// The namespace that the request was sent to. It differs from `namespace` if the request was
+    /// moved to the namespace of the token or lease that it refers to.
     pub(crate) original_namespace: Namespace,
-    /// Identifies the commands that the endpoint commits itself, and stays the same when the request is sent again. It is derived from the ID of the pipeline's final commit, and differs from it.
+    /// Identifies the commands that the endpoint commits itself, and stays the same when the
+    /// request is sent again. It is derived from the ID of the pipeline's final commit, and differs
+    /// from it.
     pub(crate) request_id: RequestId,
     /// When the request times out.
     pub(crate) deadline: Instant,
@@ -44,7 +50,8 @@ pub(crate) struct Sys {
     pub(crate) caller: Option<AuthenticatedCaller>,
     /// The token that the client presented.
     pub(crate) token: Option<Zeroizing<String>>,
-    /// Whether the client's listener allows root token generation or a rekey with key shares alone, without a token.
+    /// Whether the client's listener allows root token generation or a rekey with key shares alone,
+    /// without a token.
     pub(crate) shares_suffice: bool,
     /// The TTL for response wrapping, in seconds.
     pub(crate) wrap_ttl: Option<u64>,
@@ -64,13 +71,15 @@ pub(crate) struct HandlerEffects {
     pub(crate) policies_changed: bool,
     /// The token that the request issues.
     pub(crate) issued_token: Option<Box<IssuedToken>>,
-    /// The ID and new entry of an updated token. It may be the caller's own token, whose use count has yet to be decremented.
+    /// The ID and new entry of an updated token. It may be the caller's own token, whose use count
+    /// has yet to be decremented.
     pub(crate) updated_token: Option<(String, Box<TokenEntry>)>,
     /// An earlier response to wrap instead of the handler's.
     pub(crate) rewrapped: Option<RewrappedResponse>,
     /// The mount that produced the response, if it was wrapped before.
     pub(crate) response_origin: Option<ResponseOrigin>,
-    /// A `wrap_info` that is returned as it is, with no stored wrapping token or response: the activation token of a DR secondary.
+    /// A `wrap_info` that is returned as it is, with no stored wrapping token or response: the
+    /// activation token of a DR secondary.
     pub(crate) wrap_info: Option<Box<WrapInfo>>,
     /// A response with a streamed body, which is returned instead of the handler's.
     pub(crate) streamed_response: Option<Box<HttpResponse>>,
@@ -132,7 +141,8 @@ impl Sys {
         self.effects.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds `batch` to the request's final command, which is committed after the handler has succeeded and before the response is sent.
+    /// Adds `batch` to the request's final command, which is committed after the handler has
+    /// succeeded and before the response is sent.
     pub(crate) fn commit_with_response(&self, batch: Batch) {
         self.effects().batch.append(batch);
     }
@@ -166,7 +176,8 @@ impl Sys {
         });
     }
 
-    /// Returns `wrap_info` instead of the handler's response. Its token is not a stored wrapping token.
+    /// Returns `wrap_info` instead of the handler's response. Its token is not a stored wrapping
+    /// token.
     pub(crate) fn set_wrap_info(&self, wrap_info: WrapInfo) {
         self.effects().wrap_info = Some(Box::new(wrap_info));
     }
@@ -176,12 +187,14 @@ impl Sys {
         self.effects().streamed_response = Some(Box::new(response));
     }
 
-    /// Records that the handler has changed something outside the request's final command, so that the pipeline does not treat the request as not executed.
+    /// Records that the handler has changed something outside the request's final command, so that
+    /// the pipeline does not treat the request as not executed.
     pub(crate) fn mark_changed(&self) {
         self.request_id.mark_changed();
     }
 
-    /// Reads the token role `name` of the request's namespace. It also works for an endpoint of another mount than `auth/token/`.
+    /// Reads the token role `name` of the request's namespace. It also works for an endpoint of
+    /// another mount than `auth/token/`.
     pub(crate) async fn token_role<T: StoredRecord>(
         &self,
         name: &str,

@@ -1,6 +1,7 @@
 //! The list of drivers, and the cache that owns their open connections.
 //!
-//! A driver is created on first use, on the leader. Each stored revision of a connection has its own ID (the field `form`), so a driver that was created from an older revision is never used.
+//! A driver is created on first use, on the leader. Each stored revision of a connection has its
+//! own ID (the field `form`), so a driver that was created from an older revision is never used.
 
 mod mysql;
 mod pool;
@@ -21,7 +22,8 @@ use crate::{
     records::{connection::DatabaseConnection, kind::DatabaseKind},
 };
 
-/// The limit of the cache, for all mounts together. When it is reached, the cache is emptied, and drivers are created again on demand.
+/// The limit of the cache, for all mounts together. When it is reached, the cache is emptied, and
+/// drivers are created again on demand.
 const MAX_CACHED_DRIVERS: usize = 4096;
 
 /// Creates a driver of this kind, without connecting.
@@ -30,7 +32,8 @@ pub(crate) fn new_driver(
     kind: DatabaseKind,
     connection: &DatabaseConnection,
 ) -> Result<Arc<dyn DatabaseDriver>, Failure> {
-    // True only in the root namespace: `connection_url` may then name files and Unix sockets of the server's host.
+    // True only in the root namespace: `connection_url` may then name files and Unix sockets of the
+    // server's host.
     let may_use_host = cx.request.mounts.may_use_host();
     Ok(match kind {
         DatabaseKind::Postgresql => Arc::new(PostgresqlDriver::new(connection, may_use_host)?),

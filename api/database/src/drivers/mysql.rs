@@ -1,6 +1,7 @@
 //! The driver for MySQL and MariaDB.
 //!
-//! Each statement commits on its own, so whatever a failed creation leaves behind is revoked like any other user.
+//! Each statement commits on its own, so whatever a failed creation leaves behind is revoked like
+//! any other user.
 
 mod accounts;
 mod connector;
@@ -102,7 +103,8 @@ impl MySqlDriver {
         none_if_rejected(self.query_column(query, name).await)
     }
 
-    /// The default revocation: drops every account of a user. If the accounts cannot be listed, it tries the likely hosts, and fails unless one of them had an account.
+    /// The default revocation: drops every account of a user. If the accounts cannot be listed, it
+    /// tries the likely hosts, and fails unless one of them had an account.
     async fn drop_accounts(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure> {
         let name = revocation.name;
         if let Some(hosts) = self.query_account_hosts(name).await? {
@@ -144,7 +146,8 @@ impl MySqlDriver {
         Ok(())
     }
 
-    /// Kills the sessions of a dropped user, which would otherwise stay open. Needs a privilege that the right to drop users does not imply.
+    /// Kills the sessions of a dropped user, which would otherwise stay open. Needs a privilege
+    /// that the right to drop users does not imply.
     async fn kill_sessions(&self, name: &str) -> Result<(), Failure> {
         let query = "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = '{{name}}'";
         let ids = self.query_column(query, name).await?;

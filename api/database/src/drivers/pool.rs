@@ -69,7 +69,8 @@ struct IdleConnection<C> {
     last_used_at: Instant,
 }
 
-/// A connection that is in use. Dropping it closes it; [`DatabasePool::release`] keeps it for reuse.
+/// A connection that is in use. Dropping it closes it; [`DatabasePool::release`] keeps it for
+/// reuse.
 pub(crate) struct PooledConnection<C> {
     pub(crate) conn: C,
     opened_at: Instant,
@@ -98,7 +99,8 @@ impl<C: Send + 'static> DatabasePool<C> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns an idle connection that passes `is_usable`, or else opens one with `connect`. Waits while all connections are in use.
+    /// Returns an idle connection that passes `is_usable`, or else opens one with `connect`. Waits
+    /// while all connections are in use.
     pub(crate) async fn acquire(
         &self,
         is_usable: impl Fn(&C) -> bool,

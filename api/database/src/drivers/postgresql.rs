@@ -39,7 +39,8 @@ pub(crate) struct PostgresqlDriver {
     hashes_passwords: bool,
 }
 
-/// A username as an SQL value. The cast truncates it to the server's longest identifier, as `CREATE ROLE` does.
+/// A username as an SQL value. The cast truncates it to the server's longest identifier, as
+/// `CREATE ROLE` does.
 fn name_literal(name: &str) -> String {
     format!("{}::name", escape_literal(name))
 }
@@ -105,12 +106,14 @@ impl PostgresqlDriver {
         Ok(!rows.is_empty())
     }
 
-    /// The default revocation: terminates a user's sessions, revokes its privileges in this database, and drops it.
+    /// The default revocation: terminates a user's sessions, revokes its privileges in this
+    /// database, and drops it.
     async fn revoke_and_drop_role(&self, name: &str) -> Result<(), Failure> {
         let pooled = self.acquire().await?;
         let role = quote_identifier(name, '"');
 
-        // The later steps can fail if the user owns objects. It must not be able to log in even then.
+        // The later steps can fail if the user owns objects. It must not be able to log in even
+        // then.
         let disable_login = format!("ALTER ROLE {role} NOLOGIN");
         pooled
             .conn
@@ -144,7 +147,8 @@ impl PostgresqlDriver {
                 "SCHEMA",
             ] {
                 let revoke = format!("REVOKE ALL PRIVILEGES ON {objects} {schema} FROM {role}");
-                // The schema may be gone or have another owner. Only the final `DROP ROLE` has to succeed.
+                // The schema may be gone or have another owner. Only the final `DROP ROLE` has to
+                // succeed.
                 let _ = pooled.conn.batch_execute(&revoke).await;
             }
         }

@@ -1,6 +1,8 @@
-//! The driver for Redis and Valkey. A user is an entry in the server's ACL, defined by rules such as `["~app:*", "+@read"]`.
+//! The driver for Redis and Valkey. A user is an entry in the server's ACL, defined by rules such
+//! as `["~app:*", "+@read"]`.
 //!
-//! Only a small part of the protocol is needed: a command is an array of strings, and of a reply only the type matters.
+//! Only a small part of the protocol is needed: a command is an array of strings, and of a reply
+//! only the type matters.
 
 use std::{sync::Arc, time::Duration};
 
@@ -94,7 +96,8 @@ impl RedisDriver {
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.log_in()).await;
         let connected = connected.map_err(|_| unavailable("the connection to Redis timed out"))?;
         connected.map_err(|error| {
-            // A rejected login counts as unavailable (`Away`), not as a rejected command (`Refused`): the command was never sent.
+            // A rejected login counts as unavailable (`Away`), not as a rejected command
+            // (`Refused`): the command was never sent.
             if let Failure::Refused(reason) = error {
                 Failure::Away(reason)
             } else {
@@ -266,7 +269,8 @@ impl DatabaseDriver for RedisDriver {
     }
 
     async fn revoke_user(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure> {
-        // This also closes the user's connections. It returns the number of deleted users, and 0 is a success too.
+        // This also closes the user's connections. It returns the number of deleted users, and 0 is
+        // a success too.
         self.execute(&["ACL", "DELUSER", revocation.name])
             .await
             .map(drop)

@@ -1,4 +1,5 @@
-//! Reads a connection's certificates and keys, and builds its TLS configuration with [`strongroom_kit::tls`].
+//! Reads a connection's certificates and keys, and builds its TLS configuration with
+//! [`strongroom_kit::tls`].
 
 use std::sync::Arc;
 
@@ -23,7 +24,8 @@ impl<'p> PemSetting<'p> {
         Some(Self { setting, text })
     }
 
-    /// Unlike an empty field, an empty file fails when it is parsed: it must not select the system's CAs.
+    /// Unlike an empty field, an empty file fails when it is parsed: it must not select the
+    /// system's CAs.
     pub(super) fn from_file(setting: &'static str, text: &'p str) -> Self {
         Self { setting, text }
     }

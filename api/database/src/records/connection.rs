@@ -16,8 +16,8 @@ pub(crate) const USERNAME_TEMPLATE_FIELDS: [&str; 2] = ["DisplayName", "RoleName
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct DatabaseConnection {
-    /// Name of the database plugin. The `aurora`, `legacy` and `rds` variants of MySQL generate usernames of at most 16 characters by
-    /// default.
+    /// Name of the database plugin. The `aurora`, `legacy` and `rds` variants of MySQL generate
+    /// usernames of at most 16 characters by default.
     #[schemars(extend(
         "enum" = ["postgresql-database-plugin", "mysql-database-plugin", "mysql-aurora-database-plugin",
             "mysql-legacy-database-plugin", "mysql-rds-database-plugin", "redis-database-plugin", "valkey-database-plugin"]
@@ -30,30 +30,38 @@ pub(crate) struct DatabaseConnection {
     pub(crate) verify_connection: Option<bool>,
     /// Roles and static roles that may use this connection, with `*` globs. Empty allows none.
     pub(crate) allowed_roles: Vec<String>,
-    /// Statements that `rotate-root` runs to change the password of the connection's user, with `{{username}}` and `{{password}}`
-    /// placeholders. Empty uses the plugin's default. Ignored for Redis.
+    /// Statements that `rotate-root` runs to change the password of the connection's user, with
+    /// `{{username}}` and `{{password}}` placeholders. Empty uses the plugin's default. Ignored for
+    /// Redis.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) root_rotation_statements: Vec<String>,
-    /// Name of the password policy for generated passwords. Empty generates 20 characters from letters, digits and hyphens.
+    /// Name of the password policy for generated passwords. Empty generates 20 characters from
+    /// letters, digits and hyphens.
     pub(crate) password_policy: String,
-    /// PostgreSQL connection string or MySQL data source name. `{{username}}` and `{{password}}` are replaced by those fields.
+    /// PostgreSQL connection string or MySQL data source name. `{{username}}` and `{{password}}`
+    /// are replaced by those fields.
     pub(crate) connection_url: Option<String>,
     /// Database user with which the server connects and manages other users.
     pub(crate) username: Option<String>,
     /// Password of the connection's user. Never returned.
     pub(crate) password: Option<Secret>,
-    /// Maximum number of open connections, up to 256. 0 uses the default, and a negative value means 256.
+    /// Maximum number of open connections, up to 256. 0 uses the default, and a negative value
+    /// means 256.
     #[schemars(extend("default" = 4))]
     pub(crate) max_open_connections: Option<i64>,
-    /// Maximum number of idle connections. 0 uses `max_open_connections`, and a negative value keeps none.
+    /// Maximum number of idle connections. 0 uses `max_open_connections`, and a negative value
+    /// keeps none.
     pub(crate) max_idle_connections: Option<i64>,
     /// Maximum time for which a connection is reused. 0 means no limit.
     pub(crate) max_connection_lifetime: Option<Seconds>,
-    /// Template for generated usernames, with the fields `.DisplayName` and `.RoleName`. Empty uses the plugin's default.
+    /// Template for generated usernames, with the fields `.DisplayName` and `.RoleName`. Empty uses
+    /// the plugin's default.
     pub(crate) username_template: Option<String>,
-    /// PostgreSQL: treats `username` and `password` as already percent-encoded when inserting them into a URL.
+    /// PostgreSQL: treats `username` and `password` as already percent-encoded when inserting them
+    /// into a URL.
     pub(crate) disable_escaping: Option<bool>,
-    /// PostgreSQL: how new passwords are sent to the database. `scram-sha-256` hashes them first, and `password` sends them unhashed.
+    /// PostgreSQL: how new passwords are sent to the database. `scram-sha-256` hashes them first,
+    /// and `password` sends them unhashed.
     #[schemars(extend("enum" = ["password", "scram-sha-256"], "default" = "password"))]
     pub(crate) password_authentication: Option<String>,
     /// PostgreSQL and MySQL: CA certificates that verify the database's certificate, in PEM format.
@@ -64,7 +72,8 @@ pub(crate) struct DatabaseConnection {
     pub(crate) private_key: Option<Secret>,
     /// MySQL: TLS client certificate and its private key, in PEM format. Never returned.
     pub(crate) tls_certificate_key: Option<Secret>,
-    /// MySQL: name to verify in the database's certificate. Empty uses the host of `connection_url`.
+    /// MySQL: name to verify in the database's certificate. Empty uses the host of
+    /// `connection_url`.
     pub(crate) tls_server_name: Option<String>,
     /// MySQL: disables verification of the database's certificate. Insecure.
     pub(crate) tls_skip_verify: Option<bool>,
@@ -76,19 +85,25 @@ pub(crate) struct DatabaseConnection {
     pub(crate) tls: Option<bool>,
     /// Redis: disables verification of the server's certificate. Insecure.
     pub(crate) insecure_tls: Option<bool>,
-    /// Redis: CA certificates that verify the server's certificate, in PEM format. Empty uses the system's CAs.
+    /// Redis: CA certificates that verify the server's certificate, in PEM format. Empty uses the
+    /// system's CAs.
     pub(crate) ca_cert: Option<String>,
-    /// Stored for compatibility with Vault. Has no effect: root credentials are never rotated automatically.
+    /// Stored for compatibility with Vault. Has no effect: root credentials are never rotated
+    /// automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) disable_automated_rotation: bool,
-    /// The JSON of each connection detail that the client wrote in another form than it would be returned in, such as `"1h"`.
+    /// The JSON of each connection detail that the client wrote in another form than it would be
+    /// returned in, such as `"1h"`.
     #[serde(default, skip_serializing_if = "StringMap::is_empty")]
     #[schemars(skip)]
     pub(crate) spellings: StringMap,
-    /// The revision ID of this record: a random UUID that [`Self::bump_revision`] replaces on every change. It shows that a cached driver is stale, or that the record was rewritten during a root password rotation. `form` is its stored name.
+    /// The revision ID of this record: a random UUID that [`Self::bump_revision`] replaces on every
+    /// change. It shows that a cached driver is stale, or that the record was rewritten during a
+    /// root password rotation. `form` is its stored name.
     #[schemars(skip)]
     pub(crate) form: String,
-    /// The new password of an unfinished root password rotation. The database may have this one or `password`.
+    /// The new password of an unfinished root password rotation. The database may have this one or
+    /// `password`.
     #[schemars(skip)]
     pub(crate) next_password: Option<Secret>,
 }

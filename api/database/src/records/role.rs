@@ -12,20 +12,23 @@ pub(crate) struct DatabaseRole {
     pub(crate) db_name: String,
     /// Default TTL of the credentials' lease. 0 uses the mount's default lease TTL.
     pub(crate) default_ttl: Seconds,
-    /// Maximum TTL of the credentials' lease, including renewals. 0 uses the mount's maximum lease TTL.
+    /// Maximum TTL of the credentials' lease, including renewals. 0 uses the mount's maximum lease
+    /// TTL.
     pub(crate) max_ttl: Seconds,
-    /// SQL statements that create a user, with `{{name}}`, `{{password}}` and `{{expiration}}` placeholders. For Redis, a JSON array of ACL
-    /// rules; empty allows reading all keys.
+    /// SQL statements that create a user, with `{{name}}`, `{{password}}` and `{{expiration}}`
+    /// placeholders. For Redis, a JSON array of ACL rules; empty allows reading all keys.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) creation_statements: Vec<String>,
-    /// SQL statements that revoke a user, with a `{{name}}` placeholder. Empty uses the plugin's default, which drops the user.
+    /// SQL statements that revoke a user, with a `{{name}}` placeholder. Empty uses the plugin's
+    /// default, which drops the user.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) revocation_statements: Vec<String>,
-    /// Stored for compatibility with Vault. Has no effect: a failed creation is cleaned up by revoking the user.
+    /// Stored for compatibility with Vault. Has no effect: a failed creation is cleaned up by
+    /// revoking the user.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) rollback_statements: Vec<String>,
-    /// SQL statements that run when a lease is renewed, with `{{name}}` and `{{expiration}}` placeholders. If empty, PostgreSQL extends
-    /// `VALID UNTIL`, and MySQL runs nothing.
+    /// SQL statements that run when a lease is renewed, with `{{name}}` and `{{expiration}}`
+    /// placeholders. If empty, PostgreSQL extends `VALID UNTIL`, and MySQL runs nothing.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) renew_statements: Vec<String>,
     /// Type of credential. The built-in plugins support only `password`.

@@ -14,16 +14,19 @@ pub(crate) struct StaticRole {
     pub(crate) db_name: String,
     /// Existing database user whose password is rotated. Cannot be changed later.
     pub(crate) username: String,
-    /// Interval between password rotations: at least 5 seconds. Cannot be combined with `rotation_schedule`.
+    /// Interval between password rotations: at least 5 seconds. Cannot be combined with
+    /// `rotation_schedule`.
     pub(crate) rotation_period: Seconds,
-    /// Cron schedule of rotations, with five fields, in UTC unless it starts with `CRON_TZ=ZONE`. Cannot be combined with
-    /// `rotation_period`.
+    /// Cron schedule of rotations, with five fields, in UTC unless it starts with `CRON_TZ=ZONE`.
+    /// Cannot be combined with `rotation_period`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) rotation_schedule: String,
-    /// How long after its scheduled time a rotation may still run: at least one hour, or 0 for no limit. Requires `rotation_schedule`.
+    /// How long after its scheduled time a rotation may still run: at least one hour, or 0 for no
+    /// limit. Requires `rotation_schedule`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) rotation_window: Seconds,
-    /// SQL statements that set the user's password, with `{{name}}` and `{{password}}` placeholders. Empty uses the plugin's default.
+    /// SQL statements that set the user's password, with `{{name}}` and `{{password}}`
+    /// placeholders. Empty uses the plugin's default.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) rotation_statements: Vec<String>,
     /// Type of credential. The built-in plugins support only `password`.

@@ -1,11 +1,13 @@
-//! Tracks whether a position in SQL text is inside quotes or a comment, by the lexical rules of PostgreSQL or MySQL.
+//! Tracks whether a position in SQL text is inside quotes or a comment, by the lexical rules of
+//! PostgreSQL or MySQL.
 
 /// Whose rules for quotes, escapes and comments apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SqlDialect {
     /// A backslash escapes only in `E'…'`. Block comments nest, and `$tag$…$tag$` quotes text.
     Postgresql,
-    /// A backslash escapes in every string. `#` starts a comment, and `--` does so only before white space.
+    /// A backslash escapes in every string. `#` starts a comment, and `--` does so only before
+    /// white space.
     MySql,
 }
 
@@ -24,7 +26,8 @@ pub(super) enum SqlContext {
     },
 }
 
-/// Reads SQL text from the start, one token at a time. A token is a delimiter or a single character.
+/// Reads SQL text from the start, one token at a time. A token is a delimiter or a single
+/// character.
 pub(super) struct SqlScanner<'s> {
     text: &'s str,
     offset: usize,
@@ -32,9 +35,11 @@ pub(super) struct SqlScanner<'s> {
     context: SqlContext,
     /// Whether the last token was a backslash that escapes the next character.
     has_pending_escape: bool,
-    /// Whether MySQL's `/*! … */` or MariaDB's `/*M! … */` is open. Depending on its version, the server executes the content or skips it, so it is scanned as code.
+    /// Whether MySQL's `/*! … */` or MariaDB's `/*M! … */` is open. Depending on its version, the
+    /// server executes the content or skips it, so it is scanned as code.
     is_in_executable_comment: bool,
-    /// The open dollar quotes, outermost first. Their content is scanned as code, because it is usually the body of a `DO` block.
+    /// The open dollar quotes, outermost first. Their content is scanned as code, because it is
+    /// usually the body of a `DO` block.
     dollar_tags: Vec<&'s str>,
 }
 

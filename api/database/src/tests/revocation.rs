@@ -21,7 +21,8 @@ fn logs_in(database: &Database, issued: &Response) -> bool {
         .is_some()
 }
 
-/// Revokes what failed requests have left announced, as the server does, and returns how much that was.
+/// Revokes what failed requests have left announced, as the server does, and returns how much that
+/// was.
 async fn clean_up(mount: &Mount) -> usize {
     let leases = mount.data.take_provisional_leases();
     for lease in &leases {
@@ -75,7 +76,8 @@ async fn postgresql_users_are_revoked() {
     let config = merged(&postgresql(&database), json!({ "allowed_roles": "a*p*p" }));
     mount.run(Write, "config/db", config).await.unwrap();
 
-    // Corrected statements reach existing leases, and so does their removal. Without the role, the lease's copy counts.
+    // Corrected statements reach existing leases, and so does their removal. Without the role, the
+    // lease's copy counts.
     let (typo, correct) = (r#"DORP ROLE "{{name}}""#, r#"DROP ROLE "{{name}}""#);
     let as_array = json!([CREATE_ROLE]).to_string();
     for corrected in [correct, ""] {
@@ -133,7 +135,8 @@ async fn mysql_users_are_revoked_on_every_host() {
         mount.run(Write, "config/db", revoker).await.unwrap();
         revoke(&mount, &kept(&issued)).await.unwrap();
         assert_eq!(database.users(), [""; 0]);
-        // The last has neither the list of accounts nor a record of the hosts, so it cannot tell that none is left.
+        // The last has neither the list of accounts nor a record of the hosts, so it cannot tell
+        // that none is left.
         assert_eq!(
             revoke(&mount, &kept(&issued)).await.is_ok(),
             creator == revoker

@@ -15,7 +15,8 @@ async fn creds(mount: &Mount, role: &str) -> Value {
     )
 }
 
-/// Runs the periodic work at `time` after `MIDNIGHT`, and returns whether the password of `s` changes.
+/// Runs the periodic work at `time` after `MIDNIGHT`, and returns whether the password of `s`
+/// changes.
 async fn rotates_at(mount: &mut Mount, time: u64) -> bool {
     let before = creds(mount, "s").await;
     mount.now_ms = (MIDNIGHT + time) * 1000;

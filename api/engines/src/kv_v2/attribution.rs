@@ -1,8 +1,12 @@
-//! Records which callers wrote and deleted the versions of a secret: `created_by`, `deleted_by` and `last_updated_by` in its metadata.
+//! Records which callers wrote and deleted the versions of a secret: `created_by`, `deleted_by` and
+//! `last_updated_by` in its metadata.
 //!
-//! Attribution costs a read and a write per change, so it is a separate record that exists only in mounts with `record_attribution`.
+//! Attribution costs a read and a write per change, so it is a separate record that exists only in
+//! mounts with `record_attribution`.
 //!
-//! Invariant: that setting cannot be disabled, so no later write, deletion or undeletion of a version goes unrecorded. Destroying a version and updating the metadata are not attributed, and only the newest [`MAX_ATTRIBUTED_VERSIONS`] attributions of each kind are kept.
+//! Invariant: that setting cannot be disabled, so no later write, deletion or undeletion of a
+//! version goes unrecorded. Destroying a version and updating the metadata are not attributed, and
+//! only the newest [`MAX_ATTRIBUTED_VERSIONS`] attributions of each kind are kept.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +16,8 @@ use strongroom_kit::{Cx, Failure, Operation, StoredRecord};
 
 use super::{KvConfig, KvKeyMetadata};
 
-/// Maximum number of versions in each map of [`KvAttributions`]. The record must fit in a Raft entry: without a bound, a high `max_versions` would make a secret unwritable.
+/// Maximum number of versions in each map of [`KvAttributions`]. The record must fit in a Raft
+/// entry: without a bound, a high `max_versions` would make a secret unwritable.
 const MAX_ATTRIBUTED_VERSIONS: usize = 500;
 /// Display names are truncated to this many characters.
 pub(super) const MAX_ACTOR_CHARS: usize = 128;
@@ -67,7 +72,8 @@ impl KvAttributions {
         Ok(Some(cx.store.get(path).await?.unwrap_or_default()))
     }
 
-    /// Stores the record, without the attributions of pruned versions and of those beyond the newest [`MAX_ATTRIBUTED_VERSIONS`].
+    /// Stores the record, without the attributions of pruned versions and of those beyond the
+    /// newest [`MAX_ATTRIBUTED_VERSIONS`].
     pub(super) fn save(
         mut self,
         cx: Cx<'_>,

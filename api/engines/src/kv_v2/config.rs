@@ -31,7 +31,8 @@ impl KvConfig {
         Ok(cx.store.get_cached("").await?.unwrap_or_default())
     }
 
-    /// Returns when a version that is created or undeleted now is to be soft-deleted, if ever. `secret_limit` is the secret's own `delete_version_after`.
+    /// Returns when a version that is created or undeleted now is to be soft-deleted, if ever.
+    /// `secret_limit` is the secret's own `delete_version_after`.
     pub(super) fn deletion_time_ms(&self, now_ms: u64, secret_limit: Seconds) -> Option<u64> {
         if self.never_delete {
             return None;
@@ -47,11 +48,11 @@ impl KvConfig {
 pub(super) struct KvConfigResponse {
     /// Requires the check-and-set parameter `options.cas` on every write to a secret in this mount.
     cas_required: bool,
-    /// How long after its creation a version is soft-deleted. `0s` sets no limit for the mount, and `-1s` also disables the limits of
-    /// individual secrets.
+    /// How long after its creation a version is soft-deleted. `0s` sets no limit for the mount, and
+    /// `-1s` also disables the limits of individual secrets.
     delete_version_after: String,
-    /// Number of versions kept for each secret. The larger of this and the secret's `max_versions` applies. If both are 0, 10 versions are
-    /// kept.
+    /// Number of versions kept for each secret. The larger of this and the secret's `max_versions`
+    /// applies. If both are 0, 10 versions are kept.
     max_versions: u32,
     /// Requires the check-and-set parameter `metadata_cas` on every metadata update in this mount.
     metadata_cas_required: bool,
@@ -81,16 +82,17 @@ pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Data<KvConfigRespo
 pub(super) struct UpdateKvConfigRequest {
     /// Requires the check-and-set parameter `options.cas` on every write to a secret in this mount.
     cas_required: Option<bool>,
-    /// How long after its creation a version is soft-deleted. 0 sets no limit for the mount, and a negative value also disables the limits
-    /// of individual secrets.
+    /// How long after its creation a version is soft-deleted. 0 sets no limit for the mount, and a
+    /// negative value also disables the limits of individual secrets.
     #[schemars(extend("format" = "duration"))]
     delete_version_after: Option<String>,
-    /// Number of versions kept for each secret. The larger of this and the secret's `max_versions` applies. If both are 0, 10 versions are
-    /// kept.
+    /// Number of versions kept for each secret. The larger of this and the secret's `max_versions`
+    /// applies. If both are 0, 10 versions are kept.
     max_versions: Option<u32>,
     /// Requires the check-and-set parameter `metadata_cas` on every metadata update in this mount.
     metadata_cas_required: Option<bool>,
-    /// Records who writes and deletes each version, as `created_by`, `deleted_by` and `last_updated_by` in metadata, for the newest 500 versions. Cannot be disabled later.
+    /// Records who writes and deletes each version, as `created_by`, `deleted_by` and
+    /// `last_updated_by` in metadata, for the newest 500 versions. Cannot be disabled later.
     record_attribution: Option<bool>,
 }
 

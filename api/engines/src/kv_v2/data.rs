@@ -36,11 +36,13 @@ pub(super) struct KvSecretResponse {
 pub(super) struct KvSubkeysResponse {
     /// Metadata of the version.
     metadata: KvVersionResponse,
-    /// Keys of the secret, each with its nested keys, or with `null` in place of its value. `null` if the version is deleted or destroyed.
+    /// Keys of the secret, each with its nested keys, or with `null` in place of its value. `null`
+    /// if the version is deleted or destroyed.
     subkeys: Option<KvObject>,
 }
 
-/// Builds a response from the version's metadata and the JSON text `data`, which is inserted unparsed under `field_name`. Without `data`, the status is 404.
+/// Builds a response from the version's metadata and the JSON text `data`, which is inserted
+/// unparsed under `field_name`. Without `data`, the status is 404.
 fn response_with_metadata(
     field_name: &str,
     data: Option<&ZeroizingVec>,
@@ -119,7 +121,8 @@ pub(super) async fn read_subkeys(
     response_with_metadata("subkeys", subkeys_json.as_ref(), &version_response)
 }
 
-/// Returns the keys of `data` down to `depth` levels, with `null` in place of values. A `depth` of 0 means no limit.
+/// Returns the keys of `data` down to `depth` levels, with `null` in place of values. A `depth` of
+/// 0 means no limit.
 fn subkeys(data: &KvObject, depth: u32) -> Value {
     let entries = data.iter().map(|(name, value)| {
         let nested = match value.as_object() {
@@ -149,7 +152,8 @@ pub(super) struct WriteKvSecretRequest {
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "schema only")]
 struct KvWriteOptions {
-    /// Check-and-set: the write succeeds only if this is the current version. 0 requires that the secret has no version.
+    /// Check-and-set: the write succeeds only if this is the current version. 0 requires that the
+    /// secret has no version.
     cas: Option<u64>,
 }
 
@@ -165,7 +169,8 @@ fn unknown_fields(cx: Cx<'_>) -> Vec<String> {
     unknown.map(|(name, _)| name.clone()).collect()
 }
 
-/// Returns a body field that must be an object, `null`, or a list of objects. Lists are accepted because PHP and Lua encode an empty object as `[]`, and HCL 1 wraps an object in a list.
+/// Returns a body field that must be an object, `null`, or a list of objects. Lists are accepted
+/// because PHP and Lua encode an empty object as `[]`, and HCL 1 wraps an object in a list.
 fn object_field<'a>(cx: Cx<'a>, name: &str) -> Result<Option<&'a Value>, Failure> {
     match cx.request.fields.get(name) {
         value @ (None | Some(Value::Object(_) | Value::Null)) => Ok(value),
@@ -187,7 +192,8 @@ fn data_field(cx: Cx<'_>) -> Result<&Value, Failure> {
     object_field(cx, "data")?.ok_or_else(|| Failure::bad_request("no data provided"))
 }
 
-/// Checks `options.cas` against the current version. It may be omitted unless the mount or the secret has `cas_required`.
+/// Checks `options.cas` against the current version. It may be omitted unless the mount or the
+/// secret has `cas_required`.
 fn check_cas(cx: Cx<'_>, config: &KvConfig, metadata: &KvKeyMetadata) -> Result<(), Failure> {
     let cas = match object_field(cx, "options")? {
         Some(Value::Array(list)) => list.iter().rev().find_map(|options| options.get("cas")),
@@ -212,7 +218,8 @@ fn check_cas(cx: Cx<'_>, config: &KvConfig, metadata: &KvKeyMetadata) -> Result<
     Ok(())
 }
 
-/// Converts `value` to an integer as Vault does. In particular, `null` counts as 0, not as an omitted field.
+/// Converts `value` to an integer as Vault does. In particular, `null` counts as 0, not as an
+/// omitted field.
 fn lenient_integer(value: &Value) -> Option<i64> {
     match value {
         Value::Null => Some(0),
@@ -379,9 +386,11 @@ pub(super) async fn destroy_versions(cx: Cx<'_>, params: KvVersionsRequest) -> R
     update_versions(cx, &params, change).await.map(drop)
 }
 
-/// Applies `change` to each requested version that exists and is not destroyed, and returns the version numbers for which it returned true.
+/// Applies `change` to each requested version that exists and is not destroyed, and returns the
+/// version numbers for which it returned true.
 ///
-/// The arguments of `change` are the secret's `delete_version_after`, the version number and the version.
+/// The arguments of `change` are the secret's `delete_version_after`, the version number and the
+/// version.
 async fn update_versions(
     cx: Cx<'_>,
     params: &KvVersionsRequest,
@@ -405,7 +414,8 @@ async fn update_versions(
     Ok(changed_numbers)
 }
 
-/// Attributes the change of the versions in `changed_numbers` to the caller, if the mount has `record_attribution`.
+/// Attributes the change of the versions in `changed_numbers` to the caller, if the mount has
+/// `record_attribution`.
 async fn record_attribution<'a>(
     cx: Cx<'_>,
     path: &str,

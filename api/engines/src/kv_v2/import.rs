@@ -1,6 +1,7 @@
 //! Imports secrets from another server, preserving their version numbers and timestamps.
 //!
-//! The data of each version is a separate write, so that a long history is never in memory as a whole.
+//! The data of each version is a separate write, so that a long history is never in memory as a
+//! whole.
 
 use serde::de::IgnoredAny;
 use strongroom_kit::{Cx, Failure, Seconds, StorageWrite, ZeroizingVec, fields::StringMap};
@@ -80,7 +81,8 @@ impl From<KvActor> for KvAttribution {
     }
 }
 
-/// Returns the write that stores `data`, which must be a JSON object or `null`: reads put the stored text into the response without parsing it.
+/// Returns the write that stores `data`, which must be a JSON object or `null`: reads put the
+/// stored text into the response without parsing it.
 fn validated_write(path: String, data: ZeroizingVec) -> Result<StorageWrite, Failure> {
     let text = str::from_utf8(&data).unwrap_or_default();
     let is_object = text == "null" || text.trim_start().starts_with('{');
@@ -94,12 +96,14 @@ fn validated_write(path: String, data: ZeroizingVec) -> Result<StorageWrite, Fai
     })
 }
 
-/// Returns the write that stores a secret of KV version 1. `path` must be one that a request can name.
+/// Returns the write that stores a secret of KV version 1. `path` must be one that a request can
+/// name.
 pub fn kv_v1_secret(path: &str, data: ZeroizingVec) -> Result<StorageWrite, Failure> {
     validated_write(path.to_owned(), data)
 }
 
-/// Returns the write that stores the data of a version. The data is unreadable until [`kv_history`] has stored metadata that lists the version.
+/// Returns the write that stores the data of a version. The data is unreadable until [`kv_history`]
+/// has stored metadata that lists the version.
 pub fn kv_version_data(
     path: &str,
     number: u64,
@@ -108,7 +112,8 @@ pub fn kv_version_data(
     validated_write(version_data_path(path, number), data)
 }
 
-/// Stores `history` as the metadata of the secret at `path`. Returns whether it has any attribution, in which case the mount needs `record_attribution`.
+/// Stores `history` as the metadata of the secret at `path`. Returns whether it has any
+/// attribution, in which case the mount needs `record_attribution`.
 pub fn kv_history(cx: Cx<'_>, path: &str, history: KvHistory) -> Result<bool, Failure> {
     let current_version = history.current_version;
     let pruned_count = match current_version.checked_sub(history.versions.len() as u64) {

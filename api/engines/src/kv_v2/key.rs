@@ -1,6 +1,9 @@
-//! The stored metadata of a secret, and the operations that keep it consistent with the data of its versions.
+//! The stored metadata of a secret, and the operations that keep it consistent with the data of its
+//! versions.
 //!
-//! The metadata (in Vault, the *key metadata* or *key*) is rewritten with every version, so it is stored as a protocol buffer, which takes a fifth of the size of JSON. The JSON that earlier builds stored is still read: it begins with `{`, which no encoded [`KvKeyMetadataProto`] does.
+//! The metadata (in Vault, the *key metadata* or *key*) is rewritten with every version, so it is
+//! stored as a protocol buffer, which takes a fifth of the size of JSON. The JSON that earlier
+//! builds stored is still read: it begins with `{`, which no encoded [`KvKeyMetadataProto`] does.
 //!
 //! A *slot* is the numbered storage entry that holds the data of one version: see `versions.rs`.
 
@@ -28,7 +31,8 @@ const DEFAULT_MAX_VERSIONS: u64 = 10;
 pub(super) struct KvKeyMetadata {
     /// Number of the latest version. 0 if none has been written.
     pub(super) current_version: u64,
-    /// Number of the oldest retained version. As in Vault, it is 0 until the secret reaches its maximum number of versions.
+    /// Number of the oldest retained version. As in Vault, it is 0 until the secret reaches its
+    /// maximum number of versions.
     pub(super) oldest_version: u64,
     /// The retained versions, oldest first. The last one is `current_version`.
     #[serde(deserialize_with = "versions::deserialize_versions")]
@@ -38,7 +42,8 @@ pub(super) struct KvKeyMetadata {
     pub(super) settings_version: u64,
     pub(super) created: u64,
     pub(super) updated: u64,
-    /// The secret's data, if it is still *left* where KV version 1 stored it, at the secret's own path. [`Self::save`] moves it to slot 1.
+    /// The secret's data, if it is still *left* where KV version 1 stored it, at the secret's own
+    /// path. [`Self::save`] moves it to slot 1.
     #[serde(skip)]
     left: Option<ZeroizingVec>,
 }
@@ -132,7 +137,8 @@ impl Storable for KvKeyMetadata {
     }
 }
 
-/// The time at which the mount was upgraded from KV version 1 to 2, in milliseconds since the Unix epoch.
+/// The time at which the mount was upgraded from KV version 1 to 2, in milliseconds since the Unix
+/// epoch.
 #[derive(Serialize, Deserialize)]
 pub(super) struct KvUpgradeTime(u64);
 
@@ -150,7 +156,8 @@ impl KvUpgradeTime {
     }
 }
 
-/// Returns the storage path of a secret's slot. The slot number follows the last dot, so the paths of different slots never collide.
+/// Returns the storage path of a secret's slot. The slot number follows the last dot, so the paths
+/// of different slots never collide.
 pub(super) fn version_data_path(path: &str, slot: u64) -> String {
     ["./versions/", path, ".", &slot.to_string()].concat()
 }
@@ -181,7 +188,8 @@ impl KvKeyMetadata {
                 || cx.store.exists(path, SEAL_WRAPPED).await?))
     }
 
-    /// Like [`KvKeyMetadata::find`], but returns a shared value from the cache, for requests that only read.
+    /// Like [`KvKeyMetadata::find`], but returns a shared value from the cache, for requests that
+    /// only read.
     async fn find_cached(cx: Cx<'_>, path: &str) -> Result<Option<Arc<Self>>, Failure> {
         if !is_secret_path(path) {
             return Ok(None);
@@ -235,13 +243,16 @@ impl KvKeyMetadata {
         self.versions.get_mut(self.version_index(number)?)
     }
 
-    /// Loads version `number`, or the latest if `number` is 0 or negative. Fails with 404 if the version never existed or was pruned, and with a write conflict ([`Failure::Overtaken`]) if its data is missing three times in a row.
+    /// Loads version `number`, or the latest if `number` is 0 or negative. Fails with 404 if the
+    /// version never existed or was pruned, and with a write conflict ([`Failure::Overtaken`]) if
+    /// its data is missing three times in a row.
     pub(super) async fn load_version(
         cx: Cx<'_>,
         path: &str,
         number: i64,
     ) -> Result<KvLoadedVersion, Failure> {
-        // A concurrent write may remove or replace the data after the metadata was read. Reading the metadata again shows that change.
+        // A concurrent write may remove or replace the data after the metadata was read. Reading
+        // the metadata again shows that change.
         for _ in 0..3 {
             let metadata = Self::find_cached(cx, path)
                 .await?
@@ -343,7 +354,8 @@ impl KvKeyMetadata {
         cx.store.write(data_path, None, SEAL_WRAPPED);
     }
 
-    /// Stores the metadata. Data that KV version 1 stored is moved to slot 1, or removed if that version is pruned or destroyed.
+    /// Stores the metadata. Data that KV version 1 stored is moved to slot 1, or removed if that
+    /// version is pruned or destroyed.
     pub(super) fn save(&mut self, cx: Cx<'_>, path: &str) -> Result<(), Failure> {
         if let Some(v1_data) = self.left.take() {
             cx.store.write(path.to_owned(), None, SEAL_WRAPPED);
@@ -398,7 +410,8 @@ pub(super) struct KvVersionResponse {
     created_time: String,
     /// User-defined metadata of the secret. `null` if there is none.
     custom_metadata: Option<StringMap>,
-    /// Time at which the version was or will be soft-deleted, in RFC 3339 format. Empty if no deletion is scheduled.
+    /// Time at which the version was or will be soft-deleted, in RFC 3339 format. Empty if no
+    /// deletion is scheduled.
     deletion_time: String,
     /// Whether the data of the version was permanently destroyed.
     destroyed: bool,

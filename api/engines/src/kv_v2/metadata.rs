@@ -35,15 +35,17 @@ pub(super) struct KvMetadataResponse {
     custom_metadata: Option<StringMap>,
     /// How long after its creation a version is soft-deleted. `0s` uses the mount's setting.
     delete_version_after: String,
-    /// Caller that last wrote, deleted or undeleted a version, or `null` if unknown. Returned only if the mount has `record_attribution`
-    /// set.
+    /// Caller that last wrote, deleted or undeleted a version, or `null` if unknown. Returned only
+    /// if the mount has `record_attribution` set.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_updated_by: Option<Option<KvAttribution>>,
-    /// Number of versions to keep. The larger of this and the mount's `max_versions` applies. If both are 0, 10 versions are kept.
+    /// Number of versions to keep. The larger of this and the mount's `max_versions` applies. If
+    /// both are 0, 10 versions are kept.
     max_versions: u32,
     /// Whether metadata updates of this secret require the check-and-set parameter `metadata_cas`.
     metadata_cas_required: bool,
-    /// Oldest version that is kept. Can be 0 until the secret has reached its maximum number of versions.
+    /// Oldest version that is kept. Can be 0 until the secret has reached its maximum number of
+    /// versions.
     oldest_version: u64,
     /// Time of the last write or metadata update, in RFC 3339 format.
     updated_time: String,
@@ -54,15 +56,18 @@ pub(super) struct KvMetadataResponse {
 /// Metadata of a version.
 #[derive(Serialize, JsonSchema)]
 struct KvVersionMetadata {
-    /// Caller that wrote the version, or `null` if unknown. Returned only if the mount has `record_attribution` set.
+    /// Caller that wrote the version, or `null` if unknown. Returned only if the mount has
+    /// `record_attribution` set.
     #[serde(skip_serializing_if = "Option::is_none")]
     created_by: Option<Option<KvAttribution>>,
     /// Creation time of the version, in RFC 3339 format.
     created_time: String,
-    /// Caller that deleted the version, or `null` if unknown. Returned only if the mount has `record_attribution` set.
+    /// Caller that deleted the version, or `null` if unknown. Returned only if the mount has
+    /// `record_attribution` set.
     #[serde(skip_serializing_if = "Option::is_none")]
     deleted_by: Option<Option<KvAttribution>>,
-    /// Time at which the version was or will be soft-deleted, in RFC 3339 format. Empty if no deletion is scheduled.
+    /// Time at which the version was or will be soft-deleted, in RFC 3339 format. Empty if no
+    /// deletion is scheduled.
     deletion_time: String,
     /// Whether the data of the version was permanently destroyed.
     destroyed: bool,
@@ -185,7 +190,8 @@ impl ListKvMetadataRequest {
             .store
             .names_page::<KvKeyMetadata>(&self.path, page)
             .await?;
-        // Add the secrets that KV version 1 stored. At the mount's root, that listing also contains the internal folder `./`, so request one more name.
+        // Add the secrets that KV version 1 stored. At the mount's root, that listing also contains
+        // the internal folder `./`, so request one more name.
         let page_with_internal_folder = Page {
             after: page.after.clone(),
             limit: page.limit.map(|limit| limit.saturating_add(1)),
@@ -261,23 +267,29 @@ pub(super) struct UpdateKvMetadataRequest {
     /// Path of the secret.
     #[serde(default)]
     path: String,
-    /// Requires the check-and-set parameter `options.cas` on every write to this secret. If false, the mount's setting applies.
+    /// Requires the check-and-set parameter `options.cas` on every write to this secret. If false,
+    /// the mount's setting applies.
     cas_required: Option<bool>,
-    /// User-defined string pairs that describe the secret: at most 64, with keys of up to 128 bytes and values of up to 512. They are
-    /// visible to callers that can read or list metadata, so do not store secrets in them.
+    /// User-defined string pairs that describe the secret: at most 64, with keys of up to 128 bytes
+    /// and values of up to 512. They are visible to callers that can read or list metadata, so do
+    /// not store secrets in them.
     custom_metadata: Option<Map<String, Value>>,
-    /// How long after its creation a version is soft-deleted. The shorter of this and the mount's setting applies. 0 uses the mount's
-    /// setting.
+    /// How long after its creation a version is soft-deleted. The shorter of this and the mount's
+    /// setting applies. 0 uses the mount's setting.
     delete_version_after: Option<Seconds>,
-    /// Number of versions to keep. The larger of this and the mount's `max_versions` applies. If both are 0, 10 versions are kept.
+    /// Number of versions to keep. The larger of this and the mount's `max_versions` applies. If
+    /// both are 0, 10 versions are kept.
     max_versions: Option<u32>,
-    /// Check-and-set: the update succeeds only if this is the `current_metadata_version`. 0 requires that the metadata was never updated.
+    /// Check-and-set: the update succeeds only if this is the `current_metadata_version`. 0
+    /// requires that the metadata was never updated.
     metadata_cas: Option<i64>,
-    /// Requires the check-and-set parameter `metadata_cas` on every metadata update of this secret. If false, the mount's setting applies.
+    /// Requires the check-and-set parameter `metadata_cas` on every metadata update of this secret.
+    /// If false, the mount's setting applies.
     metadata_cas_required: Option<bool>,
 }
 
-/// Handles both writes and patches. A patch requires an existing secret, and keeps the custom metadata that it does not mention.
+/// Handles both writes and patches. A patch requires an existing secret, and keeps the custom
+/// metadata that it does not mention.
 pub(super) async fn update_metadata(
     cx: Cx<'_>,
     mut params: UpdateKvMetadataRequest,
@@ -342,7 +354,8 @@ pub(super) async fn update_metadata(
     Ok(Response::default())
 }
 
-/// Checks `metadata_cas` against the current metadata version. It may be omitted unless the mount or the secret has `metadata_cas_required`.
+/// Checks `metadata_cas` against the current metadata version. It may be omitted unless the mount
+/// or the secret has `metadata_cas_required`.
 fn check_metadata_cas(
     config: &KvConfig,
     metadata: &KvKeyMetadata,
@@ -389,7 +402,8 @@ fn merge_custom_metadata(
     Ok(metadata)
 }
 
-/// Enforces Vault's limits, with Vault's error messages. The messages may quote keys because custom metadata is not secret.
+/// Enforces Vault's limits, with Vault's error messages. The messages may quote keys because custom
+/// metadata is not secret.
 fn validate_custom_metadata(metadata: &StringMap) -> Result<(), Failure> {
     let mut violations = Vec::new();
     let count = metadata.len();
@@ -440,7 +454,8 @@ fn validate_custom_metadata(metadata: &StringMap) -> Result<(), Failure> {
     Err(Failure::BadRequest(message + "\n"))
 }
 
-/// Whether `text` is free of control characters, invisible characters, and whitespace other than the space.
+/// Whether `text` is free of control characters, invisible characters, and whitespace other than
+/// the space.
 fn is_printable(text: &str) -> bool {
     text.chars().all(|character| {
         let is_blank = character.is_whitespace() && character != ' ';

@@ -1,15 +1,20 @@
-//! The KV secrets engine, version 2: every write of a secret creates a version, and older versions stay readable.
+//! The KV secrets engine, version 2: every write of a secret creates a version, and older versions
+//! stay readable.
 //!
 //! Records are stored in the mount's folder `.`, which no client can name:
 //! - `./config`: [`KvConfig`];
 //! - `./keys/<path>`: [`KvKeyMetadata`], the metadata of a secret;
-//! - `./versions/<path>.<slot>`: the data of a version, in a numbered entry that later versions reuse (`versions.rs`), seal-wrapped if the mount has seal wrap enabled;
-//! - `./attribution/<path>`: the callers that wrote and deleted the versions, if the mount records them;
+//! - `./versions/<path>.<slot>`: the data of a version, in a numbered entry that later versions
+//!   reuse (`versions.rs`), seal-wrapped if the mount has seal wrap enabled;
+//! - `./attribution/<path>`: the callers that wrote and deleted the versions, if the mount records
+//!   them;
 //! - `./upgraded`: [`KvUpgradeTime`], if the mount was upgraded from KV version 1.
 //!
 //! Invariants
 //! - A version has data if and only if the secret's metadata lists it and it is not destroyed.
-//! - A value that KV version 1 stored at `<path>` is the first version of that secret, and is moved when the secret first changes. Upgrading a mount is therefore instant, however many secrets it holds.
+//! - A value that KV version 1 stored at `<path>` is the first version of that secret, and is moved
+//!   when the secret first changes. Upgrading a mount is therefore instant, however many secrets it
+//!   holds.
 
 mod attribution;
 mod config;
@@ -35,7 +40,8 @@ use super::kv_v1::{KvSecretPath, SEAL_WRAPPED, is_secret_path, parse_secret};
 
 /// The folder of a KV mount that holds all records of KV version 2.
 pub const KV_INTERNAL: &str = ".";
-/// The folder that holds one metadata record for each secret of KV version 2. A secret that KV version 1 stored has none until it first changes.
+/// The folder that holds one metadata record for each secret of KV version 2. A secret that KV
+/// version 1 stored has none until it first changes.
 pub const KV_METADATA: &str = <KvKeyMetadata as strongroom_kit::Storable>::FOLDER;
 
 const LIST_ONLY_REASON: &str = "it applies to listing";
@@ -75,7 +81,8 @@ pub(crate) fn endpoints() -> Endpoints {
     ])
 }
 
-/// Returns the only write needed in the transaction that upgrades a mount from KV version 1 to 2. It records the upgrade time, which becomes the creation time of the existing secrets.
+/// Returns the only write needed in the transaction that upgrades a mount from KV version 1 to 2.
+/// It records the upgrade time, which becomes the creation time of the existing secrets.
 #[must_use]
 pub fn kv_upgrade(now_ms: u64) -> StorageWrite {
     KvUpgradeTime::to_storage_write(now_ms)

@@ -420,7 +420,8 @@ impl Model {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Two names whose versions could be taken for each other's, in a new mount and in one that was upgraded.
+    /// Two names whose versions could be taken for each other's, in a new mount and in one that was
+    /// upgraded.
     #[test]
     fn any_history_ends_as_a_simple_model_says(old: bool, steps in prop::collection::vec((any::<bool>(), step()), 1..40)) {
         let names = ["a", "a.1"];

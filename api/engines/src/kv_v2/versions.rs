@@ -1,10 +1,14 @@
 //! The retained versions of a secret, and the slots that hold their data.
 //!
-//! The data of a version is stored in a *slot*, a numbered storage entry of the secret. A new version reuses the slot of a version that it prunes, so that a frequently written secret overwrites entries instead of leaving a trail of deleted ones.
+//! The data of a version is stored in a *slot*, a numbered storage entry of the secret. A new
+//! version reuses the slot of a version that it prunes, so that a frequently written secret
+//! overwrites entries instead of leaving a trail of deleted ones.
 //!
 //! Invariants
 //! - Versions are consecutive, oldest first, and no two have the same slot.
-//! - A slot has the number of the first version stored in it. The data of any later version is followed by that version's number, so a reader that loaded the metadata before the slot was reused can detect the reuse.
+//! - A slot has the number of the first version stored in it. The data of any later version is
+//!   followed by that version's number, so a reader that loaded the metadata before the slot was
+//!   reused can detect the reuse.
 
 use std::{collections::VecDeque, fmt};
 
@@ -26,7 +30,8 @@ pub(super) struct KvVersionRecord {
     slot: u64,
     /// Time at which the version was or will be soft-deleted.
     pub(super) deletion: Option<u64>,
-    /// Whether a request deleted the version. If so, it also counts as deleted on nodes whose clock has not reached `deletion`.
+    /// Whether a request deleted the version. If so, it also counts as deleted on nodes whose clock
+    /// has not reached `deletion`.
     deleted: bool,
     /// The data was permanently removed.
     pub(super) destroyed: bool,
@@ -35,7 +40,8 @@ pub(super) struct KvVersionRecord {
 /// The stored form of a secret's versions.
 #[derive(Message)]
 pub(super) struct KvVersionsProto {
-    /// For each version, its creation time in milliseconds after that of the previous version, or after the Unix epoch for the first. Signed, because the clocks of successive leaders differ.
+    /// For each version, its creation time in milliseconds after that of the previous version, or
+    /// after the Unix epoch for the first. Signed, because the clocks of successive leaders differ.
     #[prost(sint64, repeated, tag = "1")]
     later: Vec<i64>,
     /// For each version, the `slot` field of its [`KvVersionRecord`].
@@ -144,7 +150,8 @@ impl KvVersionRecord {
         self.deleted = false;
     }
 
-    /// Returns the slot that holds the version's data. Here and below, `number` is this version's own number.
+    /// Returns the slot that holds the version's data. Here and below, `number` is this version's
+    /// own number.
     pub(super) fn slot(&self, number: u64) -> u64 {
         if self.slot == 0 { number } else { self.slot }
     }
@@ -155,18 +162,21 @@ impl KvVersionRecord {
             return data;
         }
         let number = number.to_string();
-        // Append only within the capacity: reallocating may leave a copy of the secret in freed memory.
+        // Append only within the capacity: reallocating may leave a copy of the secret in freed
+        // memory.
         if data.capacity() - data.len() >= number.len() {
             data.extend_from_slice(number.as_bytes());
             return data;
         }
         let stored = ZeroizingVec::new([&data, number.as_bytes()].concat());
-        // `zeroize` wipes a vector's contents byte by byte but its spare capacity as a block, so clearing it first is faster.
+        // `zeroize` wipes a vector's contents byte by byte but its spare capacity as a block, so
+        // clearing it first is faster.
         data.clear();
         stored
     }
 
-    /// Extracts the data from the value stored in the slot. Returns `None` if the slot holds another version.
+    /// Extracts the data from the value stored in the slot. Returns `None` if the slot holds
+    /// another version.
     pub(super) fn decode_slot(
         &self,
         number: u64,
@@ -182,7 +192,8 @@ impl KvVersionRecord {
     }
 }
 
-/// Deserializes the JSON of earlier builds: a list of versions, or an object keyed by version number in ascending order.
+/// Deserializes the JSON of earlier builds: a list of versions, or an object keyed by version
+/// number in ascending order.
 pub(super) fn deserialize_versions<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<VecDeque<KvVersionRecord>, D::Error> {

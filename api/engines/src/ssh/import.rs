@@ -7,7 +7,8 @@ use super::{
     keys::SshPrivateKey,
 };
 
-/// Stores an issuer. An empty `public_key` is derived from `private_key`. With an empty `private_key`, the issuer publishes its public key but cannot sign.
+/// Stores an issuer. An empty `public_key` is derived from `private_key`. With an empty
+/// `private_key`, the issuer publishes its public key but cannot sign.
 pub fn ssh_issuer(
     cx: Cx<'_>,
     id: &str,

@@ -99,7 +99,8 @@ impl SshIssuer {
     }
 }
 
-/// Checks that `name` is valid and not used by any issuer other than `own_id`. An empty name is always allowed.
+/// Checks that `name` is valid and not used by any issuer other than `own_id`. An empty name is
+/// always allowed.
 async fn check_issuer_name(
     store: &Transaction<'_>,
     name: &str,
@@ -135,9 +136,11 @@ async fn check_issuer_name(
 pub(super) struct CreateSshIssuerRequest {
     /// Name for the issuer. Must be unique in the mount, and cannot be `default`.
     issuer_name: String,
-    /// Generates the CA key instead of importing it. Defaults to true unless `private_key` or `public_key` is set.
+    /// Generates the CA key instead of importing it. Defaults to true unless `private_key` or
+    /// `public_key` is set.
     generate_signing_key: Option<bool>,
-    /// Type of the key to generate: `ssh-rsa` (or `rsa`), `ssh-ed25519` (or `ed25519`), `ec` with `key_bits`, or an ECDSA algorithm name.
+    /// Type of the key to generate: `ssh-rsa` (or `rsa`), `ssh-ed25519` (or `ed25519`), `ec` with
+    /// `key_bits`, or an ECDSA algorithm name.
     #[schemars(extend(
         "enum" = [
             "ssh-rsa", "rsa", "ssh-ed25519", "ed25519", "ec", "ecdsa-sha2-nistp256",
@@ -146,7 +149,8 @@ pub(super) struct CreateSshIssuerRequest {
         "default" = "ssh-rsa"
     ))]
     key_type: String,
-    /// Key size in bits: 2048, 3072, 4096 or 8192 for RSA; 256, 384 or 521 for `ec`. 0 selects 4096 or 256.
+    /// Key size in bits: 2048, 3072, 4096 or 8192 for RSA; 256, 384 or 521 for `ec`. 0 selects 4096
+    /// or 256.
     key_bits: u32,
     /// Unencrypted private key to import, in OpenSSH or PEM format. Requires `public_key`.
     private_key: Option<Secret>,
@@ -156,12 +160,14 @@ pub(super) struct CreateSshIssuerRequest {
     managed_key_name: String,
     /// ID of a managed key to sign with. An alternative to `managed_key_name`.
     managed_key_id: String,
-    /// Makes this the default issuer. The first issuer, and one written to `config/ca`, always becomes the default.
+    /// Makes this the default issuer. The first issuer, and one written to `config/ca`, always
+    /// becomes the default.
     set_default: bool,
 }
 
 impl CreateSshIssuerRequest {
-    /// Whether the request names the same public key or managed key that `issuer` has. The comment of a public key is ignored.
+    /// Whether the request names the same public key or managed key that `issuer` has. The comment
+    /// of a public key is ignored.
     async fn has_same_key_as(&self, cx: Cx<'_>, issuer: &SshIssuer) -> Result<bool, Failure> {
         if let Some(reference) =
             ManagedKeyRef::from_fields(&self.managed_key_name, &self.managed_key_id)?
@@ -227,7 +233,8 @@ async fn generate_or_import_key(
         ));
     }
 
-    // Keep the caller's text so that it reads back unchanged, unless it is not a valid line of `authorized_keys`.
+    // Keep the caller's text so that it reads back unchanged, unless it is not a valid line of
+    // `authorized_keys`.
     if PublicKey::from_openssh(public.trim()).is_ok() {
         return Ok((key, public.clone()));
     }
@@ -242,7 +249,8 @@ pub(super) fn authorized_keys_line(key: &PublicKey) -> Result<String, Failure> {
     Ok(format!("{}\n", text.trim_end()))
 }
 
-/// Creates an issuer with a generated, imported or managed key. If an issuer has the same managed key and the same text of its public key, including the comment, returns that issuer instead.
+/// Creates an issuer with a generated, imported or managed key. If an issuer has the same managed
+/// key and the same text of its public key, including the comment, returns that issuer instead.
 pub(super) async fn create_issuer(
     cx: Cx<'_>,
     params: CreateSshIssuerRequest,
@@ -305,7 +313,8 @@ pub(super) async fn create_issuer(
     })
 }
 
-/// Creates or imports the default issuer. If there is one, any other key is refused, because hosts trust only the existing key.
+/// Creates or imports the default issuer. If there is one, any other key is refused, because hosts
+/// trust only the existing key.
 pub(super) async fn create_default_issuer(
     cx: Cx<'_>,
     mut params: CreateSshIssuerRequest,

@@ -1,4 +1,5 @@
-//! CA keys, and the key pairs generated for clients. aws-lc-rs does the cryptography, except for RSA signatures with SHA-1; `ssh-key` handles the SSH formats.
+//! CA keys, and the key pairs generated for clients. aws-lc-rs does the cryptography, except for
+//! RSA signatures with SHA-1; `ssh-key` handles the SSH formats.
 
 use ::rsa::pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _};
 use aws_lc_rs::{
@@ -58,7 +59,8 @@ pub(super) struct SshKeySpec {
 }
 
 impl SshKeySpec {
-    /// Parses the request fields `key_type` and `key_bits`. An empty type means RSA, and 0 bits the default size.
+    /// Parses the request fields `key_type` and `key_bits`. An empty type means RSA, and 0 bits the
+    /// default size.
     pub(super) fn parse(type_name: &str, bits: u32) -> Result<Self, Failure> {
         let kind = match (type_name, bits) {
             ("" | "rsa" | "ssh-rsa", _) => Ok(SshKeyType::Rsa),
@@ -145,7 +147,8 @@ fn ecdsa_algorithm(kind: SshKeyType) -> Result<&'static EcdsaSigningAlgorithm, F
     }
 }
 
-/// Converts an unsigned big-endian number to the contents of an SSH `mpint` (RFC 4251): no leading zeros, except one if the top bit is set.
+/// Converts an unsigned big-endian number to the contents of an SSH `mpint` (RFC 4251): no leading
+/// zeros, except one if the top bit is set.
 pub(super) fn mpint_bytes(bytes: &[u8]) -> Vec<u8> {
     let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
     let bytes = bytes.get(zeros..).unwrap_or_default();
@@ -170,7 +173,8 @@ impl SshPrivateKey {
         }
     }
 
-    /// Runs `operation` with this key: inline for the fast key types, and on the CPU pool for the others.
+    /// Runs `operation` with this key: inline for the fast key types, and on the CPU pool for the
+    /// others.
     pub(super) async fn run_operation<T: Send + 'static>(
         self,
         operation: impl FnOnce(Self) -> Result<T, Failure> + Send + 'static,
@@ -179,7 +183,8 @@ impl SshPrivateKey {
         cpu_pool::run_on_cpu_pool_if(is_heavy, move || operation(self)).await?
     }
 
-    /// Parses a PEM private key in OpenSSH format, PKCS#8, or the algorithm's own format (PKCS#1 or SEC 1). Returns `None` if it is malformed, has a passphrase, or is of an unsupported type.
+    /// Parses a PEM private key in OpenSSH format, PKCS#8, or the algorithm's own format (PKCS#1 or
+    /// SEC 1). Returns `None` if it is malformed, has a passphrase, or is of an unsupported type.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut blocks = pem::blocks(text).ok()?.into_iter();
         let pem::PemBlock { label, der } =
@@ -276,7 +281,8 @@ impl SshPrivateKey {
         Ok(PublicKey::new(data, ""))
     }
 
-    /// Encodes the private key for the client: in OpenSSH format for Ed25519, PKCS#1 for RSA, and SEC 1 for ECDSA.
+    /// Encodes the private key for the client: in OpenSSH format for Ed25519, PKCS#1 for RSA, and
+    /// SEC 1 for ECDSA.
     pub(super) fn to_pem(&self) -> Result<Secret, Failure> {
         let key = self.decode_key()?;
         let text = match self.kind {
@@ -296,7 +302,8 @@ impl SshPrivateKey {
                     PrivateKey::new(KeypairData::Ed25519(pair), "").map_err(crypto_failure)?;
                 key.to_openssh(LineEnding::LF).map_err(crypto_failure)?
             }
-            // PKCS#8 wraps the PKCS#1 key in a header of 26 bytes: at these key sizes, each of its two long length fields takes three bytes.
+            // PKCS#8 wraps the PKCS#1 key in a header of 26 bytes: at these key sizes, each of its
+            // two long length fields takes three bytes.
             SshKeyType::Rsa => {
                 let pkcs1_der = key.get(26..).ok_or(()).map_err(crypto_failure)?;
                 rsa::KeyPair::from_der(pkcs1_der).map_err(crypto_failure)?;
@@ -313,7 +320,8 @@ impl SshPrivateKey {
         Ok(Secret::from(text))
     }
 
-    /// Returns a certificate signer. `algorithm` is the SSH name of the signature algorithm for RSA keys; `default` uses SHA-256.
+    /// Returns a certificate signer. `algorithm` is the SSH name of the signature algorithm for RSA
+    /// keys; `default` uses SHA-256.
     pub(super) fn signer(&self, algorithm: &str) -> Result<SshCertificateSigner, Failure> {
         let hash = match algorithm {
             "ssh-rsa" => None,

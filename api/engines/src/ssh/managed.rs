@@ -1,6 +1,7 @@
 //! Issuers whose key stays in an HSM.
 //!
-//! `ssh-key` cannot await a signature, so each certificate is built twice: first to capture the message to sign, and then with the HSM's signature.
+//! `ssh-key` cannot await a signature, so each certificate is built twice: first to capture the
+//! message to sign, and then with the HSM's signature.
 
 use std::sync::OnceLock;
 
@@ -41,13 +42,15 @@ pub(super) fn public_key(key: &ManagedKey) -> Result<PublicKey, Failure> {
 /// A signer that holds the signature of one certificate, and refuses to sign any other.
 pub(super) struct SshManagedKeySigner {
     public_key_data: KeyData,
-    /// The message of the first call to sign, which is the only one that `signature` is returned for.
+    /// The message of the first call to sign, which is the only one that `signature` is returned
+    /// for.
     message: OnceLock<Vec<u8>>,
     signature: Option<Signature>,
 }
 
 impl SshManagedKeySigner {
-    /// Has the HSM sign the certificate that `builder` describes. `algorithm` is the SSH name of the signature algorithm for RSA keys.
+    /// Has the HSM sign the certificate that `builder` describes. `algorithm` is the SSH name of
+    /// the signature algorithm for RSA keys.
     pub(super) async fn new(
         key: &ManagedKey,
         algorithm: &str,

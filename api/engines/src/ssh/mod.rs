@@ -1,4 +1,5 @@
-//! The SSH secrets engine: signs the keys of users and hosts, so that servers need to trust only one CA key, and issues one-time passwords (OTPs).
+//! The SSH secrets engine: signs the keys of users and hosts, so that servers need to trust only
+//! one CA key, and issues one-time passwords (OTPs).
 //!
 //! | File | Contents |
 //! |---|---|
@@ -11,7 +12,8 @@
 //! | `otp.rs`, `zero_address.rs` | OTPs, and the roles that issue them for any address |
 //!
 //! Invariants
-//! - The issuers' private keys are seal-wrapped regardless of the mount's options, unless `disable_sealwrap` suspends seal wrap.
+//! - The issuers' private keys are seal-wrapped regardless of the mount's options, unless
+//!   `disable_sealwrap` suspends seal wrap.
 //! - The engine stores an OTP only as its hash, and deletes it on first use.
 
 pub(crate) mod import;
@@ -92,7 +94,8 @@ struct TidyDynamicKeysResponse {
     message: &'static str,
 }
 
-/// In Vault, this cleans up after a role type that was removed. Strongroom never had that type, so there is nothing to remove.
+/// In Vault, this cleans up after a role type that was removed. Strongroom never had that type, so
+/// there is nothing to remove.
 async fn tidy_dynamic_keys(_: Cx<'_>, (): ()) -> Result<Data<TidyDynamicKeysResponse>, Failure> {
     Ok(Data(TidyDynamicKeysResponse {
         message: "Removed 0 of 0 host keys.",

@@ -1,6 +1,8 @@
-//! `creds/…`, `verify` and `lookup`: one-time passwords (OTPs), each valid for one login to one host. The host calls `verify` to learn which user an OTP belongs to.
+//! `creds/…`, `verify` and `lookup`: one-time passwords (OTPs), each valid for one login to one
+//! host. The host calls `verify` to learn which user an OTP belongs to.
 //!
-//! An OTP is stored under its hash, in a folder for the 32-day period in which it expires, so that unused ones can be found and removed.
+//! An OTP is stored under its hash, in a folder for the 32-day period in which it expires, so that
+//! unused ones can be found and removed.
 
 use std::net::IpAddr;
 
@@ -28,7 +30,8 @@ impl StoredRecord for SshOtpRecord {
     const FOLDER: &str = "otp";
 }
 
-/// Maximum TTL of an OTP (32 days). It is also the length of a period, so a valid OTP is in the folder of the current period or the next.
+/// Maximum TTL of an OTP (32 days). It is also the length of a period, so a valid OTP is in the
+/// folder of the current period or the next.
 const MAX_OTP_TTL_SECS: u64 = 2_764_800;
 
 /// Returns the storage path of an OTP that expires in `period`.

@@ -19,14 +19,14 @@ pub(super) struct SshRole {
     /// Type of the role: `ca` signs certificates, and `otp` issues one-time passwords. Required.
     #[schemars(extend("enum" = ["ca", "otp"]))]
     pub(super) key_type: String,
-    /// CA roles: signature algorithm if the issuer has an RSA key. `default` is `rsa-sha2-256`. `ssh-rsa` uses SHA-1, and is only for
-    /// legacy servers.
+    /// CA roles: signature algorithm if the issuer has an RSA key. `default` is `rsa-sha2-256`.
+    /// `ssh-rsa` uses SHA-1, and is only for legacy servers.
     #[schemars(extend("enum" = ["default", "rsa-sha2-256", "rsa-sha2-512", "ssh-rsa"]))]
     pub(super) algorithm_signer: String,
     /// CA roles: allows host certificates for the domains in `allowed_domains` themselves.
     pub(super) allow_bare_domains: bool,
-    /// CA roles: allows an identity template to expand to a comma-separated list. If omitted, only metadata that operators write can expand
-    /// to a list.
+    /// CA roles: allows an identity template to expand to a comma-separated list. If omitted, only
+    /// metadata that operators write can expand to a list.
     pub(super) allow_commas_in_identity_templates: bool,
     /// CA roles: allows certificates without principals, which can be valid for any user or host.
     pub(super) allow_empty_principals: bool,
@@ -42,24 +42,29 @@ pub(super) struct SshRole {
     pub(super) allow_wildcards_in_identity_templates: bool,
     /// CA roles: comma-separated critical options that requests may set. Empty allows all.
     pub(super) allowed_critical_options: String,
-    /// CA roles: comma-separated domains for host certificates. Takes effect with `allow_bare_domains` or `allow_subdomains`. `*` allows
-    /// all.
+    /// CA roles: comma-separated domains for host certificates. Takes effect with
+    /// `allow_bare_domains` or `allow_subdomains`. `*` allows all.
     pub(super) allowed_domains: String,
-    /// CA roles: expands identity templates, such as `{{identity.entity.name}}`, in `allowed_domains`.
+    /// CA roles: expands identity templates, such as `{{identity.entity.name}}`, in
+    /// `allowed_domains`.
     pub(super) allowed_domains_template: bool,
-    /// CA roles: comma-separated extensions that requests may set. `*` allows all, and empty allows none.
+    /// CA roles: comma-separated extensions that requests may set. `*` allows all, and empty allows
+    /// none.
     pub(super) allowed_extensions: String,
-    /// CA roles: allowed key types, each with its allowed sizes in bits, such as `{"rsa": [3072, 4096]}`. Empty allows all.
+    /// CA roles: allowed key types, each with its allowed sizes in bits, such as
+    /// `{"rsa": [3072, 4096]}`. Empty allows all.
     pub(super) allowed_user_key_lengths: BTreeMap<String, Vec<u32>>,
     /// Comma-separated users for which certificates or OTPs may be issued. `*` allows all.
     pub(super) allowed_users: String,
-    /// CA roles: expands identity templates, such as `{{identity.entity.name}}`, in `allowed_users`.
+    /// CA roles: expands identity templates, such as `{{identity.entity.name}}`, in
+    /// `allowed_users`.
     pub(super) allowed_users_template: bool,
     /// CA roles: critical options of a certificate whose request has none.
     pub(super) default_critical_options: StringMap,
     /// CA roles: extensions of a certificate whose request has none, such as `{"permit-pty": ""}`.
     pub(super) default_extensions: StringMap,
-    /// CA roles: expands identity templates, such as `{{identity.entity.name}}`, in the values of `default_extensions`.
+    /// CA roles: expands identity templates, such as `{{identity.entity.name}}`, in the values of
+    /// `default_extensions`.
     pub(super) default_extensions_template: bool,
     /// User for requests that name none. Required for OTP roles.
     pub(super) default_user: String,
@@ -67,8 +72,9 @@ pub(super) struct SshRole {
     pub(super) default_user_template: bool,
     /// CA roles: ID or name of the issuer that signs the role's certificates, or `default`.
     pub(super) issuer_ref: String,
-    /// CA roles: template for the key ID of certificates, with `{{token_display_name}}`, `{{role_name}}` and `{{public_key_hash}}`. Empty
-    /// uses `vault-{{token_display_name}}-{{public_key_hash}}`.
+    /// CA roles: template for the key ID of certificates, with `{{token_display_name}}`,
+    /// `{{role_name}}` and `{{public_key_hash}}`. Empty uses
+    /// `vault-{{token_display_name}}-{{public_key_hash}}`.
     pub(super) key_id_format: String,
     /// CA roles: maximum TTL of certificates. 0 uses the mount's maximum lease TTL.
     pub(super) max_ttl: Seconds,
@@ -82,7 +88,8 @@ pub(super) struct SshRole {
     pub(super) exclude_cidr_list: String,
     /// OTP roles: SSH port of the hosts. It is only returned to the client with each OTP.
     pub(super) port: u16,
-    /// Lets metadata templates (see [`is_metadata_template`]) expand to lists. Set if the role has one and was written without `allow_commas_in_identity_templates`.
+    /// Lets metadata templates (see [`is_metadata_template`]) expand to lists. Set if the role has
+    /// one and was written without `allow_commas_in_identity_templates`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schemars(skip)]
     splits_metadata: bool,
@@ -150,7 +157,8 @@ impl SshRole {
         self.key_type == "ca"
     }
 
-    /// Whether `template`, an item of `allowed_users` or `allowed_domains`, may expand to a comma-separated list.
+    /// Whether `template`, an item of `allowed_users` or `allowed_domains`, may expand to a
+    /// comma-separated list.
     pub(super) fn allows_commas_in(&self, template: &str) -> bool {
         self.allow_commas_in_identity_templates
             || self.splits_metadata && is_metadata_template(template)
@@ -228,7 +236,9 @@ impl SshRole {
 
 /// Whether `item` consists of exactly one placeholder for metadata that operators write.
 ///
-/// An operator who writes that metadata can already name any principal, so a list grants nothing more. This does not hold for a name or an alias's metadata, which users may choose at their identity provider, or for a placeholder combined with a prefix.
+/// An operator who writes that metadata can already name any principal, so a list grants nothing
+/// more. This does not hold for a name or an alias's metadata, which users may choose at their
+/// identity provider, or for a placeholder combined with a prefix.
 fn is_metadata_template(item: &str) -> bool {
     let placeholder = item
         .strip_prefix("{{")
@@ -284,7 +294,9 @@ pub(super) async fn write_role(cx: Cx<'_>, update: PartialUpdate<SshRole>) -> Re
     }
 
     role.normalize_and_validate()?;
-    // `splits_metadata` is a third state of `allow_commas_in_identity_templates`, for a request that omits it: only metadata templates may expand to lists. Older nodes cannot read the field, so it needs the feature level.
+    // `splits_metadata` is a third state of `allow_commas_in_identity_templates`, for a request
+    // that omits it: only metadata templates may expand to lists. Older nodes cannot read the
+    // field, so it needs the feature level.
     role.splits_metadata = !update.has_field(ALLOW_COMMAS_FIELD)
         && role.has_metadata_template()
         && cx.store.feature_level() >= Feature::VaultSettings.level();

@@ -1,4 +1,5 @@
-//! `sign/…` and `issue/…`: checks certificate requests against their role, and signs the certificates.
+//! `sign/…` and `issue/…`: checks certificate requests against their role, and signs the
+//! certificates.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -31,17 +32,21 @@ pub(super) struct SignSshKeyRequest {
     /// Type of the certificate.
     #[schemars(extend("enum" = ["user", "host"], "default" = "user"))]
     cert_type: String,
-    /// Comma-separated usernames or host names for which the certificate is valid. For user certificates, defaults to the role's
-    /// `default_user`.
+    /// Comma-separated usernames or host names for which the certificate is valid. For user
+    /// certificates, defaults to the role's `default_user`.
     valid_principals: Option<String>,
-    /// Validity period of the certificate, at most the role's `max_ttl`. Defaults to the role's `ttl`.
+    /// Validity period of the certificate, at most the role's `max_ttl`. Defaults to the role's
+    /// `ttl`.
     ttl: Option<Seconds>,
-    /// Key ID of the certificate, which SSH servers log. Requires `allow_user_key_ids`. Empty uses the role's `key_id_format`.
+    /// Key ID of the certificate, which SSH servers log. Requires `allow_user_key_ids`. Empty uses
+    /// the role's `key_id_format`.
     key_id: String,
-    /// Critical options of the certificate, such as `force-command` or `source-address`. Empty uses the role's `default_critical_options`.
+    /// Critical options of the certificate, such as `force-command` or `source-address`. Empty uses
+    /// the role's `default_critical_options`.
     #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
     critical_options: StringMap,
-    /// Extensions of the certificate, such as `permit-pty`. Empty uses the role's `default_extensions`.
+    /// Extensions of the certificate, such as `permit-pty`. Empty uses the role's
+    /// `default_extensions`.
     #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
     extensions: StringMap,
 }
@@ -55,22 +60,27 @@ pub(super) struct IssueSshCertificateRequest {
     /// Type of the key to generate.
     #[schemars(extend("enum" = ["rsa", "ec", "ed25519"], "default" = "rsa"))]
     key_type: String,
-    /// Key size in bits: 2048, 3072, 4096 or 8192 for RSA; 256, 384 or 521 for `ec`. 0 selects 4096 or 256.
+    /// Key size in bits: 2048, 3072, 4096 or 8192 for RSA; 256, 384 or 521 for `ec`. 0 selects 4096
+    /// or 256.
     key_bits: u32,
     /// Type of the certificate.
     #[schemars(extend("enum" = ["user", "host"], "default" = "user"))]
     cert_type: String,
-    /// Comma-separated usernames or host names for which the certificate is valid. For user certificates, defaults to the role's
-    /// `default_user`.
+    /// Comma-separated usernames or host names for which the certificate is valid. For user
+    /// certificates, defaults to the role's `default_user`.
     valid_principals: Option<String>,
-    /// Validity period of the certificate, at most the role's `max_ttl`. Defaults to the role's `ttl`.
+    /// Validity period of the certificate, at most the role's `max_ttl`. Defaults to the role's
+    /// `ttl`.
     ttl: Option<Seconds>,
-    /// Key ID of the certificate, which SSH servers log. Requires `allow_user_key_ids`. Empty uses the role's `key_id_format`.
+    /// Key ID of the certificate, which SSH servers log. Requires `allow_user_key_ids`. Empty uses
+    /// the role's `key_id_format`.
     key_id: String,
-    /// Critical options of the certificate, such as `force-command` or `source-address`. Empty uses the role's `default_critical_options`.
+    /// Critical options of the certificate, such as `force-command` or `source-address`. Empty uses
+    /// the role's `default_critical_options`.
     #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
     critical_options: StringMap,
-    /// Extensions of the certificate, such as `permit-pty`. Empty uses the role's `default_extensions`.
+    /// Extensions of the certificate, such as `permit-pty`. Empty uses the role's
+    /// `default_extensions`.
     #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
     extensions: StringMap,
 }
@@ -187,7 +197,8 @@ fn response_with_warning(
     })
 }
 
-/// Returns the names under which `allowed_user_key_lengths` may list the type of `key`, and its size in bits. The size is 0 if it is not checked.
+/// Returns the names under which `allowed_user_key_lengths` may list the type of `key`, and its
+/// size in bits. The size is 0 if it is not checked.
 fn key_type_names_and_bits(key: &KeyData) -> (&'static [&'static str], u32) {
     if let Some(key) = key.rsa() {
         return (&["rsa", "ssh-rsa"], key.key_size());
@@ -251,7 +262,8 @@ fn unrendered_template_error(template: &str) -> Failure {
     ))
 }
 
-/// Expands the identity templates in `text` for the caller, if `is_template`. As in Vault, `text` is unchanged for a caller without an entity.
+/// Expands the identity templates in `text` for the caller, if `is_template`. As in Vault, `text`
+/// is unchanged for a caller without an entity.
 async fn render_identity_template(
     cx: Cx<'_>,
     text: &str,
@@ -456,7 +468,8 @@ async fn resolve_extensions(
     Ok((extensions, warning))
 }
 
-/// Returns the TTL of the certificate. A requested TTL above the maximum is an error, while a default TTL is capped.
+/// Returns the TTL of the certificate. A requested TTL above the maximum is an error, while a
+/// default TTL is capped.
 fn resolve_ttl_secs(
     cx: Cx<'_>,
     role: &SshRole,

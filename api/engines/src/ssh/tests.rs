@@ -1,4 +1,5 @@
-//! Certificates are looked at by `ssh-keygen`, which also checks their signature: what it says is what a server would see.
+//! Certificates are looked at by `ssh-keygen`, which also checks their signature: what it says is
+//! what a server would see.
 
 use std::process::Command;
 

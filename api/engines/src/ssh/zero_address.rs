@@ -1,4 +1,5 @@
-//! The stored list of *zero-address* roles: as if their `cidr_list` were `0.0.0.0/0`, they issue one-time passwords for any host.
+//! The stored list of *zero-address* roles: as if their `cidr_list` were `0.0.0.0/0`, they issue
+//! one-time passwords for any host.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,8 @@ impl StoredRecord for SshZeroAddressConfig {
     const FOLDER: &str = "config/zeroaddress";
 }
 
-/// Removes a deleted role from the list, so that a later role with the same name does not inherit the entry.
+/// Removes a deleted role from the list, so that a later role with the same name does not inherit
+/// the entry.
 pub(super) async fn remove_zero_address_role(
     store: &Transaction<'_>,
     role: &str,

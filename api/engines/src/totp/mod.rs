@@ -1,7 +1,9 @@
-//! The TOTP secrets engine: generates and validates time-based one-time codes (RFC 6238), with keys that it has generated or imported.
+//! The TOTP secrets engine: generates and validates time-based one-time codes (RFC 6238), with keys
+//! that it has generated or imported.
 //!
 //! Invariants
-//! - Keys are seal-wrapped regardless of the mount's options, unless `disable_sealwrap` suspends seal wrap.
+//! - Keys are seal-wrapped regardless of the mount's options, unless `disable_sealwrap` suspends
+//!   seal wrap.
 //! - A code is accepted only once. Writing or deleting a key clears the record of its used codes.
 
 #[cfg(test)]
@@ -44,7 +46,8 @@ struct TotpKey {
     key: Secret,
     issuer: String,
     account_name: String,
-    /// The algorithm, digits, period and skew of the codes. The field name is part of the stored format.
+    /// The algorithm, digits, period and skew of the codes. The field name is part of the stored
+    /// format.
     manner: TotpParameters,
 }
 
@@ -53,7 +56,8 @@ impl StoredRecord for TotpKey {
     const WRAPPED: bool = true;
 }
 
-/// The time steps whose codes were used, kept for as long as those codes could be replayed. Stored under the key's name.
+/// The time steps whose codes were used, kept for as long as those codes could be replayed. Stored
+/// under the key's name.
 #[derive(Default, Serialize, Deserialize)]
 struct TotpUsedSteps(Vec<u64>);
 
@@ -128,7 +132,8 @@ struct CreateTotpKeyRequest {
     key: Secret,
     /// `otpauth://totp/` URL to import the key from. Its values override the corresponding fields.
     url: Secret,
-    /// Name of the service that issues the key, shown in authenticator apps. Required if `generate` is true.
+    /// Name of the service that issues the key, shown in authenticator apps. Required if `generate`
+    /// is true.
     issuer: String,
     /// Name of the account that the key belongs to. Required if `generate` is true.
     account_name: String,

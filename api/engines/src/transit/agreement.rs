@@ -1,4 +1,5 @@
-//! ECDH key agreement: two parties derive the same key, each from its own private key and the other's public key.
+//! ECDH key agreement: two parties derive the same key, each from its own private key and the
+//! other's public key.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -14,7 +15,8 @@ use super::{
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct DeriveTransitKeyRequest {
-    /// Name of the key to create. If an imported or derived key of this type has the name, a version is added to it.
+    /// Name of the key to create. If an imported or derived key of this type has the name, a
+    /// version is added to it.
     name: String,
     /// Key agreement algorithm. The shared secret is expanded with HKDF-SHA256.
     #[schemars(extend("enum" = ["ecdh"], "default" = "ecdh"))]
@@ -35,7 +37,8 @@ pub(super) struct DeriveTransitKeyRequest {
     derived_key_type: String,
 }
 
-/// Creates a symmetric key that the holder of the peer's private key can also derive (ECDH, then HKDF-SHA256).
+/// Creates a symmetric key that the holder of the peer's private key can also derive (ECDH, then
+/// HKDF-SHA256).
 pub(super) async fn derive_key(cx: Cx<'_>, params: DeriveTransitKeyRequest) -> Result<(), Failure> {
     if !matches!(params.key_derivation_algorithm.as_str(), "" | "ecdh") {
         return Err(Failure::BadRequest(format!(

@@ -1,6 +1,9 @@
-//! `backup` and `restore`, in Vault's format, so that keys can move between Vault and Strongroom in both directions.
+//! `backup` and `restore`, in Vault's format, so that keys can move between Vault and Strongroom in
+//! both directions.
 //!
-//! A backup is base64-encoded JSON with the key's settings, the versions that may decrypt (`keys`), and all available versions (`archived_keys`). The first archive entry is version `archive_min_version`; the entry for version 0, which never exists, is a placeholder.
+//! A backup is base64-encoded JSON with the key's settings, the versions that may decrypt (`keys`),
+//! and all available versions (`archived_keys`). The first archive entry is version
+//! `archive_min_version`; the entry for version 0, which never exists, is a placeholder.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +53,8 @@ struct TransitBackupArchive {
     keys: Vec<TransitBackupEntry>,
 }
 
-/// The settings of a key and the versions that may decrypt. *Policy* is Vault's internal name for a transit key; it is not an ACL policy.
+/// The settings of a key and the versions that may decrypt. *Policy* is Vault's internal name for a
+/// transit key; it is not an ACL policy.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct TransitBackupPolicy {
@@ -163,7 +167,8 @@ fn uint_to_json(number: &BoxedUint) -> Result<Number, Failure> {
     serde_json::from_str(&digits).map_err(crypto_failure)
 }
 
-/// Converts an elliptic-curve coordinate or scalar to exactly `len` big-endian bytes. Returns `None` if it does not fit.
+/// Converts an elliptic-curve coordinate or scalar to exactly `len` big-endian bytes. Returns
+/// `None` if it does not fit.
 fn coordinate_bytes(number: &Number, len: usize) -> Option<ZeroizingBytes> {
     let number = uint_from_json(number, 640)?;
     let bytes = Zeroizing::new(number.to_be_bytes());
@@ -189,7 +194,8 @@ fn coordinate_len(curve: &TransitCurve) -> usize {
 }
 
 impl TransitBackupEntry {
-    /// Converts the entry to a stored version. Returns `None` if it is not a valid key of type `kind`.
+    /// Converts the entry to a stored version. Returns `None` if it is not a valid key of type
+    /// `kind`.
     fn to_version(&self, kind: TransitKeyType, is_derived: bool) -> Option<TransitVersionRecord> {
         let secret_bytes = self.key.as_ref().map(|key| decode_base64(key.reveal()));
         let secret_bytes = secret_bytes.transpose().ok()?.unwrap_or_default();
@@ -423,7 +429,8 @@ impl TransitBackupRsaKey {
 /// A backup of a key.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct TransitBackupResponse {
-    /// Base64-encoded backup of the key, with all versions and settings. The key material in it is not encrypted.
+    /// Base64-encoded backup of the key, with all versions and settings. The key material in it is
+    /// not encrypted.
     backup: Secret,
 }
 
@@ -439,7 +446,8 @@ pub(super) async fn backup_key(
         ));
     }
     if !key.allow_plaintext_backup {
-        // Status 500, here and when `restore` finds an existing key, because clients such as hvac expect it.
+        // Status 500, here and when `restore` finds an existing key, because clients such as hvac
+        // expect it.
         return Err(Failure::Refused(
             "plaintext backup is disallowed on the policy".to_owned(),
         ));
@@ -461,7 +469,8 @@ pub(super) async fn backup_key(
     });
     let entries = entries.await?;
 
-    // The archive has no gaps, so it starts with a placeholder for version 0 until the key is trimmed.
+    // The archive has no gaps, so it starts with a placeholder for version 0 until the key is
+    // trimmed.
     let mut archive = Vec::new();
     if loaded_key.metadata.min_available_version == 0 {
         archive.push(TransitBackupEntry::default());
@@ -479,7 +488,8 @@ pub(super) async fn backup_key(
     let document = response::to_json_bytes(&TransitBackupDocument {
         policy: TransitBackupPolicy {
             name,
-            // Only the size distinguishes an HMAC key from an XChaCha20 key: see `TransitKeyType::from_backup_type_number`.
+            // Only the size distinguishes an HMAC key from an XChaCha20 key: see
+            // `TransitKeyType::from_backup_type_number`.
             key_size: if key.kind == TransitKeyType::Hmac {
                 key.key_size.max(32)
             } else {
@@ -547,7 +557,8 @@ pub(super) async fn restore_key(
 
     let (mut key, versions) = Box::pin(document.into_key_and_versions()).await?;
     key.check_fips_approved()?;
-    // Older nodes cannot read `has_parameter_set`. Without it, the same key is stored under its `mldsa-*` type name.
+    // Older nodes cannot read `has_parameter_set`. Without it, the same key is stored under its
+    // `mldsa-*` type name.
     key.has_parameter_set &= cx.store.feature_level() >= Feature::VaultSettings.level();
 
     if let Some(mut existing) = cx.store.get::<TransitKeyMetadata>(&name).await? {
@@ -576,7 +587,8 @@ fn invalid_backup_error() -> Failure {
 }
 
 impl TransitBackupDocument {
-    /// Converts the backup to a key and its versions. A backup may have been edited, so this checks each version's key material, the minimum versions and the derivation settings.
+    /// Converts the backup to a key and its versions. A backup may have been edited, so this checks
+    /// each version's key material, the minimum versions and the derivation settings.
     async fn into_key_and_versions(
         self,
     ) -> Result<(TransitKeyMetadata, BTreeMap<u32, TransitVersionRecord>), Failure> {
@@ -585,7 +597,9 @@ impl TransitBackupDocument {
             archived_keys,
         } = self;
         let kind = TransitKeyType::from_backup_type_number(policy.kind, policy.key_size > 0);
-        // Vault Enterprise uses one type number for all ML-DSA parameter sets, which here is that of `mldsa-87`. So refuse a backup that names another parameter set than its number does here.
+        // Vault Enterprise uses one type number for all ML-DSA parameter sets, which here is that
+        // of `mldsa-87`. So refuse a backup that names another parameter set than its number does
+        // here.
         let kind = kind.filter(|kind| {
             policy.parameter_set.is_empty()
                 || kind

@@ -1,4 +1,5 @@
-//! Certificates for transit keys: generates CSRs, and stores the certificate chains that a CA issues for them.
+//! Certificates for transit keys: generates CSRs, and stores the certificate chains that a CA
+//! issues for them.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,8 @@ use super::{
     signature_options::{PssSaltLength, TransitSignatureOptions},
 };
 
-/// Encodes a DER value whose content is the concatenation of `parts`. The content is limited to 65,535 bytes.
+/// Encodes a DER value whose content is the concatenation of `parts`. The content is limited to
+/// 65,535 bytes.
 fn encode_der(tag: u8, parts: &[&[u8]]) -> Result<Vec<u8>, Failure> {
     let content = parts.concat();
     let len = u16::try_from(content.len()).map_err(crypto_failure)?;
@@ -35,9 +37,11 @@ const CSR_VERSION: &[u8] = &[0x02, 0x01, 0x00];
 const EMPTY_SUBJECT: &[u8] = &[SEQUENCE, 0];
 const EMPTY_ATTRIBUTES: &[u8] = &[0xa0, 0];
 
-/// Returns the X.509 `AlgorithmIdentifier` of a key type's signatures, and the name of the hash to sign with.
+/// Returns the X.509 `AlgorithmIdentifier` of a key type's signatures, and the name of the hash to
+/// sign with.
 fn signature_algorithm(kind: TransitKeyType) -> Result<(Vec<u8>, &'static str), Failure> {
-    // DER-encoded OIDs: 1.2.840.10045.4.3.N (ECDSA with SHA-2) and 2.16.840.1.101.3.4.3.N (NIST's signature algorithms).
+    // DER-encoded OIDs: 1.2.840.10045.4.3.N (ECDSA with SHA-2) and 2.16.840.1.101.3.4.3.N (NIST's
+    // signature algorithms).
     let ecdsa_oid = |last_arc| vec![6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, last_arc];
     let nist_signature_oid = |last_arc| vec![6, 9, 0x60, 0x86, 0x48, 1, 0x65, 3, 4, 3, last_arc];
     let (identifier, hash) = match kind {
@@ -67,7 +71,8 @@ fn signature_algorithm(kind: TransitKeyType) -> Result<(Vec<u8>, &'static str), 
     Ok((encode_der(SEQUENCE, &[&identifier])?, hash))
 }
 
-/// Returns the raw DER of the subject and the attributes of a template CSR. Both are empty without a template.
+/// Returns the raw DER of the subject and the attributes of a template CSR. Both are empty without
+/// a template.
 fn subject_and_attributes(template_pem: &str) -> Result<(Vec<u8>, Vec<u8>), Failure> {
     if template_pem.is_empty() {
         return Ok((EMPTY_SUBJECT.to_vec(), EMPTY_ATTRIBUTES.to_vec()));
@@ -143,7 +148,8 @@ pub(super) struct GenerateTransitCsrRequest {
     name: String,
     /// Version of the key. Defaults to the latest version.
     version: Option<u32>,
-    /// Template CSR in PEM format, whose subject and attributes are copied. Empty generates a CSR with an empty subject.
+    /// Template CSR in PEM format, whose subject and attributes are copied. Empty generates a CSR
+    /// with an empty subject.
     csr: String,
 }
 
@@ -212,7 +218,8 @@ pub(super) struct SetTransitCertificateResponse {
     certificate_chain: String,
 }
 
-/// Checks that the chain begins with a leaf certificate for `key`, and returns each certificate in normalized PEM. No signature is verified.
+/// Checks that the chain begins with a leaf certificate for `key`, and returns each certificate in
+/// normalized PEM. No signature is verified.
 fn validate_chain(text: &str, key: &TransitKeyMaterial<'_>) -> Result<Vec<String>, Failure> {
     let rejection = |reason: &str| {
         Failure::BadRequest(format!("failed to persist certificate chain: {reason}"))

@@ -31,8 +31,8 @@ pub(super) struct TransitEncryptItem {
     plaintext: Option<Secret>,
     /// Base64-encoded context for key derivation. Required if the key is derived.
     context: String,
-    /// Base64-encoded associated data, which is authenticated but not encrypted. Decryption requires the same value. Not supported by RSA
-    /// keys.
+    /// Base64-encoded associated data, which is authenticated but not encrypted. Decryption
+    /// requires the same value. Not supported by RSA keys.
     associated_data: String,
     /// Key version to encrypt with. 0 uses the latest version.
     key_version: i64,
@@ -49,21 +49,23 @@ pub(super) struct TransitEncryptItem {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct TransitEncryptRequest {
-    /// Name of the key. A missing key is created if the token has the `create` capability and `disable_upsert` is not set.
+    /// Name of the key. A missing key is created if the token has the `create` capability and
+    /// `disable_upsert` is not set.
     name: String,
     /// Base64-encoded plaintext to encrypt.
     plaintext: Option<Secret>,
     /// Base64-encoded context for key derivation. Required if the key is derived.
     context: String,
-    /// Base64-encoded associated data, which is authenticated but not encrypted. Decryption requires the same value. Not supported by RSA
-    /// keys.
+    /// Base64-encoded associated data, which is authenticated but not encrypted. Decryption
+    /// requires the same value. Not supported by RSA keys.
     associated_data: String,
     /// Key version to encrypt with. 0 uses the latest version.
     key_version: i64,
     /// Padding scheme for RSA keys.
     #[schemars(extend("default" = "oaep"))]
     padding_scheme: RsaEncryptionPadding,
-    /// Items to encrypt in one request. If set, the top-level fields that an item also has are ignored.
+    /// Items to encrypt in one request. If set, the top-level fields that an item also has are
+    /// ignored.
     #[serde(default, deserialize_with = "strongroom_kit::fields::ignore_null")]
     batch_input: Option<Vec<TransitEncryptItem>>,
     /// HTTP status to return if some, but not all, batch items fail.
@@ -78,8 +80,8 @@ pub(super) struct TransitEncryptRequest {
         "default" = "aes256-gcm96"
     ))]
     kind: String,
-    /// Enables convergent encryption if the key is created by this request: the same plaintext and context then produce the same
-    /// ciphertext. Requires `context`.
+    /// Enables convergent encryption if the key is created by this request: the same plaintext and
+    /// context then produce the same ciphertext. Requires `context`.
     convergent_encryption: bool,
 }
 
@@ -151,7 +153,8 @@ impl TransitEncryptItem {
     }
 }
 
-/// Forces OAEP while the cluster may have nodes of version 0.1.0, which decrypt no other padding. Returns a warning if that changed any padding.
+/// Forces OAEP while the cluster may have nodes of version 0.1.0, which decrypt no other padding.
+/// Returns a warning if that changed any padding.
 fn force_oaep_if_required<'p>(
     cx: Cx<'_>,
     key: &TransitKeyMetadata,
@@ -171,7 +174,8 @@ fn force_oaep_if_required<'p>(
     }
 }
 
-/// Returns a warning if a batch request selects PKCS #1 v1.5 at the top level. As in Vault, batch items do not inherit the padding.
+/// Returns a warning if a batch request selects PKCS #1 v1.5 at the top level. As in Vault, batch
+/// items do not inherit the padding.
 fn batch_padding_warning(
     is_batch: bool,
     paddings: &[RsaEncryptionPadding],
@@ -223,7 +227,8 @@ async fn encrypt_in_hsm(
     Ok(TransitEncryptResponse::new(key_version, &ciphertext_bytes))
 }
 
-/// Resolves the key versions that items request for encryption. Invalid ones are skipped here, and rejected when their item is processed.
+/// Resolves the key versions that items request for encryption. Invalid ones are skipped here, and
+/// rejected when their item is processed.
 fn requested_versions(key: &TransitKeyMetadata, requested: impl Iterator<Item = i64>) -> Vec<u32> {
     let versions = requested.filter_map(|requested| key.resolve_version(requested, "").ok());
     versions.collect()
@@ -383,7 +388,8 @@ pub(super) struct TransitDecryptRequest {
     /// For `rewrap` with an RSA key: padding scheme of the new ciphertext.
     #[schemars(extend("default" = "oaep"))]
     encrypt_padding_scheme: RsaEncryptionPadding,
-    /// Items to decrypt or rewrap in one request. If set, the top-level fields that an item also has are ignored.
+    /// Items to decrypt or rewrap in one request. If set, the top-level fields that an item also
+    /// has are ignored.
     #[serde(default, deserialize_with = "strongroom_kit::fields::ignore_null")]
     batch_input: Option<Vec<TransitDecryptItem>>,
     /// For `decrypt`: HTTP status to return if some, but not all, batch items fail.
@@ -399,9 +405,11 @@ enum TransitDecryptEndpoint {
 }
 
 impl TransitDecryptRequest {
-    /// Returns the items, each with the padding of its ciphertext in `padding_scheme`, and a warning if a padding is ignored.
+    /// Returns the items, each with the padding of its ciphertext in `padding_scheme`, and a
+    /// warning if a padding is ignored.
     ///
-    /// Only the endpoint's own field selects PKCS #1 v1.5, so that a policy can deny it by that name, as in Vault.
+    /// Only the endpoint's own field selects PKCS #1 v1.5, so that a policy can deny it by that
+    /// name, as in Vault.
     fn take_items(
         &mut self,
         endpoint: TransitDecryptEndpoint,
@@ -602,7 +610,8 @@ pub(super) async fn rewrap(
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct GenerateDataKeyRequest {
-    /// `plaintext` returns the data key both encrypted and in plaintext. `wrapped` returns it only encrypted.
+    /// `plaintext` returns the data key both encrypted and in plaintext. `wrapped` returns it only
+    /// encrypted.
     #[schemars(extend("enum" = ["plaintext", "wrapped"]))]
     form: String,
     /// Name of the key.
@@ -612,8 +621,8 @@ pub(super) struct GenerateDataKeyRequest {
     bits: Option<u32>,
     /// Base64-encoded context for key derivation. Required if the key is derived.
     context: String,
-    /// Base64-encoded associated data, which is authenticated but not encrypted. Decryption requires the same value. Not supported by RSA
-    /// keys.
+    /// Base64-encoded associated data, which is authenticated but not encrypted. Decryption
+    /// requires the same value. Not supported by RSA keys.
     associated_data: String,
     /// Key version to encrypt with. 0 uses the latest version.
     key_version: i64,

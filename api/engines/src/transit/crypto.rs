@@ -1,4 +1,5 @@
-//! The result types of all cryptographic operations: secret bytes, and one error that reveals nothing.
+//! The result types of all cryptographic operations: secret bytes, and one error that reveals
+//! nothing.
 
 use strongroom_kit::Failure;
 use zeroize::Zeroizing;

@@ -1,4 +1,5 @@
-//! `export`: returns the public keys and certificates of any key, and secret material only of a key that is marked `exportable`.
+//! `export`: returns the public keys and certificates of any key, and secret material only of a key
+//! that is marked `exportable`.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,8 @@ pub(super) struct ExportTransitKeyRequest {
     export_type: String,
     /// Name of the key.
     name: String,
-    /// Key version to export, or `latest`. Empty exports all versions from `min_decryption_version` on.
+    /// Key version to export, or `latest`. Empty exports all versions from `min_decryption_version`
+    /// on.
     version: String,
 }
 
@@ -109,7 +111,8 @@ pub(super) async fn export_key(
 }
 
 impl TransitKeyMetadata {
-    /// Returns the versions that `requested` selects: all from `min_decryption_version` on if it is empty, `latest`, or one version number.
+    /// Returns the versions that `requested` selects: all from `min_decryption_version` on if it is
+    /// empty, `latest`, or one version number.
     pub(super) fn exported_versions(&self, requested: &str) -> Result<Vec<u32>, Failure> {
         match requested {
             "" => {

@@ -1,6 +1,8 @@
 //! Import of external keys, and their export to other servers (BYOK: bring your own key).
 //!
-//! At these endpoints, secret key material is always sent encrypted. The sender generates an ephemeral AES key, and sends that key encrypted with the server's wrapping key (RSA-OAEP), followed by the key material wrapped with the AES key (AES-KWP, RFC 5649).
+//! At these endpoints, secret key material is always sent encrypted. The sender generates an
+//! ephemeral AES key, and sends that key encrypted with the server's wrapping key (RSA-OAEP),
+//! followed by the key material wrapped with the AES key (AES-KWP, RFC 5649).
 
 use std::collections::BTreeMap;
 
@@ -36,7 +38,8 @@ use super::{
     named_key::{LoadedTransitKey, TransitKeyMetadata, TransitVersionRecord, encode_base64},
 };
 
-/// The mount's RSA key with which clients wrap keys for import, as PKCS#8 in base64. Generated when it is first read.
+/// The mount's RSA key with which clients wrap keys for import, as PKCS#8 in base64. Generated when
+/// it is first read.
 #[derive(Serialize, Deserialize)]
 struct TransitWrappingKey {
     key: Secret,
@@ -77,7 +80,8 @@ pub(super) async fn read_wrapping_key(
     Ok(Data(TransitWrappingKeyResponse { public_key }))
 }
 
-/// Stores the latest version of the key in `json`, a base64-decoded backup, as the mount's wrapping key. Only `strongroom operator import` uses it.
+/// Stores the latest version of the key in `json`, a base64-decoded backup, as the mount's wrapping
+/// key. Only `strongroom operator import` uses it.
 pub async fn transit_wrapping_key(cx: Cx<'_>, json: &[u8]) -> Result<(), Failure> {
     let (key, mut versions) = backup::parse_backup(json).await?;
     let latest = versions.pop_last().map(|(_, version)| version.key);
@@ -174,7 +178,8 @@ fn wrap_for_export(
     Ok(BASE64_STANDARD.encode(out))
 }
 
-/// Validates an imported key and converts it to its stored form. Asymmetric keys must be PKCS#8, except for ML-KEM. The error is a message for the client.
+/// Validates an imported key and converts it to its stored form. Asymmetric keys must be PKCS#8,
+/// except for ML-KEM. The error is a message for the client.
 pub(super) fn parse_private_key(
     kind: TransitKeyType,
     key: &[u8],
@@ -250,7 +255,8 @@ pub(super) fn parse_private_key(
     }
 }
 
-/// Validates an imported `SubjectPublicKeyInfo` and converts it to its stored form. The error is a message for the client.
+/// Validates an imported `SubjectPublicKeyInfo` and converts it to its stored form. The error is a
+/// message for the client.
 pub(super) fn parse_public_key(kind: TransitKeyType, der: &[u8]) -> Result<Vec<u8>, String> {
     let wrong_type = |_| format!("expected a public key of type {}", kind.name());
     let parsed = match kind.family() {
@@ -351,8 +357,8 @@ pub(super) struct ImportTransitKeyRequest {
         "default" = "aes256-gcm96"
     ))]
     kind: String,
-    /// Base64-encoded wrapped key: an ephemeral AES-256 key encrypted with RSA-OAEP under the wrapping key, followed by the key material
-    /// wrapped under it with AES-KWP.
+    /// Base64-encoded wrapped key: an ephemeral AES-256 key encrypted with RSA-OAEP under the
+    /// wrapping key, followed by the key material wrapped under it with AES-KWP.
     ciphertext: Option<Secret>,
     /// Public key in PEM format, to import without its private key. Ignored if `ciphertext` is set.
     public_key: Option<String>,
@@ -361,7 +367,8 @@ pub(super) struct ImportTransitKeyRequest {
     hash_function: String,
     /// Allows rotation, which generates new versions of the key on this server.
     allow_rotation: bool,
-    /// Derives a separate key for each `context`, which every operation must then supply. For symmetric and Ed25519 keys only.
+    /// Derives a separate key for each `context`, which every operation must then supply. For
+    /// symmetric and Ed25519 keys only.
     derived: bool,
     /// Must be false: imported keys do not support convergent encryption.
     convergent_encryption: bool,
@@ -369,8 +376,8 @@ pub(super) struct ImportTransitKeyRequest {
     exportable: bool,
     /// Allows plaintext backups of the key, if it is also `exportable`. Cannot be disabled later.
     allow_plaintext_backup: bool,
-    /// Age after which the key is rotated on its next use: at least one hour, or 0 to disable automatic rotation. Requires
-    /// `allow_rotation`.
+    /// Age after which the key is rotated on its next use: at least one hour, or 0 to disable
+    /// automatic rotation. Requires `allow_rotation`.
     auto_rotate_period: Seconds,
 }
 
@@ -438,20 +445,21 @@ pub(super) async fn import_key(cx: Cx<'_>, params: ImportTransitKeyRequest) -> R
 pub(super) struct ImportTransitKeyVersionRequest {
     /// Name of the key.
     name: String,
-    /// Base64-encoded wrapped key: an ephemeral AES-256 key encrypted with RSA-OAEP under the wrapping key, followed by the key material
-    /// wrapped under it with AES-KWP.
+    /// Base64-encoded wrapped key: an ephemeral AES-256 key encrypted with RSA-OAEP under the
+    /// wrapping key, followed by the key material wrapped under it with AES-KWP.
     ciphertext: Option<Secret>,
     /// Public key in PEM format, to import without its private key. Ignored if `ciphertext` is set.
     public_key: Option<String>,
     /// Hash function for RSA-OAEP.
     #[schemars(extend("enum" = ["SHA1", "SHA256", "SHA384", "SHA512"], "default" = "SHA256"))]
     hash_function: String,
-    /// Existing version that has only a public key, to which the private key is added. If omitted, a new version is created, unless the
-    /// private key completes the latest version.
+    /// Existing version that has only a public key, to which the private key is added. If omitted,
+    /// a new version is created, unless the private key completes the latest version.
     version: Option<u32>,
 }
 
-/// Adds the private key to a version that has only the matching public key, or else imports a new version.
+/// Adds the private key to a version that has only the matching public key, or else imports a new
+/// version.
 pub(super) async fn import_key_version(
     cx: Cx<'_>,
     params: ImportTransitKeyVersionRequest,
@@ -514,11 +522,13 @@ pub(super) async fn import_key_version(
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct ByokExportRequest {
-    /// Name of the RSA key to wrap with, usually the imported wrapping key of the destination server.
+    /// Name of the RSA key to wrap with, usually the imported wrapping key of the destination
+    /// server.
     destination: String,
     /// Name of the key to export. It must be exportable.
     source: String,
-    /// Key version to export, or `latest`. Empty exports all versions from `min_decryption_version` on.
+    /// Key version to export, or `latest`. Empty exports all versions from `min_decryption_version`
+    /// on.
     version: String,
     /// Hash function for RSA-OAEP.
     #[schemars(extend("enum" = ["SHA1", "SHA256", "SHA384", "SHA512"], "default" = "SHA256"))]

@@ -19,7 +19,8 @@ use super::{
 
 /// Vault's type name for all ML-DSA keys, which `parameter_set` distinguishes.
 pub(super) const ML_DSA: &str = "ml-dsa";
-/// The type number of an HMAC key in Vault's backups. OpenBao uses 10, which in Vault means a managed key.
+/// The type number of an HMAC key in Vault's backups. OpenBao uses 10, which in Vault means a
+/// managed key.
 const VAULT_HMAC_TYPE_NUMBER: u8 = 11;
 
 /// A type of key, under Vault's name.
@@ -62,7 +63,8 @@ pub(super) enum TransitKeyFamily {
 }
 
 impl TransitKeyType {
-    /// Every key type, with its name and its type number in backups. The numbers are OpenBao's; up to 9, Vault's are the same.
+    /// Every key type, with its name and its type number in backups. The numbers are OpenBao's; up
+    /// to 9, Vault's are the same.
     const ALL: [(Self, &'static str, u8); 18] = [
         (Self::Aes256, "aes256-gcm96", 0),
         (Self::P256, "ecdsa-p256", 1),
@@ -99,7 +101,8 @@ impl TransitKeyType {
         entry.map_or(u8::MAX, |(_, _, number)| *number)
     }
 
-    /// Returns the type with this number in a backup. Vault's number for HMAC keys is OpenBao's for XChaCha20, but only HMAC keys have a size.
+    /// Returns the type with this number in a backup. Vault's number for HMAC keys is OpenBao's for
+    /// XChaCha20, but only HMAC keys have a size.
     pub(super) fn from_backup_type_number(number: u8, has_size: bool) -> Option<Self> {
         if number == VAULT_HMAC_TYPE_NUMBER && has_size {
             return Some(Self::Hmac);
@@ -161,7 +164,8 @@ impl TransitKeyType {
         }
     }
 
-    /// Returns the length in bytes of a key that is stored as random bytes (the seed, for Ed25519 and ML-DSA), or `None` for structured and variable-length keys.
+    /// Returns the length in bytes of a key that is stored as random bytes (the seed, for Ed25519
+    /// and ML-DSA), or `None` for structured and variable-length keys.
     pub(super) fn secret_len(self) -> Option<usize> {
         match self.family() {
             TransitKeyFamily::Aead(algorithm) => Some(algorithm.key_len()),
@@ -189,7 +193,8 @@ impl TransitKeyType {
         }
     }
 
-    /// Whether a key of this type can be `derived`, which derives a separate key from it for each context.
+    /// Whether a key of this type can be `derived`, which derives a separate key from it for each
+    /// context.
     pub(super) fn supports_derivation(self) -> bool {
         self.is_symmetric_cipher() || self == Self::Ed25519
     }

@@ -27,8 +27,9 @@ pub(super) struct TransitKeyResponse {
     /// Type of the key.
     #[serde(rename = "type")]
     kind: &'static str,
-    /// Versions from `min_decryption_version` on. For a symmetric key, each has its creation time in seconds since the Unix epoch; for an
-    /// asymmetric key, its creation time, public key and certificate chain.
+    /// Versions from `min_decryption_version` on. For a symmetric key, each has its creation time
+    /// in seconds since the Unix epoch; for an asymmetric key, its creation time, public key and
+    /// certificate chain.
     #[serde(skip_serializing_if = "Option::is_none")]
     keys: Option<BTreeMap<u32, Value>>,
     /// Size of an HMAC key, in bytes.
@@ -43,14 +44,16 @@ pub(super) struct TransitKeyResponse {
     min_available_version: u32,
     /// Oldest version that can decrypt ciphertexts and verify signatures and HMACs.
     min_decryption_version: u32,
-    /// Oldest version that a request can select to encrypt, sign or generate HMACs. 0 sets no minimum.
+    /// Oldest version that a request can select to encrypt, sign or generate HMACs. 0 sets no
+    /// minimum.
     min_encryption_version: u32,
     /// Whether a separate key is derived for each context.
     derived: bool,
     /// Key derivation function of a derived key.
     #[serde(skip_serializing_if = "Option::is_none")]
     kdf: Option<&'static str>,
-    /// Whether the same plaintext and context produce the same ciphertext. Returned only for derived keys.
+    /// Whether the same plaintext and context produce the same ciphertext. Returned only for
+    /// derived keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     convergent_encryption: Option<bool>,
     /// Always -1 for convergent keys. Returned for compatibility with Vault.
@@ -166,7 +169,8 @@ impl TransitKeyResponse {
 pub(super) struct ReadTransitKeyRequest {
     /// Name of the key.
     name: String,
-    /// Base64-encoded context. For a derived Ed25519 key, the response contains the public keys derived for it.
+    /// Base64-encoded context. For a derived Ed25519 key, the response contains the public keys
+    /// derived for it.
     #[serde(default)]
     context: String,
 }
@@ -210,17 +214,21 @@ pub(super) struct CreateTransitKeyRequest {
     managed_key_name: String,
     /// ID of the managed key, for the type `managed_key`. An alternative to `managed_key_name`.
     managed_key_id: String,
-    /// Key size in bytes, from 32 to 512. Required for the type `hmac`, and ignored for other types.
+    /// Key size in bytes, from 32 to 512. Required for the type `hmac`, and ignored for other
+    /// types.
     key_size: i64,
-    /// Derives a separate key for each `context`, which every operation must then supply. For symmetric and Ed25519 keys only.
+    /// Derives a separate key for each `context`, which every operation must then supply. For
+    /// symmetric and Ed25519 keys only.
     derived: bool,
-    /// Makes the same plaintext and context produce the same ciphertext. Requires `derived` and a symmetric key.
+    /// Makes the same plaintext and context produce the same ciphertext. Requires `derived` and a
+    /// symmetric key.
     convergent_encryption: bool,
     /// Allows the key material to be exported. Cannot be disabled later.
     exportable: bool,
     /// Allows plaintext backups of the key, if it is also `exportable`. Cannot be disabled later.
     allow_plaintext_backup: bool,
-    /// Age after which the key is rotated on its next use: at least one hour, or 0 to disable automatic rotation.
+    /// Age after which the key is rotated on its next use: at least one hour, or 0 to disable
+    /// automatic rotation.
     auto_rotate_period: Seconds,
 }
 
@@ -241,7 +249,8 @@ pub(super) fn parse_key_type(name: &str) -> Result<TransitKeyType, Failure> {
     }
 }
 
-/// Returns the error for requesting derivation or convergent encryption with a type that does not support it.
+/// Returns the error for requesting derivation or convergent encryption with a type that does not
+/// support it.
 pub(super) fn derivation_unsupported_error(kind: TransitKeyType) -> Failure {
     Failure::BadRequest(format!(
         "keys of type {} cannot be derived or convergent",
@@ -338,7 +347,8 @@ pub(super) struct RotateTransitKeyRequest {
     name: String,
     /// Name of the managed key that becomes the new version, for the type `managed_key`.
     managed_key_name: String,
-    /// ID of the managed key that becomes the new version, for the type `managed_key`. An alternative to `managed_key_name`.
+    /// ID of the managed key that becomes the new version, for the type `managed_key`. An
+    /// alternative to `managed_key_name`.
     managed_key_id: String,
 }
 
@@ -377,7 +387,8 @@ pub(super) struct UpdateTransitKeyRequest {
     name: String,
     /// Oldest version that can decrypt ciphertexts and verify signatures and HMACs.
     min_decryption_version: Option<i64>,
-    /// Oldest version that a request can select to encrypt, sign or generate HMACs. 0 sets no minimum.
+    /// Oldest version that a request can select to encrypt, sign or generate HMACs. 0 sets no
+    /// minimum.
     min_encryption_version: Option<i64>,
     /// Allows the key to be deleted.
     deletion_allowed: Option<bool>,
@@ -385,7 +396,8 @@ pub(super) struct UpdateTransitKeyRequest {
     exportable: Option<bool>,
     /// Allows plaintext backups of the key, if it is also `exportable`. Cannot be disabled later.
     allow_plaintext_backup: Option<bool>,
-    /// Age after which the key is rotated on its next use: at least one hour, or 0 to disable automatic rotation.
+    /// Age after which the key is rotated on its next use: at least one hour, or 0 to disable
+    /// automatic rotation.
     auto_rotate_period: Option<Seconds>,
 }
 
@@ -467,8 +479,8 @@ pub(super) async fn update_key_config(
 pub(super) struct TrimTransitKeyRequest {
     /// Name of the key.
     name: String,
-    /// Oldest version to keep. Older versions are permanently deleted. Cannot exceed `min_decryption_version` or `min_encryption_version`,
-    /// which must be set.
+    /// Oldest version to keep. Older versions are permanently deleted. Cannot exceed
+    /// `min_decryption_version` or `min_encryption_version`, which must be set.
     #[serde(default)]
     min_available_version: Option<i64>,
 }
@@ -519,7 +531,8 @@ pub(super) async fn trim_key(
         .map(Data)
 }
 
-/// Permanently deletes a key and all its versions. Data that it encrypted can no longer be decrypted.
+/// Permanently deletes a key and all its versions. Data that it encrypted can no longer be
+/// decrypted.
 pub(super) async fn delete_key(
     cx: Cx<'_>,
     TransitKeyPath { name }: TransitKeyPath,

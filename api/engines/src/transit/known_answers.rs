@@ -1,6 +1,10 @@
-//! Known-answer tests: runs the vectors of Wycheproof and NIST through the functions that the endpoints call.
+//! Known-answer tests: runs the vectors of Wycheproof and NIST through the functions that the
+//! endpoints call.
 //!
-//! Vectors with parameters that transit does not offer (other nonce sizes, labels, salts, contexts) are skipped, but each file must have some that run. Encryption and most signing are randomized, so `tests.rs` checks them against the decryption and verification that are tested here. Vault's counter-mode derivation counts from 0, so NIST has no vectors for it.
+//! Vectors with parameters that transit does not offer (other nonce sizes, labels, salts, contexts)
+//! are skipped, but each file must have some that run. Encryption and most signing are randomized,
+//! so `tests.rs` checks them against the decryption and verification that are tested here. Vault's
+//! counter-mode derivation counts from 0, so NIST has no vectors for it.
 
 use aws_lc_rs::{
     agreement,
@@ -27,7 +31,8 @@ macro_rules! vectors {
     }};
 }
 
-/// Asserts that `accepts(group, test)` agrees with each vector's expected result. `accepts` returns `None` to skip a vector whose parameters transit does not offer.
+/// Asserts that `accepts(group, test)` agrees with each vector's expected result. `accepts` returns
+/// `None` to skip a vector whose parameters transit does not offer.
 fn check_vectors((name, text): (String, &str), accepts: impl Fn(&Value, &Value) -> Option<bool>) {
     let file: Value = serde_json::from_str(text).unwrap();
     let mut count = 0;
@@ -290,7 +295,8 @@ fn ml_dsa() {
                 if !decode_hex(&test["ctx"]).is_empty() {
                     return None;
                 }
-                // An empty seed is treated as a version without a private key, and yields empty DER.
+                // An empty seed is treated as a version without a private key, and yields empty
+                // DER.
                 Some(public.is_ok_and(|der| {
                     !der.is_empty() && der.ends_with(&decode_hex(&group["publicKey"]))
                 }))

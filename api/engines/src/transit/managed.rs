@@ -1,6 +1,8 @@
-//! Keys of type `managed_key`: each version is a key in an HSM, which signs (a key pair) or encrypts (an AES key). Verification needs only the public key, which is stored in the mount.
+//! Keys of type `managed_key`: each version is a key in an HSM, which signs (a key pair) or
+//! encrypts (an AES key). Verification needs only the public key, which is stored in the mount.
 //!
-//! Invariant: no operation with such a key uses secret material outside the HSM. A key pair does not encrypt, because managed key pairs only sign and could not decrypt the result.
+//! Invariant: no operation with such a key uses secret material outside the HSM. A key pair does
+//! not encrypt, because managed key pairs only sign and could not decrypt the result.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use strongroom_kit::{
@@ -65,7 +67,8 @@ impl TransitKeyMetadata {
         Ok(())
     }
 
-    /// Adds the referenced managed key as the next version, and stores the version and the metadata.
+    /// Adds the referenced managed key as the next version, and stores the version and the
+    /// metadata.
     pub(super) async fn add_managed_version(
         &mut self,
         cx: Cx<'_>,

@@ -1,6 +1,8 @@
-//! Cryptographic operations on key material. Libraries implement all primitives, and nothing here depends on key names, versions or storage.
+//! Cryptographic operations on key material. Libraries implement all primitives, and nothing here
+//! depends on key names, versions or storage.
 //!
-//! A secret is stored as random bytes (the seed, for Ed25519 and ML-DSA), or as PKCS#8 for ECDSA and RSA. For ML-KEM, see `ml_kem.rs`.
+//! A secret is stored as random bytes (the seed, for Ed25519 and ML-DSA), or as PKCS#8 for ECDSA
+//! and RSA. For ML-KEM, see `ml_kem.rs`.
 
 use std::sync::OnceLock;
 
@@ -34,16 +36,19 @@ use super::{
     signature_options::TransitSignatureOptions,
 };
 
-/// The default salt of RFC 5869. An empty salt yields the same keys, but the FIPS module does not approve it.
+/// The default salt of RFC 5869. An empty salt yields the same keys, but the FIPS module does not
+/// approve it.
 const HKDF_ZERO_SALT: [u8; 32] = [0; 32];
 
 impl TransitCurve {
-    /// Whether the FIPS module also hashes the message. It counts an ECDSA operation as FIPS-approved only in that case.
+    /// Whether the FIPS module also hashes the message. It counts an ECDSA operation as
+    /// FIPS-approved only in that case.
     fn hashes_in_fips_module(&self, options: &TransitSignatureOptions) -> bool {
         fips::ENABLED && !options.prehashed && options.hash == self.hash_name
     }
 
-    /// Truncates or left-pads `hash` to the length of the curve's own hash. ECDSA uses only as many leading bits as the curve has, so any hash can be substituted this way.
+    /// Truncates or left-pads `hash` to the length of the curve's own hash. ECDSA uses only as many
+    /// leading bits as the curve has, so any hash can be substituted this way.
     fn fit_digest(&self, hash: &[u8]) -> Result<digest::Digest, Failure> {
         let len = self.hash.output_len();
         let truncated = hash.get(..len).unwrap_or(hash);
@@ -53,7 +58,8 @@ impl TransitCurve {
     }
 }
 
-/// Generates key material in its stored form. `size` is the length in bytes of an HMAC key, and is ignored for other types.
+/// Generates key material in its stored form. `size` is the length in bytes of an HMAC key, and is
+/// ignored for other types.
 pub(super) async fn generate_key(
     kind: TransitKeyType,
     size: usize,
@@ -202,7 +208,8 @@ impl<'k> TransitKeyMaterial<'k> {
         Ok(out)
     }
 
-    /// Returns the cipher, and the key from which convergent encryption derives nonces. That key is empty without convergence.
+    /// Returns the cipher, and the key from which convergent encryption derives nonces. That key is
+    /// empty without convergence.
     fn cipher_and_nonce_key(&self) -> Result<(TransitAead, ZeroizingBytes), Failure> {
         let len = self.kind.secret_len().ok_or(()).map_err(crypto_failure)?;
         let secret = self.secret_for_context(len + if self.convergent { 32 } else { 0 })?;
@@ -231,7 +238,8 @@ impl<'k> TransitKeyMaterial<'k> {
         Ok(())
     }
 
-    /// Returns `nonce | ciphertext | tag`, preceded by the encapsulation for ML-KEM. For RSA, returns the RSA ciphertext.
+    /// Returns `nonce | ciphertext | tag`, preceded by the encapsulation for ML-KEM. For RSA,
+    /// returns the RSA ciphertext.
     pub(super) fn encrypt(
         &self,
         plaintext: &[u8],
@@ -259,11 +267,13 @@ impl<'k> TransitKeyMaterial<'k> {
 
         let (cipher, nonce_key) = self.cipher_and_nonce_key()?;
         let nonce = if self.convergent {
-            // The nonce must depend on the associated data: reusing a nonce with different associated data would reveal the authentication key.
+            // The nonce must depend on the associated data: reusing a nonce with different
+            // associated data would reveal the authentication key.
             let mac = if associated_data.is_empty() {
                 HmacSha256::new(&nonce_key).sign(&[plaintext])
             } else {
-                // Use a separate key. Otherwise a plaintext without associated data could be crafted to equal this input.
+                // Use a separate key. Otherwise a plaintext without associated data could be
+                // crafted to equal this input.
                 let key = Zeroizing::new([nonce_key.as_slice(), b"associated data"].concat());
                 HmacSha256::new(&key).sign(&[
                     &(associated_data.len() as u64).to_be_bytes(),
@@ -351,7 +361,8 @@ impl<'k> TransitKeyMaterial<'k> {
                     return Ok(signature.map_err(crypto_failure)?.as_ref().to_vec());
                 }
                 let hash = curve.fit_digest(&options.message_digest(message)?)?;
-                // Match by reference to avoid a move: the value has room for any kind of signature, and takes kilobytes.
+                // Match by reference to avoid a move: the value has room for any kind of signature,
+                // and takes kilobytes.
                 match &pair.sign_digest(&hash) {
                     Ok(signature) => Ok(signature.as_ref().to_vec()),
                     Err(error) => Err(crypto_failure(error)),
@@ -434,7 +445,8 @@ impl<'k> TransitKeyMaterial<'k> {
         Ok(der.as_ref().to_vec())
     }
 
-    /// Returns the public key for a response: in base64 for Ed25519 and ML-DSA, and otherwise in PEM. Returns `None` for a type without one.
+    /// Returns the public key for a response: in base64 for Ed25519 and ML-DSA, and otherwise in
+    /// PEM. Returns `None` for a type without one.
     pub(super) fn public_key(&self) -> Result<Option<String>, Failure> {
         let raw_len = match self.kind.family() {
             TransitKeyFamily::Aead(_) | TransitKeyFamily::XChaCha | TransitKeyFamily::Hmac => {
@@ -457,7 +469,8 @@ impl<'k> TransitKeyMaterial<'k> {
         Ok(Some(BASE64_STANDARD.encode(raw)))
     }
 
-    /// Encodes the secret for `export`: in PEM for ECDSA (SEC 1) and RSA (PKCS#1), and otherwise in base64. Empty if the version has only a public key.
+    /// Encodes the secret for `export`: in PEM for ECDSA (SEC 1) and RSA (PKCS#1), and otherwise in
+    /// base64. Empty if the version has only a public key.
     pub(super) fn encode_for_export(&self) -> Result<Zeroizing<String>, Failure> {
         if !self.has_secret() {
             return Ok(Zeroizing::default());
@@ -514,7 +527,8 @@ impl<'k> TransitKeyMaterial<'k> {
         }
     }
 
-    /// Derives a key of `len` bytes by ECDH and HKDF-SHA256. Returns `None` if `peer_public_key` is malformed or on another curve.
+    /// Derives a key of `len` bytes by ECDH and HKDF-SHA256. Returns `None` if `peer_public_key` is
+    /// malformed or on another curve.
     pub(super) fn derive_ecdh_key(
         &self,
         peer_public_key: &[u8],
@@ -524,7 +538,8 @@ impl<'k> TransitKeyMaterial<'k> {
             return Err(crypto_failure(()));
         };
 
-        // Reject explicit curve parameters: `id-ecPublicKey` followed by a SEQUENCE instead of a curve's OID. The library accepts some, but RFC 5480 §2.1.1 forbids all.
+        // Reject explicit curve parameters: `id-ecPublicKey` followed by a SEQUENCE instead of a
+        // curve's OID. The library accepts some, but RFC 5480 §2.1.1 forbids all.
         if memchr::memmem::find(peer_public_key, b"\x2a\x86\x48\xce\x3d\x02\x01\x30").is_some() {
             return Ok(None);
         }
@@ -544,7 +559,8 @@ impl<'k> TransitKeyMaterial<'k> {
     }
 }
 
-/// Extracts the PKCS#1 key from PKCS#8. The header takes 26 bytes, because for keys of 2048 bits and more each of its two long length fields takes three bytes.
+/// Extracts the PKCS#1 key from PKCS#8. The header takes 26 bytes, because for keys of 2048 bits
+/// and more each of its two long length fields takes three bytes.
 pub(super) fn pkcs1_from_pkcs8(pkcs8: &[u8]) -> Result<&[u8], Failure> {
     let pkcs1_der = pkcs8.get(26..).ok_or(()).map_err(crypto_failure)?;
     rsa::KeyPair::from_der(pkcs1_der).map_err(crypto_failure)?;
@@ -554,7 +570,8 @@ pub(super) fn pkcs1_from_pkcs8(pkcs8: &[u8]) -> Result<&[u8], Failure> {
 /// Length of the authentication tag in bytes, the same for all ciphers here.
 const TAG_LEN: usize = 16;
 
-/// Returns `nonce | ciphertext | tag`, with a nonce that the library generates. AES-GCM is an approved service only if the FIPS module generates the nonce.
+/// Returns `nonce | ciphertext | tag`, with a nonce that the library generates. AES-GCM is an
+/// approved service only if the FIPS module generates the nonce.
 fn encrypt_with_internal_nonce(
     algorithm: &'static aead::Algorithm,
     key: &[u8],

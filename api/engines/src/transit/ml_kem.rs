@@ -1,6 +1,9 @@
-//! Public-key encryption with ML-KEM: the encapsulated secret is the AES-256-GCM key for one message.
+//! Public-key encryption with ML-KEM: the encapsulated secret is the AES-256-GCM key for one
+//! message.
 //!
-//! A ciphertext is `encapsulation | nonce 12 | ciphertext | tag 16`, with lengths in bytes. A private key is stored as the expanded decapsulation key, because the library neither accepts nor returns seeds.
+//! A ciphertext is `encapsulation | nonce 12 | ciphertext | tag 16`, with lengths in bytes. A
+//! private key is stored as the expanded decapsulation key, because the library neither accepts nor
+//! returns seeds.
 //!
 //! Source: FIPS 203 §6.1 and table 3; NIST SP 800-227 (KEM-DEM).
 
@@ -52,7 +55,8 @@ impl MlKemParameterSet {
             .into())
     }
 
-    /// Wraps a raw public key in a `SubjectPublicKeyInfo`: a SEQUENCE of the algorithm (OID 2.16.840.1.101.3.4.4.`oid_arc`) and the key as a BIT STRING.
+    /// Wraps a raw public key in a `SubjectPublicKeyInfo`: a SEQUENCE of the algorithm (OID
+    /// 2.16.840.1.101.3.4.4.`oid_arc`) and the key as a BIT STRING.
     pub(super) fn to_spki(&self, raw_key: &[u8]) -> Vec<u8> {
         let parts: [&[u8]; 7] = [
             &[0x30, 0x82],
@@ -80,19 +84,22 @@ impl MlKemParameterSet {
         parts.concat()
     }
 
-    /// Returns the `SubjectPublicKeyInfo` of a private key. The private key contains the public key, after a part that is 32 bytes shorter than the public key.
+    /// Returns the `SubjectPublicKeyInfo` of a private key. The private key contains the public
+    /// key, after a part that is 32 bytes shorter than the public key.
     pub(super) fn spki_from_private_key(&self, private: &[u8]) -> Result<Vec<u8>, Failure> {
         let len = usize::from(self.public_key_len);
         let raw_key = private.get(len - 32..2 * len - 32);
         Ok(self.to_spki(raw_key.ok_or(()).map_err(crypto_failure)?))
     }
 
-    /// Validates a public key by encapsulating to it, because the library checks a key only when it uses it.
+    /// Validates a public key by encapsulating to it, because the library checks a key only when it
+    /// uses it.
     pub(super) fn is_valid_public_key(&self, spki: &[u8]) -> bool {
         self.encapsulate(spki).is_ok()
     }
 
-    /// Validates a private key by checking that it recovers a secret encapsulated to its public key.
+    /// Validates a private key by checking that it recovers a secret encapsulated to its public
+    /// key.
     pub(super) fn is_valid_private_key(&self, private: &[u8]) -> bool {
         let spki = self.spki_from_private_key(private);
         let Ok((encapsulation, expected)) = spki.and_then(|spki| self.encapsulate(&spki)) else {
@@ -104,7 +111,8 @@ impl MlKemParameterSet {
             })
     }
 
-    /// Generates a shared secret, and returns its encapsulation to the public key along with the secret.
+    /// Generates a shared secret, and returns its encapsulation to the public key along with the
+    /// secret.
     pub(super) fn encapsulate(
         &self,
         spki: &[u8],
@@ -115,7 +123,9 @@ impl MlKemParameterSet {
         key.encapsulate().map_err(crypto_failure)
     }
 
-    /// Returns the shared secret of a ciphertext, and the bytes after the encapsulation. A modified encapsulation yields a different secret, so decryption fails with the same error as for a modified tag.
+    /// Returns the shared secret of a ciphertext, and the bytes after the encapsulation. A modified
+    /// encapsulation yields a different secret, so decryption fails with the same error as for a
+    /// modified tag.
     pub(super) fn decapsulate<'s>(
         &self,
         private: &[u8],

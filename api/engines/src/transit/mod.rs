@@ -1,4 +1,5 @@
-//! The transit secrets engine: encrypts, signs and hashes data for applications, which need not see the keys.
+//! The transit secrets engine: encrypts, signs and hashes data for applications, which need not see
+//! the keys.
 //!
 //! | File | Contents |
 //! |---|---|
@@ -15,12 +16,17 @@
 //! | `managed.rs` | keys that stay in an HSM |
 //! | `certificates.rs` | CSRs and certificate chains |
 //!
-//! Ciphertexts, signatures and HMACs have Vault's formats, so those created by Vault are valid here. `recorded/transit.json` has examples.
+//! Ciphertexts, signatures and HMACs have Vault's formats, so those created by Vault are valid
+//! here. `recorded/transit.json` has examples.
 //!
 //! Invariants
-//! - Key material is stored separately from the key's settings. It is seal-wrapped regardless of the mount's options, unless `disable_sealwrap` suspends seal wrap.
-//! - A request that only uses a key runs on any node and writes nothing, unless the key must first be created or rotated.
-//! - Invalid input in a batch item fails only that item, unless the checks before processing find it: for `encrypt`, a missing plaintext or a context in only some items, and for `verify`, a signature in only some. Any other error fails the whole request.
+//! - Key material is stored separately from the key's settings. It is seal-wrapped regardless of
+//!   the mount's options, unless `disable_sealwrap` suspends seal wrap.
+//! - A request that only uses a key runs on any node and writes nothing, unless the key must first
+//!   be created or rotated.
+//! - Invalid input in a batch item fails only that item, unless the checks before processing find
+//!   it: for `encrypt`, a missing plaintext or a context in only some items, and for `verify`, a
+//!   signature in only some. Any other error fails the whole request.
 
 mod agreement;
 mod backup;
@@ -157,7 +163,8 @@ fn crypto_rows() -> impl IntoIterator<Item = Endpoint> {
     ]
 }
 
-/// Decodes base64 from a request. As in Vault, line breaks are allowed and the error gives the position of the invalid input.
+/// Decodes base64 from a request. As in Vault, line breaks are allowed and the error gives the
+/// position of the invalid input.
 fn decode_base64(text: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
     if text.is_empty() {
         return Ok(Zeroizing::default());
@@ -177,7 +184,8 @@ fn first_non_empty<'t>(candidates: &[&'t str], default: &'t str) -> &'t str {
     non_empty.copied().unwrap_or(default)
 }
 
-/// The status of a batch in which an item failed to encrypt or decrypt, unless the request sets `partial_failure_response_code`.
+/// The status of a batch in which an item failed to encrypt or decrypt, unless the request sets
+/// `partial_failure_response_code`.
 const BAD_REQUEST: u16 = 400;
 
 /// Results of a batch.
@@ -207,7 +215,8 @@ struct TransitBatchResult<T> {
     reference: String,
 }
 
-/// The items of a request, each paired with its `reference`. A request without `batch_input` has one item.
+/// The items of a request, each paired with its `reference`. A request without `batch_input` has
+/// one item.
 struct TransitItems<I> {
     items: Vec<(I, String)>,
     is_batch: bool,
@@ -246,7 +255,8 @@ impl<I> TransitItems<I> {
         self.items.iter_mut().map(|(item, _)| item)
     }
 
-    /// Like [`TransitItems::process`], for operations in an HSM. Items run one at a time, so that a batch leaves HSM sessions free for other requests.
+    /// Like [`TransitItems::process`], for operations in an HSM. Items run one at a time, so that a
+    /// batch leaves HSM sessions free for other requests.
     async fn process_in_hsm<T: TransitItemResponse, F: Future<Output = Result<T, Failure>>>(
         self,
         partial_failure_status: Option<u16>,
@@ -265,7 +275,8 @@ impl<I> TransitItems<I> {
 
     /// Applies `operation` to each item, and builds the response.
     ///
-    /// A batch gets `partial_failure_status` if some of its items fail, and 400 if all do. With `None`, its status is always 200.
+    /// A batch gets `partial_failure_status` if some of its items fail, and 400 if all do. With
+    /// `None`, its status is always 200.
     fn process<T: TransitItemResponse>(
         self,
         partial_failure_status: Option<u16>,

@@ -1,9 +1,12 @@
 //! The stored form of a named key, and the versions of it that a request loads.
 //!
 //! Invariants
-//! - The secrets of each version are a separate record, marked for seal wrap. The key's metadata lists the versions.
+//! - The secrets of each version are a separate record, marked for seal wrap. The key's metadata
+//!   lists the versions.
 //! - A version is never written without the metadata; `version_cache.rs` relies on that.
-//! - There is no timer for automatic rotation. A key whose rotation is due is rotated by the next request that encrypts, signs or generates an HMAC with it; decrypting and verifying do not rotate it.
+//! - There is no timer for automatic rotation. A key whose rotation is due is rotated by the next
+//!   request that encrypts, signs or generates an HMAC with it; decrypting and verifying do not
+//!   rotate it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,7 +44,8 @@ impl StoredRecord for TransitKeysConfig {
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct TransitCacheConfig {
-    /// Number of keys to cache: 0, or at least 10. Stored for compatibility with Vault, and has no effect.
+    /// Number of keys to cache: 0, or at least 10. Stored for compatibility with Vault, and has no
+    /// effect.
     pub(super) size: i64,
 }
 
@@ -56,7 +60,8 @@ pub(super) struct TransitKeyMetadata {
     pub(super) kind: TransitKeyType,
     /// Size of an HMAC key, in bytes.
     pub(super) key_size: u32,
-    /// Whether each operation uses a key that is derived, by `derivation`, from the version's secret and the request's context.
+    /// Whether each operation uses a key that is derived, by `derivation`, from the version's
+    /// secret and the request's context.
     pub(super) derived: bool,
     pub(super) derivation: TransitKdf,
     /// Whether the same plaintext and context yield the same ciphertext.
@@ -76,12 +81,14 @@ pub(super) struct TransitKeyMetadata {
     pub(super) min_decryption_version: u32,
     /// Oldest version that a request may select for encryption or signing. 0 sets no minimum.
     pub(super) min_encryption_version: u32,
-    /// The available versions, each with the time at which it was *made*, in milliseconds since the Unix epoch. The field name is part of the stored format.
+    /// The available versions, each with the time at which it was *made*, in milliseconds since the
+    /// Unix epoch. The field name is part of the stored format.
     pub(super) made: BTreeMap<u32, u64>,
     /// For the type `managed_key`: the ID of each version's managed key.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) managed: BTreeMap<u32, String>,
-    /// The key was created as `ml-dsa` with a `parameter_set`, and is reported that way, because Terraform would replace a key whose type differs.
+    /// The key was created as `ml-dsa` with a `parameter_set`, and is reported that way, because
+    /// Terraform would replace a key whose type differs.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_parameter_set: bool,
 }
@@ -173,7 +180,8 @@ impl TransitKeyMetadata {
         self.add_version(cx, name, encode_base64(&key), String::new())
     }
 
-    /// Adds a version with this secret or, if that is empty, this public key. Stores it with the metadata.
+    /// Adds a version with this secret or, if that is empty, this public key. Stores it with the
+    /// metadata.
     pub(super) fn add_version(
         &mut self,
         cx: Cx<'_>,
@@ -194,7 +202,8 @@ impl TransitKeyMetadata {
         self.store_with_versions(cx.store, name, [(number, &version)])
     }
 
-    /// Removes a version's record, and its entries in `self`. The caller stores or removes the metadata.
+    /// Removes a version's record, and its entries in `self`. The caller stores or removes the
+    /// metadata.
     pub(super) fn remove_version(&mut self, store: &Transaction<'_>, name: &str, version: u32) {
         self.made.remove(&version);
         self.managed.remove(&version);
@@ -246,7 +255,8 @@ impl TransitKeyMetadata {
         }
     }
 
-    /// Splits `vault:vN:…` into the version and the rest, and checks that the version may decrypt or verify. `value_name` names the value in errors.
+    /// Splits `vault:vN:…` into the version and the rest, and checks that the version may decrypt
+    /// or verify. `value_name` names the value in errors.
     pub(super) fn parse_versioned<'t>(
         &self,
         text: &'t str,
@@ -287,7 +297,8 @@ struct RsaRotationId {
     created_ms: u64,
 }
 
-/// Marks the automatic rotation of an RSA key as in flight on this node. Meanwhile, other requests use the latest version instead of each generating a key of their own.
+/// Marks the automatic rotation of an RSA key as in flight on this node. Meanwhile, other requests
+/// use the latest version instead of each generating a key of their own.
 struct RsaRotationGuard(RsaRotationId);
 
 static RSA_ROTATIONS_IN_FLIGHT: Mutex<BTreeSet<RsaRotationId>> = Mutex::new(BTreeSet::new());
@@ -323,13 +334,15 @@ impl Drop for RsaRotationGuard {
 #[derive(Clone)]
 pub(super) struct LoadedTransitKey {
     pub(super) metadata: Arc<TransitKeyMetadata>,
-    /// Whether versions may be cached: later requests share this same `metadata` allocation, and the mount allows caching.
+    /// Whether versions may be cached: later requests share this same `metadata` allocation, and
+    /// the mount allows caching.
     is_cacheable: bool,
     versions: BTreeMap<u32, Arc<DecodedTransitVersion>>,
 }
 
 impl LoadedTransitKey {
-    /// Loads a key without any versions. Returns `None` if it does not exist, and fails if it is soft-deleted.
+    /// Loads a key without any versions. Returns `None` if it does not exist, and fails if it is
+    /// soft-deleted.
     pub(super) async fn find(cx: Cx<'_>, name: &str) -> Result<Option<Self>, Failure> {
         let Some(key) = cx.store.get_cached::<TransitKeyMetadata>(name).await? else {
             return Ok(None);
@@ -344,7 +357,8 @@ impl LoadedTransitKey {
         }))
     }
 
-    /// Like [`Self::find`], but first rotates a key whose rotation is due. For operations that produce a ciphertext, signature or HMAC.
+    /// Like [`Self::find`], but first rotates a key whose rotation is due. For operations that
+    /// produce a ciphertext, signature or HMAC.
     pub(super) async fn find_and_auto_rotate(
         cx: Cx<'_>,
         name: &str,
@@ -356,7 +370,8 @@ impl LoadedTransitKey {
         let key = &loaded_key.metadata;
         let created_ms = key.made.values().next_back().copied().unwrap_or_default();
         let period_ms = key.auto_rotate_period.0.saturating_mul(1000);
-        // `is_import_rehearsal`: the mount belongs to an import that is not yet activated. The source would lack the new version, and discarding the import would destroy it.
+        // `is_import_rehearsal`: the mount belongs to an import that is not yet activated. The
+        // source would lack the new version, and discarding the import would destroy it.
         let may_rotate = (!key.imported || key.allow_rotation) && !cx.store.is_import_rehearsal();
         let is_due = period_ms > 0 && cx.request.now_ms >= created_ms.saturating_add(period_ms);
 
@@ -410,7 +425,8 @@ impl LoadedTransitKey {
         Ok(())
     }
 
-    /// Returns the material of a loaded version, set up to derive a key for `context` if the key is derived.
+    /// Returns the material of a loaded version, set up to derive a key for `context` if the key is
+    /// derived.
     pub(super) fn material_for_context<'m>(
         &'m self,
         version: u32,
@@ -426,7 +442,8 @@ impl LoadedTransitKey {
         })
     }
 
-    /// Returns the material of a loaded version without derivation. For a derived key, this is the secret from which keys are derived.
+    /// Returns the material of a loaded version without derivation. For a derived key, this is the
+    /// secret from which keys are derived.
     pub(super) fn base_material(&self, version: u32) -> Result<TransitKeyMaterial<'_>, Failure> {
         let decoded = self
             .versions

@@ -54,7 +54,9 @@ pub(super) fn encrypt(
 
 /// Decrypts with a key in PKCS #8. Every invalid ciphertext gives the same error.
 ///
-/// OAEP is accepted regardless of `padding`: version 0.1.0 used it for requests that named PKCS #1 v1.5, and those clients name PKCS #1 v1.5 again to decrypt. OAEP is tried first, because about one OAEP block in 400 is also valid in PKCS #1 v1.5.
+/// OAEP is accepted regardless of `padding`: version 0.1.0 used it for requests that named PKCS #1
+/// v1.5, and those clients name PKCS #1 v1.5 again to decrypt. OAEP is tried first, because about
+/// one OAEP block in 400 is also valid in PKCS #1 v1.5.
 pub(super) fn decrypt(
     private: &[u8],
     ciphertext: &[u8],

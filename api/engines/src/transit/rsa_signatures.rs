@@ -1,6 +1,8 @@
 //! RSA signatures, with every hash that Vault accepts for them.
 //!
-//! aws-lc-rs signs whatever it supports. It has few hashes, so the `rsa` crate signs the rest. That crate also verifies, because verification involves no secret and the crate can detect the salt length. The `fips` build verifies in the FIPS module where it can.
+//! aws-lc-rs signs whatever it supports. It has few hashes, so the `rsa` crate signs the rest. That
+//! crate also verifies, because verification involves no secret and the crate can detect the salt
+//! length. The `fips` build verifies in the FIPS module where it can.
 
 use aws_lc_rs::{
     digest,
@@ -70,7 +72,8 @@ static AWS_LC_ALGORITHMS: [AwsLcRsaAlgorithms; 3] = [
     },
 ];
 
-/// Calls `$function` with the hash that `$options` names as its type parameter. For the hash `none`, evaluates `$without_hash` instead.
+/// Calls `$function` with the hash that `$options` names as its type parameter. For the hash
+/// `none`, evaluates `$without_hash` instead.
 macro_rules! with_hash {
     ($options:expr, $function:ident($($arg:expr),*), $without_hash:expr) => {
         match $options.hash.as_str() {
@@ -174,7 +177,8 @@ pub(super) fn verify(
     Ok(result.is_ok())
 }
 
-/// Verifies in the FIPS module. Returns `None` if the module cannot decide whether the signature is valid.
+/// Verifies in the FIPS module. Returns `None` if the module cannot decide whether the signature is
+/// valid.
 fn verify_in_fips_module(
     key: &[u8],
     message: &[u8],

@@ -93,7 +93,8 @@ impl LoadedTransitKey {
     }
 }
 
-/// Processes a batch on the CPU pool a few milliseconds at a time, so that other work runs in between.
+/// Processes a batch on the CPU pool a few milliseconds at a time, so that other work runs in
+/// between.
 async fn process_in_time_slices<I: TransitItemSize, T: TransitItemResponse + Send + 'static>(
     TransitItems { items, is_batch }: TransitItems<I>,
     partial_failure_status: Option<u16>,

@@ -39,7 +39,8 @@ impl TransitSignatureOptions {
     }
 }
 
-/// Hashes `message` for a signature. Unlike `hash/…`, it also offers SHA-1, for signatures that legacy clients verify.
+/// Hashes `message` for a signature. Unlike `hash/…`, it also offers SHA-1, for signatures that
+/// legacy clients verify.
 fn compute_digest(algorithm: &str, message: &[u8]) -> Option<Vec<u8>> {
     if algorithm == "sha1" {
         let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, message);

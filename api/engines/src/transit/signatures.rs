@@ -65,11 +65,12 @@ pub(super) struct TransitSignatureRequest {
     hmac: Option<String>,
     /// Not supported: rejected for Ed25519 and ML-DSA keys, and ignored for other keys.
     signature_context: String,
-    /// Items to process in one request. If set, the top-level `input`, `context`, `signature` and `hmac` are ignored.
+    /// Items to process in one request. If set, the top-level `input`, `context`, `signature` and
+    /// `hmac` are ignored.
     #[serde(default, deserialize_with = "strongroom_kit::fields::ignore_null")]
     batch_input: Option<Vec<TransitSignatureItem>>,
-    /// Hash algorithm. Ignored for Ed25519 and ML-DSA signatures. `none` requires `prehashed` and the signature algorithm `pkcs1v15`. Use
-    /// `sha1` only for legacy systems.
+    /// Hash algorithm. Ignored for Ed25519 and ML-DSA signatures. `none` requires `prehashed` and
+    /// the signature algorithm `pkcs1v15`. Use `sha1` only for legacy systems.
     #[schemars(extend(
         "enum" = [
             "sha1", "sha2-224", "sha2-256", "sha2-384", "sha2-512", "sha3-224", "sha3-256",
@@ -82,16 +83,18 @@ pub(super) struct TransitSignatureRequest {
     algorithm: String,
     /// Hash algorithm, such as `sha2-256`. Takes precedence over `hash_algorithm`.
     urlalgorithm: String,
-    /// Treats the input as a hash that was already computed with `hash_algorithm`. For RSA and ECDSA keys.
+    /// Treats the input as a hash that was already computed with `hash_algorithm`. For RSA and
+    /// ECDSA keys.
     prehashed: bool,
     /// Signature scheme for RSA keys.
     #[schemars(extend("enum" = ["pss", "pkcs1v15"], "default" = "pss"))]
     signature_algorithm: String,
-    /// Salt length for RSA-PSS: `auto` (the maximum when signing, and detected when verifying), `hash` (the length of the hash), or a
-    /// number of bytes.
+    /// Salt length for RSA-PSS: `auto` (the maximum when signing, and detected when verifying),
+    /// `hash` (the length of the hash), or a number of bytes.
     #[schemars(extend("default" = "auto"))]
     salt_length: String,
-    /// Signature encoding. `asn1` uses DER for ECDSA, and standard base64. `jws` uses fixed-width ECDSA values, and unpadded base64url.
+    /// Signature encoding. `asn1` uses DER for ECDSA, and standard base64. `jws` uses fixed-width
+    /// ECDSA values, and unpadded base64url.
     #[schemars(extend("enum" = ["asn1", "jws"], "default" = "asn1"))]
     marshaling_algorithm: String,
     /// For `sign` and `hmac`: key version to use. 0 uses the latest version.
@@ -213,7 +216,8 @@ impl TransitSignatureRequest {
     }
 }
 
-/// Whether the type signs a hash of the message (RSA, ECDSA), instead of the message itself (Ed25519, ML-DSA).
+/// Whether the type signs a hash of the message (RSA, ECDSA), instead of the message itself
+/// (Ed25519, ML-DSA).
 fn signs_digests(kind: TransitKeyType) -> bool {
     matches!(
         kind.family(),
@@ -221,7 +225,8 @@ fn signs_digests(kind: TransitKeyType) -> bool {
     )
 }
 
-/// Rejects a `signature_context` for Ed25519 and ML-DSA: a signature that ignored its context would be valid in every other context.
+/// Rejects a `signature_context` for Ed25519 and ML-DSA: a signature that ignored its context would
+/// be valid in every other context.
 fn check_signature_context(kind: TransitKeyType, signature_context: &str) -> Result<(), Failure> {
     if signature_context.is_empty() || signs_digests(kind) {
         return Ok(());

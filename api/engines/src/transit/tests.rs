@@ -1,4 +1,5 @@
-//! In `recorded/transit.json` are keys of a real server with what it made by them: it must be good here.
+//! In `recorded/transit.json` are keys of a real server with what it made by them: it must be good
+//! here.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +62,8 @@ async fn read(mount: &TestMount<'_>, path: &str) -> Value {
     serde_json::from_slice(&answer.data.unwrap()).unwrap()
 }
 
-/// What a real server made by a key is good here, once by the key's backup from there, and once by our own backup of the same.
+/// What a real server made by a key is good here, once by the key's backup from there, and once by
+/// our own backup of the same.
 #[tokio::test]
 async fn what_a_real_server_made_is_good_here() {
     let all: Vec<Recorded> =
@@ -131,7 +133,8 @@ async fn check(mount: &TestMount<'_>, name: &str, recorded: &Recorded) {
     }
 }
 
-/// A key goes from one server to another as it would from a customer's: encrypted for the other's wrapping key.
+/// A key goes from one server to another as it would from a customer's: encrypted for the other's
+/// wrapping key.
 #[tokio::test]
 async fn keys_travel_encrypted() {
     let [home, away] = [(); 2].map(|()| TestMount::new(&crate::tables::TRANSIT));

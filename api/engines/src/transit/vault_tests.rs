@@ -1,4 +1,5 @@
-//! Options and input that Vault 2.0 takes. `recorded/transit_pkcs1v15.json` has a key of that server and a ciphertext by it.
+//! Options and input that Vault 2.0 takes. `recorded/transit_pkcs1v15.json` has a key of that
+//! server and a ciphertext by it.
 
 use serde_json::{Value, json};
 use strongroom_kit::{

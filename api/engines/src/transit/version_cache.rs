@@ -1,8 +1,12 @@
-//! A short-lived cache of ECDSA key versions. Parsing validates the key, which costs as much as a signature.
+//! A short-lived cache of ECDSA key versions. Parsing validates the key, which costs as much as a
+//! signature.
 //!
 //! Invariants
-//! - A version is looked up by the identity of the key metadata that it was read for: the same allocation, not an equal value. Requests share that allocation until the metadata is written again, and no version is written without its metadata.
-//! - A timer removes each entry [`CACHE_TTL`] after it was inserted. Nothing removes it earlier, not even deleting the key or sealing the node. There are at most [`MAX_ENTRIES`].
+//! - A version is looked up by the identity of the key metadata that it was read for: the same
+//!   allocation, not an equal value. Requests share that allocation until the metadata is written
+//!   again, and no version is written without its metadata.
+//! - A timer removes each entry [`CACHE_TTL`] after it was inserted. Nothing removes it earlier,
+//!   not even deleting the key or sealing the node. There are at most [`MAX_ENTRIES`].
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +26,8 @@ struct KeyVersionCacheKey {
     version_number: u32,
 }
 
-/// Caches key versions `V` by their key's metadata `K`. Each entry holds that metadata, so that its address is not reused and it is not modified in place.
+/// Caches key versions `V` by their key's metadata `K`. Each entry holds that metadata, so that its
+/// address is not reused and it is not modified in place.
 pub(super) struct KeyVersionCache<K, V>(Mutex<KeyVersionCacheEntries<K, V>>);
 
 type KeyVersionCacheEntries<K, V> = BTreeMap<KeyVersionCacheKey, (Arc<K>, Arc<V>)>;

@@ -15,7 +15,8 @@ use crate::{
     responses::IdentityListResponse,
 };
 
-/// The auth methods that have logins. A test of the API compares this with the methods that can be enabled.
+/// The auth methods that have logins. A test of the API compares this with the methods that can be
+/// enabled.
 const AUTH_METHOD_TYPES: [&str; 11] = [
     "approle",
     "aws",
@@ -198,7 +199,8 @@ pub(crate) async fn write_enforcement(
     store.put(&params.name, &new)
 }
 
-/// Rejects references to methods and targets that do not exist, because they would never be enforced.
+/// Rejects references to methods and targets that do not exist, because they would never be
+/// enforced.
 async fn validate_enforcement(
     cx: Cx<'_>,
     enforcement: &LoginEnforcementRecord,

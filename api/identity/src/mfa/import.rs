@@ -74,7 +74,8 @@ pub fn totp_method(store: &Transaction<'_>, method: TotpMethod) -> Result<(), Fa
     store.put(&stored.id, &stored)
 }
 
-/// Stores an entity's TOTP secret, which is in base32, with the settings that its authenticator app has.
+/// Stores an entity's TOTP secret, which is in base32, with the settings that its authenticator app
+/// has.
 pub fn totp_secret(
     store: &Transaction<'_>,
     method_id: &str,

@@ -1,4 +1,5 @@
-//! MFA during a login: finds the methods that it requires, validates passcodes, and stores logins that await MFA.
+//! MFA during a login: finds the methods that it requires, validates passcodes, and stores logins
+//! that await MFA.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,8 @@ pub struct MfaConstraintAny {
 /// The enforcements that a login must all satisfy, by name. Empty if the login requires no MFA.
 pub type MfaConstraints = BTreeMap<String, MfaConstraintAny>;
 
-/// Finds the MFA that a login of `identity` requires, through the auth method with this accessor and type.
+/// Finds the MFA that a login of `identity` requires, through the auth method with this accessor
+/// and type.
 pub async fn required_mfa(
     store: &Transaction<'_>,
     identity: &ResolvedIdentity,
@@ -79,7 +81,9 @@ pub enum MfaOutcome {
     Wrong(String),
 }
 
-/// Validates `passcodes` against `constraints`. `now` is in seconds since the Unix epoch. The caller must commit the transaction whatever the outcome, because it records used codes and failed attempts.
+/// Validates `passcodes` against `constraints`. `now` is in seconds since the Unix epoch. The
+/// caller must commit the transaction whatever the outcome, because it records used codes and
+/// failed attempts.
 pub async fn validate_mfa(
     store: &Transaction<'_>,
     constraints: &MfaConstraints,
@@ -130,7 +134,8 @@ pub async fn validate_mfa(
     Ok(MfaOutcome::Right)
 }
 
-/// Checks the one code in `codes`, and records its use or the failure. The inner error is the reason for a rejection.
+/// Checks the one code in `codes`, and records its use or the failure. The inner error is the
+/// reason for a rejection.
 async fn validate_passcode(
     store: &Transaction<'_>,
     method: &MfaMethodRecord,
@@ -214,7 +219,8 @@ impl StoredRecord for PendingMfaLogin {
     const FOLDER: &str = "mfa-login";
 }
 
-/// Stores a pending login, and returns its MFA request ID. Logins are stored in one folder for each five minutes of expiry time, so that each call can find and delete abandoned ones.
+/// Stores a pending login, and returns its MFA request ID. Logins are stored in one folder for each
+/// five minutes of expiry time, so that each call can find and delete abandoned ones.
 pub async fn store_pending_login(
     store: &Transaction<'_>,
     mut login: PendingMfaLogin,
@@ -243,7 +249,8 @@ pub async fn store_pending_login(
     Ok(id)
 }
 
-/// Finds an unexpired pending login. Also returns its record name, which the caller removes when the login completes.
+/// Finds an unexpired pending login. Also returns its record name, which the caller removes when
+/// the login completes.
 pub async fn find_pending_login(
     store: &Transaction<'_>,
     id: &str,

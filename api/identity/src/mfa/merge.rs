@@ -5,7 +5,9 @@ use strongroom_kit::{Failure, Transaction};
 use super::records::{MfaMethodRecord, MfaSecretRecord, MfaUsageRecord, secret_record_name};
 use crate::records::Entity;
 
-/// Moves the secrets of `sources` to the entity `target_id`, with their used codes and lockouts. `force` replaces a secret that the target has. Returns a warning for each secret that was discarded instead.
+/// Moves the secrets of `sources` to the entity `target_id`, with their used codes and lockouts.
+/// `force` replaces a secret that the target has. Returns a warning for each secret that was
+/// discarded instead.
 pub(crate) async fn merge_secrets(
     store: &Transaction<'_>,
     sources: &[Entity],

@@ -32,7 +32,8 @@ pub(crate) struct MfaMethodResponse {
     issuer: String,
     /// Size of generated secrets, in bytes, up to 1024.
     key_size: i64,
-    /// Number of consecutive invalid codes after which the entity is locked out of this method for `2 + skew` time steps.
+    /// Number of consecutive invalid codes after which the entity is locked out of this method for
+    /// `2 + skew` time steps.
     max_validation_attempts: u32,
     /// Name of the MFA method. Empty if it has none.
     name: String,
@@ -128,7 +129,8 @@ pub(crate) async fn list_methods(
 pub(crate) struct WriteTotpMethodRequest {
     /// ID of the MFA method to update. Used only in the path.
     method_id: String,
-    /// Unique name of the MFA method, which clients can use instead of its ID when they send a code.
+    /// Unique name of the MFA method, which clients can use instead of its ID when they send a
+    /// code.
     method_name: String,
     /// Name of the service, shown in authenticator apps. Required.
     issuer: String,
@@ -145,7 +147,8 @@ pub(crate) struct WriteTotpMethodRequest {
     digits: i64,
     /// Number of time steps before and after the current one whose codes are also accepted: 0 or 1.
     skew: i64,
-    /// Number of consecutive invalid codes after which the entity is locked out of this method for `2 + skew` time steps.
+    /// Number of consecutive invalid codes after which the entity is locked out of this method for
+    /// `2 + skew` time steps.
     max_validation_attempts: i64,
 }
 
@@ -243,7 +246,8 @@ pub(crate) async fn create_method(
     }))
 }
 
-/// Replaces the settings of a method. Omitted fields are reset to their defaults, except for the name.
+/// Replaces the settings of a method. Omitted fields are reset to their defaults, except for the
+/// name.
 pub(crate) async fn update_method(
     cx: Cx<'_>,
     mut params: WriteTotpMethodRequest,
@@ -264,7 +268,8 @@ pub(crate) async fn update_method(
     cx.store.put(&method.id, &method)
 }
 
-/// Deletes a method and the secrets of this namespace's entities, unless an enforcement uses it. Secrets that entities of child namespaces have for the method remain stored.
+/// Deletes a method and the secrets of this namespace's entities, unless an enforcement uses it.
+/// Secrets that entities of child namespaces have for the method remain stored.
 pub(crate) async fn delete_method(cx: Cx<'_>, params: MfaMethodIdRequest) -> Result<(), Failure> {
     if cx
         .store
@@ -314,7 +319,8 @@ struct TotpEnrollmentResponse {
     url: Secret,
 }
 
-/// Loads a method of an ancestor namespace, whose enforcements also apply to the entities here, or else of this namespace.
+/// Loads a method of an ancestor namespace, whose enforcements also apply to the entities here, or
+/// else of this namespace.
 async fn load_own_or_inherited_method(cx: Cx<'_>, id: &str) -> Result<MfaMethodRecord, Failure> {
     if is_generic_name(id)
         && let Some(stored) = cx

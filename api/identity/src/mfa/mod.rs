@@ -11,7 +11,8 @@
 //!
 //! Invariants
 //! - TOTP secrets are seal-wrapped, if the mount has seal wrap.
-//! - A code is accepted only once. Too many invalid codes lock the entity out of that MFA method for a time, for all logins and on all nodes.
+//! - A code is accepted only once. Too many invalid codes lock the entity out of that MFA method
+//!   for a time, for all logins and on all nodes.
 
 mod enforcements;
 pub(super) mod import;

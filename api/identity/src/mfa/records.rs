@@ -51,7 +51,8 @@ pub(crate) fn secret_record_name(method_id: &str, entity_id: &str) -> String {
 pub(crate) struct MfaUsageRecord {
     /// The time steps whose code was used. Each is kept for as long as its code would be valid.
     pub(super) steps: Vec<u64>,
-    /// The number of invalid codes since the last valid one. It restarts when the lockout time has passed since `failed_at`.
+    /// The number of invalid codes since the last valid one. It restarts when the lockout time has
+    /// passed since `failed_at`.
     pub(super) failed: u32,
     /// The time of the last invalid code, in seconds since the Unix epoch.
     pub(super) failed_at: u64,

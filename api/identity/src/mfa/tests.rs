@@ -9,7 +9,8 @@ use crate::{ResolvedIdentity, effective_policies, totp};
 
 const ACCESSOR: &str = "auth_userpass_1";
 
-/// A mount with a method, an entity that has an app, and an enforcement; the codes of the app, by how many periods from now.
+/// A mount with a method, an entity that has an app, and an enforcement; the codes of the app, by
+/// how many periods from now.
 struct Lab {
     mount: TestMount<'static>,
     method: String,

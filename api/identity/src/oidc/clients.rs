@@ -1,4 +1,5 @@
-//! `oidc/client/…`, `oidc/assignment/…`, `oidc/scope/…`: the applications that use this server as their OIDC provider, the entities that may log in to them, and the claims that they receive.
+//! `oidc/client/…`, `oidc/assignment/…`, `oidc/scope/…`: the applications that use this server as
+//! their OIDC provider, the entities that may log in to them, and the claims that they receive.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +41,8 @@ pub(crate) struct OidcClientResponse {
     id_token_ttl: Seconds,
     /// Name of the key that signs the client's tokens.
     key: String,
-    /// Redirect URIs that authorization requests may use. They must match exactly, except for the port of an `http` loopback URI.
+    /// Redirect URIs that authorization requests may use. They must match exactly, except for the
+    /// port of an `http` loopback URI.
     redirect_uris: Vec<String>,
 }
 
@@ -68,9 +70,11 @@ impl From<OidcClientRecord> for OidcClientResponse {
 pub(crate) struct WriteOidcClientRequest {
     /// Name of the client.
     name: String,
-    /// Redirect URIs that authorization requests may use. They must match exactly, except for the port of an `http` loopback URI.
+    /// Redirect URIs that authorization requests may use. They must match exactly, except for the
+    /// port of an `http` loopback URI.
     redirect_uris: Option<Vec<String>>,
-    /// Names of the assignments whose entities and groups may log in to the client. `allow_all` allows every entity, and empty allows none.
+    /// Names of the assignments whose entities and groups may log in to the client. `allow_all`
+    /// allows every entity, and empty allows none.
     assignments: Option<Vec<String>>,
     /// Name of the key that signs the client's tokens. Cannot be changed later.
     #[schemars(extend("default" = "default"))]
@@ -81,8 +85,8 @@ pub(crate) struct WriteOidcClientRequest {
     /// TTL of the client's access tokens. Limited to the key's `verification_ttl`.
     #[schemars(extend("default" = 86400))]
     access_token_ttl: Option<Seconds>,
-    /// Type of the client. A `confidential` client authenticates with a client secret. A `public` client has no secret and must use PKCE.
-    /// Cannot be changed later.
+    /// Type of the client. A `confidential` client authenticates with a client secret. A `public`
+    /// client has no secret and must use PKCE. Cannot be changed later.
     #[schemars(extend("enum" = ["confidential", "public"], "default" = "confidential"))]
     client_type: Option<String>,
 }

@@ -1,12 +1,17 @@
-//! `oidc/provider/…/authorize`, `token`, `userinfo`: the authorization code flow, by which a user logs in to a client (OpenID Connect Core 1.0; RFC 7636).
+//! `oidc/provider/…/authorize`, `token`, `userinfo`: the authorization code flow, by which a user
+//! logs in to a client (OpenID Connect Core 1.0; RFC 7636).
 //!
-//! 1. A page in the user's browser requests an authorization code for the client, with the user's token (`authorize`).
-//! 2. The browser passes the code to the client, which authenticates and exchanges it for an ID token and an access token (`token`).
+//! 1. A page in the user's browser requests an authorization code for the client, with the user's
+//!    token (`authorize`).
+//! 2. The browser passes the code to the client, which authenticates and exchanges it for an ID
+//!    token and an access token (`token`).
 //! 3. With the access token the client can request the user's current claims (`userinfo`).
 //!
 //! Invariants
-//! - A code is valid once, for five minutes, and only for the client that it was issued to. An exchange that fails a check of the code also consumes it.
-//! - An access token lets its bearer read the claims of one entity at `userinfo`, and grants nothing else on this server. It is signed, not stored.
+//! - A code is valid once, for five minutes, and only for the client that it was issued to. An
+//!   exchange that fails a check of the code also consumes it.
+//! - An access token lets its bearer read the claims of one entity at `userinfo`, and grants
+//!   nothing else on this server. It is signed, not stored.
 
 use aws_lc_rs::constant_time;
 use base64::{
@@ -32,7 +37,8 @@ use crate::ResolvedIdentity;
 /// How long an authorization code is valid.
 const CODE_TTL_SECS: u64 = 300;
 
-/// The request that an authorization code was issued for. Stored under the code's hash, in one folder for each five minutes of expiry time, so that unused codes can be found and deleted.
+/// The request that an authorization code was issued for. Stored under the code's hash, in one
+/// folder for each five minutes of expiry time, so that unused codes can be found and deleted.
 #[derive(Serialize, Deserialize)]
 struct AuthorizationCodeRecord {
     provider: String,
@@ -81,7 +87,8 @@ fn invalid_request(description: &str) -> OAuthProtocolError {
     oauth_error("invalid_request", description)
 }
 
-/// A protocol error is returned as a plain JSON object, not in Vault's format. The request's writes are still committed, so a code stays consumed.
+/// A protocol error is returned as a plain JSON object, not in Vault's format. The request's writes
+/// are still committed, so a code stays consumed.
 enum OidcFlowError {
     Protocol(OAuthProtocolError),
     Failure(Failure),
@@ -267,7 +274,8 @@ async fn issue_code(cx: Cx<'_>, params: &OidcAuthorizeRequest) -> Result<Secret,
     Ok(Secret::from(code.to_string()))
 }
 
-/// Whether `requested` matches the allowed redirect URI. A loopback URI may have any port (RFC 8252).
+/// Whether `requested` matches the allowed redirect URI. A loopback URI may have any port (RFC
+/// 8252).
 fn redirect_uri_matches(allowed: &str, requested: &str) -> bool {
     let loopback_parts = |uri: &str| {
         let rest = uri.strip_prefix("http://")?;
@@ -548,7 +556,8 @@ struct OidcIdTokenClaims<'a> {
 #[derive(Serialize, Deserialize)]
 struct OidcAccessTokenClaims {
     iss: String,
-    /// The URL of the `userinfo` endpoint. This distinguishes it from an ID token or identity token, whose audience is a client ID.
+    /// The URL of the `userinfo` endpoint. This distinguishes it from an ID token or identity
+    /// token, whose audience is a client ID.
     aud: String,
     sub: String,
     client_id: String,

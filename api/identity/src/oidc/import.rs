@@ -1,4 +1,5 @@
-//! Stores the OIDC keys, roles, scopes and clients that `operator import` has read from Vault or OpenBao. No key is rotated.
+//! Stores the OIDC keys, roles, scopes and clients that `operator import` has read from Vault or
+//! OpenBao. No key is rotated.
 
 use strongroom_kit::{Failure, Seconds, Secret, Transaction, table::is_generic_name};
 
@@ -24,9 +25,11 @@ pub struct OidcKey {
     pub verification_ttl: u64,
     /// The clients that may use the key. `*` allows all.
     pub allowed_client_ids: Vec<String>,
-    /// The current private key, then the next one. A missing next key is generated now; without any, both are generated at the first use.
+    /// The current private key, then the next one. A missing next key is generated now; without
+    /// any, both are generated at the first use.
     pub signing: Vec<JwkMembers>,
-    /// Earlier public keys, and until when they are published, in milliseconds since the Unix epoch.
+    /// Earlier public keys, and until when they are published, in milliseconds since the Unix
+    /// epoch.
     pub retired: Vec<(JwkMembers, u64)>,
     /// The time of the next rotation, in milliseconds since the Unix epoch.
     pub next_rotation: u64,
@@ -125,7 +128,8 @@ pub fn oidc_scope(
     store.put(name, &stored)
 }
 
-/// Fails for a claims template that the API would reject. Importing one is still safe: rendering it fails, or omits the reserved claims.
+/// Fails for a claims template that the API would reject. Importing one is still safe: rendering it
+/// fails, or omits the reserved claims.
 pub fn check_template(text: &str) -> Result<(), Failure> {
     template::validate(text)
 }

@@ -23,7 +23,8 @@ pub(crate) struct WriteOidcKeyRequest {
     /// Interval after which the signing key is rotated on its next use: at least one minute.
     #[schemars(extend("default" = 86400))]
     rotation_period: Option<Seconds>,
-    /// How long a public key remains published after rotation, and the maximum TTL of tokens. At most 10 times `rotation_period`.
+    /// How long a public key remains published after rotation, and the maximum TTL of tokens. At
+    /// most 10 times `rotation_period`.
     #[schemars(extend("default" = 86400))]
     verification_ttl: Option<Seconds>,
     /// Client IDs of the roles and clients that may use the key. `*` allows all.
@@ -64,7 +65,8 @@ pub(crate) async fn write_key(cx: Cx<'_>, params: WriteOidcKeyRequest) -> Result
     let mut clients = clients
         .iter()
         .filter(|(_, client)| client.key == params.name);
-    // Checked only if the request sets it: a stored key whose `verification_ttl` is already too short for a client can still have its other settings changed.
+    // Checked only if the request sets it: a stored key whose `verification_ttl` is already too
+    // short for a client can still have its other settings changed.
     if params.verification_ttl.is_some()
         && clients.any(|(_, client)| client.id_token_ttl > key.verification_ttl)
     {
@@ -101,7 +103,8 @@ pub(crate) async fn write_key(cx: Cx<'_>, params: WriteOidcKeyRequest) -> Result
 pub(crate) struct RotateOidcKeyRequest {
     /// Name of the key.
     name: String,
-    /// How long the replaced public key remains published. Defaults to the key's `verification_ttl`.
+    /// How long the replaced public key remains published. Defaults to the key's
+    /// `verification_ttl`.
     #[serde(default)]
     verification_ttl: Option<Seconds>,
 }

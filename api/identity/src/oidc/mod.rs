@@ -1,4 +1,5 @@
-//! `oidc/…`: signed identity tokens that third parties can verify, and the OIDC provider through which users log in to other applications.
+//! `oidc/…`: signed identity tokens that third parties can verify, and the OIDC provider through
+//! which users log in to other applications.
 //!
 //! | file | |
 //! |---|---|
@@ -117,7 +118,8 @@ fn token_rows() -> impl IntoIterator<Item = Endpoint> {
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 struct IdentityTokenConfig {
-    /// Scheme, host and optional port for the `iss` claim, such as `https://vault.example.com:8200`. If empty, the claim is only a path.
+    /// Scheme, host and optional port for the `iss` claim, such as
+    /// `https://vault.example.com:8200`. If empty, the claim is only a path.
     issuer: String,
 }
 
@@ -170,7 +172,8 @@ fn check_issuer(issuer: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The `iss` claim of identity tokens. It does not default to the node's address, which differs from node to node.
+/// The `iss` claim of identity tokens. It does not default to the node's address, which differs
+/// from node to node.
 async fn issuer_url(cx: Cx<'_>) -> Result<String, Failure> {
     let config = cx
         .store

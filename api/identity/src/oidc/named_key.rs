@@ -1,6 +1,10 @@
-//! Stored named keys. Each is a sequence of signing keys: the current one signs, the next is already published, and retired ones stay published for a verification TTL. That covers all their tokens, unless an operator shortens it.
+//! Stored named keys. Each is a sequence of signing keys: the current one signs, the next is
+//! already published, and retired ones stay published for a verification TTL. That covers all their
+//! tokens, unless an operator shortens it.
 //!
-//! A key is rotated when it is used after its rotation time, so no timer is needed. Verifiers that cache the public keys can fetch the next key before it signs, except for a new named key or after a change of algorithm.
+//! A key is rotated when it is used after its rotation time, so no timer is needed. Verifiers that
+//! cache the public keys can fetch the next key before it signs, except for a new named key or
+//! after a change of algorithm.
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, Seconds, StoredRecord, Transaction};
@@ -10,7 +14,8 @@ use super::{
     successor,
 };
 
-/// The name of the built-in key, which allows all clients. Its signing keys are generated when a role or client first needs them.
+/// The name of the built-in key, which allows all clients. Its signing keys are generated when a
+/// role or client first needs them.
 pub(crate) const DEFAULT_NAME: &str = "default";
 const ONE_DAY: Seconds = Seconds(86_400);
 
@@ -23,7 +28,8 @@ pub(crate) struct NamedKey {
     pub(super) allowed_client_ids: Vec<String>,
     /// The current signing key and the next one. `None` until the first rotation.
     pub(super) signing: Option<(OidcPrivateKey, OidcPrivateKey)>,
-    /// The ID of each retired key, and until when it is published, in milliseconds since the Unix epoch.
+    /// The ID of each retired key, and until when it is published, in milliseconds since the Unix
+    /// epoch.
     pub(super) retired: Vec<(String, u64)>,
     /// When the next rotation is due, in milliseconds since the Unix epoch.
     pub(super) next_rotation: u64,
@@ -75,7 +81,8 @@ impl NamedKey {
         signing.chain(self.retired.iter().map(|(id, _)| id.as_str()))
     }
 
-    /// Returns the current signing key, after generating or rotating the keys if that is due. Existing keys are not rotated while an import is not yet activated.
+    /// Returns the current signing key, after generating or rotating the keys if that is due.
+    /// Existing keys are not rotated while an import is not yet activated.
     pub(crate) async fn rotate_if_due(
         &mut self,
         store: &Transaction<'_>,

@@ -13,8 +13,9 @@ use crate::ResolvedIdentity;
 pub(crate) struct OidcProviderRecord {
     /// Client IDs that may use the provider. `*` allows all.
     allowed_client_ids: Vec<String>,
-    /// Scheme, host and optional port for the `iss` claim, such as `https://vault.example.com:8200`. Empty uses the `issuer` of
-    /// `oidc/config`. Responses contain the complete issuer URL.
+    /// Scheme, host and optional port for the `iss` claim, such as
+    /// `https://vault.example.com:8200`. Empty uses the `issuer` of `oidc/config`. Responses
+    /// contain the complete issuer URL.
     pub(super) issuer: String,
     /// Names of the scopes that clients may request, in addition to `openid`.
     pub(crate) scopes_supported: Vec<String>,
@@ -174,7 +175,8 @@ impl OidcAssignment {
 pub(crate) struct OidcScope {
     /// Description of the scope.
     pub(crate) description: String,
-    /// Claims that the scope adds: a JSON object, optionally base64-encoded, with identity templates such as `{{identity.entity.name}}`.
+    /// Claims that the scope adds: a JSON object, optionally base64-encoded, with identity
+    /// templates such as `{{identity.entity.name}}`.
     pub(crate) template: String,
 }
 

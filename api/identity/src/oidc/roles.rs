@@ -51,7 +51,8 @@ pub(crate) struct WriteIdentityTokenRoleRequest {
     name: String,
     /// Name of the key that signs the role's tokens. Required for a new role.
     key: Option<String>,
-    /// Additional claims: a JSON object, optionally base64-encoded, with identity templates such as `{{identity.entity.name}}`.
+    /// Additional claims: a JSON object, optionally base64-encoded, with identity templates such as
+    /// `{{identity.entity.name}}`.
     #[serde(deserialize_with = "strongroom_kit::fields::null_as_empty")]
     template: Option<String>,
     /// TTL of the role's tokens. Cannot exceed the key's `verification_ttl`.

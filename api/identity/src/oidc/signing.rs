@@ -1,6 +1,8 @@
-//! Keys that sign identity tokens, and the tokens themselves: RFC 7515 (compact form), 7517 and 7518.
+//! Keys that sign identity tokens, and the tokens themselves: RFC 7515 (compact form), 7517
+//! and 7518.
 //!
-//! A token is verified with the algorithm of the stored key that it names, never with the one in its header.
+//! A token is verified with the algorithm of the stored key that it names, never with the one in
+//! its header.
 
 use std::collections::BTreeMap;
 
@@ -105,7 +107,8 @@ pub(crate) struct OidcPublicKey {
     pub(super) key: String,
     /// The same key as it is published: a JSON Web Key (RFC 7517).
     pub(crate) jwk: BTreeMap<String, String>,
-    /// When a retired key stops being published and verifying tokens, in milliseconds since the Unix epoch. `None` until it is retired.
+    /// When a retired key stops being published and verifying tokens, in milliseconds since the
+    /// Unix epoch. `None` until it is retired.
     pub(crate) until: Option<u64>,
 }
 
@@ -214,7 +217,8 @@ struct OidcJwsHeader {
 }
 
 impl OidcPrivateKey {
-    /// The left half of the hash of `text`, with this key's hash function: the value of an ID token's `at_hash` or `c_hash` claim.
+    /// The left half of the hash of `text`, with this key's hash function: the value of an ID
+    /// token's `at_hash` or `c_hash` claim.
     pub(crate) fn half_hash(&self, text: &str) -> String {
         let algorithm = match self.algorithm {
             OidcSigningAlgorithm::Rs256 | OidcSigningAlgorithm::Es256 => &digest::SHA256,

@@ -1,4 +1,5 @@
-//! Generates one new signing key for all requests that rotate a named key at the same time. Only one of them commits the rotation.
+//! Generates one new signing key for all requests that rotate a named key at the same time. Only
+//! one of them commits the rotation.
 
 use std::{
     collections::BTreeMap,
@@ -31,7 +32,8 @@ fn cell_for(predecessor_id: &str) -> Arc<SuccessorKeyCell> {
     cell
 }
 
-/// Returns the key that follows the key `predecessor_id`. Only the first of concurrent callers generates it.
+/// Returns the key that follows the key `predecessor_id`. Only the first of concurrent callers
+/// generates it.
 pub(super) async fn get_or_generate(
     predecessor_id: &str,
     algorithm: OidcSigningAlgorithm,

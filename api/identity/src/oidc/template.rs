@@ -1,4 +1,7 @@
-//! Claims templates of roles and scopes: JSON objects with placeholders for an entity's attributes, such as `{{identity.entity.name}}`. Values are inserted as JSON, with their own quotes and escapes. Where a placeholder stands for a whole JSON value, no name or metadata of an entity, alias or group can therefore change the other claims.
+//! Claims templates of roles and scopes: JSON objects with placeholders for an entity's attributes,
+//! such as `{{identity.entity.name}}`. Values are inserted as JSON, with their own quotes and
+//! escapes. Where a placeholder stands for a whole JSON value, no name or metadata of an entity,
+//! alias or group can therefore change the other claims.
 
 use serde_json::{Map, Value, json};
 use strongroom_kit::{Failure, duration, fields::StringMap};
@@ -136,7 +139,8 @@ fn placeholder_value(placeholder: &str, identity: &ResolvedIdentity, now: u64) -
     }
 }
 
-/// The whole metadata map, or one value of it (`metadata.team`). A missing value is an empty string.
+/// The whole metadata map, or one value of it (`metadata.team`). A missing value is an empty
+/// string.
 fn metadata_value(placeholder: &str, name: &str, entries: &StringMap) -> Option<Value> {
     match placeholder.strip_prefix(name)? {
         "" => Some(json!(entries)),

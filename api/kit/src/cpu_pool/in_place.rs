@@ -1,6 +1,8 @@
-//! Runs heavy work on borrowed data, which cannot wait in the pool's queues: parsing and auditing large requests.
+//! Runs heavy work on borrowed data, which cannot wait in the pool's queues: parsing and auditing
+//! large requests.
 //!
-//! The work runs on separate threads that have the pool's priority. The request's thread blocks, and the runtime moves its other tasks to another thread.
+//! The work runs on separate threads that have the pool's priority. The request's thread blocks,
+//! and the runtime moves its other tasks to another thread.
 
 use std::sync::LazyLock;
 
@@ -24,7 +26,9 @@ static THREADS: LazyLock<Option<ThreadPool>> = LazyLock::new(|| {
     threads.build().ok()
 });
 
-/// Runs `work` without waiting in a queue. If it `is_heavy`, it runs on the separate threads, so that it does not block other tasks. Use it for the later stages of a request that [`run_in_place_limited`] has already throttled.
+/// Runs `work` without waiting in a queue. If it `is_heavy`, it runs on the separate threads, so
+/// that it does not block other tasks. Use it for the later stages of a request that
+/// [`run_in_place_limited`] has already throttled.
 pub fn run_in_place<T: Send>(is_heavy: bool, work: impl FnOnce() -> T + Send) -> T {
     let mut work = Some(work);
     let mut result = None;
@@ -53,7 +57,8 @@ fn run_once(is_heavy: bool, work: &mut (dyn FnMut() + Send)) {
     }
 }
 
-/// Like [`run_in_place`], but heavy work is limited to the concurrency of one queue of the pool. The server's limits on requests in flight bound the number of waiters.
+/// Like [`run_in_place`], but heavy work is limited to the concurrency of one queue of the pool.
+/// The server's limits on requests in flight bound the number of waiters.
 pub async fn run_in_place_limited<T: Send>(is_heavy: bool, work: impl FnOnce() -> T + Send) -> T {
     let _permit = if is_heavy {
         Box::pin(PERMITS.acquire()).await.ok()

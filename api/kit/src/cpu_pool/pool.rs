@@ -58,7 +58,8 @@ impl Drop for QueuedJobGuard<'_> {
 }
 
 impl CpuPool {
-    /// Creates a pool of `threads_per_queue + 1` threads, which start with the first job. `max_queued_jobs` applies to each queue.
+    /// Creates a pool of `threads_per_queue + 1` threads, which start with the first job.
+    /// `max_queued_jobs` applies to each queue.
     pub(super) fn new(
         threads_per_queue: usize,
         max_queued_jobs: usize,
@@ -120,7 +121,8 @@ impl CpuPool {
         let guard = self.submit(queue_id, job)?;
         let panicked = |_| Failure::Internal("a job in the CPU pool panicked".to_owned());
         let (waited, output) = receiver.await.map_err(panicked)?;
-        // The job has finished, so skip the cancellation: it would contend with the worker for the lock.
+        // The job has finished, so skip the cancellation: it would contend with the worker for the
+        // lock.
         std::mem::forget(guard);
         self.wait_time.record(waited);
         Ok(output)

@@ -6,7 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A queue counts as full once its oldest job has waited this long: a new job's request would time out before the job starts.
+/// A queue counts as full once its oldest job has waited this long: a new job's request would time
+/// out before the job starts.
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(30);
 
 pub(super) type CpuJob = Box<dyn FnOnce() + Send>;
@@ -28,7 +29,8 @@ pub(super) struct CpuQueueId {
 
 struct CpuJobQueue {
     id: CpuQueueId,
-    /// Waiting jobs with the time at which they were queued. Keyed by job ID, so the oldest is first.
+    /// Waiting jobs with the time at which they were queued. Keyed by job ID, so the oldest is
+    /// first.
     jobs: BTreeMap<u64, (Instant, CpuJob)>,
     running: usize,
 }
@@ -43,7 +45,8 @@ impl CpuJobQueue {
 }
 
 pub(super) struct CpuScheduler {
-    /// In round-robin order: the queue that has waited longest is first. The number of call sites that submit work bounds the length.
+    /// In round-robin order: the queue that has waited longest is first. The number of call sites
+    /// that submit work bounds the length.
     queues: VecDeque<CpuJobQueue>,
     /// Concurrency limit for the jobs of one queue, and for the long jobs of all queues together.
     threads_per_queue: usize,

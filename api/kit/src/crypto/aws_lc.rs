@@ -45,7 +45,8 @@ fn to_array(sha256: &[u8]) -> [u8; 32] {
     out
 }
 
-/// Hashes `input`. `algorithm` is Vault's name, such as `sha2-256`. Returns `None` for an unknown name.
+/// Hashes `input`. `algorithm` is Vault's name, such as `sha2-256`. Returns `None` for an unknown
+/// name.
 pub(crate) fn digest(algorithm: &str, input: &[u8]) -> Option<Vec<u8>> {
     let algorithm = match algorithm {
         "sha2-224" => &hash::SHA224,

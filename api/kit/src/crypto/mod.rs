@@ -1,6 +1,9 @@
-//! Hashes, HMAC and random numbers: from RustCrypto and the kernel, or in the `fips` build from AWS-LC's FIPS module.
+//! Hashes, HMAC and random numbers: from RustCrypto and the kernel, or in the `fips` build from
+//! AWS-LC's FIPS module.
 //!
-//! Both backends have the same interface and produce the same hashes and HMACs. Tests compile both, in either build. Cryptography that uses neither this module nor `aws-lc-rs` must be listed in [`crate::fips::outside_module`].
+//! Both backends have the same interface and produce the same hashes and HMACs. Tests compile both,
+//! in either build. Cryptography that uses neither this module nor `aws-lc-rs` must be listed in
+//! [`crate::fips::outside_module`].
 
 #[cfg(any(test, feature = "fips"))]
 mod aws_lc;

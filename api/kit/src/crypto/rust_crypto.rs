@@ -1,4 +1,5 @@
-//! The cryptographic backend of the default build: RustCrypto and the kernel's random number generator.
+//! The cryptographic backend of the default build: RustCrypto and the kernel's random number
+//! generator.
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::{Digest as _, Sha224, Sha384, Sha512};
@@ -41,7 +42,8 @@ impl HmacSha256 {
     }
 }
 
-/// Hashes `input`. `algorithm` is Vault's name, such as `sha2-256`. Returns `None` for an unknown name.
+/// Hashes `input`. `algorithm` is Vault's name, such as `sha2-256`. Returns `None` for an unknown
+/// name.
 pub(crate) fn digest(algorithm: &str, input: &[u8]) -> Option<Vec<u8>> {
     Some(match algorithm {
         "sha2-224" => Sha224::digest(input).to_vec(),

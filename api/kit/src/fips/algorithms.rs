@@ -1,4 +1,6 @@
-//! The inventory behind [`super::outside_module`]. Assessors rely on it: add an entry, here and in docs/hsm/fips.md, for every new use of cryptography that is not an approved service of the module.
+//! The inventory behind [`super::outside_module`]. Assessors rely on it: add an entry, here and in
+//! docs/hsm/fips.md, for every new use of cryptography that is not an approved service of the
+//! module.
 
 use super::NonFipsAlgorithm;
 

@@ -106,7 +106,8 @@ fn take_digits(rest: &mut &str, count: usize, radix: u32) -> Option<u32> {
     parse_radix(digits, radix)?.try_into().ok()
 }
 
-/// Parses the heredoc at the start of `text`. Returns its content, and its length in bytes up to the end of the closing marker.
+/// Parses the heredoc at the start of `text`. Returns its content, and its length in bytes up to
+/// the end of the closing marker.
 pub(super) fn parse_heredoc(text: &str) -> Result<(Zeroizing<String>, usize), &'static str> {
     let malformed = "a heredoc must begin with `<<MARKER` and a line break";
     let (opening, content) = text.split_once('\n').ok_or(malformed)?;

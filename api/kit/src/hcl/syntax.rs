@@ -1,10 +1,13 @@
 //! The parser for HCL version 1 and its JSON form.
 //!
-//! Input: a text and its dialect. Output: a tree with the position of every name and value. Numbers keep their source form.
+//! Input: a text and its dialect. Output: a tree with the position of every name and value. Numbers
+//! keep their source form.
 //!
 //! Invariants
-//! - Every input yields a tree or an error. Depth is bounded, and time depends only on the input's length.
-//! - Values are wiped on drop. An error in a configuration quotes none of its text, which may hold a PIN.
+//! - Every input yields a tree or an error. Depth is bounded, and time depends only on the input's
+//!   length.
+//! - Values are wiped on drop. An error in a configuration quotes none of its text, which may hold
+//!   a PIN.
 
 use zeroize::Zeroizing;
 
@@ -20,8 +23,9 @@ const MAX_DEPTH: usize = 32;
 pub enum HclDialect {
     /// ACL and password policies.
     Policy,
-    /// Server configurations. They may also have line breaks in quoted strings and parentheses around values, as in HCL 2.
-    /// Any token that begins with a digit is parsed as a number, which the setting then validates.
+    /// Server configurations. They may also have line breaks in quoted strings and parentheses
+    /// around values, as in HCL 2. Any token that begins with a digit is parsed as a number, which
+    /// the setting then validates.
     Configuration,
 }
 
@@ -49,7 +53,8 @@ pub struct HclDocument {
     pub entries: Vec<HclEntry>,
     /// Whether the document is a single object in braces.
     pub is_json: bool,
-    /// Whether the document has a heredoc, or a string or number that is not valid in JSON. Feature level 1 allows none of these in policies.
+    /// Whether the document has a heredoc, or a string or number that is not valid in JSON. Feature
+    /// level 1 allows none of these in policies.
     pub(super) has_hcl_literals: bool,
 }
 

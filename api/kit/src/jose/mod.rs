@@ -1,6 +1,8 @@
-//! Internal to Strongroom: the JOSE primitives (RFC 7515, 7518 and 8037) of its auth methods, ACME server, OIDC provider and cloud clients.
+//! Internal to Strongroom: the JOSE primitives (RFC 7515, 7518 and 8037) of its auth methods, ACME
+//! server, OIDC provider and cloud clients.
 //!
-//! There is no policy here. Each caller decides which algorithms, headers and key encodings it accepts.
+//! There is no policy here. Each caller decides which algorithms, headers and key encodings it
+//! accepts.
 
 use aws_lc_rs::{
     error::Unspecified,
@@ -44,7 +46,8 @@ impl JwsAlgorithm {
         serde_json::from_value(name.into()).ok()
     }
 
-    /// The only algorithm of the curve that a `crv` member names, and the length of a coordinate in bytes.
+    /// The only algorithm of the curve that a `crv` member names, and the length of a coordinate in
+    /// bytes.
     #[must_use]
     pub fn for_curve(name: &str) -> Option<(Self, usize)> {
         match name {
@@ -71,7 +74,8 @@ impl JwsAlgorithm {
         }
     }
 
-    /// Whether `signature` is valid for `public_key`, which is a point on a curve, or an RSA key in DER.
+    /// Whether `signature` is valid for `public_key`, which is a point on a curve, or an RSA key in
+    /// DER.
     #[must_use]
     pub fn verifies(self, public_key: &[u8], signing_input: &[u8], signature: &[u8]) -> bool {
         let verification: &'static dyn VerificationAlgorithm = match self.verifier() {
@@ -82,7 +86,8 @@ impl JwsAlgorithm {
         key.verify(signing_input, signature).is_ok()
     }
 
-    /// Whether this is an RSA algorithm, and `signature` is valid for the modulus `n` and the exponent `e`.
+    /// Whether this is an RSA algorithm, and `signature` is valid for the modulus `n` and the
+    /// exponent `e`.
     #[must_use]
     pub fn verifies_rsa(self, n: &[u8], e: &[u8], signing_input: &[u8], signature: &[u8]) -> bool {
         let JwsVerifier::Rsa(parameters) = self.verifier() else {
@@ -98,7 +103,8 @@ pub fn encode_base64url(bytes: impl AsRef<[u8]>) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// Decodes base64url. Unlike [`crate::encoding::base64_url`], it rejects padding, white space and unused bits that are set.
+/// Decodes base64url. Unlike [`crate::encoding::base64_url`], it rejects padding, white space and
+/// unused bits that are set.
 pub fn decode_base64url(text: &str) -> Result<Vec<u8>, DecodeError> {
     BASE64_URL_SAFE_NO_PAD.decode(text)
 }
@@ -110,7 +116,8 @@ pub fn strip_leading_zeros(number: &[u8]) -> &[u8] {
     number.get(zeros..).unwrap_or_default()
 }
 
-/// The first two parts of a compact JWS, which its signature covers. `header` and `claims` are JSON.
+/// The first two parts of a compact JWS, which its signature covers. `header` and `claims` are
+/// JSON.
 pub fn signing_input(header: impl AsRef<[u8]>, claims: impl AsRef<[u8]>) -> String {
     [encode_base64url(header), encode_base64url(claims)].join(".")
 }

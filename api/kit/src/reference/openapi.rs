@@ -7,7 +7,8 @@ use serde_json::{Map, Value, json};
 use super::{properties, request_schema, response_schema};
 use crate::{AuthRequirement, Operation, Row};
 
-/// Generates the OpenAPI document. Each row comes with the path of its mount (such as `""` or `kv/`) and its OpenAPI tag.
+/// Generates the OpenAPI document. Each row comes with the path of its mount (such as `""` or
+/// `kv/`) and its OpenAPI tag.
 pub fn openapi<'r>(rows: impl Iterator<Item = (String, &'r str, &'r Row)>) -> Value {
     let mut paths = Map::new();
     let mut id_counts = BTreeMap::new();
@@ -48,7 +49,8 @@ pub fn openapi<'r>(rows: impl Iterator<Item = (String, &'r str, &'r Row)>) -> Va
     json!({ "openapi": "3.0.2", "info": info, "paths": paths })
 }
 
-/// Builds an operation ID, such as `pki-write-roles-by-name` for a write to `roles/{name}` on the mount `pki/` or `{pki_mount_path}/`.
+/// Builds an operation ID, such as `pki-write-roles-by-name` for a write to `roles/{name}` on the
+/// mount `pki/` or `{pki_mount_path}/`.
 fn operation_id(mount: &str, row: &Row) -> String {
     let mount = mount.replace("_mount_path}", "");
     let pattern = row.pattern.replace('{', "-by-");

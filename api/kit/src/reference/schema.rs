@@ -6,7 +6,8 @@ use serde_json::{Map, Value, json};
 
 use crate::duration;
 
-/// Whether a schema describes a request or a response. Clients send a duration as a string or a number, and receive a number of seconds.
+/// Whether a schema describes a request or a response. Clients send a duration as a string or a
+/// number, and receive a number of seconds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SchemaDirection {
     Request,
@@ -34,7 +35,8 @@ pub(super) fn to_openapi_schema(schema: &Value, direction: SchemaDirection) -> V
         *description = description.replace('\n', " ");
     }
 
-    // Serde fills an omitted field with its type's empty value. The handler then chooses the default.
+    // Serde fills an omitted field with its type's empty value. The handler then chooses the
+    // default.
     if direction == SchemaDirection::Response || schema.get("default").is_some_and(is_empty_value) {
         schema.remove("default");
     }
@@ -53,7 +55,8 @@ fn is_empty_value(value: &Value) -> bool {
     }
 }
 
-/// Turns alternatives that are constants into an `enum`, and an alternative that is `null` into `nullable`.
+/// Turns alternatives that are constants into an `enum`, and an alternative that is `null` into
+/// `nullable`.
 fn flatten_alternatives(schema: &mut Map<String, Value>, direction: SchemaDirection) {
     for keyword in ["anyOf", "oneOf"] {
         let Some(Value::Array(alternatives)) = schema.remove(keyword) else {

@@ -24,7 +24,8 @@ impl TreeWalkStep {
 }
 
 impl Transaction<'_> {
-    /// A page of the `T`s, with their names. It is short only at the end of the list, even if records are deleted meanwhile.
+    /// A page of the `T`s, with their names. It is short only at the end of the list, even if
+    /// records are deleted meanwhile.
     pub async fn records_page<T: Storable>(
         &self,
         page: &Page,
@@ -74,7 +75,8 @@ impl Transaction<'_> {
             let folder_page = Page { after, limit };
             let children = self.names_page::<T>(&folder, &folder_page).await?;
 
-            // The stack is processed in reverse: first the children in order, then the rest of the folder.
+            // The stack is processed in reverse: first the children in order, then the rest of the
+            // folder.
             if folder_page.is_full(children.len())
                 && let Some(last) = children.last()
             {

@@ -1,6 +1,8 @@
 //! Erases the types of handlers.
 //!
-//! There are hundreds of handlers, so each step has as few type parameters as possible: [`start`] is compiled for each handler, [`decode_params`] for each request type, and [`erase_endpoint_handler`] for each response type.
+//! There are hundreds of handlers, so each step has as few type parameters as possible: [`start`]
+//! is compiled for each handler, [`decode_params`] for each request type, and
+//! [`erase_endpoint_handler`] for each response type.
 
 use std::{
     future::ready,
@@ -14,7 +16,9 @@ use crate::{
     fields::{RawField, is_large},
 };
 
-/// An `async fn(Cx<'_>, A) -> Result<R, Failure>`, where `A` is the parameter type and `R` the return type. The lifetime is a parameter so that the future can borrow from `Cx`, and nothing is cloned for a request.
+/// An `async fn(Cx<'_>, A) -> Result<R, Failure>`, where `A` is the parameter type and `R` the
+/// return type. The lifetime is a parameter so that the future can borrow from `Cx`, and nothing is
+/// cloned for a request.
 pub trait Handler<'a, E, A, R>: Send + Sync + 'static {
     /// Calls the handler and returns its future.
     fn start(
@@ -42,7 +46,8 @@ where
 pub type HandlerFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, Failure>> + Send + 'a>>;
 pub(super) type ErasedHandler<E, T> =
     Box<dyn for<'a> Fn(Cx<'a, E>, &[RawField<'a>]) -> HandlerFuture<'a, T> + Send + Sync>;
-/// Like [`ErasedHandler`], and also collects the names of the fields that the handler does not know.
+/// Like [`ErasedHandler`], and also collects the names of the fields that the handler does not
+/// know.
 type DecodingHandler<E, T> = Box<
     dyn for<'a> Fn(Cx<'a, E>, &[RawField<'a>], &mut Vec<String>) -> HandlerFuture<'a, T>
         + Send
@@ -74,7 +79,8 @@ pub(super) fn failed_future<'a, T: Send + 'a>(failure: Failure) -> HandlerFuture
     Box::pin(ready(Err(failure)))
 }
 
-/// Adapts an endpoint's handler: converts its return value into a [`Response`], and adds a warning about unknown fields.
+/// Adapts an endpoint's handler: converts its return value into a [`Response`], and adds a warning
+/// about unknown fields.
 #[inline(never)]
 pub(super) fn erase_endpoint_handler<E: Sync + 'static, R: IntoResponse>(
     handler: DecodingHandler<E, R>,
@@ -124,7 +130,8 @@ pub(super) fn ignore_unknown_fields<E: Sync + 'static, T: 'static>(
     Box::new(move |cx, raw_fields| handler(cx, raw_fields, &mut Vec::new()))
 }
 
-/// Adapts a handler whose fields were stored with a token or a lease. The handler is not called if a field is unknown, for the reason given in [`record`](crate::record).
+/// Adapts a handler whose fields were stored with a token or a lease. The handler is not called if
+/// a field is unknown, for the reason given in [`record`](crate::record).
 pub(super) fn erase_stored_data_handler<E: Sync + 'static, A: Params, T: Send + 'static>(
     kind: &'static str,
     handler: impl for<'a> Handler<'a, E, A, T>,

@@ -1,4 +1,5 @@
-//! The values and functions of templates. A number may be given as a string, and a string as a number.
+//! The values and functions of templates. A number may be given as a string, and a string as a
+//! number.
 
 use std::cmp::Ordering;
 
@@ -67,7 +68,8 @@ impl TemplateFunction {
         names.find(|candidate| *candidate == name).map(Self)
     }
 
-    /// Whether version 0.1.0 rejects a call of this function. `literal` is the first argument, if that is a string literal.
+    /// Whether version 0.1.0 rejects a call of this function. `literal` is the first argument, if
+    /// that is a string literal.
     pub(super) fn is_rejected_at_level_1(self, literal: Option<&str>) -> bool {
         match (self.0, literal) {
             ("printf", Some(format)) => {
@@ -81,7 +83,8 @@ impl TemplateFunction {
         }
     }
 
-    /// Whether `argument` is the result of `and` or `or`, so that the remaining arguments are not evaluated.
+    /// Whether `argument` is the result of `and` or `or`, so that the remaining arguments are not
+    /// evaluated.
     pub(super) fn short_circuits_on(self, argument: &TemplateValue) -> bool {
         self.0 == if argument.is_true() { "or" } else { "and" }
     }
@@ -118,7 +121,8 @@ impl TemplateFunction {
         Ok(TemplateValue::Text(text))
     }
 
-    /// Applies the functions for which the types of the arguments or the result matter. Returns `None` for other functions and for invalid arguments.
+    /// Applies the functions for which the types of the arguments or the result matter. Returns
+    /// `None` for other functions and for invalid arguments.
     fn apply_to_values(self, arguments: &[TemplateValue]) -> Option<TemplateValue> {
         Some(match (self.0, arguments) {
             ("and" | "or", [.., last]) => last.clone(),
@@ -194,7 +198,8 @@ fn query_escaped(byte: u8) -> String {
     }
 }
 
-/// Go's `print`: concatenates the values, with a space between two neighbors if neither is a string.
+/// Go's `print`: concatenates the values, with a space between two neighbors if neither is a
+/// string.
 fn print(values: &[TemplateValue]) -> Option<String> {
     let mut output = String::new();
     let mut follows_text = true;
@@ -210,7 +215,8 @@ fn print(values: &[TemplateValue]) -> Option<String> {
     Some(output)
 }
 
-/// Go's `printf`, limited to the verbs `s`, `v`, `d`, `t`, `q`, `x` and `X`, the flags `-` and `0`, a width and a precision.
+/// Go's `printf`, limited to the verbs `s`, `v`, `d`, `t`, `q`, `x` and `X`, the flags `-` and `0`,
+/// a width and a precision.
 fn printf(format: &str, values: &[TemplateValue]) -> Option<String> {
     let mut output = String::new();
     let mut values = values.iter();

@@ -1,4 +1,5 @@
-//! Parses a template. Fields, variables and functions are checked here, also in branches that are rarely taken.
+//! Parses a template. Fields, variables and functions are checked here, also in branches that are
+//! rarely taken.
 
 use super::{
     AssignmentTarget, DOT, MAX_TEMPLATE_BYTES, ROOT, TemplateBranch, TemplateCall,

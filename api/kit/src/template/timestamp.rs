@@ -1,4 +1,5 @@
-//! Formats a time in UTC by a Go layout, which spells out the reference time `Mon Jan 2 15:04:05 MST 2006`.
+//! Formats a time in UTC by a Go layout, which spells out the reference time
+//! `Mon Jan 2 15:04:05 MST 2006`.
 
 #[rustfmt::skip]
 const MONTHS: [&str; 12] = [
@@ -87,7 +88,8 @@ fn layout_elements(seconds: u64) -> Vec<(&'static str, String)> {
     elements
 }
 
-/// Formats the fractional seconds if `layout` starts with `.000`, or with `.999`, which omits trailing zeros. Returns the text and the length of the layout element.
+/// Formats the fractional seconds if `layout` starts with `.000`, or with `.999`, which omits
+/// trailing zeros. Returns the text and the length of the layout element.
 fn format_fraction(layout: &str, millis: u64) -> Option<(String, usize)> {
     let (separator, rest) = layout.split_at_checked(1)?;
     let digits = rest

@@ -1,4 +1,5 @@
-//! A local mock HTTP server with scripted responses, to stand in for an identity provider or the Kubernetes API in tests.
+//! A local mock HTTP server with scripted responses, to stand in for an identity provider or the
+//! Kubernetes API in tests.
 
 use std::{
     collections::BTreeMap,

@@ -1,9 +1,11 @@
-//! Generates corrupted copies of a valid message, for parser tests. Random bytes would rarely get past the first syntax check.
+//! Generates corrupted copies of a valid message, for parser tests. Random bytes would rarely get
+//! past the first syntax check.
 
 /// Bytes that change the structure of DER, JSON or a JWS.
 const STRUCTURAL_BYTES: &[u8] = b"\x00\x01\x30\x7f\x80\x81\x84\x88\xff\"\\.,[{";
 
-/// Every copy of `valid` with one change: truncated, or with one byte removed, duplicated, flipped in one bit, or replaced.
+/// Every copy of `valid` with one change: truncated, or with one byte removed, duplicated, flipped
+/// in one bit, or replaced.
 pub fn mutations(valid: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     valid.iter().enumerate().flat_map(move |(index, &byte)| {
         let replace_with = move |bytes: &[u8]| {

@@ -14,7 +14,8 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::{CertificatePurpose, PROVIDER, TlsSetupError, legacy};
 
-/// A [`ClientCertVerifier`]. It always verifies that a client has the key of the certificate that it presents.
+/// A [`ClientCertVerifier`]. It always verifies that a client has the key of the certificate that
+/// it presents.
 #[derive(Debug)]
 pub struct ClientVerifier {
     trusted: Vec<CertificateDer<'static>>,
@@ -24,7 +25,8 @@ pub struct ClientVerifier {
 }
 
 impl ClientVerifier {
-    /// Requests a certificate and accepts any, or none: each `cert` auth method verifies it against its own roles.
+    /// Requests a certificate and accepts any, or none: each `cert` auth method verifies it against
+    /// its own roles.
     #[must_use]
     pub fn any() -> Self {
         Self {

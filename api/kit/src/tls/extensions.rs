@@ -1,6 +1,9 @@
 //! Critical certificate extensions that an operator has chosen to ignore.
 //!
-//! webpki has no such setting. It is therefore given *relaxed* copies of the certificates, in which only the `critical` flag of those extensions is cleared, and algorithms that verify a copy's signature over the original bytes. webpki still performs every check itself, and enforces an extension that it knows, such as name constraints, with or without the flag.
+//! webpki has no such setting. It is therefore given *relaxed* copies of the certificates, in which
+//! only the `critical` flag of those extensions is cleared, and algorithms that verify a copy's
+//! signature over the original bytes. webpki still performs every check itself, and enforces an
+//! extension that it knows, such as name constraints, with or without the flag.
 
 use rustls_pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
@@ -94,7 +97,8 @@ impl RelaxedCertificates {
     }
 }
 
-/// Wraps a signature algorithm so that it verifies the original `tbsCertificate` in place of a relaxed copy's.
+/// Wraps a signature algorithm so that it verifies the original `tbsCertificate` in place of a
+/// relaxed copy's.
 #[derive(Debug)]
 struct OriginalTbsVerifier<'o>(
     &'static dyn SignatureVerificationAlgorithm,

@@ -1,6 +1,8 @@
-//! Verifies end-entity certificates that webpki rejects and Go accepts: X.509 version 1 (`openssl x509 -req` without extensions), and those with `CA:TRUE` (`openssl req -x509`).
+//! Verifies end-entity certificates that webpki rejects and Go accepts: X.509 version 1
+//! (`openssl x509 -req` without extensions), and those with `CA:TRUE` (`openssl req -x509`).
 //!
-//! Such a certificate is accepted only if it is itself trusted, or a trusted CA has signed it directly. Only webpki builds longer paths.
+//! Such a certificate is accepted only if it is itself trusted, or a trusted CA has signed it
+//! directly. Only webpki builds longer paths.
 
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, PeerMisbehaved,
@@ -23,7 +25,9 @@ pub enum CertificatePurpose {
     Client,
 }
 
-/// Returns the certificate in `trusted` that has signed `certificate`, if the latter is a version 1 or `CA:TRUE` certificate that is valid at `now` for `usage`. Returns `None` for every other certificate. A CA with name constraints is never accepted, because they are not evaluated here.
+/// Returns the certificate in `trusted` that has signed `certificate`, if the latter is a version 1
+/// or `CA:TRUE` certificate that is valid at `now` for `usage`. Returns `None` for every other
+/// certificate. A CA with name constraints is never accepted, because they are not evaluated here.
 #[must_use]
 pub fn direct_issuer<'t>(
     certificate: &CertificateDer<'_>,
@@ -99,7 +103,9 @@ pub(super) fn version_1_key<'c>(
     Some(parsed.tbs_certificate.subject_pki.raw.into())
 }
 
-/// The public key of a certificate that webpki does not parse: version 1, or with an unknown critical extension, as in `tls-alpn-01`. It is used only to verify possession of the private key. Whether the certificate is trusted is decided elsewhere.
+/// The public key of a certificate that webpki does not parse: version 1, or with an unknown
+/// critical extension, as in `tls-alpn-01`. It is used only to verify possession of the private
+/// key. Whether the certificate is trusted is decided elsewhere.
 fn key_of_unparsable_certificate<'c>(
     certificate: &'c CertificateDer<'_>,
 ) -> Option<SubjectPublicKeyInfoDer<'c>> {
@@ -159,7 +165,8 @@ fn is_valid_at(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
     now.is_some_and(|now| certificate.validity().is_valid_at(now))
 }
 
-/// Whether `certificate` is valid at `now`, and its extended key usage, if it has one, allows `usage`.
+/// Whether `certificate` is valid at `now`, and its extended key usage, if it has one, allows
+/// `usage`.
 fn is_valid_for_purpose(
     certificate: &X509Certificate<'_>,
     usage: CertificatePurpose,

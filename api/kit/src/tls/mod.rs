@@ -1,7 +1,9 @@
-//! TLS for connections with outside parties: one verifier for servers, one for clients. The MySQL driver has its own.
+//! TLS for connections with outside parties: one verifier for servers, one for clients. The MySQL
+//! driver has its own.
 //!
-//! They verify as rustls does, and also accept what Vault accepts and the usual OpenSSL commands produce: a certificate that is itself
-//! listed as trusted, an X.509 version 1 certificate, and an end-entity certificate with `CA:TRUE`.
+//! They verify as rustls does, and also accept what Vault accepts and the usual OpenSSL commands
+//! produce: a certificate that is itself listed as trusted, an X.509 version 1 certificate, and an
+//! end-entity certificate with `CA:TRUE`.
 
 mod clients;
 mod extensions;
@@ -87,7 +89,8 @@ pub fn identity(
     Ok(pair)
 }
 
-/// Builds a client configuration for TLS 1.2 and 1.3, without ALPN. `identity` is the client certificate, if any.
+/// Builds a client configuration for TLS 1.2 and 1.3, without ALPN. `identity` is the client
+/// certificate, if any.
 pub fn client_config(
     verifier: Arc<dyn ServerCertVerifier>,
     identity: Option<CertifiedKey>,

@@ -12,7 +12,8 @@ use rustls_pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorith
 
 use super::{CertificatePurpose, PROVIDER, TlsSetupError, extensions::RelaxedCertificates, legacy};
 
-/// How much of a server's certificate is verified. Possession of its private key is always verified.
+/// How much of a server's certificate is verified. Possession of its private key is always
+/// verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerVerificationMode {
     /// Neither the chain nor the name: `tls_skip_verify`, `sslmode=require`.
@@ -23,7 +24,8 @@ pub enum ServerVerificationMode {
     Full,
 }
 
-/// A [`ServerCertVerifier`] that also accepts directly trusted, version 1 and `CA:TRUE` certificates.
+/// A [`ServerCertVerifier`] that also accepts directly trusted, version 1 and `CA:TRUE`
+/// certificates.
 #[derive(Debug)]
 pub struct ServerVerifier {
     verification: ServerVerificationMode,
@@ -34,7 +36,8 @@ pub struct ServerVerifier {
 }
 
 impl ServerVerifier {
-    /// Creates a verifier. `trusted` holds CA certificates or servers' own certificates. If it is empty, every chain verification fails.
+    /// Creates a verifier. `trusted` holds CA certificates or servers' own certificates. If it is
+    /// empty, every chain verification fails.
     ///
     /// # Errors
     /// `NoRoots` if `trusted` has certificates, and none can be parsed.
@@ -43,7 +46,8 @@ impl ServerVerifier {
         trusted: Vec<CertificateDer<'static>>,
     ) -> Result<Self, TlsSetupError> {
         let mut roots = RootCertStore::empty();
-        // webpki lets every root issue certificates, so those with `CA:FALSE` must not become roots.
+        // webpki lets every root issue certificates, so those with `CA:FALSE` must not become
+        // roots.
         let (end_entities, cas): (Vec<_>, Vec<_>) = trusted
             .iter()
             .partition(|certificate| legacy::has_ca_false(certificate));
@@ -60,21 +64,24 @@ impl ServerVerifier {
         })
     }
 
-    /// Accepts a certificate for any of `names`, instead of the name that was connected to. As in Go, `*.example.com` requires a certificate with that wildcard.
+    /// Accepts a certificate for any of `names`, instead of the name that was connected to. As in
+    /// Go, `*.example.com` requires a certificate with that wildcard.
     pub fn with_names(mut self, names: &[String]) -> Result<Self, TlsSetupError> {
         let names = names.iter().map(|name| Self::server_name(name));
         self.names = names.collect::<Result<_, _>>()?;
         Ok(self)
     }
 
-    /// Accepts certificates with these unknown critical extensions, given as OIDs in dotted decimal notation.
+    /// Accepts certificates with these unknown critical extensions, given as OIDs in dotted decimal
+    /// notation.
     #[must_use]
     pub fn ignoring_extensions(mut self, oids: &[String]) -> Self {
         self.ignored_extensions = oids.to_vec();
         self
     }
 
-    /// Parses a configured server name. The star of a wildcard becomes a label that only a wildcard certificate covers.
+    /// Parses a configured server name. The star of a wildcard becomes a label that only a wildcard
+    /// certificate covers.
     pub fn server_name(name: &str) -> Result<ServerName<'static>, TlsSetupError> {
         let host = name
             .strip_prefix("*.")

@@ -56,7 +56,8 @@ mod tests {
 
     use super::*;
 
-    /// RFC 6979, A.2.5: the nonce is the generator's first output, for the private key and the message hash as the seed.
+    /// RFC 6979, A.2.5: the nonce is the generator's first output, for the private key and the
+    /// message hash as the seed.
     #[test]
     fn matches_a_published_vector() {
         let key = "c9afa9d845ba75166b5c215767b1d6934e50c3db36e89b127b8a622b120f6721";

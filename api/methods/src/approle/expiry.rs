@@ -1,4 +1,6 @@
-//! The index of secret IDs by expiry time: empty entries at `due/<day>/<minute>/<role folder>.<record name>`. An entry without a record name stands for all remaining secret IDs of a deleted role.
+//! The index of secret IDs by expiry time: empty entries at
+//! `due/<day>/<minute>/<role folder>.<record name>`. An entry without a record name stands for all
+//! remaining secret IDs of a deleted role.
 
 use strongroom_kit::{Cx, store::empty_value};
 
@@ -22,7 +24,8 @@ fn index_path(storage_key: &str, expires_ms: u64) -> String {
     )
 }
 
-/// Schedules the removal of the secret ID at `storage_key`. Does nothing if `expires_ms` is 0, which means that it never expires.
+/// Schedules the removal of the secret ID at `storage_key`. Does nothing if `expires_ms` is 0,
+/// which means that it never expires.
 pub(super) fn schedule_removal(cx: Cx<'_>, storage_key: &str, expires_ms: u64) {
     if expires_ms > 0 {
         cx.store.write(

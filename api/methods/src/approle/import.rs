@@ -35,7 +35,8 @@ pub struct ImportedSecretId {
     pub expires_ms: u64,
 }
 
-/// Creates a role whose secret IDs are hashed with `hmac_key`. The caller must ensure that role IDs are unique.
+/// Creates a role whose secret IDs are hashed with `hmac_key`. The caller must ensure that role IDs
+/// are unique.
 pub async fn role(
     cx: Cx<'_>,
     name: &str,

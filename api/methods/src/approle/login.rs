@@ -1,6 +1,8 @@
 //! AppRole login and token renewal.
 //!
-//! A login normally takes two reads, and writes only if the secret ID has a limited number of uses. That write is transactional: it commits only if no other login has used the secret ID since it was read.
+//! A login normally takes two reads, and writes only if the secret ID has a limited number of uses.
+//! That write is transactional: it commits only if no other login has used the secret ID since it
+//! was read.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -66,7 +68,8 @@ pub(super) async fn login(
     })
 }
 
-/// Returns the name of the role that a login request is for, or an empty string if the role ID is unknown.
+/// Returns the name of the role that a login request is for, or an empty string if the role ID is
+/// unknown.
 pub(super) async fn resolve_role_name(
     cx: Cx<'_>,
     AppRoleLoginRequest { role_id, .. }: AppRoleLoginRequest,
@@ -92,7 +95,8 @@ async fn consume_secret_id(
         .await?
         .ok_or_else(invalid_credentials)?;
 
-    // The role may have been narrowed since the secret ID was issued. Version 0.2.0 lacked this check: see `strict_logins.rs`.
+    // The role may have been narrowed since the secret ID was issued. Version 0.2.0 lacked this
+    // check: see `strict_logins.rs`.
     if !addresses::is_subset(
         &entry.record.cidr_list,
         &role.settings.secret_id_bound_cidrs,

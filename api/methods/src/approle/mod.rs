@@ -1,6 +1,7 @@
 //! The AppRole auth method: applications log in with a role ID and a secret ID.
 //!
-//! Storage: each [`AppRole`] is stored under the hash of its role ID, because a login knows only that ID. The hash is stored under the role's name. For secret IDs, see `secret_id.rs`.
+//! Storage: each [`AppRole`] is stored under the hash of its role ID, because a login knows only
+//! that ID. The hash is stored under the role's name. For secret IDs, see `secret_id.rs`.
 //!
 //! Invariants
 //! - A role ID belongs to one role.
@@ -75,11 +76,12 @@ with_token_settings! {
     #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
     pub(crate) struct AppRoleSettings {
-        /// Requires a secret ID at login. If false, the role must set `secret_id_bound_cidrs` or `token_bound_cidrs`.
+        /// Requires a secret ID at login. If false, the role must set `secret_id_bound_cidrs` or
+        /// `token_bound_cidrs`.
         #[schemars(extend("default" = true))]
         bind_secret_id: bool,
-        /// Accepted for compatibility and has no effect: secret IDs are stored on every node of the cluster. Can be set only when the role
-        /// is created.
+        /// Accepted for compatibility and has no effect: secret IDs are stored on every node of the
+        /// cluster. Can be set only when the role is created.
         local_secret_ids: bool,
         /// Older name of `token_period`.
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -87,14 +89,16 @@ with_token_settings! {
         /// Older name of `token_policies`.
         #[serde(skip_serializing_if = "Option::is_none")]
         policies: Option<Vec<String>>,
-        /// A custom role ID. If omitted, one is generated when the role is created. Read it from `role/NAME/role-id`.
+        /// A custom role ID. If omitted, one is generated when the role is created. Read it from
+        /// `role/NAME/role-id`.
         #[serde(skip_serializing_if = "Option::is_none")]
         role_id: Option<String>,
         /// IP addresses or CIDR blocks from which clients can log in. Empty allows any address.
         secret_id_bound_cidrs: Vec<String>,
         /// Default and maximum number of logins per secret ID. 0 means unlimited.
         secret_id_num_uses: u64,
-        /// Default and maximum TTL of a secret ID, capped at the mount's maximum TTL. 0 means that secret IDs do not expire.
+        /// Default and maximum TTL of a secret ID, capped at the mount's maximum TTL. 0 means that
+        /// secret IDs do not expire.
         secret_id_ttl: Seconds,
     }
 }
@@ -104,7 +108,8 @@ with_token_settings! {
 struct AppRole {
     name: String,
     role_id: String,
-    /// The storage folder of the role's secret IDs. It is never reused, so deleting the role makes them unreachable.
+    /// The storage folder of the role's secret IDs. It is never reused, so deleting the role makes
+    /// them unreachable.
     folder: String,
     /// The HMAC key that derives the accessor of a secret ID.
     key: Secret,
@@ -129,7 +134,8 @@ impl StoredRecord for AppRoleStorageKey {
     const FOLDER: &str = "role";
 }
 
-/// The storage key of the role with this ID. It is a hash because role IDs can contain any character.
+/// The storage key of the role with this ID. It is a hash because role IDs can contain any
+/// character.
 fn role_storage_key(role_id: &str) -> Result<String, Failure> {
     hmac_uuid("role id", role_id)
 }
@@ -155,7 +161,8 @@ impl AppRoleSettings {
         }
     }
 
-    /// Returns these settings with `change` applied, keeping deprecated fields in sync with their replacements.
+    /// Returns these settings with `change` applied, keeping deprecated fields in sync with their
+    /// replacements.
     fn with_change(&self, change: &PartialUpdate<Self>) -> Result<Self, Failure> {
         let mut updated = change.apply_to(Some(self.clone()))?;
         updated.policies.iter_mut().for_each(normalize_policies);

@@ -1,8 +1,12 @@
 //! Generates, looks up and destroys secret IDs.
 //!
-//! Invariant: a secret ID is never stored. Its accessor is its HMAC under the role's own key, and its record is stored under the accessor. A login therefore takes one read and no comparison, and an accessor cannot be used to log in.
+//! Invariant: a secret ID is never stored. Its accessor is its HMAC under the role's own key, and
+//! its record is stored under the accessor. A login therefore takes one read and no comparison, and
+//! an accessor cannot be used to log in.
 //!
-//! An imported secret ID is stored in the same way, but keeps its original accessor. An empty link entry in the same folder, named `<accessor>.<record name>`, maps that accessor to the record. The link expires and is deleted with the record.
+//! An imported secret ID is stored in the same way, but keeps its original accessor. An empty link
+//! entry in the same folder, named `<accessor>.<record name>`, maps that accessor to the record.
+//! The link expires and is deleted with the record.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +54,8 @@ impl SecretIdRecord {
         self.expires_ms == 0 || now_ms < self.expires_ms
     }
 
-    /// The storage key of the link entry for the record at `storage_key`. `None` unless it has an imported accessor.
+    /// The storage key of the link entry for the record at `storage_key`. `None` unless it has an
+    /// imported accessor.
     pub(super) fn accessor_link_key(&self, storage_key: &str) -> Option<String> {
         let accessor = &self.imported_accessor;
         if accessor.is_empty() {
@@ -172,14 +177,17 @@ pub(super) struct CreateSecretIdRequest {
     name: String,
     /// The secret ID to register. Required by `custom-secret-id` and ignored by `secret-id`.
     secret_id: Secret,
-    /// Metadata for tokens issued with the secret ID: a JSON-encoded object of strings, or comma-separated `key=value` pairs.
+    /// Metadata for tokens issued with the secret ID: a JSON-encoded object of strings, or
+    /// comma-separated `key=value` pairs.
     metadata: String,
-    /// IP addresses or CIDR blocks from which the secret ID can be used. Must be within the role's `secret_id_bound_cidrs`, if that is set.
+    /// IP addresses or CIDR blocks from which the secret ID can be used. Must be within the role's
+    /// `secret_id_bound_cidrs`, if that is set.
     cidr_list: Vec<String>,
-    /// IP addresses or CIDR blocks from which tokens issued with the secret ID can be used. Must be within the role's `token_bound_cidrs`,
-    /// which applies if this is empty.
+    /// IP addresses or CIDR blocks from which tokens issued with the secret ID can be used. Must be
+    /// within the role's `token_bound_cidrs`, which applies if this is empty.
     token_bound_cidrs: Vec<String>,
-    /// Number of logins that the secret ID allows. Defaults to the role's `secret_id_num_uses` and cannot exceed it.
+    /// Number of logins that the secret ID allows. Defaults to the role's `secret_id_num_uses` and
+    /// cannot exceed it.
     num_uses: Option<u64>,
     /// TTL of the secret ID. Defaults to the role's `secret_id_ttl` and cannot exceed it.
     ttl: Option<Seconds>,
@@ -289,7 +297,8 @@ pub(super) async fn register_secret_id(
     }))
 }
 
-/// Returns `requested`, which defaults to `limit`, or `None` if it exceeds `limit`. For both, 0 means unlimited.
+/// Returns `requested`, which defaults to `limit`, or `None` if it exceeds `limit`. For both, 0
+/// means unlimited.
 fn within_limit(limit: u64, requested: Option<u64>) -> Option<u64> {
     let number = requested.unwrap_or(limit);
     (limit == 0 || (1..=limit).contains(&number)).then_some(number)
@@ -338,7 +347,8 @@ impl SecretIdRequest {
 /// Properties of a secret ID.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct SecretIdResponse {
-    /// IP addresses or CIDR blocks from which the secret ID can be used. Empty adds no restriction to the role's.
+    /// IP addresses or CIDR blocks from which the secret ID can be used. Empty adds no restriction
+    /// to the role's.
     cidr_list: Vec<String>,
     /// When the secret ID was created, in RFC 3339 format.
     creation_time: String,
@@ -354,7 +364,8 @@ pub(super) struct SecretIdResponse {
     secret_id_num_uses: u64,
     /// TTL in seconds with which the secret ID was created. 0 means that it does not expire.
     secret_id_ttl: Seconds,
-    /// IP addresses or CIDR blocks from which tokens issued with the secret ID can be used. Empty uses the role's.
+    /// IP addresses or CIDR blocks from which tokens issued with the secret ID can be used. Empty
+    /// uses the role's.
     token_bound_cidrs: Vec<String>,
 }
 

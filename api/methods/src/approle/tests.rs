@@ -1,4 +1,5 @@
-//! Paths, bodies and answers are recorded from `bao` 2.7.2. Left out is what differs on purpose: mistakes that are a 500 there.
+//! Paths, bodies and answers are recorded from `bao` 2.7.2. Left out is what differs on purpose:
+//! mistakes that are a 500 there.
 
 use serde_json::{Value, json};
 use strongroom_kit::{

@@ -1,6 +1,7 @@
 //! Removes expired secret IDs. They are already invalid, so this only frees storage.
 //!
-//! The leader does it periodically, so that no request for a new secret ID has to clean up old ones.
+//! The leader does it periodically, so that no request for a new secret ID has to clean up old
+//! ones.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use super::{
     secret_id::SecretIdRecord,
 };
 
-/// Maximum number of secret IDs that a tidy request or a role deletion removes, because the size of a Raft command is limited.
+/// Maximum number of secret IDs that a tidy request or a role deletion removes, because the size of
+/// a Raft command is limited.
 const MAX_REMOVALS_PER_REQUEST: usize = 1000;
 /// Number of secret IDs that a tidy removes in one commit.
 const BATCH_SIZE: usize = 100;
@@ -84,7 +86,8 @@ async fn remove_expired_up_to(cx: Cx<'_>, mut commits_left: usize) -> Result<(),
 async fn remove_expired_batch(cx: Cx<'_>, folder: &str, names: &[String]) -> Result<(), Failure> {
     for name in names {
         let index_path = format!("{folder}/{name}");
-        // Registering a custom secret ID again removes this index entry, and the new record must stay.
+        // Registering a custom secret ID again removes this index entry, and the new record must
+        // stay.
         if cx.store.exists(&index_path, false).await? {
             cx.store.write(index_path, None, false);
             cx.store
@@ -105,7 +108,8 @@ fn remove_secret_ids(cx: Cx<'_>, role_folder: &str, record_names: &[String]) {
     }
 }
 
-/// Removes the secret IDs of a deleted role. Those beyond [`MAX_REMOVALS_PER_REQUEST`] are left to the next tidy.
+/// Removes the secret IDs of a deleted role. Those beyond [`MAX_REMOVALS_PER_REQUEST`] are left to
+/// the next tidy.
 pub(super) async fn remove_role_secret_ids(cx: Cx<'_>, role_folder: &str) -> Result<(), Failure> {
     let record_names = cx.store.names::<SecretIdRecord>(role_folder).await?;
     remove_secret_ids(

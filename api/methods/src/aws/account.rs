@@ -1,6 +1,9 @@
-//! Calls AWS APIs for one account: with the mount's access key or the credentials of the server's host, or as the IAM role that `config/sts` names.
+//! Calls AWS APIs for one account: with the mount's access key or the credentials of the server's
+//! host, or as the IAM role that `config/sts` names.
 //!
-//! Invariant: the host's credentials are used only in the root namespace. The administrator of another namespace chooses the endpoints, and would receive a session token and signed requests there.
+//! Invariant: the host's credentials are used only in the root namespace. The administrator of
+//! another namespace chooses the endpoints, and would receive a session token and signed requests
+//! there.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -61,7 +64,9 @@ pub(super) enum AwsLookupError {
 }
 
 impl AwsLookupError {
-    /// Converts the error for an unauthenticated client. Only the cause of `NotFound` is returned. The others may name the server's files and endpoints, so the caller logs them, and the client is told of an outage (`Failure::Away`).
+    /// Converts the error for an unauthenticated client. Only the cause of `NotFound` is returned.
+    /// The others may name the server's files and endpoints, so the caller logs them, and the
+    /// client is told of an outage (`Failure::Away`).
     pub(super) fn into_login_failure(self, context: &str) -> Failure {
         match self {
             Self::NotFound(cause) => Failure::BadRequest(format!("{context}: {cause}")),
@@ -113,7 +118,8 @@ impl AwsAccount {
         self.sts_role.as_ref().map_or("", |role| &role.sts_role)
     }
 
-    /// Calls `action`, first assuming the account's STS role if it has one, and returns the body of a successful response.
+    /// Calls `action`, first assuming the account's STS role if it has one, and returns the body of
+    /// a successful response.
     pub(super) async fn call(
         &self,
         cx: Cx<'_>,
@@ -191,7 +197,8 @@ impl AwsAccount {
             .send(cx, base_credentials, &api, "AssumeRole", &parameters)
             .await;
 
-        // A missing STS role is a configuration error. It does not mean that the object being looked up is missing.
+        // A missing STS role is a configuration error. It does not mean that the object being
+        // looked up is missing.
         let response = response.map_err(|error| match error {
             AwsLookupError::NotFound(reason) | AwsLookupError::Misconfigured(reason) => {
                 AwsLookupError::Misconfigured(reason)

@@ -34,8 +34,9 @@ const EC2_METADATA_FIELDS: MetadataFieldSet = MetadataFieldSet {
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct AwsClientConfig {
-    /// AWS access key ID for calls to IAM, EC2 and `sts:AssumeRole`. Needed for `resolve_aws_unique_ids`, for wildcards in IAM role paths or
-    /// names, and to verify instances. Empty uses the server's own AWS credentials, in the root namespace only.
+    /// AWS access key ID for calls to IAM, EC2 and `sts:AssumeRole`. Needed for
+    /// `resolve_aws_unique_ids`, for wildcards in IAM role paths or names, and to verify instances.
+    /// Empty uses the server's own AWS credentials, in the root namespace only.
     pub(super) access_key: String,
     /// Additional headers of a login request that are forwarded to STS.
     pub(super) allowed_sts_header_values: Vec<String>,
@@ -44,10 +45,11 @@ pub(super) struct AwsClientConfig {
     pub(super) endpoint: Option<String>,
     /// URL of the IAM API. Empty uses the endpoint of the ARN's partition.
     pub(super) iam_endpoint: String,
-    /// Value that clients must sign in the `X-Vault-AWS-IAM-Server-ID` header, which prevents replay of a request signed for another
-    /// server. Empty does not require the header.
+    /// Value that clients must sign in the `X-Vault-AWS-IAM-Server-ID` header, which prevents
+    /// replay of a request signed for another server. Empty does not require the header.
     pub(super) iam_server_id_header_value: String,
-    /// Maximum number of retries of a call to AWS after an outage or throttling. -1 means 3 retries.
+    /// Maximum number of retries of a call to AWS after an outage or throttling. -1 means 3
+    /// retries.
     #[schemars(extend("default" = -1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     max_retries: Option<i64>,
@@ -56,8 +58,9 @@ pub(super) struct AwsClientConfig {
     pub(super) secret_key: Option<Secret>,
     /// URL of the STS API. Empty uses `https://sts.amazonaws.com`.
     pub(super) sts_endpoint: String,
-    /// Region in which the server calls `sts:AssumeRole` for `config/sts`. Empty uses the main region of the role's partition, such as
-    /// `us-east-1`. For a login, the client's signature determines the region.
+    /// Region in which the server calls `sts:AssumeRole` for `config/sts`. Empty uses the main
+    /// region of the role's partition, such as `us-east-1`. For a login, the client's signature
+    /// determines the region.
     pub(super) sts_region: String,
     /// Sends each login request to the regional STS endpoint for which the client signed it.
     pub(super) use_sts_region_from_client: bool,
@@ -151,14 +154,15 @@ pub(super) struct AwsIdentityConfig {
     /// Source of the entity alias name for `ec2` logins.
     #[schemars(extend("enum" = ["role_id", "instance_id", "image_id"]))]
     pub(super) ec2_alias: String,
-    /// Metadata fields that `ec2` logins add to tokens and entity aliases: any of `account_id`, `auth_type`, `ami_id`, `instance_id` and
-    /// `region`. `default` selects the first two.
+    /// Metadata fields that `ec2` logins add to tokens and entity aliases: any of `account_id`,
+    /// `auth_type`, `ami_id`, `instance_id` and `region`. `default` selects the first two.
     pub(super) ec2_metadata: Vec<String>,
     /// Source of the entity alias name for `iam` logins.
     #[schemars(extend("enum" = ["role_id", "unique_id", "canonical_arn", "full_arn"]))]
     pub(super) iam_alias: String,
-    /// Metadata fields that `iam` logins add to tokens and entity aliases: any of `account_id`, `auth_type`, `canonical_arn`, `client_arn`,
-    /// `client_user_id`, `inferred_aws_region`, `inferred_entity_id` and `inferred_entity_type`. `default` selects the first two.
+    /// Metadata fields that `iam` logins add to tokens and entity aliases: any of `account_id`,
+    /// `auth_type`, `canonical_arn`, `client_arn`, `client_user_id`, `inferred_aws_region`,
+    /// `inferred_entity_id` and `inferred_entity_type`. `default` selects the first two.
     pub(super) iam_metadata: Vec<String>,
 }
 

@@ -15,7 +15,8 @@ use strongroom_kit::{
 
 use super::account::{AwsAccount, AwsLookupError, AwsQueryApi};
 
-/// The path of a role never changes while it has the same unique ID, so a cached ARN of any age is used if a lookup fails.
+/// The path of a role never changes while it has the same unique ID, so a cached ARN of any age is
+/// used if a lookup fails.
 const FULL_ARN_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(24 * 3600),
     usable: Duration::MAX,
@@ -62,7 +63,8 @@ pub(super) async fn look_up_principal(
             .ok_or_else(|| malformed_response(&action))
     };
     let full_arn = field("Arn")?;
-    // IAM looks the name up in the account of the server's credentials, which may not be the ARN's account.
+    // IAM looks the name up in the account of the server's credentials, which may not be the ARN's
+    // account.
     if IamArn::parse(&full_arn).as_ref() != Some(arn) {
         return Err(AwsLookupError::other_account());
     }
@@ -99,7 +101,8 @@ pub(super) async fn instance_profile_role_arn(
         .ok_or_else(|| AwsLookupError::NotFound("the instance profile has no IAM role".to_owned()))
 }
 
-/// Returns the full ARN, with its path, of the role that STS identified as `arn` and `unique_id`. Cached per mount and client configuration.
+/// Returns the full ARN, with its path, of the role that STS identified as `arn` and `unique_id`.
+/// Cached per mount and client configuration.
 pub(super) async fn cached_full_arn(
     cx: Cx<'_>,
     account: &AwsAccount,

@@ -164,7 +164,8 @@ pub(super) async fn renew(cx: Cx<'_>, renewal: AwsRenewalData) -> Result<TokenSe
         let mut principal: IamPrincipal =
             record::decode(renewal.client.as_bytes()).map_err(unreadable)?;
 
-        // The full ARN can be missing if the token was imported or the role's `bound_iam_principal_arn` has changed.
+        // The full ARN can be missing if the token was imported or the role's
+        // `bound_iam_principal_arn` has changed.
         let canonical = principal.canonical.clone();
         if let Some(arn) = IamArn::parse(&canonical)
             && role.needs_full_arn(&principal)

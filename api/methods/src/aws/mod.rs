@@ -1,11 +1,18 @@
-//! The AWS auth method: IAM users and roles log in with a signed `sts:GetCallerIdentity` request, which the server forwards to STS. EC2 instances can also log in with the identity document that AWS has signed (`ec2/`).
+//! The AWS auth method: IAM users and roles log in with a signed `sts:GetCallerIdentity` request,
+//! which the server forwards to STS. EC2 instances can also log in with the identity document that
+//! AWS has signed (`ec2/`).
 //!
-//! Storage: the client configuration, the entity alias configuration and roles; for EC2 also certificates, the identity access list and the role tag deny list.
+//! Storage: the client configuration, the entity alias configuration and roles; for EC2 also
+//! certificates, the identity access list and the role tag deny list.
 //!
 //! Invariants
-//! - A client controls neither the action of the forwarded request nor the response format. It has no say in the destination, except that `use_sts_region_from_client` lets it choose among STS endpoints (`sts.rs`; CVE-2020-16250).
-//! - The result of an IAM lookup by name is used only if it belongs to the expected account (`iam.rs`; CVE-2025-11621).
-//! - A role has bounds (`bound_*` constraints) on instances only if every login with it verifies an instance (`role.rs`).
+//! - A client controls neither the action of the forwarded request nor the response format. It has
+//!   no say in the destination, except that `use_sts_region_from_client` lets it choose among STS
+//!   endpoints (`sts.rs`; CVE-2020-16250).
+//! - The result of an IAM lookup by name is used only if it belongs to the expected account
+//!   (`iam.rs`; CVE-2025-11621).
+//! - A role has bounds (`bound_*` constraints) on instances only if every login with it verifies an
+//!   instance (`role.rs`).
 
 use strongroom_kit::{
     Endpoints, Feature::VaultSettings, Placement::Leader, UnsupportedField, delete, delete_record,

@@ -1,4 +1,5 @@
-//! AWS auth roles: which IAM principals or EC2 instances can log in, and the settings of their tokens. A *bound* is one of a role's `bound_*` constraints.
+//! AWS auth roles: which IAM principals or EC2 instances can log in, and the settings of their
+//! tokens. A *bound* is one of a role's `bound_*` constraints.
 
 use std::mem;
 
@@ -29,60 +30,69 @@ with_token_settings! {
     #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
     pub(crate) struct AwsAuthRole {
-        /// Lets an instance that was stopped and started log in with a new nonce. Requires `auth_type=ec2`.
+        /// Lets an instance that was stopped and started log in with a new nonce. Requires
+        /// `auth_type=ec2`.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         pub(super) allow_instance_migration: bool,
         /// Type of login that the role accepts. Cannot be changed.
         #[schemars(extend("enum" = ["iam", "ec2"], "default" = "iam"))]
         auth_type: String,
-        /// IDs of the AWS accounts whose instances can log in. Requires `auth_type=ec2` or `inferred_entity_type`.
+        /// IDs of the AWS accounts whose instances can log in. Requires `auth_type=ec2` or
+        /// `inferred_entity_type`.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub(super) bound_account_id: Vec<String>,
-        /// IDs of the AMIs whose instances can log in. Requires `auth_type=ec2` or `inferred_entity_type`.
+        /// IDs of the AMIs whose instances can log in. Requires `auth_type=ec2` or
+        /// `inferred_entity_type`.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub(super) bound_ami_id: Vec<String>,
-        /// IDs of the instances that can log in. Requires `auth_type=ec2` or `inferred_entity_type`.
+        /// IDs of the instances that can log in. Requires `auth_type=ec2` or
+        /// `inferred_entity_type`.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub(super) bound_ec2_instance_id: Vec<String>,
-        /// ARNs of the instance profiles whose instances can log in. An ARN can end with the wildcard `*`.
-        /// Requires `auth_type=ec2` or `inferred_entity_type`.
+        /// ARNs of the instance profiles whose instances can log in. An ARN can end with the
+        /// wildcard `*`. Requires `auth_type=ec2` or `inferred_entity_type`.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub(super) bound_iam_instance_profile_arn: Vec<String>,
-        /// ARNs of the IAM users and roles that can log in. An ARN can end with the wildcard `*` after the account ID. Requires
-        /// `auth_type=iam`.
+        /// ARNs of the IAM users and roles that can log in. An ARN can end with the wildcard `*`
+        /// after the account ID. Requires `auth_type=iam`.
         bound_iam_principal_arn: Vec<String>,
         /// Unique IDs that the server resolved from `bound_iam_principal_arn`. Read-only.
         pub(super) bound_iam_principal_id: Vec<String>,
-        /// ARNs of IAM roles, one of which must be in the instance's profile. An ARN can end with the wildcard `*`.
-        /// Requires `auth_type=ec2` or `inferred_entity_type`.
+        /// ARNs of IAM roles, one of which must be in the instance's profile. An ARN can end with
+        /// the wildcard `*`. Requires `auth_type=ec2` or `inferred_entity_type`.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub(super) bound_iam_role_arn: Vec<String>,
         /// Regions whose instances can log in. Requires `auth_type=ec2`.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub(super) bound_region: Vec<String>,
-        /// IDs of the subnets whose instances can log in. Requires `auth_type=ec2` or `inferred_entity_type`.
+        /// IDs of the subnets whose instances can log in. Requires `auth_type=ec2` or
+        /// `inferred_entity_type`.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub(super) bound_subnet_id: Vec<String>,
-        /// IDs of the VPCs whose instances can log in. Requires `auth_type=ec2` or `inferred_entity_type`.
+        /// IDs of the VPCs whose instances can log in. Requires `auth_type=ec2` or
+        /// `inferred_entity_type`.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         pub(super) bound_vpc_id: Vec<String>,
-        /// Allows each instance only one login, until its entry in the identity access list is deleted. Requires `auth_type=ec2`.
+        /// Allows each instance only one login, until its entry in the identity access list is
+        /// deleted. Requires `auth_type=ec2`.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         pub(super) disallow_reauthentication: bool,
-        /// Region in which the inferred instance is looked up. Required with `inferred_entity_type`.
+        /// Region in which the inferred instance is looked up. Required with
+        /// `inferred_entity_type`.
         #[serde(skip_serializing_if = "String::is_empty")]
         pub(super) inferred_aws_region: String,
-        /// `ec2_instance` takes the session name of an `iam` login as an instance ID, and requires that instance to be running and within the
-        /// role's bounds. Empty infers nothing.
+        /// `ec2_instance` takes the session name of an `iam` login as an instance ID, and requires
+        /// that instance to be running and within the role's bounds. Empty infers nothing.
         #[serde(skip_serializing_if = "String::is_empty")]
         pub(super) inferred_entity_type: String,
-        /// Binds the role to the unique IDs of the principals, so that a principal recreated under the same name cannot log in. Cannot be
-        /// changed from true to false.
+        /// Binds the role to the unique IDs of the principals, so that a principal recreated under
+        /// the same name cannot log in. Cannot be changed from true to false.
         #[schemars(extend("default" = true))]
         pub(super) resolve_aws_unique_ids: Option<bool>,
         /// ID of the role, generated by the server. Read-only.
         pub(super) role_id: String,
-        /// Key of the EC2 tag in which instances must have a role tag. Empty disables role tags. Requires `auth_type=ec2`.
+        /// Key of the EC2 tag in which instances must have a role tag. Empty disables role tags.
+        /// Requires `auth_type=ec2`.
         #[serde(skip_serializing_if = "String::is_empty")]
         pub(super) role_tag: String,
         /// Older name of `token_max_ttl`.
@@ -111,7 +121,8 @@ pub(crate) struct IamPrincipal {
     pub(super) id: String,
     /// The ARN without its path.
     pub(super) canonical: String,
-    /// The ARN with its path. STS does not report the path of a role, so this is `None` until IAM has been queried.
+    /// The ARN with its path. STS does not report the path of a role, so this is `None` until IAM
+    /// has been queried.
     pub(super) full: Option<String>,
 }
 
@@ -204,7 +215,8 @@ impl AwsAuthRole {
         )
     }
 
-    /// Clears two settings where they have no effect, with a warning. Vault rejects them there, but version 0.1.0 accepts them and they restrict nothing.
+    /// Clears two settings where they have no effect, with a warning. Vault rejects them there, but
+    /// version 0.1.0 accepts them and they restrict nothing.
     fn clear_ignored_settings(&mut self) -> Response {
         let mut response = Response::default();
         if !self.is_ec2() && mem::take(&mut self.allow_instance_migration) {
@@ -286,7 +298,8 @@ pub(super) async fn write_role(
     cloud::reject_unknown_bounds(cx, &change)?;
     let old = case_insensitive::find::<AwsAuthRole>(cx, &change.name).await?;
     let mut role = change.apply_to(old.clone())?;
-    // Sync the deprecated fields with their replacements, then normalize and validate the token settings.
+    // Sync the deprecated fields with their replacements, then normalize and validate the token
+    // settings.
     cloud::older_names!(cx, change, role: max_ttl token_max_ttl, period token_period,
         policies token_policies, ttl token_ttl);
     role.settle_at(cx.store.feature_level())?;
@@ -306,7 +319,8 @@ pub(super) async fn write_role(
 
     let response = role.clear_ignored_settings();
     role.validate()?;
-    // Every other setting for instances requires one of these two, so only these need the feature check.
+    // Every other setting for instances requires one of these two, so only these need the feature
+    // check.
     let feature_level = cx.store.feature_level();
     Feature::VaultSettings.require_for("auth_type=ec2", role.is_ec2(), feature_level)?;
     Feature::VaultSettings.require_for(
@@ -325,7 +339,8 @@ pub(super) async fn write_role(
         Some(old) => (old.role_id, old.bound_iam_principal_id),
         None => (random::uuid()?, Vec::new()),
     };
-    // Resolving on any other update would silently admit a principal that was recreated under the same name.
+    // Resolving on any other update would silently admit a principal that was recreated under the
+    // same name.
     if !was_resolving || change.has_field("bound_iam_principal_arn") {
         role.bound_iam_principal_id = resolve_unique_ids(cx, &role).await?;
     }
@@ -333,7 +348,8 @@ pub(super) async fn write_role(
     Ok(response)
 }
 
-/// Validates `bound_iam_principal_arn` and, if the role resolves unique IDs, looks up those of the ARNs without a wildcard.
+/// Validates `bound_iam_principal_arn` and, if the role resolves unique IDs, looks up those of the
+/// ARNs without a wildcard.
 async fn resolve_unique_ids(cx: Cx<'_>, role: &AwsAuthRole) -> Result<Vec<String>, Failure> {
     let mut ids = Vec::new();
     for bound in &role.bound_iam_principal_arn {

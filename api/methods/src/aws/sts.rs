@@ -1,8 +1,10 @@
 //! Validates a client's signed request and forwards it to STS, which identifies the signer.
 //!
 //! Invariants
-//! - Only a POST of `GetCallerIdentity` is forwarded, only to the configured endpoint or an STS endpoint, and only with allowed headers, each once.
-//! - The server ID header is accepted only if it is among the signed headers of an `Authorization` header that parses unambiguously.
+//! - Only a POST of `GetCallerIdentity` is forwarded, only to the configured endpoint or an STS
+//!   endpoint, and only with allowed headers, each once.
+//! - The server ID header is accepted only if it is among the signed headers of an `Authorization`
+//!   header that parses unambiguously.
 
 use std::collections::BTreeMap;
 
@@ -122,7 +124,8 @@ fn decode_headers(headers: &Value) -> Option<RequestFields> {
     Some(object.into())
 }
 
-/// Returns the headers by lowercase name, or `None` unless each has exactly one value without control characters.
+/// Returns the headers by lowercase name, or `None` unless each has exactly one value without
+/// control characters.
 fn normalize_headers(raw_headers: &RequestFields) -> Option<BTreeMap<String, &str>> {
     let mut headers = BTreeMap::new();
     for (name, value) in raw_headers.iter() {
@@ -186,7 +189,8 @@ fn validate_headers<'a>(
     Ok(headers)
 }
 
-/// The names in `SignedHeaders`. `None` unless `authorization` has exactly the parts of Signature Version 4, in their order.
+/// The names in `SignedHeaders`. `None` unless `authorization` has exactly the parts of Signature
+/// Version 4, in their order.
 fn signed_headers(authorization: &str) -> Option<Vec<&str>> {
     let parts = authorization
         .split([' ', ',', '='])
@@ -205,7 +209,8 @@ fn signed_headers(authorization: &str) -> Option<Vec<&str>> {
     }
 }
 
-/// Returns the URL to which a request signed for `host` is forwarded. `host` is validated even if an endpoint is configured: it is sent as `Host`, by which a proxy might route.
+/// Returns the URL to which a request signed for `host` is forwarded. `host` is validated even if
+/// an endpoint is configured: it is sent as `Host`, by which a proxy might route.
 fn select_endpoint(config: &AwsClientConfig, host: &str) -> Result<String, Failure> {
     let configured = &config.sts_endpoint;
     if Url::parse(configured).is_ok_and(|url| url.authority() == host) {

@@ -24,7 +24,8 @@ thread_local! {
     static VARIABLES: RefCell<Vec<(&'static str, &'static str)>> = RefCell::new(vec![("AWS_EC2_METADATA_DISABLED", "true")]);
 }
 
-/// Replaces the environment of the process, so that no test finds real credentials or calls a metadata service.
+/// Replaces the environment of the process, so that no test finds real credentials or calls a
+/// metadata service.
 pub(super) fn environment(name: &str) -> Option<String> {
     VARIABLES.with_borrow(|all| {
         all.iter()

@@ -73,7 +73,8 @@ impl AzureApiClient {
                 config
                     .check_may_use_server_credentials(cx)
                     .map_err(|failure| Failure::Refused(failure.to_string()))?;
-                // The server's own credentials never go to the mount's `authority_url`; only environment variables may redirect them.
+                // The server's own credentials never go to the mount's `authority_url`; only
+                // environment variables may redirect them.
                 let has_default_authority = config.authority_url.is_empty();
                 let authority = if has_default_authority {
                     client.authority

@@ -29,33 +29,40 @@ pub(super) struct AzureConfig {
     /// URL of Entra ID for `client_secret`, which overrides `environment`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) authority_url: String,
-    /// Client ID of the application that `client_secret` belongs to, or of the server's user-assigned managed identity.
+    /// Client ID of the application that `client_secret` belongs to, or of the server's
+    /// user-assigned managed identity.
     pub(super) client_id: String,
-    /// Client secret with which Azure Resource Manager is called to verify the constraints of roles. Never returned. Empty removes it.
+    /// Client secret with which Azure Resource Manager is called to verify the constraints of
+    /// roles. Never returned. Empty removes it.
     #[serde(skip_serializing_if = "Option::is_none")]
     client_secret: Option<Secret>,
-    /// Azure cloud: `AzurePublicCloud`, `AzureUSGovernmentCloud` or `AzureChinaCloud`. For another cloud, set `oidc_discovery_url`.
+    /// Azure cloud: `AzurePublicCloud`, `AzureUSGovernmentCloud` or `AzureChinaCloud`. For another
+    /// cloud, set `oidc_discovery_url`.
     #[schemars(extend("default" = "AzurePublicCloud"))]
     pub(super) environment: String,
     /// URL of Microsoft Graph for `rotate-root`, which overrides `environment`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) graph_url: String,
-    /// Maximum number of retries of a discovery, Resource Manager or Microsoft Graph request after an outage.
+    /// Maximum number of retries of a discovery, Resource Manager or Microsoft Graph request after
+    /// an outage.
     #[schemars(extend("default" = DEFAULT_MAX_RETRIES))]
     #[serde(skip_serializing_if = "Option::is_none")]
     max_retries: Option<i64>,
-    /// Maximum delay between retries of Azure Resource Manager calls. Stored for compatibility and has no effect. Returned in nanoseconds.
+    /// Maximum delay between retries of Azure Resource Manager calls. Stored for compatibility and
+    /// has no effect. Returned in nanoseconds.
     #[schemars(extend("default" = DEFAULT_MAX_RETRY_DELAY.0))]
     #[serde(skip_serializing_if = "Option::is_none")]
     max_retry_delay: Option<Seconds>,
-    /// Issuer URL of the tenant, which overrides `environment`. For version 2 tokens, use `https://login.microsoftonline.com/TENANT/v2.0`.
+    /// Issuer URL of the tenant, which overrides `environment`. For version 2 tokens, use
+    /// `https://login.microsoftonline.com/TENANT/v2.0`.
     pub(super) oidc_discovery_url: String,
     /// Audience (`aud`) that access tokens must have. Required.
     pub(super) resource: String,
     /// URL of Azure Resource Manager, which overrides `environment`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) resource_manager_url: String,
-    /// Initial delay between retries of Azure Resource Manager calls. Stored for compatibility and has no effect. Returned in nanoseconds.
+    /// Initial delay between retries of Azure Resource Manager calls. Stored for compatibility and
+    /// has no effect. Returned in nanoseconds.
     #[schemars(extend("default" = DEFAULT_RETRY_DELAY.0))]
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_delay: Option<Seconds>,
@@ -65,8 +72,8 @@ pub(super) struct AzureConfig {
     root_password_ttl: Option<Seconds>,
     /// ID or domain name of the Entra ID tenant. Required.
     pub(super) tenant_id: String,
-    /// Without `client_secret`, calls Azure Resource Manager with the server's own identity, such as its managed identity. In the root
-    /// namespace only.
+    /// Without `client_secret`, calls Azure Resource Manager with the server's own identity, such
+    /// as its managed identity. In the root namespace only.
     #[serde(skip_serializing_if = "cloud::is_default")]
     pub(super) use_server_credentials: bool,
 }
@@ -76,7 +83,8 @@ impl StoredRecord for AzureConfig {
 }
 
 impl AzureConfig {
-    /// The base URLs of the tenant's discovery document: at the cloud's login host, and at the issuer's host, which may be the only one that a firewall allows.
+    /// The base URLs of the tenant's discovery document: at the cloud's login host, and at the
+    /// issuer's host, which may be the only one that a firewall allows.
     pub(super) fn discovery_urls(&self) -> Result<[String; 2], Failure> {
         let cloud = AzureCloud::from_name(&self.environment);
         let cloud = cloud
@@ -94,7 +102,8 @@ impl AzureConfig {
         self.root_password_ttl.unwrap_or(DEFAULT_ROOT_PASSWORD_TTL)
     }
 
-    /// The endpoint overrides with their field names. These URLs receive the mount's secret or tokens.
+    /// The endpoint overrides with their field names. These URLs receive the mount's secret or
+    /// tokens.
     fn custom_urls(&self) -> [(&'static str, &str); 3] {
         [
             ("authority_url", &self.authority_url),
@@ -103,7 +112,8 @@ impl AzureConfig {
         ]
     }
 
-    /// Checks that the mount may use the server's own credentials. Its administrator must not be able to obtain the server's secrets or tokens.
+    /// Checks that the mount may use the server's own credentials. Its administrator must not be
+    /// able to obtain the server's secrets or tokens.
     pub(super) fn check_may_use_server_credentials(&self, cx: Cx<'_>) -> Result<(), Failure> {
         require(
             cx.request.mounts.may_use_host(),
@@ -158,7 +168,8 @@ pub(super) async fn delete_config(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Validates the endpoints and credentials, and moves `client_secret` from `config` into its own record.
+/// Validates the endpoints and credentials, and moves `client_secret` from `config` into its own
+/// record.
 async fn update_credentials(
     cx: Cx<'_>,
     config: &mut AzureConfig,
@@ -255,7 +266,8 @@ pub(super) async fn write_config(
         ),
         ("retry_delay", &mut config.retry_delay, DEFAULT_RETRY_DELAY),
     ] {
-        // A value that would be decades in seconds is in nanoseconds: a client has written back what a read returned.
+        // A value that would be decades in seconds is in nanoseconds: a client has written back
+        // what a read returned.
         let in_seconds = |delay: Seconds| Seconds(Seconds(delay.0 / NANOS_PER_SECOND).or(delay.0));
         *delay = delay.map(in_seconds).filter(|delay| *delay != default);
         cloud::drop_unless_vault_settings_feature(cx, name, delay, &mut response);

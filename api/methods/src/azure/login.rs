@@ -25,7 +25,8 @@ use crate::{
     metadata::string_map,
 };
 
-/// Verifies that the configured tenant issued the access token for the configured resource, and returns its claims.
+/// Verifies that the configured tenant issued the access token for the configured resource, and
+/// returns its claims.
 async fn verify_access_token(
     cx: Cx<'_>,
     config: &AzureConfig,
@@ -66,7 +67,8 @@ async fn verify_access_token(
     Ok(claims)
 }
 
-/// Returns `confirmed`, which comes from the access token or from Resource Manager, if the client's `claimed` value equals it ignoring case, or else an empty string.
+/// Returns `confirmed`, which comes from the access token or from Resource Manager, if the client's
+/// `claimed` value equals it ignoring case, or else an empty string.
 fn confirmed_if_equal<'a>(claimed: &str, confirmed: &'a str) -> &'a str {
     if claimed.eq_ignore_ascii_case(confirmed) {
         confirmed

@@ -1,7 +1,8 @@
 //! Queries Azure Resource Manager (ARM) for the resource in which a principal runs.
 //!
-//! Invariant: a location or a scale set is taken only from the resource that the token names. One user-assigned identity can belong to
-//! many resources, and a client could name any of them (CVE-2025-3879).
+//! Invariant: a location or a scale set is taken only from the resource that the token names. One
+//! user-assigned identity can belong to many resources, and a client could name any of them
+//! (CVE-2025-3879).
 
 use std::collections::BTreeMap;
 
@@ -89,7 +90,8 @@ impl ArmResource {
     }
 }
 
-/// Fills in the fields of `principal` that Resource Manager confirms, and returns the confirmed resource ID. `token_resource_id` is the resource ID in the access token.
+/// Fills in the fields of `principal` that Resource Manager confirms, and returns the confirmed
+/// resource ID. `token_resource_id` is the resource ID in the access token.
 pub(super) async fn locate_principal<'a>(
     api: &CloudJsonApi<'_, AzureApiClient>,
     role: &AzureRole,
@@ -119,7 +121,8 @@ pub(super) async fn locate_principal<'a>(
         return Ok(token_resource_id);
     }
 
-    // The token names no resource, or only a user-assigned identity, so confirm the request's fields.
+    // The token names no resource, or only a user-assigned identity, so confirm the request's
+    // fields.
     require(
         role.bound_locations.is_empty() && role.bound_scale_sets.is_empty(),
         "bound_locations and bound_scale_sets require an access token that names its resource in \
@@ -200,7 +203,8 @@ async fn fetch_resource(
     .await
 }
 
-/// The newest API version for this type of resource. A preview version is used only if there is no other.
+/// The newest API version for this type of resource. A preview version is used only if there is no
+/// other.
 async fn newest_api_version(
     api: &CloudJsonApi<'_, AzureApiClient>,
     id: &AzureResourceId<'_>,
@@ -217,7 +221,8 @@ async fn newest_api_version(
     newest.ok_or_else(|| Failure::bad_request("the type of the resource does not exist"))
 }
 
-/// Finds the resource group that holds `principal_id` as a user-assigned identity. Used for workload identity federation, where there is no resource.
+/// Finds the resource group that holds `principal_id` as a user-assigned identity. Used for
+/// workload identity federation, where there is no resource.
 async fn find_identity_resource_group<'a>(
     api: &CloudJsonApi<'_, AzureApiClient>,
     role: &'a AzureRole,
@@ -278,7 +283,8 @@ async fn listing_contains_identity(
         let Some(next) = page.next_link.filter(|link| !link.is_empty()) else {
             return Ok(false);
         };
-        // Use only the link's query, so that the access token is never sent to another host or path.
+        // Use only the link's query, so that the access token is never sent to another host or
+        // path.
         let next = Url::parse(&next).map_err(|_| api.unavailable("malformed nextLink"))?;
         url.set_query(next.query());
     }

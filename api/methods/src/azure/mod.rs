@@ -1,11 +1,17 @@
-//! The Azure auth method: managed identities and service principals log in with an Entra ID access token.
+//! The Azure auth method: managed identities and service principals log in with an Entra ID access
+//! token.
 //!
 //! Storage: the mount's [`AzureConfig`], its client secret and its roles.
 //!
 //! Invariants
-//! - The token is signed by the tenant's keys, names the tenant as its issuer (all tenants share keys), and is for the configured resource.
-//! - Subscription, resource group, scale set and location are those that the token states or Resource Manager confirms. Without a lookup, a flexible scale set is inferred from the name of the token's virtual machine (`role.rs`). The other request fields never authorize a login by themselves (CVE-2025-3879).
-//! - A mount without credentials fetches only public keys, so its roles with `bound_locations` reject every login.
+//! - The token is signed by the tenant's keys, names the tenant as its issuer (all tenants share
+//!   keys), and is for the configured resource.
+//! - Subscription, resource group, scale set and location are those that the token states or
+//!   Resource Manager confirms. Without a lookup, a flexible scale set is inferred from the name of
+//!   the token's virtual machine (`role.rs`). The other request fields never authorize a login by
+//!   themselves (CVE-2025-3879).
+//! - A mount without credentials fetches only public keys, so its roles with `bound_locations`
+//!   reject every login.
 
 use strongroom_kit::{
     Endpoints, Feature, LoginGrant, Placement, delete, list, list_records, read, write,

@@ -1,4 +1,5 @@
-//! Resource IDs: `/subscriptions/ID/resourceGroups/NAME/providers/NAMESPACE/TYPE/NAME`, with more types and names for a child resource.
+//! Resource IDs: `/subscriptions/ID/resourceGroups/NAME/providers/NAMESPACE/TYPE/NAME`, with more
+//! types and names for a child resource.
 
 pub(super) const USER_ASSIGNED_IDENTITIES: &str = "userAssignedIdentities";
 pub(super) const VIRTUAL_MACHINES: &str = "virtualMachines";
@@ -53,7 +54,8 @@ impl<'a> AzureResourceId<'a> {
         self.resource_type.eq_ignore_ascii_case(resource_type)
     }
 
-    /// Whether it is an Azure virtual machine or scale set. Other providers have types of the same name.
+    /// Whether it is an Azure virtual machine or scale set. Other providers have types of the same
+    /// name.
     pub(super) fn is_compute(&self) -> bool {
         self.namespace.eq_ignore_ascii_case("Microsoft.Compute")
             && (self.has_type(VIRTUAL_MACHINES) || self.has_type(VIRTUAL_MACHINE_SCALE_SETS))
@@ -67,7 +69,8 @@ impl<'a> AzureResourceId<'a> {
         Vec::from_iter(types).join("/")
     }
 
-    /// The URL path of the resource that has the identity. For a member of a uniform scale set, that is the scale set.
+    /// The URL path of the resource that has the identity. For a member of a uniform scale set,
+    /// that is the scale set.
     pub(super) fn path_segments(&self) -> Vec<&'a str> {
         let mut path = vec![
             "subscriptions",

@@ -1,4 +1,5 @@
-//! Azure roles: which principals can log in, and the settings of their tokens. A *bound* is one of a role's `bound_*` constraints.
+//! Azure roles: which principals can log in, and the settings of their tokens. A *bound* is one of
+//! a role's `bound_*` constraints.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -29,9 +30,11 @@ with_token_settings! {
     #[derive(Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
     pub(crate) struct AzureRole {
-        /// IDs of groups, at least one of which the principal must belong to. Empty or `*` allows any principal.
+        /// IDs of groups, at least one of which the principal must belong to. Empty or `*` allows
+        /// any principal.
         bound_group_ids: Vec<String>,
-        /// Locations of the resources that can log in, such as `westeurope`. Requires credentials in the mount's configuration. Empty allows any.
+        /// Locations of the resources that can log in, such as `westeurope`. Requires credentials
+        /// in the mount's configuration. Empty allows any.
         pub(super) bound_locations: Vec<String>,
         /// Resource groups that can log in. Empty allows any.
         pub(super) bound_resource_groups: Vec<String>,
@@ -63,7 +66,8 @@ impl StoredRecord for AzureRole {
     const FOLDER: &str = "role";
 }
 
-/// The owner of an access token, as the token and Resource Manager describe it. Unknown fields are empty.
+/// The owner of an access token, as the token and Resource Manager describe it. Unknown fields are
+/// empty.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct AzurePrincipal {
     /// The object ID (`oid`).
@@ -90,7 +94,9 @@ pub(super) fn resource_id_claim(claims: &Value) -> &str {
 impl AzurePrincipal {
     /// The name of the principal's scale set.
     ///
-    /// A token from a flexible scale set names only the virtual machine, which Azure calls `SCALESET_` plus eight hexadecimal digits. After a lookup, which sets `location`, the machine's name is no longer used.
+    /// A token from a flexible scale set names only the virtual machine, which Azure calls
+    /// `SCALESET_` plus eight hexadecimal digits. After a lookup, which sets `location`, the
+    /// machine's name is no longer used.
     pub(super) fn scale_set_name(&self) -> &str {
         match self.machine.rsplit_once('_') {
             Some((name, id))
@@ -215,7 +221,8 @@ pub(super) async fn write_role(
 ) -> Result<Response, Failure> {
     cloud::reject_unknown_bounds(cx, &change)?;
     let mut role = change.apply_to(case_insensitive::find(cx, &change.name).await?)?;
-    // Sync the deprecated fields with their replacements, then normalize and validate the token settings.
+    // Sync the deprecated fields with their replacements, then normalize and validate the token
+    // settings.
     cloud::older_names!(cx, change, role: max_ttl token_max_ttl, num_uses token_num_uses,
         period token_period, policies token_policies, ttl token_ttl);
     role.settle_at(cx.store.feature_level())?;

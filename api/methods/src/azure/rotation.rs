@@ -1,8 +1,10 @@
 //! `rotate-root`: replaces `client_secret` with one that only this server knows.
 //!
-//! Entra ID takes a while to accept a new secret everywhere, so the request only adds one, and the leader completes the rotation later.
+//! Entra ID takes a while to accept a new secret everywhere, so the request only adds one, and the
+//! leader completes the rotation later.
 //!
-//! Invariant: a secret is removed from the application only after a newer one has obtained a token and is stored as the current one.
+//! Invariant: a secret is removed from the application only after a newer one has obtained a token
+//! and is stored as the current one.
 
 use std::time::Duration;
 
@@ -20,7 +22,8 @@ use super::{
 };
 use crate::{check::require, cloud::api::CloudJsonApi};
 
-/// The minimum age of a new secret before it is used, and the interval of the task that completes rotations.
+/// The minimum age of a new secret before it is used, and the interval of the task that completes
+/// rotations.
 pub(super) const PROPAGATION_DELAY: Duration = Duration::from_secs(60);
 
 #[derive(Deserialize)]
@@ -108,7 +111,8 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     cx.store.put("", &stored)
 }
 
-/// Switches to the new secret, or removes the obsolete ones. A step that fails is retried by the next run.
+/// Switches to the new secret, or removes the obsolete ones. A step that fails is retried by the
+/// next run.
 pub(super) async fn complete_rotation(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     let Some(mut stored) = cx.store.get::<AzureClientSecret>("").await? else {
         return Ok(());

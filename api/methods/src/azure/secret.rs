@@ -7,7 +7,8 @@ use strongroom_kit::{Secret, StoredRecord};
 #[derive(Serialize, Deserialize)]
 pub(super) struct AzureClientSecret {
     pub(super) current: Secret,
-    /// The secret that a rotation has added. It replaces `current` after a delay, once Entra ID accepts it.
+    /// The secret that a rotation has added. It replaces `current` after a delay, once Entra ID
+    /// accepts it.
     pub(super) next: Option<PendingClientSecret>,
     /// Key IDs of the secrets to remove from the application once there is no `next`.
     pub(super) obsolete: Vec<String>,

@@ -1,4 +1,5 @@
-//! Discovers a tenant's issuer and keys. Unlike in OpenID Connect, the issuer is not the URL that the document came from.
+//! Discovers a tenant's issuer and keys. Unlike in OpenID Connect, the issuer is not the URL that
+//! the document came from.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -14,7 +15,8 @@ use strongroom_kit::{
 
 use crate::jose::keys::JwtSignatureError;
 
-/// A document is fetched again after an hour. If that fails, the stale one is used until it is a day old.
+/// A document is fetched again after an hour. If that fails, the stale one is used until it is a
+/// day old.
 const TENANT_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(3600),
     usable: Duration::from_secs(24 * 3600),

@@ -55,7 +55,8 @@ fn attribute_strings<'a>(
     attributes.filter_map(attribute_string).collect()
 }
 
-/// Older CAs encode names outside ASCII as `T61String`, which is Latin-1 in practice, or as `BMPString`.
+/// Older CAs encode names outside ASCII as `T61String`, which is Latin-1 in practice, or as
+/// `BMPString`.
 fn attribute_string(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let value = attribute.attr_value();
     if value.tag() == Tag::T61String {
@@ -141,7 +142,8 @@ pub(super) fn is_ca(certificate: &[u8]) -> bool {
     x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.is_ca())
 }
 
-/// Finds the issuer of a client certificate that a role lists itself, among the `configured` certificates and those `presented` by the client.
+/// Finds the issuer of a client certificate that a role lists itself, among the `configured`
+/// certificates and those `presented` by the client.
 pub(super) fn find_issuer(
     leaf: &[u8],
     configured: &[CertificateDer<'_>],
@@ -150,7 +152,8 @@ pub(super) fn find_issuer(
     let key_id = CertificateAttributes::from_der(leaf)?.authority_key_id;
     let (_, parsed) = x509_parser::parse_x509_certificate(leaf).ok()?;
 
-    // A second key that fits a given signature is easy to compute, so a presented certificate is accepted only if its key matches the authority key ID that the CA signed.
+    // A second key that fits a given signature is easy to compute, so a presented certificate is
+    // accepted only if its key matches the authority key ID that the CA signed.
     let matches_key_id = |candidate: &&[u8]| {
         x509_parser::parse_x509_certificate(candidate).is_ok_and(|(_, candidate)| {
             let key = &candidate.public_key().subject_public_key.data;
@@ -174,7 +177,8 @@ pub(super) fn find_issuer(
     candidates.find(has_issued).map(<[u8]>::to_vec)
 }
 
-/// Returns the chain from the client's certificate up to one of `trusted`, or `None` if there is no valid chain. `now` is in seconds since the Unix epoch.
+/// Returns the chain from the client's certificate up to one of `trusted`, or `None` if there is no
+/// valid chain. `now` is in seconds since the Unix epoch.
 pub(super) fn verify_chain(
     presented: &[Vec<u8>],
     trusted: &[CertificateDer<'_>],
@@ -191,7 +195,8 @@ pub(super) fn verify_chain(
         return is_valid_at(&parsed, now).then(|| vec![leaf.clone()]);
     }
     if !is_ca(trusted.first()?) {
-        // The role is for individual certificates. Their CA is listed for revocation checks, not to admit its other clients.
+        // The role is for individual certificates. Their CA is listed for revocation checks, not to
+        // admit its other clients.
         return None;
     }
 
@@ -235,7 +240,8 @@ pub(super) fn verify_chain(
     })
 }
 
-/// Like [`verify_chain`], for an X.509 version 1 or `CA:TRUE` certificate, which webpki rejects as an end entity.
+/// Like [`verify_chain`], for an X.509 version 1 or `CA:TRUE` certificate, which webpki rejects as
+/// an end entity.
 fn verify_chain_of_v1_or_ca_leaf(
     leaf: &CertificateDer<'_>,
     presented: &[CertificateDer<'_>],
@@ -263,7 +269,8 @@ fn verify_chain_of_v1_or_ca_leaf(
     None
 }
 
-/// Whether `certificate` is a CA whose path length constraint allows this many `intermediates` below it.
+/// Whether `certificate` is a CA whose path length constraint allows this many `intermediates`
+/// below it.
 fn may_issue(certificate: &[u8], intermediates: usize) -> bool {
     x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| {
         let constraints = parsed.basic_constraints().ok().flatten();

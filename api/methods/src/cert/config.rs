@@ -10,17 +10,22 @@ use crate::response::with_defaults;
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct CertAuthConfig {
-    /// Allows a token to be renewed without presenting the client certificate that it was issued for.
+    /// Allows a token to be renewed without presenting the client certificate that it was issued
+    /// for.
     pub(super) disable_binding: bool,
-    /// Copies the token's certificate metadata to the entity alias, where templated policies can use it.
+    /// Copies the token's certificate metadata to the entity alias, where templated policies can
+    /// use it.
     pub(super) enable_identity_alias_metadata: bool,
-    /// Adds the common name, serial number and key IDs of a rejected certificate to the login error, and therefore to the audit log.
+    /// Adds the common name, serial number and key IDs of a rejected certificate to the login
+    /// error, and therefore to the audit log.
     #[schemars(extend("default" = false))]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) enable_metadata_on_failures: bool,
-    /// Size of the OCSP response cache, from 2 to 100000. Stored for compatibility and has no effect: all mounts share one cache.
+    /// Size of the OCSP response cache, from 2 to 100000. Stored for compatibility and has no
+    /// effect: all mounts share one cache.
     ocsp_cache_size: u64,
-    /// Size of the role cache. Stored for compatibility and has no effect: roles are cached with all other data.
+    /// Size of the role cache. Stored for compatibility and has no effect: roles are cached with
+    /// all other data.
     #[serde(skip_serializing_if = "is_zero")]
     role_cache_size: i64,
 }

@@ -1,6 +1,7 @@
 //! Certificate revocation lists: uploaded by an operator, or fetched periodically from a URL.
 //!
-//! Only the issuer's name and the serial numbers are read. Neither the signature of a CRL nor its `nextUpdate` is checked.
+//! Only the issuer's name and the serial numbers are read. Neither the signature of a CRL nor its
+//! `nextUpdate` is checked.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +25,8 @@ use super::chain::CertificateAttributes;
 
 /// Size limit of a CRL that is fetched from a URL.
 const MAX_CRL_BYTES: usize = 32 << 20;
-/// How often a CRL is fetched: by each node that handles logins, and by the leader, which stores it.
+/// How often a CRL is fetched: by each node that handles logins, and by the leader, which stores
+/// it.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(10 * 60);
 const BYPASS_CACHE: CacheMaxAges = CacheMaxAges {
     fresh: Duration::ZERO,
@@ -41,7 +43,8 @@ static CRL_CACHE: LazyLock<FetchCache<RevokedSerials, OutboundError>> =
 /// The issuer and serial numbers of a CRL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RevokedSerials {
-    /// The issuer's name as hex-encoded DER. Empty in an imported CRL, which then applies to any issuer.
+    /// The issuer's name as hex-encoded DER. Empty in an imported CRL, which then applies to any
+    /// issuer.
     issuer: String,
     /// Serial numbers in decimal.
     serials: BTreeSet<String>,
@@ -103,7 +106,9 @@ async fn fetch_cached(url: &str, ages: CacheMaxAges) -> Result<Arc<RevokedSerial
     CRL_CACHE.get_or_fetch(url, ages, fetch).await
 }
 
-/// Whether a certificate of `chain` is on one of the mount's CRLs. A revocation that only this node has fetched so far is added to the stored copy, so that a rejected client stays rejected after a restart.
+/// Whether a certificate of `chain` is on one of the mount's CRLs. A revocation that only this node
+/// has fetched so far is added to the stored copy, so that a rejected client stays rejected after a
+/// restart.
 pub(super) async fn is_revoked(
     cx: Cx<'_>,
     chain: &[CertificateAttributes],
@@ -124,7 +129,8 @@ pub(super) async fn is_revoked(
             })
         };
 
-        // Check both copies, since either may be newer: this node may have been unable to fetch what the leader has stored.
+        // Check both copies, since either may be newer: this node may have been unable to fetch
+        // what the leader has stored.
         if find_revoked(&crl.revoked).is_some() {
             return Ok(true);
         }
@@ -141,7 +147,8 @@ pub(super) async fn is_revoked(
     Ok(false)
 }
 
-/// Stores the current content of every CRL that has a URL, so that it survives a restart while the URL is unavailable.
+/// Stores the current content of every CRL that has a URL, so that it survives a restart while the
+/// URL is unavailable.
 pub(super) async fn refresh_crls(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     let mut outcome = Ok(());
     for name in cx.store.names::<CertAuthCrl>("").await? {
@@ -247,7 +254,8 @@ pub(super) async fn delete_crl(cx: Cx<'_>, NamePath { name }: NamePath) -> Resul
     Ok(())
 }
 
-/// Stores a CRL of which only the decimal serial numbers are known, so they apply to any issuer. `url` may be empty, and is not fetched by this call.
+/// Stores a CRL of which only the decimal serial numbers are known, so they apply to any issuer.
+/// `url` may be empty, and is not fetched by this call.
 pub fn import_crl(
     cx: Cx<'_>,
     name: &str,

@@ -1,4 +1,5 @@
-//! Login with a TLS client certificate, and token renewal, for which the certificate must be presented again.
+//! Login with a TLS client certificate, and token renewal, for which the certificate must be
+//! presented again.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -19,7 +20,8 @@ use crate::policies::{are_same_policies, policies_as_text};
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct CertLoginRequest {
-    /// Name of the role to log in with. Empty uses a matching role, preferably one that holds the client's own certificate.
+    /// Name of the role to log in with. Empty uses a matching role, preferably one that holds the
+    /// client's own certificate.
     name: String,
 }
 
@@ -30,7 +32,8 @@ struct CertRoleMatch {
     client: CertificateAttributes,
 }
 
-/// Finds the role that trusts the client's certificate and whose constraints it meets: the role `name` or, if `name` is empty, the first by precedence.
+/// Finds the role that trusts the client's certificate and whose constraints it meets: the role
+/// `name` or, if `name` is empty, the first by precedence.
 async fn match_role(cx: Cx<'_>, name: &str) -> Result<CertRoleMatch, Failure> {
     let presented = cx.request.certificates;
     let Some(leaf) = presented.first() else {
@@ -97,7 +100,8 @@ pub(super) async fn login(
 ) -> Result<Result<LoginGrant, Failure>, Failure> {
     match match_role(cx, &name).await {
         Ok(matched) => build_grant(cx, matched).await.map(Ok),
-        // `Ok(Err(…))` rejects the login but commits the revocation that `crl::is_revoked` may have stored.
+        // `Ok(Err(…))` rejects the login but commits the revocation that `crl::is_revoked` may have
+        // stored.
         Err(Failure::BadRequest(reason)) => Ok(Err(rejection_with_metadata(cx, reason).await?)),
         Err(failure) => Err(failure),
     }
@@ -197,7 +201,8 @@ fn key_ids(client: &CertificateAttributes) -> String {
     [&client.subject_key_id, " ", &client.authority_key_id].concat()
 }
 
-/// Returns the name of the role that the login would use, or an empty string if none accepts the certificate.
+/// Returns the name of the role that the login would use, or an empty string if none accepts the
+/// certificate.
 pub(super) async fn resolve_role_name(
     cx: Cx<'_>,
     CertLoginRequest { name }: CertLoginRequest,
@@ -220,7 +225,9 @@ pub(super) struct CertRenewalData {
     key_ids: Option<String>,
 }
 
-/// Renews a token with the role's current token settings. Unless `disable_binding` is set, the client must present a certificate that the role accepts; it may be a newer one with the same common name, key and CA.
+/// Renews a token with the role's current token settings. Unless `disable_binding` is set, the
+/// client must present a certificate that the role accepts; it may be a newer one with the same
+/// common name, key and CA.
 pub(super) async fn renew(cx: Cx<'_>, renewal: CertRenewalData) -> Result<TokenSettings, Failure> {
     let config: config::CertAuthConfig = cx.store.get("").await?.unwrap_or_default();
     let role = if config.disable_binding {

@@ -1,10 +1,13 @@
 //! The certificate auth method: clients log in with a TLS client certificate.
 //!
-//! Storage: the mount's [`CertAuthConfig`](config::CertAuthConfig), its roles (`certs`) and its CRLs (`crls`).
+//! Storage: the mount's [`CertAuthConfig`](config::CertAuthConfig), its roles (`certs`) and its
+//! CRLs (`crls`).
 //!
 //! Invariants
-//! - The client holds the private key of its certificate: the TLS handshake proved it, here or at an authorized load balancer.
-//! - A role trusts only the certificates that it lists. The client's certificate must be one of them, byte for byte, or, if the first of them is a CA, have a valid chain to one of the CAs.
+//! - The client holds the private key of its certificate: the TLS handshake proved it, here or at
+//!   an authorized load balancer.
+//! - A role trusts only the certificates that it lists. The client's certificate must be one of
+//!   them, byte for byte, or, if the first of them is a CA, have a valid chain to one of the CAs.
 //! - No certificate of the verified chain is on one of the mount's CRLs.
 
 use strongroom_kit::{Endpoints, delete, list, list_records, read, settings::UNSUPPORTED, write};

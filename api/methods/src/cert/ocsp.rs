@@ -1,7 +1,9 @@
 //! Checks the revocation status of a certificate with OCSP (RFC 6960).
 //!
 //! Invariants
-//! - A status of good or revoked is accepted only during the response's validity period, and only if it is signed by the certificate's issuer or by a responder that the issuer or the operator has authorized. The unsigned error `unauthorized` counts as the status unknown.
+//! - A status of good or revoked is accepted only during the response's validity period, and only
+//!   if it is signed by the certificate's issuer or by a responder that the issuer or the operator
+//!   has authorized. The unsigned error `unauthorized` counts as the status unknown.
 //! - Only servers named by the operator, or by a certificate that a role trusts, are queried.
 
 use std::{
@@ -27,12 +29,14 @@ mod message;
 
 /// Tolerated difference between this server's clock and a responder's.
 const CLOCK_SKEW_SECONDS: u64 = 300;
-/// A response is cached for five minutes. An older one is not used, even if the server is unavailable.
+/// A response is cached for five minutes. An older one is not used, even if the server is
+/// unavailable.
 const RESPONSE_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(5 * 60),
     usable: Duration::from_secs(5 * 60),
 };
-/// For a second query after a response that is not valid, or says "unknown": at most one a second for each certificate.
+/// For a second query after a response that is not valid, or says "unknown": at most one a second
+/// for each certificate.
 const REQUERY_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(1),
     usable: Duration::from_secs(1),
@@ -83,7 +87,8 @@ pub(super) enum OcspError {
     Unavailable,
 }
 
-/// Returns the status and `thisUpdate` that `response` gives for `cert_id`, or `None` unless the response is authentic, current and covers that certificate.
+/// Returns the status and `thisUpdate` that `response` gives for `cert_id`, or `None` unless the
+/// response is authentic, current and covers that certificate.
 fn verify_response(
     response: &[u8],
     cert_id: &[u8],
@@ -182,7 +187,8 @@ fn is_unavailable(response: &remote::OutboundResponse) -> bool {
     )
 }
 
-/// Sends an OCSP request. An HTTP error page counts as an outage, so that it is never cached as a response.
+/// Sends an OCSP request. An HTTP error page counts as an outage, so that it is never cached as a
+/// response.
 async fn post_request(
     url: &str,
     cert_id: &[u8],
@@ -237,7 +243,9 @@ async fn fetch_cached_response(
         .await
 }
 
-/// Whether the status of the first certificate of `chain` is good (`true`) or revoked (`false`). With `fail_open`, an unknown status or an outage counts as good. The second certificate must be the issuer of the first.
+/// Whether the status of the first certificate of `chain` is good (`true`) or revoked (`false`).
+/// With `fail_open`, an unknown status or an outage counts as good. The second certificate must be
+/// the issuer of the first.
 ///
 /// # Errors
 /// The status could not be determined.
@@ -325,7 +333,8 @@ async fn query_status(
         return Ok(cached);
     }
 
-    // A cached response may have become too old since it was fetched, and a responder may know the certificate by now.
+    // A cached response may have become too old since it was fetched, and a responder may know the
+    // certificate by now.
     Ok(check(
         &fetch_cached_response(url, cert_id, options.max_retries, REQUERY_CACHE_AGES).await?,
     ))

@@ -25,41 +25,47 @@ with_token_settings! {
     pub(crate) struct CertRole {
         /// Allowed common names of the client certificate. Supports `*` globs. Empty allows any.
         allowed_common_names: Vec<String>,
-        /// Allowed DNS SANs, at least one of which the client certificate must have. Supports `*` globs. Empty allows any.
-        allowed_dns_sans: Vec<String>,
-        /// Allowed email SANs, at least one of which the client certificate must have. Supports `*` globs. Empty allows any.
-        allowed_email_sans: Vec<String>,
-        /// OIDs of certificate extensions whose string values are added to the token's metadata. The key is the OID with dashes instead of
-        /// dots.
-        pub(super) allowed_metadata_extensions: Vec<String>,
-        /// Allowed names, at least one of which the client certificate must have as its common name, DNS SAN or email SAN. Supports `*`
+        /// Allowed DNS SANs, at least one of which the client certificate must have. Supports `*`
         /// globs. Empty allows any.
+        allowed_dns_sans: Vec<String>,
+        /// Allowed email SANs, at least one of which the client certificate must have. Supports `*`
+        /// globs. Empty allows any.
+        allowed_email_sans: Vec<String>,
+        /// OIDs of certificate extensions whose string values are added to the token's metadata.
+        /// The key is the OID with dashes instead of dots.
+        pub(super) allowed_metadata_extensions: Vec<String>,
+        /// Allowed names, at least one of which the client certificate must have as its common
+        /// name, DNS SAN or email SAN. Supports `*` globs. Empty allows any.
         allowed_names: Vec<String>,
-        /// Allowed organizational units (`OU`), at least one of which the client certificate must have. Supports `*` globs. Empty allows
-        /// any.
+        /// Allowed organizational units (`OU`), at least one of which the client certificate must
+        /// have. Supports `*` globs. Empty allows any.
         allowed_organizational_units: Vec<String>,
-        /// Allowed organizations (`O`), at least one of which the client certificate must have. Supports `*` globs. Empty allows any.
+        /// Allowed organizations (`O`), at least one of which the client certificate must have.
+        /// Supports `*` globs. Empty allows any.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         allowed_organizations: Vec<String>,
-        /// Allowed URI SANs, at least one of which the client certificate must have. Supports `*` globs. Empty allows any.
+        /// Allowed URI SANs, at least one of which the client certificate must have. Supports `*`
+        /// globs. Empty allows any.
         allowed_uri_sans: Vec<String>,
         /// Older name of `token_bound_cidrs`.
         #[serde(skip_serializing_if = "Option::is_none")]
         bound_cidrs: Option<Vec<String>>,
-        /// Trusted certificates in PEM format: CA certificates or individual client certificates. If the first is a client certificate, CA
-        /// certificates after it are used only for revocation checks.
+        /// Trusted certificates in PEM format: CA certificates or individual client certificates.
+        /// If the first is a client certificate, CA certificates after it are used only for
+        /// revocation checks.
         certificate: String,
         /// Display name of issued tokens. Empty uses the role's name.
         pub(super) display_name: String,
         /// Older name of `token_max_ttl`.
         #[serde(skip_serializing_if = "Option::is_none")]
         max_ttl: Option<Seconds>,
-        /// Certificates in PEM format that are trusted to sign OCSP responses, in addition to the client certificate's issuer.
+        /// Certificates in PEM format that are trusted to sign OCSP responses, in addition to the
+        /// client certificate's issuer.
         ocsp_ca_certificates: String,
         /// Checks the revocation status of the client certificate with OCSP at login.
         ocsp_enabled: bool,
-        /// Allows the login if the OCSP servers are unreachable or do not know the certificate. An invalid response still rejects the
-        /// login.
+        /// Allows the login if the OCSP servers are unreachable or do not know the certificate. An
+        /// invalid response still rejects the login.
         ocsp_fail_open: bool,
         /// Maximum number of retries when an OCSP server is unavailable.
         #[schemars(extend("default" = DEFAULT_OCSP_MAX_RETRIES))]
@@ -78,7 +84,8 @@ with_token_settings! {
         /// Older name of `token_policies`.
         #[serde(skip_serializing_if = "Option::is_none")]
         policies: Option<Vec<String>>,
-        /// Extensions that the client certificate must have, each as `oid:value`. The value supports `*` globs.
+        /// Extensions that the client certificate must have, each as `oid:value`. The value
+        /// supports `*` globs.
         required_extensions: Vec<String>,
         /// Older name of `token_ttl`.
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -101,7 +108,9 @@ impl StoredRecord for CertRoleRecord {
 }
 
 impl CertRole {
-    /// Returns the chain from the client's certificate up to one that the role trusts, or `None` if there is none. If the role lists the client's certificate itself and uses OCSP, the issuer is appended if it can be found.
+    /// Returns the chain from the client's certificate up to one that the role trusts, or `None` if
+    /// there is none. If the role lists the client's certificate itself and uses OCSP, the issuer
+    /// is appended if it can be found.
     pub(super) fn verify_chain(&self, presented: &[Vec<u8>], now: u64) -> Option<Vec<Vec<u8>>> {
         let trusted = chain::parse_pem_certificates(&self.certificate);
         let mut chain = chain::verify_chain(presented, &trusted, now)?;
@@ -165,7 +174,8 @@ impl CertRole {
         ocsp::is_good(chain, &options, now).await
     }
 
-    /// The rank of this role when a client with the certificate `leaf` logs in without naming a role.
+    /// The rank of this role when a client with the certificate `leaf` logs in without naming a
+    /// role.
     fn precedence(&self, leaf: &[u8]) -> CertRolePrecedence {
         let certificates = chain::parse_pem_certificates(&self.certificate);
         let position = certificates
@@ -182,7 +192,8 @@ impl CertRole {
         }
     }
 
-    /// Whether OCSP is enabled and the role trusts an individual certificate whose issuer it does not have.
+    /// Whether OCSP is enabled and the role trusts an individual certificate whose issuer it does
+    /// not have.
     fn lacks_ocsp_issuer(&self) -> bool {
         let trusted = chain::parse_pem_certificates(&self.certificate);
         let configured = [
@@ -248,7 +259,8 @@ enum CertRolePrecedence {
 pub(super) async fn names_by_precedence(cx: Cx<'_>, leaf: &[u8]) -> Result<Vec<String>, Failure> {
     let mut roles = Vec::new();
     for name in cx.store.names::<CertRoleRecord>("").await? {
-        // An untracked read is enough: the request is conditional on the folder's version, which changes with every role.
+        // An untracked read is enough: the request is conditional on the folder's version, which
+        // changes with every role.
         let path = [<CertRoleRecord as StoredRecord>::FOLDER, "/", &name].concat();
         let stored = cx.store.read_untracked(&path, false).await?;
         let role = stored.and_then(|stored| record::decode::<CertRoleRecord>(&stored).ok());
@@ -293,7 +305,8 @@ pub(super) async fn write_role(
     let name = change.name.fold_case();
     let mut role = change.apply_to(find_role(cx, &name).await?)?;
     role.policies.iter_mut().for_each(normalize_policies);
-    // Sync the deprecated fields with their replacements, then normalize and validate the token settings.
+    // Sync the deprecated fields with their replacements, then normalize and validate the token
+    // settings.
     renamed!(change, role: policies token_policies, ttl token_ttl, max_ttl token_max_ttl,
         period token_period, bound_cidrs token_bound_cidrs);
     role.settle_at(cx.store.feature_level())?;

@@ -1,6 +1,8 @@
 //! Calls a JSON API of Google or Azure with the mount's credentials.
 //!
-//! Invariant: [`CloudJsonApi::fetch_json`] reports an outage (`Failure::Away`) or a rejected request (`Failure::Refused`) as a 5xx error. Of the API's errors, only "no such resource" is left to the caller, which can then reject the client's login.
+//! Invariant: [`CloudJsonApi::fetch_json`] reports an outage (`Failure::Away`) or a rejected
+//! request (`Failure::Refused`) as a 5xx error. Of the API's errors, only "no such resource" is
+//! left to the caller, which can then reject the client's login.
 
 use std::sync::Arc;
 
@@ -33,7 +35,8 @@ pub(crate) struct CloudJsonApi<'a, S> {
     pub(crate) retry: Retry,
 }
 
-/// Logs why no access token could be obtained, and returns an error without the cause, which can name the server's files.
+/// Logs why no access token could be obtained, and returns an error without the cause, which can
+/// name the server's files.
 pub(crate) fn credentials_failure(api: &str, error: &CredentialsError) -> Failure {
     tracing::warn!(api, %error, "failed to get an access token");
     let reason = format!("failed to get an access token for {api}; see the server's log");
@@ -43,7 +46,8 @@ pub(crate) fn credentials_failure(api: &str, error: &CredentialsError) -> Failur
     }
 }
 
-/// Whether the server's own tokens may go to `url`, which a mount's administrator has chosen: HTTPS within `domain`, or loopback.
+/// Whether the server's own tokens may go to `url`, which a mount's administrator has chosen: HTTPS
+/// within `domain`, or loopback.
 pub(crate) fn may_receive_server_token(url: &str, domain: &str) -> bool {
     Url::parse(url).is_ok_and(|url| {
         let rest = url.domain().and_then(|host| host.strip_suffix(domain));
@@ -53,9 +57,11 @@ pub(crate) fn may_receive_server_token(url: &str, domain: &str) -> bool {
 }
 
 impl<S: TokenSource> CloudJsonApi<'_, S> {
-    /// Builds a URL in which each element of `path` stays one segment. Empty query parameters are omitted.
+    /// Builds a URL in which each element of `path` stays one segment. Empty query parameters are
+    /// omitted.
     pub(crate) fn url(&self, path: &[&str], query: &[(&str, &str)]) -> Result<Url, Failure> {
-        // The URL parser drops tabs and line breaks, so that `.\t.` would become `..`. Some servers read a backslash as a slash.
+        // The URL parser drops tabs and line breaks, so that `.\t.` would become `..`. Some servers
+        // read a backslash as a slash.
         let is_unsafe = |c: char| c.is_control() || c == '\\';
         let is_invalid = |part: &&str| matches!(*part, "" | "." | "..") || part.contains(is_unsafe);
         if path.iter().any(is_invalid) {

@@ -1,4 +1,5 @@
-//! The fields of the cloud methods and GitHub, and logins against servers on loopback. `aws` has its logins beside it.
+//! The fields of the cloud methods and GitHub, and logins against servers on loopback. `aws` has
+//! its logins beside it.
 
 #[path = "../../../cloud/src/testing.rs"]
 mod mocks;

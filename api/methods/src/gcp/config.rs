@@ -54,22 +54,26 @@ pub(super) struct GcpConfig {
     pub(super) client_email: String,
     /// Client ID of the service account, taken from `credentials`.
     client_id: String,
-    /// JSON key file of a service account, for roles with `bound_labels`, `bound_instance_groups` or `add_group_aliases`. Never returned.
-    /// Empty uses the server's own Google credentials, in the root namespace only.
+    /// JSON key file of a service account, for roles with `bound_labels`, `bound_instance_groups`
+    /// or `add_group_aliases`. Never returned. Empty uses the server's own Google credentials, in
+    /// the root namespace only.
     #[serde(skip_serializing_if = "Option::is_none")]
     credentials: Option<Secret>,
-    /// Endpoint overrides: `api` replaces `https://www.googleapis.com`, and `compute`, `crm` and `iam` replace the URLs of the Compute Engine,
-    /// Resource Manager and IAM APIs.
+    /// Endpoint overrides: `api` replaces `https://www.googleapis.com`, and `compute`, `crm` and
+    /// `iam` replace the URLs of the Compute Engine, Resource Manager and IAM APIs.
     custom_endpoint: StringMap,
     /// Source of the entity alias name for roles of type `gce`.
     #[schemars(extend("enum" = ["role_id", "instance_id"]))]
     pub(super) gce_alias: String,
-    /// Metadata fields to add to tokens and entity aliases for roles of type `gce`. `default` selects all available fields.
+    /// Metadata fields to add to tokens and entity aliases for roles of type `gce`. `default`
+    /// selects all available fields.
     pub(super) gce_metadata: Vec<String>,
-    /// Source of the entity alias name for roles of type `iam`. `unique_id` requires an identity token signed by Google.
+    /// Source of the entity alias name for roles of type `iam`. `unique_id` requires an identity
+    /// token signed by Google.
     #[schemars(extend("enum" = ["role_id", "unique_id"]))]
     pub(super) iam_alias: String,
-    /// Metadata fields to add to tokens and entity aliases for roles of type `iam`. `default` selects all available fields.
+    /// Metadata fields to add to tokens and entity aliases for roles of type `iam`. `default`
+    /// selects all available fields.
     pub(super) iam_metadata: Vec<String>,
     /// ID of the service account's key, taken from `credentials`.
     private_key_id: String,
@@ -98,7 +102,8 @@ impl StoredRecord for GcpConfig {
     const FOLDER: &str = "config";
 }
 
-/// The `credentials` key file, stored separately from the configuration so that it can be seal-wrapped.
+/// The `credentials` key file, stored separately from the configuration so that it can be
+/// seal-wrapped.
 #[derive(Serialize, Deserialize)]
 pub(super) struct GcpCredentialsRecord {
     pub(super) json: Secret,
@@ -122,7 +127,8 @@ impl GcpConfig {
             .unwrap_or("https://www.googleapis.com")
     }
 
-    /// Stores the key file `json` and copies its identifying fields into the configuration. An empty `json` removes both.
+    /// Stores the key file `json` and copies its identifying fields into the configuration. An
+    /// empty `json` removes both.
     fn set_credentials(
         &mut self,
         cx: Cx<'_>,

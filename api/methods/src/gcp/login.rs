@@ -1,4 +1,5 @@
-//! Google Cloud login: verifies a JWT signed by Google or by a service account. The signer determines what the JWT proves.
+//! Google Cloud login: verifies a JWT signed by Google or by a service account. The signer
+//! determines what the JWT proves.
 
 use serde_json::Value;
 use strongroom_kit::{
@@ -51,10 +52,12 @@ pub(super) async fn login(
     let config: GcpConfig = cx.store.get("").await?.unwrap_or_default();
     let token = UnverifiedJwt::parse(jwt.reveal())
         .map_err(|error| Failure::BadRequest(error.to_string()))?;
-    // Times and audience are checked first. The signature, which covers these claims, is verified below, by the keys that `iss` selects.
+    // Times and audience are checked first. The signature, which covers these claims, is verified
+    // below, by the keys that `iss` selects.
     let unverified_claims = token.unverified_claims().unwrap_or_default();
 
-    // Vault's CLI sends neither `nbf` nor `iat`. Such a token is valid until `exp`, which `max_jwt_exp` limits.
+    // Vault's CLI sends neither `nbf` nor `iat`. Such a token is valid until `exp`, which
+    // `max_jwt_exp` limits.
     let expected = ExpectedClaims {
         leeways: JwtLeeways {
             not_before: i64::MAX,
@@ -231,7 +234,8 @@ async fn verify_account_signed(
     Ok(workload)
 }
 
-/// Fetches a service account's public keys. They are not cached, so that a deleted key stops working at once and names that clients invent evict nothing.
+/// Fetches a service account's public keys. They are not cached, so that a deleted key stops
+/// working at once and names that clients invent evict nothing.
 async fn fetch_account_keys(
     config: &GcpConfig,
     email: &str,

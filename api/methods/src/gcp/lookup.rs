@@ -1,4 +1,5 @@
-//! Looks up what a token does not contain: the labels and group of a Compute Engine (GCE) instance, and the folders and organization of a project.
+//! Looks up what a token does not contain: the labels and group of a Compute Engine (GCE) instance,
+//! and the folders and organization of a project.
 
 use std::sync::Arc;
 
@@ -140,7 +141,8 @@ impl<'a> GcpApiClient<'a> {
         })
     }
 
-    /// Adds to `workload` the instance's labels whose keys the role binds, and a bound group that contains the instance.
+    /// Adds to `workload` the instance's labels whose keys the role binds, and a bound group that
+    /// contains the instance.
     pub(super) async fn add_labels_and_group(
         &self,
         role: &GcpRole,

@@ -1,11 +1,15 @@
-//! The Google Cloud auth method: service accounts log in with a JWT that they have signed, and instances with one that Google has signed.
+//! The Google Cloud auth method: service accounts log in with a JWT that they have signed, and
+//! instances with one that Google has signed.
 //!
 //! Storage: the mount's [`GcpConfig`], the key file of its credentials, and its roles.
 //!
 //! Invariants
-//! - A token signed by a service account proves only that account's email address. Claims about an instance or a project are trusted only if Google signed them (CVE-2020-16251).
-//! - A role that names neither projects nor accounts rejects every login, because it would be open to all of Google's customers.
-//! - Credentials are used only for roles with labels, instance groups or group aliases, and only after the token has met the role's other constraints.
+//! - A token signed by a service account proves only that account's email address. Claims about an
+//!   instance or a project are trusted only if Google signed them (CVE-2020-16251).
+//! - A role that names neither projects nor accounts rejects every login, because it would be open
+//!   to all of Google's customers.
+//! - Credentials are used only for roles with labels, instance groups or group aliases, and only
+//!   after the token has met the role's other constraints.
 
 use strongroom_kit::{Endpoints, delete, list, list_records, read, write};
 

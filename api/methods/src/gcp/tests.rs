@@ -14,7 +14,8 @@ use crate::{
     jose::signer::TestJwtSigner,
 };
 
-/// The instance `web` has ID 7, and is in the zonal group `zonal` and the regional group `regional`.
+/// The instance `web` has ID 7, and is in the zonal group `zonal` and the regional group
+/// `regional`.
 fn apis(request: &MockRequest) -> MockResponse {
     let (path, _) = request.line.split_once('?').unwrap_or((&request.line, ""));
     let instance = |status| json!({"id": "7", "status": status, "selfLink": "link/web", "labels": {"team": "shop", "env": "prod"}});

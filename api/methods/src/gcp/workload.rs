@@ -7,7 +7,8 @@ use strongroom_kit::fields::StringMap;
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct GcpWorkload {
     pub(super) email: String,
-    /// The unique ID of the service account. Empty unless Google has signed the token, as are all fields below.
+    /// The unique ID of the service account. Empty unless Google has signed the token, as are all
+    /// fields below.
     pub(super) account_id: String,
     pub(super) instance_id: String,
     pub(super) zone: String,

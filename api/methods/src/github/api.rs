@@ -1,4 +1,5 @@
-//! A client for GitHub's REST API. Pages are requested by number, so the token is never sent to a link from a response.
+//! A client for GitHub's REST API. Pages are requested by number, so the token is never sent to a
+//! link from a response.
 
 use serde::{Deserialize, de::DeserializeOwned};
 use strongroom_kit::{

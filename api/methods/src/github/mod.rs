@@ -3,8 +3,11 @@
 //! Storage: the mount's [`GitHubConfig`], and policy mappings by team and by user.
 //!
 //! Invariants
-//! - The organization is identified by its ID, so taking over its name after a rename gains nothing. An imported configuration without the ID gets it by name at the first login. Teams of other organizations are ignored.
-//! - The access token is not stored, so membership cannot be checked again and tokens are not renewed.
+//! - The organization is identified by its ID, so taking over its name after a rename gains
+//!   nothing. An imported configuration without the ID gets it by name at the first login. Teams of
+//!   other organizations are ignored.
+//! - The access token is not stored, so membership cannot be checked again and tokens are not
+//!   renewed.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -122,7 +125,8 @@ fn apply_change(
     old: GitHubConfig,
 ) -> Result<GitHubConfig, Failure> {
     let mut new = change.apply_to(Some(old))?;
-    // Sync the deprecated fields with their replacements. `settle_at` then normalizes and validates the token settings.
+    // Sync the deprecated fields with their replacements. `settle_at` then normalizes and validates
+    // the token settings.
     cloud::older_names!(cx, change, new: max_ttl token_max_ttl, ttl token_ttl);
     if !new.base_url.is_empty() && !new.base_url.ends_with('/') {
         new.base_url.push('/');
@@ -135,7 +139,8 @@ fn apply_change(
     Ok(new)
 }
 
-/// Stores the configuration without looking up the organization. Without `organization_id`, the first login sets it.
+/// Stores the configuration without looking up the organization. Without `organization_id`, the
+/// first login sets it.
 pub fn import_config(cx: Cx<'_>, fields: &RequestFields) -> Result<(), Failure> {
     let change = crate::import::parse_fields::<PartialUpdate<GitHubConfig>>(fields)?;
     cx.store

@@ -75,7 +75,8 @@ fn fuzz_forged_token(input: &[u8]) -> bool {
     is_verified
 }
 
-/// Signs an arbitrary header and claims, and checks that an accepted token has the expected issuer and has not expired.
+/// Signs an arbitrary header and claims, and checks that an accepted token has the expected issuer
+/// and has not expired.
 fn fuzz_signed_token(input: &[u8]) -> bool {
     let Some(claims) = verify(&sign(input), &KEYS) else {
         return false;

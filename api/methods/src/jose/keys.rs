@@ -1,6 +1,9 @@
 //! Fetches identity providers' public keys and discovery documents, and caches them on this node.
 //!
-//! Keys are fetched again after ten minutes ([`DEFAULT_CACHE_AGES`]), and when no cached key verifies a token. Unauthenticated clients can cause the latter once in ten seconds for each key set ([`REFETCH_CACHE_AGES`]). While a provider is unavailable, its cached keys are used until they are a day old.
+//! Keys are fetched again after ten minutes ([`DEFAULT_CACHE_AGES`]), and when no cached key
+//! verifies a token. Unauthenticated clients can cause the latter once in ten seconds for each key
+//! set ([`REFETCH_CACHE_AGES`]). While a provider is unavailable, its cached keys are used until
+//! they are a day old.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -59,7 +62,8 @@ pub(crate) struct OidcProviderMetadata {
     jwks_uri: String,
 }
 
-/// Includes the TLS trust settings, so that a response is never shared between mounts that trust different servers.
+/// Includes the TLS trust settings, so that a response is never shared between mounts that trust
+/// different servers.
 fn cache_key(url: &str, trust: &ServerTrust) -> String {
     let extensions = trust.ignored_extensions.join(" ");
     [
@@ -76,7 +80,8 @@ pub(crate) async fn fetch_uncached(
     url: &str,
     trust: &ServerTrust,
 ) -> Result<strongroom_kit::ZeroizingVec, OutboundError> {
-    // Kubernetes serves its keys as `application/jwk-set+json`, and responds 406 to a request for `application/json`.
+    // Kubernetes serves its keys as `application/jwk-set+json`, and responds 406 to a request for
+    // `application/json`.
     let response = OutboundRequest::get(url, trust)
         .header("accept", "*/*")
         .send()
@@ -138,7 +143,9 @@ pub(crate) async fn discover_provider(
         .await
 }
 
-/// Returns why the keys cannot be fetched now, or `None` if they can. `bypass_cache` fetches the key sets however recent they are, since an operator may just have changed the provider. A cached discovery document is still used.
+/// Returns why the keys cannot be fetched now, or `None` if they can. `bypass_cache` fetches the
+/// key sets however recent they are, since an operator may just have changed the provider. A cached
+/// discovery document is still used.
 pub(crate) async fn probe_source(
     source: &JwtKeySource<'_>,
     bypass_cache: bool,

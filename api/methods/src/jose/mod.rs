@@ -1,9 +1,12 @@
-//! Verifies tokens signed by another issuer: compact JWS (RFC 7515), keys as JWK (RFC 7517) or PEM, and the algorithms of RFC 7518 and 8037.
+//! Verifies tokens signed by another issuer: compact JWS (RFC 7515), keys as JWK (RFC 7517) or PEM,
+//! and the algorithms of RFC 7518 and 8037.
 //!
 //! Invariants
-//! - Only asymmetric algorithms are supported. `none` and HMAC do not parse, so a public key is never used as a secret.
+//! - Only asymmetric algorithms are supported. `none` and HMAC do not parse, so a public key is
+//!   never used as a secret.
 //! - A key verifies only with algorithms of its own type, and only with its `alg` if it has one.
-//! - A token's claims are returned only after one of the given keys has verified it, except by [`UnverifiedJwt::unverified_claims`].
+//! - A token's claims are returned only after one of the given keys has verified it, except by
+//!   [`UnverifiedJwt::unverified_claims`].
 
 use std::{borrow::Cow, collections::BTreeSet, fmt};
 
@@ -34,7 +37,8 @@ pub(crate) mod signer;
 mod tests;
 pub(crate) mod validity;
 
-/// Maximum number of keys that are read from a JWK set, because a token without a key ID is checked against all of them.
+/// Maximum number of keys that are read from a JWK set, because a token without a key ID is checked
+/// against all of them.
 const MAX_KEYS: usize = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,7 +122,8 @@ impl RawJwk {
     }
 }
 
-/// Returns the usable keys of a JWK set, and ignores others such as encryption keys. `None` if `json` is not a JWK set.
+/// Returns the usable keys of a JWK set, and ignores others such as encryption keys. `None` if
+/// `json` is not a JWK set.
 pub(crate) fn parse_jwks(json: &[u8]) -> Option<Vec<JwsVerificationKey>> {
     #[derive(Deserialize)]
     struct RawJwkSet {
@@ -196,7 +201,8 @@ impl JwsVerificationKey {
     }
 }
 
-/// Why a token cannot be parsed. Where clients may depend on a message, it is that of Vault's library.
+/// Why a token cannot be parsed. Where clients may depend on a message, it is that of Vault's
+/// library.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum JwsParseError {
     #[error("compact JWS format must have three parts")]
@@ -209,7 +215,8 @@ pub(crate) enum JwsParseError {
     CriticalExtension,
 }
 
-/// Whether `json` is an object without duplicate member names (RFC 7515, section 4). A derived `Deserialize` would also accept an array, and duplicates of unknown members.
+/// Whether `json` is an object without duplicate member names (RFC 7515, section 4). A derived
+/// `Deserialize` would also accept an array, and duplicates of unknown members.
 fn is_object_with_unique_names(json: &[u8]) -> bool {
     struct UniqueNamesVisitor;
     impl<'de> Visitor<'de> for UniqueNamesVisitor {
@@ -235,7 +242,8 @@ fn is_object_with_unique_names(json: &[u8]) -> bool {
         .unwrap_or(false)
 }
 
-/// Removes all whitespace from a token: files and YAML blocks add it at the end, and mail and terminals wrap lines.
+/// Removes all whitespace from a token: files and YAML blocks add it at the end, and mail and
+/// terminals wrap lines.
 pub(crate) fn strip_whitespace(text: &str) -> Cow<'_, str> {
     let text = encoding::trimmed(text);
     if text.contains(char::is_whitespace) {
@@ -283,7 +291,8 @@ impl<'t> UnverifiedJwt<'t> {
         }
         let header: ParsedJwsHeader =
             serde_json::from_slice(&header).map_err(|_| JwsParseError::Malformed)?;
-        // With `b64: false`, the signer means the payload as it is, not its base64 decoding (RFC 7797).
+        // With `b64: false`, the signer means the payload as it is, not its base64 decoding (RFC
+        // 7797).
         if header.crit.is_some() || header.b64 == Some(false) {
             return Err(JwsParseError::CriticalExtension);
         }
@@ -316,7 +325,8 @@ impl<'t> UnverifiedJwt<'t> {
         keys.any(|key| key.verifies(self.algorithm, signing_input.as_bytes(), &self.signature))
     }
 
-    /// Returns the claims without checking the signature. The caller must verify the token in another way before trusting them.
+    /// Returns the claims without checking the signature. The caller must verify the token in
+    /// another way before trusting them.
     pub(crate) fn unverified_claims(&self) -> Option<Value> {
         let json = decode_base64url(self.text.split('.').nth(1)?).ok()?;
         let claims: Value = serde_json::from_slice(&json).ok()?;

@@ -1,4 +1,5 @@
-//! `vectors.json`: examples of the RFCs, and for algorithms without one tokens that the Python library `jwcrypto` has made.
+//! `vectors.json`: examples of the RFCs, and for algorithms without one tokens that the Python
+//! library `jwcrypto` has made.
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde_json::json;

@@ -1,4 +1,5 @@
-//! Validates a token's issuer, subject, audience and times (RFC 7519, section 4.1), with Vault's leeways and error messages.
+//! Validates a token's issuer, subject, audience and times (RFC 7519, section 4.1), with Vault's
+//! leeways and error messages.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -113,7 +114,8 @@ struct ValidityPeriod {
     issued: i64,
 }
 
-/// Reads the token's times, and derives a missing `nbf` or `exp` from the others. `None` if it has none of the three.
+/// Reads the token's times, and derives a missing `nbf` or `exp` from the others. `None` if it has
+/// none of the three.
 fn validity_period(
     claims: &Value,
     leeways: JwtLeeways,

@@ -11,7 +11,8 @@ pub(super) fn as_list(value: &Value) -> Option<&[Value]> {
     }
 }
 
-/// Returns a JSON number's sign, significant digits and power of ten. Equal numbers give equal results however they are written, whereas floats would round.
+/// Returns a JSON number's sign, significant digits and power of ten. Equal numbers give equal
+/// results however they are written, whereas floats would round.
 fn normalize_decimal(text: &str) -> Option<(bool, String, i64)> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));

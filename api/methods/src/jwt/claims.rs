@@ -1,4 +1,5 @@
-//! Applies a role to a token's claims: checks the bound claims, and extracts the user, groups and metadata. Error messages are Vault's.
+//! Applies a role to a token's claims: checks the bound claims, and extracts the user, groups and
+//! metadata. Error messages are Vault's.
 
 use serde_json::Value;
 use strongroom_kit::{LoginAlias, fields::StringMap, glob};
@@ -73,7 +74,8 @@ pub(super) fn user_claim<'c>(claims: &'c Value, role: &JwtRole) -> Result<&'c st
     Ok(alias)
 }
 
-/// Extracts the user's alias, metadata and groups. `fetched_groups`, if given, replace those in the role's `groups_claim`.
+/// Extracts the user's alias, metadata and groups. `fetched_groups`, if given, replace those in the
+/// role's `groups_claim`.
 pub(super) fn extract_identity(
     claims: &Value,
     role_name: &str,

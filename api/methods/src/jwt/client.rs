@@ -1,6 +1,8 @@
 //! Sends requests to an OIDC provider, authenticated as its OAuth client (RFC 6749, section 2.3.1).
 //!
-//! The authentication method is part of the client's registration, which discovery does not show. So `client_secret_basic` is tried first and `client_secret_post` second, and the method that works is cached.
+//! The authentication method is part of the client's registration, which discovery does not show.
+//! So `client_secret_basic` is tried first and `client_secret_post` second, and the method that
+//! works is cached.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -55,7 +57,8 @@ pub(super) fn encode_form(pairs: &[(&str, &str)]) -> String {
         .finish()
 }
 
-/// Posts `fields` to an endpoint of the provider. The inner error is the provider's error code; the outer one is an outage.
+/// Posts `fields` to an endpoint of the provider. The inner error is the provider's error code; the
+/// outer one is an outage.
 pub(super) async fn post_as_client<T: DeserializeOwned>(
     config: &JwtAuthConfig,
     provider: &OidcProviderMetadata,
@@ -94,7 +97,8 @@ pub(super) async fn post_as_client<T: DeserializeOwned>(
         rejections.extend(outcome.err());
     }
 
-    // The first attempt may have consumed the authorization code, so its error is the one to return.
+    // The first attempt may have consumed the authorization code, so its error is the one to
+    // return.
     let errors: Vec<_> = rejections
         .iter()
         .map(|rejection| log_rejection(rejection, config, fields))
@@ -152,7 +156,8 @@ async fn post_with_method<T: DeserializeOwned>(
     Ok(Err(rejection))
 }
 
-/// Logs a rejection without the secrets that its description may repeat, and returns its error code.
+/// Logs a rejection without the secrets that its description may repeat, and returns its error
+/// code.
 fn log_rejection(
     rejection: &ProviderErrorResponse,
     config: &JwtAuthConfig,

@@ -1,11 +1,17 @@
-//! Interactive logins at an identity provider: OpenID Connect Core 1.0 with the authorization code flow and PKCE (RFC 7636) or the implicit flow (`form_post.rs`), and the device flow (RFC 8628).
+//! Interactive logins at an identity provider: OpenID Connect Core 1.0 with the authorization code
+//! flow and PKCE (RFC 7636) or the implicit flow (`form_post.rs`), and the device flow (RFC 8628).
 //!
-//! A login starts with the unauthenticated `oidc/auth_url`, which stores nothing. The data needed to complete the login travels in the `state`, which only this mount can encrypt and decrypt (`state.rs`). The leader can therefore complete a login that another node has started.
+//! A login starts with the unauthenticated `oidc/auth_url`, which stores nothing. The data needed
+//! to complete the login travels in the `state`, which only this mount can encrypt and decrypt
+//! (`state.rs`). The leader can therefore complete a login that another node has started.
 //!
 //! Invariants
 //! - A login completes once: its state is marked as used in the transaction that issues its token.
-//! - A provider's code is valid for one exchange, so the result is cached for a minute, in case the request is executed again.
-//! - The ID token was issued by the provider, for this client and for this login. Its `nonce` proves the latter; the device flow has none, and gets the token for the login's own device code.
+//! - A provider's code is valid for one exchange, so the result is cached for a minute, in case the
+//!   request is executed again.
+//! - The ID token was issued by the provider, for this client and for this login. Its `nonce`
+//!   proves the latter; the device flow has none, and gets the token for the login's own device
+//!   code.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -77,9 +83,11 @@ fn provider_unavailable(error: OutboundError) -> Failure {
 pub(super) struct OidcAuthUrlRequest {
     /// Name of the role to log in with. Empty uses the mount's `default_role`.
     role: String,
-    /// URL to which the provider redirects the browser after the login. Must be in the role's `allowed_redirect_uris`.
+    /// URL to which the provider redirects the browser after the login. Must be in the role's
+    /// `allowed_redirect_uris`.
     redirect_uri: String,
-    /// A random value that the client must send again to complete the login. Required if the role's `callback_mode` is `device`.
+    /// A random value that the client must send again to complete the login. Required if the role's
+    /// `callback_mode` is `device`.
     client_nonce: Secret,
 }
 
@@ -88,13 +96,15 @@ pub(super) struct OidcAuthUrlRequest {
 pub(super) struct OidcAuthUrlResponse {
     /// URL to open in a browser. Empty if the role does not allow `redirect_uri`.
     auth_url: String,
-    /// Seconds to wait between requests to `oidc/poll`. Only if the role's `callback_mode` is `device`.
+    /// Seconds to wait between requests to `oidc/poll`. Only if the role's `callback_mode` is
+    /// `device`.
     #[serde(skip_serializing_if = "Option::is_none")]
     poll_interval: Option<String>,
     /// The `state` to send to `oidc/poll`. Only if the role's `callback_mode` is `device`.
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<String>,
-    /// Code that the user must enter at `auth_url`. Only if the role's `callback_mode` is `device` and the URL does not contain the code.
+    /// Code that the user must enter at `auth_url`. Only if the role's `callback_mode` is `device`
+    /// and the URL does not contain the code.
     #[serde(skip_serializing_if = "Option::is_none")]
     user_code: Option<String>,
 }
@@ -150,7 +160,8 @@ pub(super) async fn auth_url(
             ("response_type", "id_token"),
         ]);
     } else {
-        // As in Vault, `response_mode` is omitted, because Vault's CLI posts without the configured CA and namespace.
+        // As in Vault, `response_mode` is omitted, because Vault's CLI posts without the configured
+        // CA and namespace.
         query.extend([
             ("code_challenge", challenge.as_str()),
             ("code_challenge_method", "S256"),
@@ -207,7 +218,8 @@ async fn load_provider(config: &JwtAuthConfig) -> Result<Arc<OidcProviderMetadat
 pub(super) struct OidcCallbackRequest {
     /// The `state` parameter of the provider's redirect.
     state: String,
-    /// The authorization code from the provider's redirect. Empty or `no_code` uses the response sent to `POST oidc/callback`.
+    /// The authorization code from the provider's redirect. Empty or `no_code` uses the response
+    /// sent to `POST oidc/callback`.
     code: Secret,
     /// The `client_nonce` that was sent to `oidc/auth_url`, if any.
     client_nonce: Secret,
@@ -260,7 +272,8 @@ pub(super) async fn callback(
         return Err(login_failed("Expired or missing OAuth state."));
     }
 
-    // Only the credential of the configured flow is accepted, so a client cannot avoid the code exchange.
+    // Only the credential of the configured flow is accepted, so a client cannot avoid the code
+    // exchange.
     let is_implicit = config.is_implicit_flow();
     let credential = if is_implicit {
         &response.id_token
@@ -305,7 +318,8 @@ struct ProviderTokenResponse {
     error: String,
 }
 
-/// Exchanges a code at the provider's token endpoint. A rejection is returned as a response with `error` set.
+/// Exchanges a code at the provider's token endpoint. A rejection is returned as a response with
+/// `error` set.
 async fn exchange_code(
     config: &JwtAuthConfig,
     provider: &OidcProviderMetadata,
@@ -437,7 +451,8 @@ fn check_id_token_claims(
         return Err("the ID token was issued to another client (azp)".to_owned());
     }
 
-    // A token from the browser may have been issued to any of its audiences. One from the token endpoint needs neither `azp` nor `exp`, as in version 0.1.0.
+    // A token from the browser may have been issued to any of its audiences. One from the token
+    // endpoint needs neither `azp` nor `exp`, as in version 0.1.0.
     if nonce.is_some() && config.is_implicit_flow() {
         if audiences.len() > 1 && authorized_party.is_none() {
             return Err(
@@ -465,7 +480,8 @@ fn check_id_token_claims(
     Ok(())
 }
 
-/// Adds the claims from the provider's `userinfo` endpoint. If that fails, the login continues with the ID token's claims.
+/// Adds the claims from the provider's `userinfo` endpoint. If that fails, the login continues with
+/// the ID token's claims.
 async fn add_userinfo(
     config: &JwtAuthConfig,
     provider: &OidcProviderMetadata,

@@ -1,8 +1,12 @@
-//! The OAuth response mode `form_post`: the provider's response arrives at `POST oidc/callback`, and `GET oidc/callback` completes the login.
+//! The OAuth response mode `form_post`: the provider's response arrives at `POST oidc/callback`,
+//! and `GET oidc/callback` completes the login.
 //!
 //! Invariants
-//! - The POST is unauthenticated, so it stores nothing. The leader, which executes both requests, keeps a bounded number of responses in memory.
-//! - Only the browser that posted a response for the console can use it: the redirect gives it a random `code`, under which the response is cached. An attacker who starts a login and sends its URL to a victim does not have that code.
+//! - The POST is unauthenticated, so it stores nothing. The leader, which executes both requests,
+//!   keeps a bounded number of responses in memory.
+//! - Only the browser that posted a response for the console can use it: the redirect gives it a
+//!   random `code`, under which the response is cached. An attacker who starts a login and sends
+//!   its URL to a victim does not have that code.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -47,9 +51,11 @@ pub(super) struct OidcFormPostRequest {
     state: String,
     /// The authorization code from the provider's response.
     code: Secret,
-    /// The ID token from the provider's response. Used only if `oidc_response_types` contains `id_token`.
+    /// The ID token from the provider's response. Used only if `oidc_response_types` contains
+    /// `id_token`.
     id_token: Secret,
-    /// The `client_nonce` that was sent to `oidc/auth_url`. Optional here; the request that completes the login must have it.
+    /// The `client_nonce` that was sent to `oidc/auth_url`. Optional here; the request that
+    /// completes the login must have it.
     client_nonce: Secret,
     /// The provider's error code, if it rejected the login.
     error: String,
@@ -63,7 +69,8 @@ pub(super) struct ProviderAuthorizationResponse {
     pub(super) error: String,
 }
 
-/// The redirect URI for a provider that posts its response. The console accepts no form from another site, so, as in Vault, the API receives it instead.
+/// The redirect URI for a provider that posts its response. The console accepts no form from
+/// another site, so, as in Vault, the API receives it instead.
 pub(super) fn redirect_uri(cx: Cx<'_>, requested: &str) -> String {
     match requested.split_once(CONSOLE_PATH_PREFIX) {
         Some((server, _)) => format!("{server}/v1/{}oidc/callback", cx.request.mount.path),
@@ -71,7 +78,8 @@ pub(super) fn redirect_uri(cx: Cx<'_>, requested: &str) -> String {
     }
 }
 
-/// Handles `POST oidc/callback`: caches the provider's response, and redirects a console login back to the console.
+/// Handles `POST oidc/callback`: caches the provider's response, and redirects a console login back
+/// to the console.
 pub(super) async fn receive_posted_response(
     cx: Cx<'_>,
     params: OidcFormPostRequest,

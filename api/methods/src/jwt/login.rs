@@ -28,11 +28,13 @@ pub(super) struct JwtLoginRequest {
     role: String,
     /// The signed JWT.
     jwt: Secret,
-    /// Access token with which the user's groups are fetched from Microsoft Graph. Used only with the provider `azure`.
+    /// Access token with which the user's groups are fetched from Microsoft Graph. Used only with
+    /// the provider `azure`.
     distributed_claim_access_token: Secret,
 }
 
-/// Loads the role `name`, or the mount's default role if `name` is empty, and returns it with its normalized name.
+/// Loads the role `name`, or the mount's default role if `name` is empty, and returns it with its
+/// normalized name.
 pub(super) async fn resolve_role(
     cx: Cx<'_>,
     config: &settings::JwtAuthConfig,
@@ -124,7 +126,8 @@ async fn verify_jwt(
     Ok(claims)
 }
 
-/// Returns the claims of `token` if a key of the mount signed it. `reject` creates the error for an invalid signature.
+/// Returns the claims of `token` if a key of the mount signed it. `reject` creates the error for an
+/// invalid signature.
 pub(super) async fn verify_signature(
     config: &settings::JwtAuthConfig,
     token: &UnverifiedJwt<'_>,
@@ -140,7 +143,8 @@ pub(super) async fn verify_signature(
         })
 }
 
-/// Checks the role's bound claims and returns the grant for the user in `claims`. `access_token` is the user's, and may be empty.
+/// Checks the role's bound claims and returns the grant for the user in `claims`. `access_token` is
+/// the user's, and may be empty.
 pub(super) async fn build_grant(
     cx: Cx<'_>,
     config: &settings::JwtAuthConfig,
@@ -171,7 +175,8 @@ pub(super) async fn build_grant(
     })
 }
 
-/// Returns the name of the role that a login request is for, or an empty string if it does not exist.
+/// Returns the name of the role that a login request is for, or an empty string if it does not
+/// exist.
 pub(super) async fn resolve_role_name(
     cx: Cx<'_>,
     JwtLoginRequest { role, .. }: JwtLoginRequest,

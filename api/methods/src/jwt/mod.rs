@@ -1,10 +1,14 @@
-//! The JWT/OIDC auth method: applications present a signed token (`jwt`), and users obtain one from an identity provider (`oidc`). Both mount types support both kinds of login.
+//! The JWT/OIDC auth method: applications present a signed token (`jwt`), and users obtain one from
+//! an identity provider (`oidc`). Both mount types support both kinds of login.
 //!
-//! Storage: the mount's [`JwtAuthConfig`](settings::JwtAuthConfig), its roles, the key that encrypts the OIDC `state`, and markers of completed OIDC logins.
+//! Storage: the mount's [`JwtAuthConfig`](settings::JwtAuthConfig), its roles, the key that
+//! encrypts the OIDC `state`, and markers of completed OIDC logins.
 //!
 //! Invariants
-//! - A client is identified by a token that a configured key has signed, that is meant for the role, and that is within its validity period.
-//! - Providers' keys are cached in memory (`jose/keys.rs`); unauthenticated clients cannot have them fetched at will.
+//! - A client is identified by a token that a configured key has signed, that is meant for the
+//!   role, and that is within its validity period.
+//! - Providers' keys are cached in memory (`jose/keys.rs`); unauthenticated clients cannot have
+//!   them fetched at will.
 
 use strongroom_kit::{
     Endpoints, Placement, UnsupportedField, delete, list, list_records, read,

@@ -61,50 +61,59 @@ with_token_settings! {
     #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
     pub(crate) struct JwtRole {
-        /// Allowed values of `redirect_uri` in OIDC logins. Loopback URLs match with any port. Required for roles of type `oidc`, unless
-        /// `callback_mode` is `device`.
+        /// Allowed values of `redirect_uri` in OIDC logins. Loopback URLs match with any port.
+        /// Required for roles of type `oidc`, unless `callback_mode` is `device`.
         pub(crate) allowed_redirect_uris: Vec<String>,
-        /// Allowed audiences, at least one of which must be in the `aud` claim. Required for JWT logins if the JWT has an audience.
+        /// Allowed audiences, at least one of which must be in the `aud` claim. Required for JWT
+        /// logins if the JWT has an audience.
         pub(crate) bound_audiences: Vec<String>,
         /// Older name of `token_bound_cidrs`.
         #[serde(skip_serializing_if = "Option::is_none")]
         bound_cidrs: Option<Vec<String>>,
-        /// Claims that must match. Each key is a claim name or JSON pointer, and each value is an allowed value or a list of them.
+        /// Claims that must match. Each key is a claim name or JSON pointer, and each value is an
+        /// allowed value or a list of them.
         pub(crate) bound_claims: Map<String, Value>,
-        /// How the values of `bound_claims` are compared: `string` matches exactly, and `glob` treats `*` as a wildcard.
+        /// How the values of `bound_claims` are compared: `string` matches exactly, and `glob`
+        /// treats `*` as a wildcard.
         #[schemars(extend("enum" = ["string", "glob"], "default" = "string"))]
         pub(crate) bound_claims_type: String,
         /// Subject (`sub`) that the JWT must have. Empty allows any.
         pub(crate) bound_subject: String,
-        /// How an OIDC login completes: `client` uses a redirect to the client, and `device` uses the device authorization flow.
+        /// How an OIDC login completes: `client` uses a redirect to the client, and `device` uses
+        /// the device authorization flow.
         #[schemars(extend("enum" = ["client", "device"], "default" = "client"))]
         pub(crate) callback_mode: String,
-        /// Claims to copy to the metadata of the token and entity alias. Each key is a claim name or JSON pointer, and each value is the
-        /// metadata key.
+        /// Claims to copy to the metadata of the token and entity alias. Each key is a claim name
+        /// or JSON pointer, and each value is the metadata key.
         pub(crate) claim_mappings: StringMap,
-        /// Clock skew allowed when validating `exp`, `nbf` and `iat`. 0 uses the default, and -1 allows none.
+        /// Clock skew allowed when validating `exp`, `nbf` and `iat`. 0 uses the default, and -1
+        /// allows none.
         #[schemars(extend("format" = "duration", "default" = 60))]
         #[schemars(with = "i64")]
         clock_skew_leeway: LeewaySeconds,
-        /// How long a JWT without an `exp` claim is valid after its `iat` or `nbf` time. 0 uses the default, and -1 means no time.
+        /// How long a JWT without an `exp` claim is valid after its `iat` or `nbf` time. 0 uses the
+        /// default, and -1 means no time.
         #[schemars(extend("format" = "duration", "default" = 150))]
         #[schemars(with = "i64")]
         expiration_leeway: LeewaySeconds,
-        /// Name or JSON pointer of the claim that lists the user's groups, which are matched with group aliases. Empty uses no groups.
+        /// Name or JSON pointer of the claim that lists the user's groups, which are matched with
+        /// group aliases. Empty uses no groups.
         pub(crate) groups_claim: String,
         /// Maximum time since the user last authenticated with the OIDC provider. 0 means no limit.
         pub(crate) max_age: Seconds,
         /// Older name of `token_max_ttl`.
         #[serde(skip_serializing_if = "Option::is_none")]
         max_ttl: Option<Seconds>,
-        /// How long a JWT without `nbf` and `iat` claims is valid before its `exp` time. 0 uses the default, and -1 means no time.
+        /// How long a JWT without `nbf` and `iat` claims is valid before its `exp` time. 0 uses the
+        /// default, and -1 means no time.
         #[schemars(extend("format" = "duration", "default" = 150))]
         #[schemars(with = "i64")]
         not_before_leeway: LeewaySeconds,
         /// Older name of `token_num_uses`.
         #[serde(skip_serializing_if = "Option::is_none")]
         num_uses: Option<u64>,
-        /// Tokens from the OIDC provider to add to the token's metadata, under keys with the prefix `oauth2_`.
+        /// Tokens from the OIDC provider to add to the token's metadata, under keys with the prefix
+        /// `oauth2_`.
         #[schemars(extend("items" = {"type": "string", "enum": ["access_token", "id_token", "refresh_token"]}))]
         pub(crate) oauth2_metadata: Vec<String>,
         /// OIDC scopes to request in addition to `openid`.
@@ -115,7 +124,8 @@ with_token_settings! {
         /// Older name of `token_policies`.
         #[serde(skip_serializing_if = "Option::is_none")]
         policies: Option<Vec<String>>,
-        /// Type of the role: `jwt` for clients that present a JWT, `oidc` for users who log in at an OIDC provider.
+        /// Type of the role: `jwt` for clients that present a JWT, `oidc` for users who log in at
+        /// an OIDC provider.
         #[schemars(extend("enum" = ["jwt", "oidc"], "default" = "oidc"))]
         pub(crate) role_type: String,
         /// Older name of `token_ttl`.
@@ -250,7 +260,8 @@ pub(super) async fn write_role(
     let old = find_role(cx, &change.name).await?;
     let mut role = change.apply_to(Some(old.unwrap_or_else(JwtRole::new)))?;
     role.policies.iter_mut().for_each(normalize_policies);
-    // Sync the deprecated fields with their replacements, then normalize and validate the token settings.
+    // Sync the deprecated fields with their replacements, then normalize and validate the token
+    // settings.
     renamed!(change, role: policies token_policies, num_uses token_num_uses, ttl token_ttl,
         max_ttl token_max_ttl, period token_period, bound_cidrs token_bound_cidrs);
     role.settle_at(cx.store.feature_level())?;

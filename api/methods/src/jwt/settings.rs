@@ -1,4 +1,5 @@
-//! The stored configuration of a mount, which names the trusted keys: static keys, JWKS URLs, or OIDC discovery.
+//! The stored configuration of a mount, which names the trusted keys: static keys, JWKS URLs, or
+//! OIDC discovery.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,48 +17,58 @@ pub(crate) struct JwtAuthConfig {
     pub(crate) bound_issuer: String,
     /// Role to use when a login does not specify one.
     pub(crate) default_role: String,
-    /// CA certificates in PEM format for verifying `jwks_url`. Empty uses the system's CA certificates.
+    /// CA certificates in PEM format for verifying `jwks_url`. Empty uses the system's CA
+    /// certificates.
     jwks_ca_pem: String,
-    /// Several JWKS endpoints, each an object with `jwks_url` and an optional `jwks_ca_pem`. Cannot be combined with another key source.
+    /// Several JWKS endpoints, each an object with `jwks_url` and an optional `jwks_ca_pem`. Cannot
+    /// be combined with another key source.
     jwks_pairs: Vec<JwksEndpoint>,
-    /// URL of the JWK set that verifies signatures. Exactly one of `jwks_url`, `jwks_pairs`, `jwt_validation_pubkeys` and
-    /// `oidc_discovery_url` must be set.
+    /// URL of the JWK set that verifies signatures. Exactly one of `jwks_url`, `jwks_pairs`,
+    /// `jwt_validation_pubkeys` and `oidc_discovery_url` must be set.
     jwks_url: String,
     /// Allowed signing algorithms. Empty allows all supported algorithms.
     #[schemars(extend("items" = {"type": "string", "enum": ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"]}))]
     pub(crate) jwt_supported_algs: Vec<String>,
-    /// Public keys or certificates in PEM format that verify signatures. Cannot be combined with another key source.
+    /// Public keys or certificates in PEM format that verify signatures. Cannot be combined with
+    /// another key source.
     pub(super) jwt_validation_pubkeys: Vec<String>,
-    /// Stored for compatibility and has no effect: the OIDC `state` parameter never contains the namespace.
+    /// Stored for compatibility and has no effect: the OIDC `state` parameter never contains the
+    /// namespace.
     namespace_in_state: bool,
     /// OAuth client ID registered with the OIDC provider. Required for OIDC logins.
     pub(crate) oidc_client_id: String,
     /// OAuth client secret for `oidc_client_id`. Never returned.
     #[serde(skip_serializing_if = "is_empty")]
     pub(crate) oidc_client_secret: Secret,
-    /// CA certificates in PEM format for verifying the OIDC provider. Empty uses the system's CA certificates.
+    /// CA certificates in PEM format for verifying the OIDC provider. Empty uses the system's CA
+    /// certificates.
     pub(super) oidc_discovery_ca_pem: String,
-    /// Issuer URL of the OIDC provider, without `/.well-known/openid-configuration`. Required for OIDC logins. Cannot be combined with
-    /// another key source.
+    /// Issuer URL of the OIDC provider, without `/.well-known/openid-configuration`. Required for
+    /// OIDC logins. Cannot be combined with another key source.
     pub(crate) oidc_discovery_url: String,
-    /// OAuth response mode. `form_post` lets the provider post its response, and is required for the response type `id_token`. Empty means
-    /// `query`.
+    /// OAuth response mode. `form_post` lets the provider post its response, and is required for
+    /// the response type `id_token`. Empty means `query`.
     #[schemars(extend("enum" = ["query", "form_post"]))]
     pub(crate) oidc_response_mode: String,
-    /// OAuth response types. With `id_token`, logins use the implicit flow instead of the authorization code flow. Empty means `code`.
+    /// OAuth response types. With `id_token`, logins use the implicit flow instead of the
+    /// authorization code flow. Empty means `code`.
     #[schemars(extend("items" = {"type": "string", "enum": ["code", "id_token"]}))]
     pub(crate) oidc_response_types: Vec<String>,
-    /// Host names to accept in the TLS certificates of the OIDC provider and JWKS endpoints, instead of the host names in their URLs.
+    /// Host names to accept in the TLS certificates of the OIDC provider and JWKS endpoints,
+    /// instead of the host names in their URLs.
     override_allowed_server_names: Vec<String>,
-    /// Provider-specific options for fetching groups and claims. The key `provider` selects `azure`, `gsuite`, `ibmisam` or `secureauth`.
+    /// Provider-specific options for fetching groups and claims. The key `provider` selects
+    /// `azure`, `gsuite`, `ibmisam` or `secureauth`.
     pub(super) provider_config: Map<String, Value>,
     /// Stores the configuration with a warning even if the signing keys cannot be fetched.
     #[serde(skip_serializing)]
     pub(super) skip_jwks_validation: bool,
-    /// OIDs of unknown critical extensions to ignore in the TLS certificates of the OIDC provider and JWKS endpoints, such as `2.5.29.54`.
+    /// OIDs of unknown critical extensions to ignore in the TLS certificates of the OIDC provider
+    /// and JWKS endpoints, such as `2.5.29.54`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unsupported_critical_cert_extensions: Vec<String>,
-    /// Set by a write at feature level 2. Version 0.1.0 ignored `id_token`, and its configurations keep the authorization code flow.
+    /// Set by a write at feature level 2. Version 0.1.0 ignored `id_token`, and its configurations
+    /// keep the authorization code flow.
     #[schemars(skip)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) uses_implicit_flow: bool,
@@ -69,7 +80,8 @@ pub(crate) struct JwtAuthConfig {
 struct JwksEndpoint {
     /// URL of the JWK set.
     jwks_url: String,
-    /// CA certificates in PEM format for verifying `jwks_url`. Empty uses the system's CA certificates.
+    /// CA certificates in PEM format for verifying `jwks_url`. Empty uses the system's CA
+    /// certificates.
     jwks_ca_pem: String,
 }
 
@@ -178,7 +190,8 @@ impl JwtAuthConfig {
         self.uses_implicit_flow
     }
 
-    /// Clears what the feature level cannot store, and returns warnings about settings that have no effect.
+    /// Clears what the feature level cannot store, and returns warnings about settings that have no
+    /// effect.
     pub(super) fn adapt_to_feature_level(&mut self, feature_level: u32) -> Vec<String> {
         let mut warnings = Vec::new();
         let required_level = Feature::VaultSettings.level();

@@ -1,4 +1,5 @@
-//! The data of a pending login, encrypted into the `state` parameter that travels through the browser.
+//! The data of a pending login, encrypted into the `state` parameter that travels through the
+//! browser.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
@@ -20,14 +21,16 @@ pub(super) struct PendingOidcLogin {
     pub(super) role: String,
     /// When the login expires, in seconds since the Unix epoch.
     until: u64,
-    /// The HMAC of the client's `client_nonce`, or empty if it sent none. See [`OidcStateKey::client_nonce_hmac`].
+    /// The HMAC of the client's `client_nonce`, or empty if it sent none. See
+    /// [`OidcStateKey::client_nonce_hmac`].
     pub(super) client: String,
     pub(super) redirect_uri: String,
     /// The provider's `device_code` in a device login. Empty in the other flows.
     pub(super) device: String,
 }
 
-/// The mount's key, which encrypts the `state` parameter and derives the values that are bound to a login.
+/// The mount's key, which encrypts the `state` parameter and derives the values that are bound to a
+/// login.
 #[derive(Serialize, Deserialize)]
 pub(super) struct OidcStateKey(Secret);
 
@@ -41,7 +44,8 @@ fn encryption_failed<E>(_: E) -> Failure {
     Failure::Internal("failed to encrypt the OIDC state".to_owned())
 }
 
-/// Decrypts `state`, and returns the mount's key and the login. Fails if the login has expired or is already complete.
+/// Decrypts `state`, and returns the mount's key and the login. Fails if the login has expired or
+/// is already complete.
 pub(super) async fn load_pending_login(
     cx: Cx<'_>,
     state: &str,
@@ -95,7 +99,8 @@ impl OidcStateKey {
         (now < pending_login.until).then_some(pending_login)
     }
 
-    /// The HMAC of a `client_nonce`, which binds a login to the client that started it. Empty if `nonce` is empty.
+    /// The HMAC of a `client_nonce`, which binds a login to the client that started it. Empty if
+    /// `nonce` is empty.
     pub(super) fn client_nonce_hmac(&self, nonce: &str) -> Result<String, Failure> {
         if nonce.is_empty() {
             return Ok(String::new());
@@ -125,7 +130,8 @@ impl OidcStateKey {
         self.derive("nonce", &pending_login.id)
     }
 
-    /// The PKCE `code_verifier`, which proves to the provider that this server started the login. It must have at least 43 characters.
+    /// The PKCE `code_verifier`, which proves to the provider that this server started the login.
+    /// It must have at least 43 characters.
     pub(super) fn pkce_verifier(
         &self,
         pending_login: &PendingOidcLogin,

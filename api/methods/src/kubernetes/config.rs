@@ -19,22 +19,25 @@ const POD_TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount/toke
 pub(super) struct KubernetesAuthConfig {
     /// Skips the comparison of the JWT's `iss` claim with `issuer`.
     pub(super) disable_iss_validation: bool,
-    /// Prevents the use of the CA certificate and service account token of the pod in which the server runs.
+    /// Prevents the use of the CA certificate and service account token of the pod in which the
+    /// server runs.
     disable_local_ca_jwt: bool,
-    /// Issuer (`iss`) that a JWT must have if `disable_iss_validation` is false. Empty accepts any issuer.
+    /// Issuer (`iss`) that a JWT must have if `disable_iss_validation` is false. Empty accepts any
+    /// issuer.
     pub(super) issuer: String,
-    /// CA certificates in PEM format for verifying the Kubernetes API. Empty uses the CA certificate of the server's pod, or the system's
-    /// if `disable_local_ca_jwt` is true.
+    /// CA certificates in PEM format for verifying the Kubernetes API. Empty uses the CA
+    /// certificate of the server's pod, or the system's if `disable_local_ca_jwt` is true.
     kubernetes_ca_cert: String,
     /// Address of the Kubernetes API, such as `https://host:port`. Required.
     pub(super) kubernetes_host: String,
-    /// Public keys or certificates in PEM format, one of which must have signed the JWT. If empty, only the TokenReview API validates the
-    /// JWT.
+    /// Public keys or certificates in PEM format, one of which must have signed the JWT. If empty,
+    /// only the TokenReview API validates the JWT.
     pub(super) pem_keys: Vec<String>,
-    /// Service account token for calls to the Kubernetes API. Empty uses the token of the server's pod or, failing that, the JWT of the
-    /// client that logs in. Never returned.
+    /// Service account token for calls to the Kubernetes API. Empty uses the token of the server's
+    /// pod or, failing that, the JWT of the client that logs in. Never returned.
     token_reviewer_jwt: Secret,
-    /// Copies the service account's `vault.hashicorp.com/alias-metadata-KEY` annotations to the alias metadata at each login.
+    /// Copies the service account's `vault.hashicorp.com/alias-metadata-KEY` annotations to the
+    /// alias metadata at each login.
     #[schemars(extend("default" = false))]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) use_annotations_as_alias_metadata: bool,
@@ -177,7 +180,8 @@ impl KubernetesAuthConfig {
         Ok(ServerTrust::from_ca_pem(&pod_ca))
     }
 
-    /// The bearer token for the Kubernetes API: the configured one, else the pod's, else `client_jwt`. The pod's token is read each time because it changes about once an hour.
+    /// The bearer token for the Kubernetes API: the configured one, else the pod's, else
+    /// `client_jwt`. The pod's token is read each time because it changes about once an hour.
     pub(super) async fn reviewer_token(&self, client_jwt: &str) -> Zeroizing<String> {
         // Version 0.1.0 stored the token with its whitespace.
         let configured = strip_whitespace(self.token_reviewer_jwt.reveal());

@@ -32,7 +32,8 @@ fn denied(reason: &str) -> Failure {
     Failure::DeniedBecause(reason.to_owned())
 }
 
-/// The error for an outage. Logins are unauthenticated, so it omits the cause, which the caller logs.
+/// The error for an outage. Logins are unauthenticated, so it omits the cause, which the caller
+/// logs.
 fn api_unavailable() -> Failure {
     Failure::Away("the Kubernetes API is unavailable".to_owned())
 }
@@ -116,7 +117,8 @@ async fn fetch_annotation_metadata(
     Ok(annotations.collect())
 }
 
-/// Validates the token's claims and returns them. The signature is verified here only if `pem_keys` is set; TokenReview checks it in any case.
+/// Validates the token's claims and returns them. The signature is verified here only if `pem_keys`
+/// is set; TokenReview checks it in any case.
 fn validated_claims(
     cx: Cx<'_>,
     config: &KubernetesAuthConfig,
@@ -164,7 +166,8 @@ fn validated_claims(
     Ok(claims)
 }
 
-/// The service account that the token claims to belong to. Tokens from Kubernetes before 1.21 use other claims.
+/// The service account that the token claims to belong to. Tokens from Kubernetes before 1.21 use
+/// other claims.
 fn claimed_service_account(claims: &Value) -> Option<KubernetesServiceAccount> {
     let as_string = |value: Option<&Value>| value?.as_str().map(str::to_owned);
     let legacy_claim =
@@ -267,7 +270,8 @@ fn build_grant(
     })
 }
 
-/// Returns the name of the role that a login request is for, or an empty string if it does not exist.
+/// Returns the name of the role that a login request is for, or an empty string if it does not
+/// exist.
 pub(super) async fn resolve_role_name(
     cx: Cx<'_>,
     KubernetesLoginRequest { role, .. }: KubernetesLoginRequest,

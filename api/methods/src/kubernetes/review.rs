@@ -1,4 +1,5 @@
-//! Calls the Kubernetes API: TokenReview (`authentication.k8s.io/v1`) identifies a token's owner, and other requests read the labels and annotations of objects.
+//! Calls the Kubernetes API: TokenReview (`authentication.k8s.io/v1`) identifies a token's owner,
+//! and other requests read the labels and annotations of objects.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -112,7 +113,8 @@ impl KubernetesAuthApi<'_> {
         ))
     }
 
-    /// Returns the service account of `token`, if the token is valid for one of `audiences`. Empty `audiences` means the API's own audience.
+    /// Returns the service account of `token`, if the token is valid for one of `audiences`. Empty
+    /// `audiences` means the API's own audience.
     pub(super) async fn review_token(
         &self,
         token: &str,
@@ -147,7 +149,8 @@ impl KubernetesAuthApi<'_> {
             .await
     }
 
-    /// The metadata of the object at `path` below `/api/v1/namespaces/`: a namespace, or a service account in one.
+    /// The metadata of the object at `path` below `/api/v1/namespaces/`: a namespace, or a service
+    /// account in one.
     pub(super) async fn fetch_metadata(
         &self,
         path: &str,
@@ -175,7 +178,9 @@ impl KubernetesAuthApi<'_> {
 }
 
 impl TokenReviewStatus {
-    /// Parses the reviewed username, `system:serviceaccount:NAMESPACE:NAME`. One of the requested `audiences` must be confirmed: an API that does not support audiences returns none, and has not checked them.
+    /// Parses the reviewed username, `system:serviceaccount:NAMESPACE:NAME`. One of the requested
+    /// `audiences` must be confirmed: an API that does not support audiences returns none, and has
+    /// not checked them.
     fn into_service_account(self, audiences: &[&str]) -> Option<KubernetesServiceAccount> {
         let is_confirmed = |requested: &&str| {
             self.audiences

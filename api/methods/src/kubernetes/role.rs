@@ -16,8 +16,8 @@ with_token_settings! {
     #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
     pub(crate) struct KubernetesAuthRole {
-        /// Source of the entity alias name. `serviceaccount_name` uses `namespace/name`, so a service account recreated under the same name
-        /// maps to the same entity.
+        /// Source of the entity alias name. `serviceaccount_name` uses `namespace/name`, so a
+        /// service account recreated under the same name maps to the same entity.
         #[schemars(extend("enum" = ["serviceaccount_uid", "serviceaccount_name"], "default" = "serviceaccount_uid"))]
         pub(super) alias_name_source: String,
         /// Audience (`aud`) that the JWT must have. Empty accepts any audience.
@@ -28,10 +28,11 @@ with_token_settings! {
         bound_cidrs: Option<Vec<String>>,
         /// Names of the service accounts that can log in. Supports `*` globs. Required.
         pub(super) bound_service_account_names: Vec<String>,
-        /// Kubernetes label selector in JSON or YAML. Matching namespaces are allowed in addition to `bound_service_account_namespaces`.
+        /// Kubernetes label selector in JSON or YAML. Matching namespaces are allowed in addition
+        /// to `bound_service_account_namespaces`.
         pub(super) bound_service_account_namespace_selector: String,
-        /// Kubernetes namespaces whose service accounts can log in. Supports `*` globs. Required unless
-        /// `bound_service_account_namespace_selector` is set.
+        /// Kubernetes namespaces whose service accounts can log in. Supports `*` globs. Required
+        /// unless `bound_service_account_namespace_selector` is set.
         pub(super) bound_service_account_namespaces: Vec<String>,
         /// Older name of `token_max_ttl`.
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -127,7 +128,8 @@ pub(super) async fn write_role(
     let old = find_role(cx, &change.name).await?;
     let mut role = change.apply_to(old)?;
     role.policies.iter_mut().for_each(normalize_policies);
-    // Sync the deprecated fields with their replacements. `settle_at` then normalizes and validates the token settings.
+    // Sync the deprecated fields with their replacements. `settle_at` then normalizes and validates
+    // the token settings.
     renamed!(change, role: policies token_policies, num_uses token_num_uses, ttl token_ttl,
         max_ttl token_max_ttl, period token_period, bound_cidrs token_bound_cidrs);
     // `null` must not select the default, which could map later logins to other entities.

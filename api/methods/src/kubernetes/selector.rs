@@ -56,7 +56,8 @@ impl LabelSelector {
 
     fn from_yaml(text: &str) -> Option<Self> {
         let mut selector = yaml::parse(text)?;
-        // A null list or map is an empty one. A null label is an error: dropping it would select more.
+        // A null list or map is an empty one. A null label is an error: dropping it would select
+        // more.
         let drop_nulls = |object: &mut Value| {
             if let Some(fields) = object.as_object_mut() {
                 fields.retain(|_, value| !value.is_null());

@@ -1,4 +1,5 @@
-//! Texts and answers are recorded from `bao` 2.7.2, against the same stand-in for the Kubernetes API.
+//! Texts and answers are recorded from `bao` 2.7.2, against the same stand-in for the Kubernetes
+//! API.
 
 use std::sync::{Arc, Mutex};
 

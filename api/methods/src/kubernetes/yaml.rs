@@ -1,6 +1,7 @@
 //! Reads the YAML of a label selector into JSON values.
 //!
-//! Every scalar except null becomes a string, as label values are strings. Aliases are rejected and the depth is limited, so the result is no larger than the text; `YamlLoader` has neither bound.
+//! Every scalar except null becomes a string, as label values are strings. Aliases are rejected and
+//! the depth is limited, so the result is no larger than the text; `YamlLoader` has neither bound.
 
 use std::str::Chars;
 

@@ -1,4 +1,5 @@
-//! The mount's configuration: how to connect to the directory, and how to find users and groups in it.
+//! The mount's configuration: how to connect to the directory, and how to find users and groups in
+//! it.
 
 use std::sync::Arc;
 
@@ -50,21 +51,26 @@ with_token_settings! {
     pub(crate) struct LdapAuthConfig {
         /// Uses an anonymous bind for group searches.
         pub(super) anonymous_group_search: bool,
-        /// DN to bind as when searching for users and groups. Without it and `discoverdn`, searches run as the user who logs in.
+        /// DN to bind as when searching for users and groups. Without it and `discoverdn`, searches
+        /// run as the user who logs in.
         pub(super) binddn: String,
         /// Password of `binddn`. Never returned.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub(super) bindpass: Option<Secret>,
-        /// Treats user and group names as case-sensitive. Otherwise they are converted to lowercase.
+        /// Treats user and group names as case-sensitive. Otherwise they are converted to
+        /// lowercase.
         pub(super) case_sensitive_names: bool,
-        /// CA certificates in PEM format for verifying the LDAP server. Empty uses the system's CA certificates.
+        /// CA certificates in PEM format for verifying the LDAP server. Empty uses the system's CA
+        /// certificates.
         certificate: String,
-        /// Client certificate in PEM format to present to the LDAP server. Requires `client_tls_key`.
+        /// Client certificate in PEM format to present to the LDAP server. Requires
+        /// `client_tls_key`.
         client_tls_cert: String,
         /// Private key in PEM format for `client_tls_cert`. Never returned.
         #[serde(skip_serializing_if = "Option::is_none")]
         client_tls_key: Option<Secret>,
-        /// Timeout for connecting to one server, after which the next URL is tried. 0 and values above 10 seconds count as 10 seconds.
+        /// Timeout for connecting to one server, after which the next URL is tried. 0 and values
+        /// above 10 seconds count as 10 seconds.
         #[schemars(extend("default" = 5))]
         pub(super) connection_timeout: Seconds,
         /// Stored for compatibility and has no effect: empty passwords are always rejected.
@@ -79,19 +85,23 @@ with_token_settings! {
         #[schemars(extend("default" = false))]
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         pub(super) enable_samaccountname_login: bool,
-        /// Attribute that holds the group name in the entries that `groupfilter` returns. If the value is a DN, its `cn` is used.
+        /// Attribute that holds the group name in the entries that `groupfilter` returns. If the
+        /// value is a DN, its `cn` is used.
         #[schemars(extend("default" = "cn"))]
         pub(super) groupattr: String,
         /// Base DN of group searches. Empty disables the search with `groupfilter`.
         pub(super) groupdn: String,
-        /// Template of the LDAP filter that finds a user's groups. Can use `{{.UserDN}}` and `{{.Username}}`.
+        /// Template of the LDAP filter that finds a user's groups. Can use `{{.UserDN}}` and
+        /// `{{.Username}}`.
         #[schemars(extend("default" = DEFAULT_GROUP_FILTER))]
         pub(super) groupfilter: String,
-        /// Skips verification of the LDAP server's certificate. Anyone who can intercept the connection can then read passwords.
+        /// Skips verification of the LDAP server's certificate. Anyone who can intercept the
+        /// connection can then read passwords.
         insecure_tls: bool,
         /// Number of entries per page in group searches. 0 or less disables paging.
         pub(super) max_page_size: i64,
-        /// Name of the password policy that `config/rotate-root` uses. Empty generates 64 letters and digits.
+        /// Name of the password policy that `config/rotate-root` uses. Empty generates 64 letters
+        /// and digits.
         #[serde(skip_serializing_if = "String::is_empty")]
         pub(super) password_policy: String,
         /// Timeout for each LDAP request. 0 and values above 30 seconds count as 30 seconds.
@@ -100,7 +110,8 @@ with_token_settings! {
         /// Comma-separated LDAP URLs that `config/rotate-root` connects to. Empty uses `url`.
         #[serde(skip_serializing_if = "String::is_empty")]
         rotation_url: String,
-        /// Directory schema, which determines how `config/rotate-root` sets the password. Use `ad` for Active Directory.
+        /// Directory schema, which determines how `config/rotate-root` sets the password. Use `ad`
+        /// for Active Directory.
         #[schemars(extend("enum" = ["openldap", "ad"], "default" = "openldap"))]
         #[serde(skip_serializing_if = "String::is_empty")]
         pub(super) schema: String,
@@ -112,27 +123,32 @@ with_token_settings! {
         /// Minimum TLS version. Versions below `tls12` are accepted but never negotiated.
         #[schemars(extend("enum" = TLS_VERSIONS, "default" = "tls12"))]
         tls_min_version: String,
-        /// Active Directory domain. If set, users are identified by the `userPrincipalName` `NAME@DOMAIN`.
+        /// Active Directory domain. If set, users are identified by the `userPrincipalName`
+        /// `NAME@DOMAIN`.
         pub(super) upndomain: String,
         /// Comma-separated `ldaps://` or `ldap://` URLs, which are tried in order.
         #[schemars(extend("default" = "ldap://127.0.0.1"))]
         url: String,
-        /// Matches group names as Vault did before 1.1.1: only an uppercase `CN` in a DN is the group name, and otherwise the whole DN is.
+        /// Matches group names as Vault did before 1.1.1: only an uppercase `CN` in a DN is the
+        /// group name, and otherwise the whole DN is.
         #[schemars(extend("default" = false))]
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         pub(super) use_pre111_group_cn_behavior: bool,
-        /// Reads groups, including nested ones, from the user's Active Directory `tokenGroups` attribute instead of searching with
-        /// `groupfilter`.
+        /// Reads groups, including nested ones, from the user's Active Directory `tokenGroups`
+        /// attribute instead of searching with `groupfilter`.
         pub(super) use_token_groups: bool,
-        /// Attribute that holds the username, such as `uid` or `sAMAccountName`. Its value becomes the entity alias name.
+        /// Attribute that holds the username, such as `uid` or `sAMAccountName`. Its value becomes
+        /// the entity alias name.
         #[schemars(extend("default" = "cn"))]
         pub(super) userattr: String,
         /// Base DN of user searches.
         pub(super) userdn: String,
-        /// Template of the LDAP filter that finds a user. Can use `{{.UserAttr}}` and `{{.Username}}`.
+        /// Template of the LDAP filter that finds a user. Can use `{{.UserAttr}}` and
+        /// `{{.Username}}`.
         #[schemars(extend("default" = DEFAULT_USER_FILTER))]
         pub(super) userfilter: String,
-        /// Uses the username given at login as the entity alias name, instead of the value of `userattr`.
+        /// Uses the username given at login as the entity alias name, instead of the value of
+        /// `userattr`.
         pub(super) username_as_alias: bool,
     }
 }
@@ -163,7 +179,8 @@ impl LdapAuthConfig {
         }))
     }
 
-    /// The form of a name that tokens and lockouts use at every feature level: lowercase as in version 0.2.0, unless names are case-sensitive.
+    /// The form of a name that tokens and lockouts use at every feature level: lowercase as in
+    /// version 0.2.0, unless names are case-sensitive.
     pub(super) fn legacy_folded_name(&self, name: &str) -> String {
         if self.case_sensitive_names {
             name.to_owned()
@@ -172,7 +189,9 @@ impl LdapAuthConfig {
         }
     }
 
-    /// The form of a name for consumers that fold its case again, such as the directory: lowercase, unless Vault and version 0.2.0 lowercase it differently, as with `İ`. Such a name stays unchanged.
+    /// The form of a name for consumers that fold its case again, such as the directory: lowercase,
+    /// unless Vault and version 0.2.0 lowercase it differently, as with `İ`. Such a name stays
+    /// unchanged.
     pub(super) fn normalized_name(&self, name: &str) -> String {
         if self.case_sensitive_names {
             name.to_owned()
@@ -181,7 +200,9 @@ impl LdapAuthConfig {
         }
     }
 
-    /// The names under which a mapping for `name` can be stored, in the order in which they are tried: lowercase as in version 0.2.0, lowercase as in Vault, and the form that both have in common.
+    /// The names under which a mapping for `name` can be stored, in the order in which they are
+    /// tried: lowercase as in version 0.2.0, lowercase as in Vault, and the form that both have in
+    /// common.
     pub(super) fn mapping_name_forms(&self, name: &str) -> Vec<String> {
         if self.case_sensitive_names {
             return vec![name.to_owned()];

@@ -1,8 +1,10 @@
 //! A connection to a directory, for one login, renewal or rotation.
 //!
 //! Invariants
-//! - Every request has a timeout, and a connection is limited in its lifetime and in the total size of its responses.
-//! - If TLS is configured, only StartTLS is sent without it. Nothing is read ahead, so data sent before the TLS handshake is never treated as protected by TLS.
+//! - Every request has a timeout, and a connection is limited in its lifetime and in the total size
+//!   of its responses.
+//! - If TLS is configured, only StartTLS is sent without it. Nothing is read ahead, so data sent
+//!   before the TLS handshake is never treated as protected by TLS.
 //! - Errors are for the log: they contain no username and no text from the directory.
 
 use std::{
@@ -27,7 +29,8 @@ use super::{
     message::{self, LdapEntry, LdapRequest, LdapResponse, LdapSearch, PagedResultsControl},
 };
 
-/// Limit for the total size of all responses on one connection. Enough for tens of thousands of groups.
+/// Limit for the total size of all responses on one connection. Enough for tens of thousands of
+/// groups.
 const MAX_TOTAL_RESPONSE_BYTES: usize = 16 << 20;
 const MAX_LIFETIME: Duration = Duration::from_secs(90);
 const UNBIND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -149,7 +152,8 @@ impl LdapConnection {
         std::mem::replace(&mut self.stream, Box::new(tokio::io::empty()))
     }
 
-    /// Binds, and returns whether the directory accepted the password. The bind is anonymous if both arguments are empty, and is rejected without a request if only one is.
+    /// Binds, and returns whether the directory accepted the password. The bind is anonymous if
+    /// both arguments are empty, and is rejected without a request if only one is.
     pub(super) async fn bind(&mut self, dn: &str, password: &str) -> Result<bool> {
         if dn.is_empty() != password.is_empty() {
             return Ok(false);
@@ -159,7 +163,8 @@ impl LdapConnection {
             .await?
             .result_code
         {
-            // The directory failed, exceeded a limit, requires TLS, or is busy or unavailable. Unlike other codes, these say nothing about the user.
+            // The directory failed, exceeded a limit, requires TLS, or is busy or unavailable.
+            // Unlike other codes, these say nothing about the user.
             code @ (1..=3 | 8 | 11 | 13 | 51 | 52 | 80) => {
                 check_result_code("a bind", code).map(|()| false)
             }
@@ -167,7 +172,8 @@ impl LdapConnection {
         }
     }
 
-    /// Replaces the values of an attribute, and returns the result code. After an error, the change may or may not have been applied.
+    /// Replaces the values of an attribute, and returns the result code. After an error, the change
+    /// may or may not have been applied.
     pub(super) async fn modify(&mut self, dn: &str, attribute: &str, value: &[u8]) -> Result<i64> {
         Ok(self
             .send_with_timeout(&LdapRequest::Modify {
@@ -179,7 +185,9 @@ impl LdapConnection {
             .result_code)
     }
 
-    /// Returns all matching entries of this server or fails: an omitted group could have a policy that denies access. References to other servers are ignored. Returns `None` if the base does not exist. A `page_size` of 0 disables paging.
+    /// Returns all matching entries of this server or fails: an omitted group could have a policy
+    /// that denies access. References to other servers are ignored. Returns `None` if the base does
+    /// not exist. A `page_size` of 0 disables paging.
     pub(super) async fn search(
         &mut self,
         search: LdapSearch<'_>,

@@ -1,4 +1,5 @@
-//! Queries the directory about a user: finds the entry for a name, verifies its password, and fetches its groups.
+//! Queries the directory about a user: finds the entry for a name, verifies its password, and
+//! fetches its groups.
 
 use std::{
     collections::BTreeSet,
@@ -68,7 +69,8 @@ impl<'a> LdapUserLookup<'a> {
         if !self.config.enable_samaccountname_login {
             return Ok(by_principal);
         }
-        // Search even if the user was found, so that the number of round trips is the same for every name. As in Active Directory, a match by principal name wins.
+        // Search even if the user was found, so that the number of round trips is the same for
+        // every name. As in Active Directory, a match by principal name wins.
         let by_account_name = self
             .search_user(
                 userdn,
@@ -79,7 +81,8 @@ impl<'a> LdapUserLookup<'a> {
         Ok(by_principal.or(by_account_name))
     }
 
-    /// Like [`LdapUserLookup::discover_user`], but switches to `fallback_name` if only that spelling finds an entry.
+    /// Like [`LdapUserLookup::discover_user`], but switches to `fallback_name` if only that
+    /// spelling finds an entry.
     pub(super) async fn discover_user_with_fallback(
         &mut self,
         fallback_name: &'a str,
@@ -89,7 +92,8 @@ impl<'a> LdapUserLookup<'a> {
         if fallback_name == first_name {
             return Ok(by_first);
         }
-        // Search even if the user was found, so that the number of round trips is the same for every name.
+        // Search even if the user was found, so that the number of round trips is the same for
+        // every name.
         self.username = fallback_name;
         let by_fallback = self.discover_user().await?;
         if by_first.is_some() || by_fallback.is_none() {
@@ -103,7 +107,8 @@ impl<'a> LdapUserLookup<'a> {
         self.username
     }
 
-    /// Binds as the user, and returns whether the password is correct. `discovered` is the result of [`LdapUserLookup::discover_user`].
+    /// Binds as the user, and returns whether the password is correct. `discovered` is the result
+    /// of [`LdapUserLookup::discover_user`].
     pub(super) async fn bind_user(
         &mut self,
         discovered: Option<&LdapEntry>,
@@ -122,7 +127,10 @@ impl<'a> LdapUserLookup<'a> {
         self.connection.bind(&bind_name, password).await
     }
 
-    /// Reads the entry of a user whom [`LdapUserLookup::bind_user`] accepted without a discovered entry. `userfilter` applies here too, and must find the entry that was used in the bind. An entry that the user may not read is `None`: that is not an outage, and an error would confirm the password.
+    /// Reads the entry of a user whom [`LdapUserLookup::bind_user`] accepted without a discovered
+    /// entry. `userfilter` applies here too, and must find the entry that was used in the bind. An
+    /// entry that the user may not read is `None`: that is not an outage, and an error would
+    /// confirm the password.
     pub(super) async fn read_bound_user(&mut self, password: &str) -> Result<Option<LdapEntry>> {
         match self.find_bound_user(password).await {
             Err(error)
@@ -181,7 +189,8 @@ impl<'a> LdapUserLookup<'a> {
             return Ok(None);
         };
 
-        // The principal name of the bind may belong to another user, so the password must be valid for this entry too.
+        // The principal name of the bind may belong to another user, so the password must be valid
+        // for this entry too.
         let is_same_user = has_value(&entry, USER_PRINCIPAL_NAME, &principal)
             || (self.is_account_name(&entry) && self.connection.bind(&entry.dn, password).await?);
         Ok(is_same_user.then_some(entry))
@@ -195,7 +204,9 @@ impl<'a> LdapUserLookup<'a> {
             && has_value(user, SAM_ACCOUNT_NAME, self.username)
     }
 
-    /// The one name of `user`, whichever of their names was typed: the single value of `userattr`, or the principal name without `upndomain`. For a user whose principal is in another domain, it is the `sAMAccountName` that they log in with.
+    /// The one name of `user`, whichever of their names was typed: the single value of `userattr`,
+    /// or the principal name without `upndomain`. For a user whose principal is in another domain,
+    /// it is the `sAMAccountName` that they log in with.
     pub(super) fn canonical_name(&self, user: &LdapEntry) -> String {
         self.config
             .legacy_folded_name(&self.unfolded_canonical_name(user))
@@ -266,7 +277,9 @@ impl<'a> LdapUserLookup<'a> {
         (!domain.is_empty()).then(|| format!("{}@{domain}", self.username))
     }
 
-    /// Searches with `userfilter`, using `attribute` for `{{.UserAttr}}` and `name` for `{{.Username}}`. Returns the entry only if it is the single result and has that name, ignoring case.
+    /// Searches with `userfilter`, using `attribute` for `{{.UserAttr}}` and `name` for
+    /// `{{.Username}}`. Returns the entry only if it is the single result and has that name,
+    /// ignoring case.
     async fn search_user(
         &mut self,
         base: &str,
@@ -330,7 +343,8 @@ impl<'a> LdapUserLookup<'a> {
     }
 }
 
-/// Ignores case even with `case_sensitive_names`, which concerns only the names that Strongroom stores.
+/// Ignores case even with `case_sensitive_names`, which concerns only the names that Strongroom
+/// stores.
 fn has_value(entry: &LdapEntry, attribute: &str, value: &str) -> bool {
     let expected = value.loose_case();
     let values = entry.values(attribute);

@@ -1,6 +1,8 @@
-//! Fills an operator's filter template, parses the resulting text (RFC 4515) and encodes it for a search request (RFC 4511, section 4.5.1).
+//! Fills an operator's filter template, parses the resulting text (RFC 4515) and encodes it for a
+//! search request (RFC 4511, section 4.5.1).
 //!
-//! The context tags of a `Filter` are: 0 and, 1 or, 2 not, 3 equality, 4 substrings, 5 greater or equal, 6 less or equal, 7 present, 8 approximate and 9 extensible match.
+//! The context tags of a `Filter` are: 0 and, 1 or, 2 not, 3 equality, 4 substrings, 5 greater or
+//! equal, 6 less or equal, 7 present, 8 approximate and 9 extensible match.
 
 use std::io;
 
@@ -15,7 +17,8 @@ pub(super) struct LdapFilter {
     pub(super) equalities: Vec<(String, String)>,
 }
 
-/// Replaces each `{{.Name}}` in `template` with its escaped value. Returns `None` if the braces contain anything else.
+/// Replaces each `{{.Name}}` in `template` with its escaped value. Returns `None` if the braces
+/// contain anything else.
 pub(super) fn fill_template(template: &str, values: &[(&str, &str)]) -> Option<String> {
     let mut parts = template.split("{{");
     let mut text = parts.next()?.to_owned();

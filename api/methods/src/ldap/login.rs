@@ -40,7 +40,8 @@ pub(super) struct LdapLoginRequest {
     password: Secret,
 }
 
-/// Marks a name that has logged in before. If users cannot be searched for, only this distinguishes them from names that clients invent, which share their lockout counters.
+/// Marks a name that has logged in before. If users cannot be searched for, only this distinguishes
+/// them from names that clients invent, which share their lockout counters.
 #[derive(Serialize, Deserialize)]
 struct KnownLdapUser {}
 
@@ -71,7 +72,8 @@ pub(super) async fn login(
         INVALID_CREDENTIALS_MESSAGE,
     )?;
 
-    // Directories differ in how they lowercase `İ` and a final `Σ`, so those are sent as typed. Version 0.2.0 searched for `name`, so that is the fallback.
+    // Directories differ in how they lowercase `İ` and a final `Σ`, so those are sent as typed.
+    // Version 0.2.0 searched for `name`, so that is the fallback.
     let mut directory = LdapUserLookup::open(&config, &search_name)
         .await
         .map_err(directory_unavailable)?;
@@ -110,7 +112,9 @@ pub(super) async fn login(
     let user = match discovered {
         _ if !is_password_valid => None,
         Some(user) => Some(user),
-        // `None` counts as a wrong password. The directory also accepts other spellings of a name, each with its own failure count, so any other result would let a client guess without limit.
+        // `None` counts as a wrong password. The directory also accepts other spellings of a name,
+        // each with its own failure count, so any other result would let a client guess without
+        // limit.
         None => directory
             .read_bound_user(password)
             .await
@@ -139,7 +143,8 @@ pub(super) async fn login(
     if config.username_as_alias
         && let Some(alias) = &mut grant.alias
     {
-        // Only this form of the name matches both an imported alias and one that version 0.2.0 created.
+        // Only this form of the name matches both an imported alias and one that version 0.2.0
+        // created.
         alias.name.clone_from(&search_name);
     }
     // Renewals search for the spelling that found the user.
@@ -153,7 +158,8 @@ pub(super) async fn login(
     Ok(Ok(grant))
 }
 
-/// Whether `name` is valid as the key under which failed logins are counted. Keys that begin with `~` are the shared counters of unknown users.
+/// Whether `name` is valid as the key under which failed logins are counted. Keys that begin with
+/// `~` are the shared counters of unknown users.
 fn is_valid_username(name: &str) -> bool {
     mappings::is_storable_name(name) && !name.contains('/') && !name.starts_with('~')
 }
@@ -163,11 +169,14 @@ fn is_valid_username(name: &str) -> bool {
 pub(super) struct LdapRenewalData {
     /// The spelling of the username that found the user in the directory.
     name: String,
-    /// A fingerprint that must be unchanged at renewal: the hash of the user's DN, groups and policies. For an imported token, whose DN is not known, it is `policies:` followed by the token's policies.
+    /// A fingerprint that must be unchanged at renewal: the hash of the user's DN, groups and
+    /// policies. For an imported token, whose DN is not known, it is `policies:` followed by the
+    /// token's policies.
     standing: String,
 }
 
-/// Renews a token if `userfilter` still finds the same user, in the same groups and with the same policies.
+/// Renews a token if `userfilter` still finds the same user, in the same groups and with the same
+/// policies.
 pub(super) async fn renew(
     cx: Cx<'_>,
     LdapRenewalData {
@@ -221,7 +230,8 @@ async fn load_config(cx: Cx<'_>) -> Result<LdapAuthConfig, Failure> {
     Ok(config)
 }
 
-/// Builds the grant from the directory's groups and the local mappings. `name` is the name given at login, and `canonical_name` is the user's name in the directory.
+/// Builds the grant from the directory's groups and the local mappings. `name` is the name given at
+/// login, and `canonical_name` is the user's name in the directory.
 async fn build_grant(
     cx: Cx<'_>,
     config: &LdapAuthConfig,

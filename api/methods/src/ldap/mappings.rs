@@ -149,7 +149,8 @@ pub(super) async fn delete_mapping<T: StoredRecord>(
     Ok(())
 }
 
-/// Stores a group's mapping under exactly this name. A name with uppercase letters is then found only with `case_sensitive_names`, as on the source server.
+/// Stores a group's mapping under exactly this name. A name with uppercase letters is then found
+/// only with `case_sensitive_names`, as on the source server.
 pub fn import_group(cx: Cx<'_>, name: &str, mut policies: Vec<String>) -> Result<(), Failure> {
     require(
         is_storable_name(name),

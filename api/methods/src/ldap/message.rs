@@ -1,6 +1,8 @@
-//! Encodes and decodes the RFC 4511 messages that are needed: bind, unbind, search (paged as in RFC 2696), modify, StartTLS, and their responses.
+//! Encodes and decodes the RFC 4511 messages that are needed: bind, unbind, search (paged as in RFC
+//! 2696), modify, StartTLS, and their responses.
 //!
-//! The crate `ldap3` is not used because it panics on malformed responses and does not limit their size.
+//! The crate `ldap3` is not used because it panics on malformed responses and does not limit their
+//! size.
 
 use strongroom_kit::ZeroizingVec;
 use yasna::{ASN1Result, BERReader, BERReaderSeq, DERWriterSeq, Tag};
@@ -120,7 +122,8 @@ impl LdapRequest<'_> {
                 out.next().write_bytes(search.base.as_bytes());
                 out.next().write_enum(if search.is_subtree { 2 } else { 0 });
                 out.next().write_enum(search.deref_aliases);
-                // No `sizeLimit` or `timeLimit`, since the connection limits bytes and time itself, and not `typesOnly`.
+                // No `sizeLimit` or `timeLimit`, since the connection limits bytes and time itself,
+                // and not `typesOnly`.
                 out.next().write_u8(0);
                 out.next().write_u8(0);
                 out.next().write_bool(false);
@@ -136,7 +139,8 @@ impl LdapRequest<'_> {
 }
 
 impl PagedResultsControl<'_> {
-    /// Writes the control as not critical, so a directory without paging returns all entries at once.
+    /// Writes the control as not critical, so a directory without paging returns all entries at
+    /// once.
     fn write_control(&self, out: &mut DERWriterSeq<'_>) {
         out.next().write_bytes(PAGED_RESULTS_OID);
         out.next().write_bytes(&yasna::construct_der(|out| {
@@ -163,7 +167,8 @@ pub(super) enum LdapResponse {
     Entry(LdapEntry),
     /// A reference to another server.
     Reference,
-    /// The final response: its tag, its result code, and the cookie for the next page, which is empty if there is none.
+    /// The final response: its tag, its result code, and the cookie for the next page, which is
+    /// empty if there is none.
     Done(Tag, i64, Vec<u8>),
 }
 
@@ -192,7 +197,9 @@ impl LdapEntry {
             .collect()
     }
 
-    /// Handles the ranges in which Active Directory returns many values, such as `memberOf;range=0-1499`. Renames them to the attribute's plain name, and returns the attribute descriptions that request the rest. Returns `None` if a range is malformed.
+    /// Handles the ranges in which Active Directory returns many values, such as
+    /// `memberOf;range=0-1499`. Renames them to the attribute's plain name, and returns the
+    /// attribute descriptions that request the rest. Returns `None` if a range is malformed.
     pub(super) fn strip_ranges_and_list_remaining(&mut self) -> Option<Vec<String>> {
         let mut remaining = Vec::new();
         for (name, _) in &mut self.attributes {

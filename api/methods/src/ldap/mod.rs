@@ -1,12 +1,18 @@
 //! The LDAP auth method: users log in with their directory username and password.
 //!
-//! Storage: the mount's [`LdapAuthConfig`](config::LdapAuthConfig), policy mappings by group and by user, failed logins, the names that have ever logged in, and the new `bindpass` during a rotation.
+//! Storage: the mount's [`LdapAuthConfig`](config::LdapAuthConfig), policy mappings by group and by
+//! user, failed logins, the names that have ever logged in, and the new `bindpass` during a
+//! rotation.
 //!
 //! Invariants
-//! - An empty password is never sent with a DN: directories treat it as an anonymous bind and report success (CVE-2025-13357).
-//! - A name is accepted only as the directory spells it, except for case. Directories ignore spaces, accents and more; another spelling would have its own failure count and its own entity, and therefore no MFA (CVE-2025-6004, CVE-2025-6013).
+//! - An empty password is never sent with a DN: directories treat it as an anonymous bind and
+//!   report success (CVE-2025-13357).
+//! - A name is accepted only as the directory spells it, except for case. Directories ignore
+//!   spaces, accents and more; another spelling would have its own failure count and its own
+//!   entity, and therefore no MFA (CVE-2025-6004, CVE-2025-6013).
 //! - An unknown name and a wrong password get the same response (CVE-2020-35177, CVE-2023-3462).
-//! - Names are escaped in filters and DNs, referrals are not followed, and a user's password is not stored.
+//! - Names are escaped in filters and DNs, referrals are not followed, and a user's password is not
+//!   stored.
 //! - A failure of the directory is a 5xx error, and never counts towards a lockout.
 
 use strongroom_kit::{
@@ -42,7 +48,8 @@ pub(crate) fn endpoints() -> Endpoints {
         read  ("groups/{+name}",     mappings::read_mapping::<LdapGroupMapping>,   "Reads the policy mapping of a group"),
         write ("groups/{+name}",     mappings::write_group,                        "Maps a group to policies"),
         delete("groups/{+name}",     mappings::delete_mapping::<LdapGroupMapping>, "Deletes the policy mapping of a group"),
-        // Runs on the leader: a request that fails on a follower is executed again there, so the directory would count a wrong password twice.
+        // Runs on the leader: a request that fails on a follower is executed again there, so the
+        // directory would count a wrong password twice.
         write ("login/{+name}",      login::login,                                 "Logs in with an LDAP username and password").unauthenticated().runs_on(Placement::Leader),
         list  ("users",              mappings::list_mappings::<LdapUserMapping>,   "Lists the users that have a policy or group mapping"),
         read  ("users/{+name}",      mappings::read_mapping::<LdapUserMapping>,    "Reads the policies and additional groups of a user"),

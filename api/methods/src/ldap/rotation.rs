@@ -1,7 +1,7 @@
 //! `config/rotate-root`: replaces the password of `binddn` with one that only this server knows.
 //!
-//! Invariant: a password is stored before it is sent. If the outcome is lost, logins use whichever of the two passwords the directory
-//! accepts, and the next rotation completes this one.
+//! Invariant: a password is stored before it is sent. If the outcome is lost, logins use whichever
+//! of the two passwords the directory accepts, and the next rotation completes this one.
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Secret, StoredRecord, ZeroizingVec, random};
@@ -80,7 +80,8 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
         .map_err(rotation_failed)?;
 
     let password = match load_pending_password(cx, dn).await? {
-        // Try the pending password first, because Active Directory also accepts the previous one for a while.
+        // Try the pending password first, because Active Directory also accepts the previous one
+        // for a while.
         Some(PendingBindPassword { password, .. })
             if connection
                 .bind(dn, password.reveal())
@@ -89,7 +90,9 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
         {
             return complete_rotation(cx, dn, password).await;
         }
-        // Reuse the pending password, because another server of the directory may already have it. If the schema has changed, generate a new one: under the wrong schema it was written to an ordinary attribute, which others may read.
+        // Reuse the pending password, because another server of the directory may already have it.
+        // If the schema has changed, generate a new one: under the wrong schema it was written to
+        // an ordinary attribute, which others may read.
         Some(PendingBindPassword {
             password, schema, ..
         }) if schema == config.schema => password,
@@ -123,7 +126,8 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
         .await
         .map_err(rotation_failed)?;
     if code == 0 {
-        // Active Directory accepts a write to `userPassword`, and by default does not change the password with it.
+        // Active Directory accepts a write to `userPassword`, and by default does not change the
+        // password with it.
         if !connection
             .bind(dn, record.password.reveal())
             .await
@@ -139,7 +143,8 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
         return complete_rotation(cx, dn, record.password).await;
     }
 
-    // These codes mean insufficient access rights, a password policy violation, a wrong attribute or DN, or no TLS, so the password has certainly not changed.
+    // These codes mean insufficient access rights, a password policy violation, a wrong attribute
+    // or DN, or no TLS, so the password has certainly not changed.
     if !was_pending && matches!(code, 8 | 13 | 16 | 17 | 19 | 21 | 32 | 34 | 50 | 53 | 65) {
         cx.store.remove::<PendingBindPassword>("");
         cx.store.commit_now().await?;

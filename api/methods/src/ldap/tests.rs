@@ -1,4 +1,5 @@
-//! What OpenLDAP cannot show: outages, and the ways of Active Directory. `node/tests/peers/test_ldap.py` has the rest.
+//! What OpenLDAP cannot show: outages, and the ways of Active Directory.
+//! `node/tests/peers/test_ldap.py` has the rest.
 
 use std::sync::{Arc, Mutex};
 
@@ -174,7 +175,8 @@ async fn token_groups_are_resolved_by_sid() {
     }
 }
 
-/// The domain `corp`. Passwords are the DNs. `cn=outside` is not below `userdn`, and its principal is the account name of `cn=eve`.
+/// The domain `corp`. Passwords are the DNs. `cn=outside` is not below `userdn`, and its principal
+/// is the account name of `cn=eve`.
 fn active_directory(request: Request) -> Response {
     let users = [
         ("cn=ada", "ada@corp", "ada"),
@@ -310,7 +312,8 @@ async fn insecure_tls_accepts_an_untrusted_certificate() {
 
 #[tokio::test]
 async fn a_rotation_loses_no_password() {
-    // The service account's password, and how the next change ends: whether it is applied, and the response.
+    // The service account's password, and how the next change ends: whether it is applied, and the
+    // response.
     let state = Arc::new(Mutex::new((b"first".to_vec(), true, Response::Code(0))));
     let (shared, mut users) = (Arc::clone(&state), with_ada(|_, _, _| Response::Code(0)));
     let mock = Mock::start(None, move |request| {
@@ -470,7 +473,8 @@ async fn an_entry_that_its_user_cannot_read_does_not_confirm_the_password() {
 
 #[tokio::test]
 async fn a_rotation_under_the_wrong_schema_keeps_the_password() {
-    // The service account's password, and its `userPassword`, which is an ordinary attribute in Active Directory.
+    // The service account's password, and its `userPassword`, which is an ordinary attribute in
+    // Active Directory.
     let state = Arc::new(Mutex::new((b"first".to_vec(), Vec::new())));
     let (shared, mut users) = (Arc::clone(&state), with_ada(|_, _, _| Response::Code(0)));
     let mock = Mock::start(None, move |request| {
@@ -515,7 +519,8 @@ async fn a_rotation_under_the_wrong_schema_keeps_the_password() {
     assert!(current != b"first" && current != readable);
 }
 
-/// A directory with one user, which lowers one letter at a time, as OpenLDAP does. It records the binds with the password `right`.
+/// A directory with one user, which lowers one letter at a time, as OpenLDAP does. It records the
+/// binds with the password `right`.
 fn with_user(uid: &'static str, binds: Arc<Mutex<Vec<String>>>) -> impl FnMut(Request) -> Response {
     let own = format!("uid={uid},ou=people");
     move |request| match request {

@@ -1,8 +1,10 @@
-//! The userpass auth method: users log in with a username and password. Usernames are converted to lowercase.
+//! The userpass auth method: users log in with a username and password. Usernames are converted to
+//! lowercase.
 //!
 //! Invariants
 //! - Only a deliberately slow hash of a password is stored (`password.rs`).
-//! - The response to a wrong password does not reveal whether the user exists. Nor does its timing, unless the user still has a bcrypt hash, whose cost differs.
+//! - The response to a wrong password does not reveal whether the user exists. Nor does its timing,
+//!   unless the user still has a bcrypt hash, whose cost differs.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -54,7 +56,8 @@ with_token_settings! {
         /// The user's password. A new user requires either this or `password_hash`. Never returned.
         #[serde(skip_serializing_if = "Option::is_none")]
         password: Option<Secret>,
-        /// A bcrypt hash of the password, with a cost from 4 to 14, as an alternative to `password`. Never returned.
+        /// A bcrypt hash of the password, with a cost from 4 to 14, as an alternative to
+        /// `password`. Never returned.
         #[serde(skip_serializing_if = "Option::is_none")]
         password_hash: Option<Secret>,
         /// Older name of `token_policies`.
@@ -69,7 +72,8 @@ with_token_settings! {
 /// A stored user.
 #[derive(Default, Serialize, Deserialize)]
 struct UserpassUser {
-    /// The password's hash: argon2id, or bcrypt if it was provided or imported and the user has not logged in since.
+    /// The password's hash: argon2id, or bcrypt if it was provided or imported and the user has not
+    /// logged in since.
     hash: Secret,
     /// Its `password` and `password_hash` are always `None`.
     settings: UserpassSettings,
@@ -128,7 +132,8 @@ fn apply_change(
     if let Some(cidrs) = &mut settings.bound_cidrs {
         addresses::normalize(cidrs);
     }
-    // Sync the deprecated fields with their replacements, then normalize and validate the token settings.
+    // Sync the deprecated fields with their replacements, then normalize and validate the token
+    // settings.
     renamed!(change, settings: bound_cidrs token_bound_cidrs, max_ttl token_max_ttl,
         policies token_policies, ttl token_ttl);
     settings.settle_at(cx.store.feature_level())?;
@@ -139,7 +144,8 @@ fn missing_password() -> Failure {
     Failure::bad_request("must provide either password or password_hash")
 }
 
-/// Hashes a new password, or validates a hash that the caller provided. Returns `None` if neither is given.
+/// Hashes a new password, or validates a hash that the caller provided. Returns `None` if neither
+/// is given.
 async fn hash_to_store(password: Secret, provided_hash: Secret) -> Result<Option<Secret>, Failure> {
     match (password.reveal(), encoding::trimmed(provided_hash.reveal())) {
         ("", "") => Ok(None),
@@ -172,7 +178,8 @@ struct UserpassPasswordRequest {
     name: String,
     /// The new password. Either this or `password_hash` is required.
     password: Secret,
-    /// A bcrypt hash of the new password, with a cost from 4 to 14, as an alternative to `password`.
+    /// A bcrypt hash of the new password, with a cost from 4 to 14, as an alternative to
+    /// `password`.
     password_hash: Secret,
 }
 
@@ -281,7 +288,8 @@ struct UserpassRenewalData {
     policies: String,
 }
 
-/// Renews a token with the user's current token settings. A user whose policies have changed must log in again.
+/// Renews a token with the user's current token settings. A user whose policies have changed must
+/// log in again.
 async fn renew(
     cx: Cx<'_>,
     UserpassRenewalData { name, policies }: UserpassRenewalData,
@@ -293,7 +301,8 @@ async fn renew(
     Ok(settings.token_settings())
 }
 
-/// Creates a user with a bcrypt hash of any cost. `fields` must not include a password. Returns `false` if the hash is too costly to verify, in which case the user needs a new password.
+/// Creates a user with a bcrypt hash of any cost. `fields` must not include a password. Returns
+/// `false` if the hash is too costly to verify, in which case the user needs a new password.
 pub fn import_user(
     cx: Cx<'_>,
     name: &str,

@@ -1,8 +1,10 @@
 //! Hashes and verifies passwords with argon2id, which is deliberately slow.
 //!
 //! Invariants
-//! - Hashing runs in the CPU pool, on at most half of the processors, so other requests continue however many users log in.
-//! - A check takes as long for a user who does not exist as for one who has an argon2id hash. A provided or imported bcrypt hash takes the time of its own cost.
+//! - Hashing runs in the CPU pool, on at most half of the processors, so other requests continue
+//!   however many users log in.
+//! - A check takes as long for a user who does not exist as for one who has an argon2id hash. A
+//!   provided or imported bcrypt hash takes the time of its own cost.
 
 use std::{str::FromStr, sync::LazyLock, thread::available_parallelism};
 
@@ -25,7 +27,8 @@ static QUEUE_PERMITS: Semaphore = Semaphore::const_new(256);
 /// The hash that a password is checked against if the user does not exist.
 static DUMMY_HASH: LazyLock<Option<String>> = LazyLock::new(|| hash_password("").ok());
 
-/// A permit to hash one password. Acquiring it can take a while, so read the user's lockout state only afterwards.
+/// A permit to hash one password. Acquiring it can take a while, so read the user's lockout state
+/// only afterwards.
 pub(super) struct PasswordHashPermit {
     _permit: SemaphorePermit<'static>,
     _queue_permit: SemaphorePermit<'static>,
@@ -102,7 +105,8 @@ fn verify_password(password: &str, hash: &str) -> bool {
     })
 }
 
-/// Whether `hash` is a bcrypt hash, which Vault accepts in place of a password, with a cost that can be verified within a second.
+/// Whether `hash` is a bcrypt hash, which Vault accepts in place of a password, with a cost that
+/// can be verified within a second.
 pub(super) fn is_acceptable_bcrypt(hash: &str) -> bool {
     HashParts::from_str(hash).is_ok_and(|parts| (4..=14).contains(&parts.get_cost()))
 }
@@ -112,7 +116,8 @@ pub(super) fn is_any_bcrypt(hash: &str) -> bool {
     HashParts::from_str(hash).is_ok()
 }
 
-/// Whether `hash` is a bcrypt hash whose cost is too high to verify. Verification cannot be interrupted, and takes seconds at cost 16 and days at 31.
+/// Whether `hash` is a bcrypt hash whose cost is too high to verify. Verification cannot be
+/// interrupted, and takes seconds at cost 16 and days at 31.
 pub(super) fn is_too_costly(hash: &str) -> bool {
     HashParts::from_str(hash).is_ok_and(|parts| parts.get_cost() > 16)
 }

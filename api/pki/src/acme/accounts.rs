@@ -119,7 +119,8 @@ async fn find_or_create_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     account_response(directory, 201, &id, &account)
 }
 
-/// Verifies an external account binding (EAB) for the account key `key`, and deletes its single-use EAB key. Returns the ID of the EAB key and its creation time in milliseconds.
+/// Verifies an external account binding (EAB) for the account key `key`, and deletes its single-use
+/// EAB key. Returns the ID of the EAB key and its creation time in milliseconds.
 async fn consume_eab_key(
     cx: Cx<'_>,
     directory: &AcmeDirectory,

@@ -1,4 +1,5 @@
-//! Keys for external account binding (EAB, RFC 8555 §7.3.4). An operator generates one and gives it to a client, which uses it to create an account.
+//! Keys for external account binding (EAB, RFC 8555 §7.3.4). An operator generates one and gives it
+//! to a client, which uses it to create an account.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

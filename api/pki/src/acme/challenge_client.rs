@@ -1,4 +1,5 @@
-//! Fetches challenge responses from the host that an order names. The host is untrusted, so its responses are limited in size.
+//! Fetches challenge responses from the host that an order names. The host is untrusted, so its
+//! responses are limited in size.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -51,7 +52,8 @@ pub(super) fn check_ip_ranges(ranges: &[String]) -> Result<(), Failure> {
     }
 }
 
-/// Resolves names and fetches challenge responses. Its HTTP and TLS connections go only to addresses that [`ChallengeTargetPolicy`] allows.
+/// Resolves names and fetches challenge responses. Its HTTP and TLS connections go only to
+/// addresses that [`ChallengeTargetPolicy`] allows.
 pub(super) struct AcmeChallengeClient {
     /// The setting `dns_resolver`. `None` selects the system's resolver.
     resolver: Option<SocketAddr>,
@@ -96,7 +98,8 @@ impl AcmeChallengeClient {
         Err(AcmeProblem::new(AcmeProblemType::Connection, detail))
     }
 
-    /// Fetches `path` from the host `name`, following redirects. Fails if the body exceeds [`MAX_BODY_BYTES`].
+    /// Fetches `path` from the host `name`, following redirects. Fails if the body exceeds
+    /// [`MAX_BODY_BYTES`].
     pub(super) async fn fetch_http(&self, name: &str, path: &str) -> Result<Vec<u8>, AcmeProblem> {
         // An IPv6 address needs brackets in a URL.
         let host = match name.parse::<IpAddr>() {
@@ -250,7 +253,8 @@ async fn tls_handshake(
     name: &str,
     protocols: &[&[u8]],
 ) -> Result<TlsStream<TcpStream>, AcmeProblem> {
-    // The host has no trusted certificate yet. The handshake still verifies that it holds the key of the certificate that it presents.
+    // The host has no trusted certificate yet. The handshake still verifies that it holds the key
+    // of the certificate that it presents.
     let mut config = ServerVerifier::new(ServerVerificationMode::None, Vec::new())
         .and_then(|verifier| client_config(Arc::new(verifier), None))
         .map_err(|error| tls_problem(&error.to_string()))?;

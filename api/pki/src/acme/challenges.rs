@@ -1,8 +1,13 @@
-//! Validates that an account controls a name: HTTP, DNS and TLS-ALPN challenges (RFC 8555 §8, RFC 8737).
+//! Validates that an account controls a name: HTTP, DNS and TLS-ALPN challenges (RFC 8555 §8, RFC
+//! 8737).
 //!
 //! Invariants
-//! - Validation is bounded in time, in bytes and in concurrency. It runs on the leader while the client's request waits. There is no background task that a change of leader could lose.
-//! - After a failed attempt the challenge stays `processing` (RFC 8555 §8.2), and polling the challenge, its authorization or its order makes another attempt. The challenge becomes `invalid` only if an attempt fails at least [`RETRY_WINDOW_MS`] after the first failure. A full queue is not a failure.
+//! - Validation is bounded in time, in bytes and in concurrency. It runs on the leader while the
+//!   client's request waits. There is no background task that a change of leader could lose.
+//! - After a failed attempt the challenge stays `processing` (RFC 8555 §8.2), and polling the
+//!   challenge, its authorization or its order makes another attempt. The challenge becomes
+//!   `invalid` only if an attempt fails at least [`RETRY_WINDOW_MS`] after the first failure. A
+//!   full queue is not a failure.
 
 use std::time::Duration;
 
@@ -37,7 +42,8 @@ pub(super) static VALIDATION_QUEUE: Semaphore =
 pub(super) const VALIDATION_QUEUE_SIZE: u32 = 512;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a challenge can be retried after its first failed attempt. Vault retries for about as long.
+/// How long a challenge can be retried after its first failed attempt. Vault retries for about as
+/// long.
 const RETRY_WINDOW_MS: u64 = 60_000;
 /// Value of `Retry-After`: how many seconds a client should wait between polls.
 const RETRY_AFTER_SECS: &str = "3";
@@ -88,7 +94,8 @@ pub(super) fn with_retry_after(mut response: Response, is_processing: bool) -> R
     response
 }
 
-/// Makes one attempt for each `processing` challenge, until one becomes valid or invalid or the queue has no room. Stores any change at `authorization_path`.
+/// Makes one attempt for each `processing` challenge, until one becomes valid or invalid or the
+/// queue has no room. Stores any change at `authorization_path`.
 pub(super) async fn validate_challenges(
     cx: Cx<'_>,
     directory: &AcmeDirectory,
@@ -145,7 +152,9 @@ pub(super) async fn validate_challenges(
     Ok(())
 }
 
-/// Validates an order's authorizations in turn, for clients that poll only the order. Returns `true` at the first one that is still being processed. It starts no further authorization after [`ATTEMPT_TIMEOUT`].
+/// Validates an order's authorizations in turn, for clients that poll only the order. Returns
+/// `true` at the first one that is still being processed. It starts no further authorization after
+/// [`ATTEMPT_TIMEOUT`].
 pub(super) async fn validate_order(
     cx: Cx<'_>,
     directory: &AcmeDirectory,
@@ -187,7 +196,8 @@ struct ExpectedChallengeResponse<'a> {
 }
 
 impl ExpectedChallengeResponse<'_> {
-    /// Makes one validation attempt. Returns `None` without an attempt if the queue is full or waiting in it times out.
+    /// Makes one validation attempt. Returns `None` without an attempt if the queue is full or
+    /// waiting in it times out.
     async fn try_validate(
         &self,
         challenge_type: &str,
@@ -253,7 +263,8 @@ impl ExpectedChallengeResponse<'_> {
     }
 }
 
-/// Whether `name` is the certificate's only SAN of the types that [`x509::parse_sans`] collects, and its critical `acmeIdentifier` extension holds `hash` (RFC 8737).
+/// Whether `name` is the certificate's only SAN of the types that [`x509::parse_sans`] collects,
+/// and its critical `acmeIdentifier` extension holds `hash` (RFC 8737).
 fn is_valid_tls_alpn_certificate(der: &[u8], name: &str, hash: &[u8]) -> bool {
     let Ok(certificate) = x509::parse_certificate(der) else {
         return false;

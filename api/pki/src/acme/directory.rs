@@ -1,4 +1,5 @@
-//! The ACME directory that a request was sent to: the URL prefix of a set of ACME endpoints, which may name a role and an issuer.
+//! The ACME directory that a request was sent to: the URL prefix of a set of ACME endpoints, which
+//! may name a role and an issuer.
 
 use strongroom_kit::{Cx, Failure};
 
@@ -17,7 +18,8 @@ pub(super) fn split_request_path(cx: Cx<'_>) -> (&str, &str) {
     (prefix, subpath.trim_start_matches("acme/"))
 }
 
-/// Splits a path of the form `{prefix}{name}/{rest}` into `name` and `rest`. Any other path is returned unchanged, with `None`.
+/// Splits a path of the form `{prefix}{name}/{rest}` into `name` and `rest`. Any other path is
+/// returned unchanged, with `None`.
 fn split_named_segment<'p>(path: &'p str, prefix: &str) -> (Option<String>, &'p str) {
     let parts = path
         .strip_prefix(prefix)
@@ -40,7 +42,8 @@ pub(super) struct AcmeDirectory {
 }
 
 impl AcmeDirectory {
-    /// Finds the directory in the request path, and checks that its role and issuer are allowed. Fails with 404 unless ACME is enabled.
+    /// Finds the directory in the request path, and checks that its role and issuer are allowed.
+    /// Fails with 404 unless ACME is enabled.
     pub(super) async fn from_request(cx: Cx<'_>) -> Result<Self, AcmeError> {
         let config = cx.store.get::<AcmeConfig>("").await?.unwrap_or_default();
         let cluster = cx

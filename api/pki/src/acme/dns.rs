@@ -1,6 +1,8 @@
 //! DNS lookups for challenges, through `dns_resolver` or the name servers of `/etc/resolv.conf`.
 //!
-//! Nothing is cached, and no search domain is appended: a retry must see a record that has just appeared, under exactly that name. The exception is an address lookup without `dns_resolver`: it uses the operating system's resolver, which may do both.
+//! Nothing is cached, and no search domain is appended: a retry must see a record that has just
+//! appeared, under exactly that name. The exception is an address lookup without `dns_resolver`: it
+//! uses the operating system's resolver, which may do both.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -22,7 +24,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for the other address family after the first has returned addresses.
 const RESOLUTION_DELAY: Duration = Duration::from_millis(500);
 
-/// The addresses of `name`, from the name server `server` or else the system's resolver. A failure for one address family does not discard the other's.
+/// The addresses of `name`, from the name server `server` or else the system's resolver. A failure
+/// for one address family does not discard the other's.
 pub(super) async fn lookup_addresses(
     server: Option<SocketAddr>,
     name: &str,
@@ -79,7 +82,8 @@ pub(super) async fn lookup_txt(
     Ok(txt_records)
 }
 
-/// Returns the records of one type. The result is empty only if a name server reports that there are none.
+/// Returns the records of one type. The result is empty only if a name server reports that there
+/// are none.
 async fn lookup_records(
     server: Option<SocketAddr>,
     name: &str,

@@ -31,7 +31,8 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     keys.map(|key| header(key).to_string().into_bytes()).into()
 }
 
-/// Checks that a request verifies only with the algorithm that signed it, and yields its own payload.
+/// Checks that a request verifies only with the algorithm that signed it, and yields its own
+/// payload.
 pub(crate) fn check(input: &[u8]) -> bool {
     let protected = encode_base64url(input);
     let payload = encode_base64url("{}");

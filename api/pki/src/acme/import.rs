@@ -1,4 +1,5 @@
-//! Stores the ACME settings, accounts and external account binding keys that `strongroom operator import` reads from another server.
+//! Stores the ACME settings, accounts and external account binding keys that
+//! `strongroom operator import` reads from another server.
 
 use strongroom_kit::{Cx, Failure, RequestFields, fields, jose::encode_base64url};
 
@@ -34,7 +35,8 @@ pub struct AcmeAccount {
     pub last_expiry: Option<i64>,
 }
 
-/// Stores the fields of `config/acme`. Unlike the endpoint, it accepts roles and issuers that have been deleted.
+/// Stores the fields of `config/acme`. Unlike the endpoint, it accepts roles and issuers that have
+/// been deleted.
 pub async fn acme_settings(cx: Cx<'_>, config_fields: &RequestFields) -> Result<(), Failure> {
     let config: AcmeConfig = fields::from_object((**config_fields).clone())?;
     let policy = config.default_directory_policy.as_str();
@@ -90,7 +92,8 @@ pub fn acme_account(cx: Cx<'_>, id: &str, imported: AcmeAccount) -> Result<(), F
         .put(&key_index_name, &AcmeAccountKeyIndex { account })
 }
 
-/// Records that `account_id` owns a DER-encoded certificate, and so may revoke it. Returns the certificate's expiry, in seconds since the Unix epoch.
+/// Records that `account_id` owns a DER-encoded certificate, and so may revoke it. Returns the
+/// certificate's expiry, in seconds since the Unix epoch.
 pub fn acme_certificate(cx: Cx<'_>, account_id: &str, der: &[u8]) -> Result<i64, Failure> {
     let (serial, not_after) = serial_and_expiry(der)?;
     let account_id = account_id.to_owned();

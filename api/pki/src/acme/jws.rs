@@ -44,7 +44,9 @@ pub(super) struct AcmeJwsHeader {
     pub(super) jwk: Option<AcmeJwk>,
 }
 
-/// A public key as a JSON Web Key (JWK, RFC 7517). `kty` is its type. `EC` has the curve `crv` and the point `x`, `y`; `OKP` (Ed25519) has `crv` and `x`; `RSA` has the modulus `n` and the exponent `e`.
+/// A public key as a JSON Web Key (JWK, RFC 7517). `kty` is its type. `EC` has the curve `crv` and
+/// the point `x`, `y`; `OKP` (Ed25519) has `crv` and `x`; `RSA` has the modulus `n` and the
+/// exponent `e`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct AcmeJwk {
@@ -87,7 +89,8 @@ impl AcmeJws {
         [self.protected.as_bytes(), b".", self.payload.as_bytes()].concat()
     }
 
-    /// Verifies the signature and returns the payload. `None`: the payload is empty, as in a POST-as-GET request.
+    /// Verifies the signature and returns the payload. `None`: the payload is empty, as in a
+    /// POST-as-GET request.
     pub(super) fn verify(
         &self,
         algorithm: &str,

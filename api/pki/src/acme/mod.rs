@@ -13,12 +13,19 @@
 //! | `tidy.rs`, `tidy_index.rs` | removing expired orders and unused accounts; the indexes that find them |
 //! | `import.rs` | settings, accounts and bindings of another server |
 //!
-//! There is an ACME directory at `acme/`, and one below the path of each role, issuer, and pair of issuer and role. An external account binding (EAB) key and an account are valid in one directory only, except accounts that were created at feature level 1, which cannot record theirs.
+//! There is an ACME directory at `acme/`, and one below the path of each role, issuer, and pair of
+//! issuer and role. An external account binding (EAB) key and an account are valid in one directory
+//! only, except accounts that were created at feature level 1, which cannot record theirs.
 //!
 //! Invariants
-//! - ACME clients need no token. Except for reading the directory and getting a nonce, every request of theirs is signed with an account key, or with the key of the certificate that it revokes.
-//! - At most one request commits with a given nonce, whichever nodes receive it. Issuing a nonce writes nothing.
-//! - The common name and the SANs of an order's certificate are the validated identifiers and no others. The subject's `serialNumber` and UID attributes are not validated: they come from the CSR, if the role allows them.
+//! - ACME clients need no token. Except for reading the directory and getting a nonce, every
+//!   request of theirs is signed with an account key, or with the key of the certificate that it
+//!   revokes.
+//! - At most one request commits with a given nonce, whichever nodes receive it. Issuing a nonce
+//!   writes nothing.
+//! - The common name and the SANs of an order's certificate are the validated identifiers and no
+//!   others. The subject's `serialNumber` and UID attributes are not validated: they come from the
+//!   CSR, if the role allows them.
 
 mod accounts;
 mod bindings;
@@ -48,7 +55,8 @@ use strongroom_kit::{Cx, Endpoint, Feature, Placement, delete, list, list_record
 use self::{records::AcmeAccountRecord, settings::AcmeConfig};
 pub(crate) use self::{request::remove_expired_nonces, tidy::AcmeTidyRound};
 
-/// The endpoints of the directory at `$prefix`. Only those of the default directory are documented, because the others are identical.
+/// The endpoints of the directory at `$prefix`. Only those of the default directory are documented,
+/// because the others are identical.
 macro_rules! directory {
     ($prefix:literal) => {{
         let rows = [
@@ -175,7 +183,8 @@ fn now_secs(cx: Cx<'_>) -> i64 {
     crate::time::ms_to_secs(cx.request.now_ms)
 }
 
-/// `value`, if the cluster's feature level includes [`Feature::VaultSettings`]. Below that level, accounts and orders are stored without the fields that it adds.
+/// `value`, if the cluster's feature level includes [`Feature::VaultSettings`]. Below that level,
+/// accounts and orders are stored without the fields that it adds.
 fn if_vault_settings_enabled<T>(cx: Cx<'_>, value: T) -> Option<T> {
     (cx.store.feature_level() >= Feature::VaultSettings.level()).then_some(value)
 }

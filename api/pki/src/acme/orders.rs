@@ -40,7 +40,9 @@ const ORDER_TTL_SECS: i64 = 24 * 3600;
 /// Maximum number of identifiers in an order.
 const MAX_IDENTIFIERS: usize = 100;
 
-/// The role that applies in a directory, with the restrictions of the ACME settings. Under the policy `sign-verbatim`, a directory without a role allows any valid host name and any IP address.
+/// The role that applies in a directory, with the restrictions of the ACME settings. Under the
+/// policy `sign-verbatim`, a directory without a role allows any valid host name and any IP
+/// address.
 async fn effective_role(cx: Cx<'_>, directory: &AcmeDirectory) -> Result<PkiRole, AcmeError> {
     let policy = directory.config.default_directory_policy.as_str();
     let name = match (&directory.role, policy) {
@@ -102,7 +104,8 @@ async fn effective_role(cx: Cx<'_>, directory: &AcmeDirectory) -> Result<PkiRole
     Ok(role)
 }
 
-/// The status of an order (RFC 8555 §7.1.6). It is not stored, but derived from the order and its authorizations.
+/// The status of an order (RFC 8555 §7.1.6). It is not stored, but derived from the order and its
+/// authorizations.
 pub(super) async fn order_status(
     cx: Cx<'_>,
     account_id: &str,
@@ -432,7 +435,8 @@ async fn try_finalize_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     check_csr_key(&role, &csr).map_err(to_acme_error)?;
     let signer = SigningIssuer::load(cx, &role.issuer_ref, "issuing-certificates").await?;
     let issuer = x509::parse_certificate(&signer.certificate_der)?;
-    // Truncate instead of failing: an issuer that expires too soon is a problem for the operator, not for the ACME client. `sign_and_store` still fails if the issuer has `always_enforce_err`.
+    // Truncate instead of failing: an issuer that expires too soon is a problem for the operator,
+    // not for the ACME client. `sign_and_store` still fails if the issuer has `always_enforce_err`.
     let behavior = LeafNotAfterBehavior::Truncate;
     let no_fields = RequestedCertificateFields::default();
     let mut template =
@@ -586,7 +590,8 @@ async fn try_revoke_certificate(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     };
 
     let serial = serial_from_der(&der)?;
-    // A certificate that has a stored serial number but different content was not issued by this mount.
+    // A certificate that has a stored serial number but different content was not issued by this
+    // mount.
     if cert_store::get(cx, &serial).await?.as_ref() != Some(&der) {
         return Err(AcmeProblem::new(AcmeProblemType::Malformed, "no such certificate").into());
     }

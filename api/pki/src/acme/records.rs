@@ -23,7 +23,8 @@ pub(super) struct AcmeAccountRecord {
     pub(super) eab: Option<String>,
     /// Milliseconds since the Unix epoch.
     pub(super) created_ms: u64,
-    /// The only directory in which the account is valid, such as `roles/web/acme/`. `None`: it was created at feature level 1, and is valid in all.
+    /// The only directory in which the account is valid, such as `roles/web/acme/`. `None`: it was
+    /// created at feature level 1, and is valid in all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) directory: Option<String>,
     /// Creation time of the EAB key, in milliseconds since the Unix epoch.
@@ -90,13 +91,15 @@ pub(super) struct AcmeOrder {
     pub(super) serial: Option<String>,
     /// ID of the issuer that signed the certificate. Empty until then.
     pub(super) issuer: String,
-    /// When the certificate expires, in seconds since the Unix epoch. Not recorded at feature level 1: see [`AcmeOrder::certificate_expiry`].
+    /// When the certificate expires, in seconds since the Unix epoch. Not recorded at feature level
+    /// 1: see [`AcmeOrder::certificate_expiry`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) not_after: Option<i64>,
 }
 
 impl AcmeOrder {
-    /// When the order's certificate expires. `None`: there is no certificate, or its expiry was not recorded and tidy has removed it.
+    /// When the order's certificate expires. `None`: there is no certificate, or its expiry was not
+    /// recorded and tidy has removed it.
     pub(super) async fn certificate_expiry(&self, cx: Cx<'_>) -> Result<Option<i64>, Failure> {
         match (self.not_after, &self.serial) {
             (None, Some(serial)) => stored_certificate_expiry(cx, serial).await,
@@ -141,11 +144,14 @@ impl StoredRecord for AcmeAuthorization {
 pub(super) struct AcmeChallenge {
     /// `http-01`, `dns-01` or `tls-alpn-01`.
     pub(super) kind: String,
-    /// The random value from which the client computes its response (RFC 8555 §8.1). Not a Vault token.
+    /// The random value from which the client computes its response (RFC 8555 §8.1). Not a Vault
+    /// token.
     pub(super) token: String,
     /// `pending`, `valid` or `invalid`. See also [`AcmeChallenge::is_processing`].
     pub(super) status: String,
-    /// A time in milliseconds since the Unix epoch: at first when the client requested validation, then when the first attempt failed, and finally when the challenge became `valid` or `invalid`. 0: the client has not requested validation.
+    /// A time in milliseconds since the Unix epoch: at first when the client requested validation,
+    /// then when the first attempt failed, and finally when the challenge became `valid` or
+    /// `invalid`. 0: the client has not requested validation.
     pub(super) validated_ms: u64,
     /// The problem document of the last attempt, if it failed.
     pub(super) error: Option<Value>,
@@ -163,7 +169,8 @@ impl StoredRecord for AcmeCertificateOwner {
 }
 
 impl AcmeChallenge {
-    /// Whether validation was requested and has no final result. Stored as `pending`, which every feature level can read.
+    /// Whether validation was requested and has no final result. Stored as `pending`, which every
+    /// feature level can read.
     pub(super) fn is_processing(&self) -> bool {
         self.status == "pending" && self.validated_ms != 0
     }

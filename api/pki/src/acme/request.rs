@@ -33,7 +33,8 @@ const NONCE_TTL_SECS: u64 = 3600;
 const NONCE_BUCKET_SECS: u64 = 3600;
 const USED_NONCES_FOLDER: &str = "acme/used";
 
-/// Generates the nonce key if the mount has none. Such a mount has never served ACME, so it has no older records to index either.
+/// Generates the nonce key if the mount has none. Such a mount has never served ACME, so it has no
+/// older records to index either.
 pub(super) async fn ensure_nonce_key(cx: Cx<'_>) -> Result<(), Failure> {
     if cx.store.get::<AcmeNonceKey>("").await?.is_none() {
         let key = encode_base64url(&*random::bytes(32)?).into();
@@ -51,7 +52,8 @@ async fn load_nonce_key(cx: Cx<'_>) -> Result<hmac::Key, Failure> {
     ))
 }
 
-/// Length of a nonce's prefix in bytes: 8 for the issue time and 8 random ones. Its HMAC follows, truncated to the same length.
+/// Length of a nonce's prefix in bytes: 8 for the issue time and 8 random ones. Its HMAC follows,
+/// truncated to the same length.
 const NONCE_PREFIX_LEN: usize = 16;
 
 async fn generate_nonce(cx: Cx<'_>) -> Result<String, Failure> {
@@ -62,7 +64,8 @@ async fn generate_nonce(cx: Cx<'_>) -> Result<String, Failure> {
     Ok(encode_base64url(nonce))
 }
 
-/// Checks that this mount issued the nonce, and that it is neither expired nor used. Records it as used.
+/// Checks that this mount issued the nonce, and that it is neither expired nor used. Records it as
+/// used.
 async fn consume_nonce(cx: Cx<'_>, text: &str) -> Result<(), AcmeError> {
     let bad_nonce = || {
         AcmeProblem::new(
@@ -76,7 +79,8 @@ async fn consume_nonce(cx: Cx<'_>, text: &str) -> Result<(), AcmeError> {
         .split_at_checked(NONCE_PREFIX_LEN)
         .ok_or_else(bad_nonce)?;
     let mac = hmac::sign(&load_nonce_key(cx).await?, prefix);
-    // The comparison need not be constant-time: a timing attack would yield a nonce, which any client can request.
+    // The comparison need not be constant-time: a timing attack would yield a nonce, which any
+    // client can request.
     if mac.as_ref().get(..NONCE_PREFIX_LEN) != Some(tag) {
         return Err(bad_nonce().into());
     }
@@ -167,7 +171,8 @@ pub(super) async fn authenticate_by_jwk(
     Ok((VerifiedAcmeRequest { directory, payload }, key))
 }
 
-/// Authenticates a request with the key of the account in its `kid` header. Also returns the account's ID and record.
+/// Authenticates a request with the key of the account in its `kid` header. Also returns the
+/// account's ID and record.
 pub(super) async fn authenticate_by_account(
     cx: Cx<'_>,
     jws: &AcmeJws,
@@ -252,7 +257,9 @@ pub(super) fn json_response(status: u16, body: &Value) -> AcmeResult {
     })
 }
 
-/// Converts an ACME error into a problem document, and adds the headers of every ACME response: a new nonce and the link to the directory. A failure other than `BadRequest` is returned unchanged.
+/// Converts an ACME error into a problem document, and adds the headers of every ACME response: a
+/// new nonce and the link to the directory. A failure other than `BadRequest` is returned
+/// unchanged.
 pub(super) async fn finish_response(cx: Cx<'_>, result: AcmeResult) -> Result<Response, Failure> {
     let mut response = match result {
         Ok(response) => response,

@@ -14,22 +14,28 @@ const DEFAULT_MAX_TTL: Seconds = Seconds(90 * 24 * 3600);
 pub(crate) struct AcmeConfig {
     /// Enables ACME on this mount. Requires `path` in `config/cluster`.
     pub(super) enabled: bool,
-    /// Applies the role's extended key usages to ACME certificates. If false, they only have `ServerAuth`.
+    /// Applies the role's extended key usages to ACME certificates. If false, they only have
+    /// `ServerAuth`.
     pub(super) allow_role_ext_key_usage: bool,
     /// Issuers that may sign ACME certificates, in any directory. `*` allows all.
     pub(super) allowed_issuers: Vec<String>,
     /// Roles that may be used through ACME. `*` allows all.
     pub(super) allowed_roles: Vec<String>,
-    /// CIDR ranges or IP addresses that challenge validation never connects to. Overrides `challenge_permitted_ip_ranges`.
+    /// CIDR ranges or IP addresses that challenge validation never connects to. Overrides
+    /// `challenge_permitted_ip_ranges`.
     pub(super) challenge_excluded_ip_ranges: Vec<String>,
-    /// CIDR ranges or IP addresses that challenge validation may connect to. Empty allows all except loopback, link-local, multicast and cloud
-    /// metadata addresses. If ACME was configured by version 0.2.0 or earlier, empty allows those too.
+    /// CIDR ranges or IP addresses that challenge validation may connect to. Empty allows all
+    /// except loopback, link-local, multicast and cloud metadata addresses. If ACME was configured
+    /// by version 0.2.0 or earlier, empty allows those too.
     pub(super) challenge_permitted_ip_ranges: Vec<String>,
-    /// Policy for ACME directories whose path has no role: `sign-verbatim`, `forbid` or `role:NAME`.
+    /// Policy for ACME directories whose path has no role: `sign-verbatim`, `forbid` or
+    /// `role:NAME`.
     pub(super) default_directory_policy: String,
-    /// IP address and port of the DNS server for challenge validation. Empty uses the system resolver.
+    /// IP address and port of the DNS server for challenge validation. Empty uses the system
+    /// resolver.
     pub(super) dns_resolver: String,
-    /// Whether ACME accounts need an external account binding (EAB): never, only new accounts, or all accounts.
+    /// Whether ACME accounts need an external account binding (EAB): never, only new accounts, or
+    /// all accounts.
     #[schemars(extend("enum" = ["not-required", "new-account-required", "always-required"]))]
     pub(super) eab_policy: String,
     /// Maximum validity period of a certificate issued through ACME.

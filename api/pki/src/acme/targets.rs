@@ -1,4 +1,5 @@
-//! Decides which addresses challenge validation may connect to. An unauthenticated client chooses them, by its DNS records and redirects.
+//! Decides which addresses challenge validation may connect to. An unauthenticated client chooses
+//! them, by its DNS records and redirects.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -26,7 +27,8 @@ const LOCAL_NETWORKS: [&str; 13] = [
     "fd20:ce::254",
 ];
 
-/// The storage path whose presence means [`LocalNetworkPolicy::OnlyIfPermitted`]. Version 0.2.0 never reads it, so it is written at every feature level.
+/// The storage path whose presence means [`LocalNetworkPolicy::OnlyIfPermitted`]. Version 0.2.0
+/// never reads it, so it is written at every feature level.
 fn marker_path() -> String {
     "acme-refuses-local".to_owned()
 }
@@ -34,7 +36,8 @@ fn marker_path() -> String {
 /// How a mount treats addresses in [`LOCAL_NETWORKS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LocalNetworkPolicy {
-    /// They are treated like any other address, because ACME was configured by version 0.2.0 or earlier.
+    /// They are treated like any other address, because ACME was configured by version 0.2.0 or
+    /// earlier.
     Allowed,
     /// They must be in `challenge_permitted_ip_ranges`.
     OnlyIfPermitted,
@@ -49,7 +52,8 @@ impl LocalNetworkPolicy {
         })
     }
 
-    /// Selects [`Self::OnlyIfPermitted`] if ACME has never been configured. Must be called before the settings are stored.
+    /// Selects [`Self::OnlyIfPermitted`] if ACME has never been configured. Must be called before
+    /// the settings are stored.
     pub(super) async fn restrict_if_unconfigured(cx: Cx<'_>) -> Result<(), Failure> {
         if !cx.store.contains::<AcmeConfig>("").await? {
             cx.store.write(marker_path(), Some(empty_value()), false);
@@ -103,7 +107,8 @@ impl ChallengeTargetPolicy {
     }
 }
 
-/// The address that a connection reaches: IPv4-mapped and NAT64 (RFC 6052) addresses lead to the embedded IPv4 address.
+/// The address that a connection reaches: IPv4-mapped and NAT64 (RFC 6052) addresses lead to the
+/// embedded IPv4 address.
 fn effective_destination(address: IpAddr) -> IpAddr {
     if let IpAddr::V6(address) = address
         && let [0, 0x64, 0xff, 0x9b, 0, 0, 0, 0, 0, 0, 0, 0, ipv4 @ ..] = address.octets()

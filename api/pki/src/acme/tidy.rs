@@ -1,6 +1,8 @@
 //! `tidy_acme`: removes expired orders and unused accounts.
 //!
-//! Invariant: an account stays until `acme_account_safety_buffer` has passed since it was created, since it was revoked, and since its last certificate expired. A client could not replace a removed account by itself, because its external account binding key is single-use.
+//! Invariant: an account stays until `acme_account_safety_buffer` has passed since it was created,
+//! since it was revoked, and since its last certificate expired. A client could not replace a
+//! removed account by itself, because its external account binding key is single-use.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +30,8 @@ const BATCH_SIZE: usize = 200;
 pub(crate) struct AcmeTidyRound {
     pub(crate) removed_orders: u64,
     pub(crate) removed_accounts: u64,
-    /// The stored operation that this round continues in the background, if any. Each step commits only if that has not been cancelled or replaced.
+    /// The stored operation that this round continues in the background, if any. Each step commits
+    /// only if that has not been cancelled or replaced.
     pub(crate) background_operation: Option<TidyCutoffs>,
 }
 
@@ -40,7 +43,8 @@ enum AcmeTidyRecordType {
 }
 
 impl AcmeTidyRound {
-    /// Removes what has been unused since before `cutoff`, in seconds since the Unix epoch. Returns whether nothing is left to remove.
+    /// Removes what has been unused since before `cutoff`, in seconds since the Unix epoch. Returns
+    /// whether nothing is left to remove.
     pub(crate) async fn run(
         &mut self,
         cx: Cx<'_>,
@@ -86,7 +90,8 @@ impl AcmeTidyRound {
                     AcmeTidyRecordType::Order => {
                         batch_len += self.tidy_order(cx, &name, cutoff).await?
                     }
-                    // The record need not be read: the entry is due because the certificate has expired or is no longer stored.
+                    // The record need not be read: the entry is due because the certificate has
+                    // expired or is no longer stored.
                     AcmeTidyRecordType::CertificateOwner => {
                         cx.store.remove::<AcmeCertificateOwner>(&name)
                     }
@@ -105,7 +110,8 @@ impl AcmeTidyRound {
         Ok(true)
     }
 
-    /// Removes the order of the index entry `name` (`ACCOUNT,ORDER`) if it is due, and otherwise indexes it again. Returns the approximate number of records written.
+    /// Removes the order of the index entry `name` (`ACCOUNT,ORDER`) if it is due, and otherwise
+    /// indexes it again. Returns the approximate number of records written.
     async fn tidy_order(&mut self, cx: Cx<'_>, name: &str, cutoff: i64) -> Result<usize, Failure> {
         let Some((account_id, id)) = name.split_once(',') else {
             return Ok(0);
@@ -120,7 +126,9 @@ impl AcmeTidyRound {
         Ok(order.authorizations.len() + 2)
     }
 
-    /// Removes an unused account that has no orders, or indexes a recently used one again. An unused account with orders is indexed again when an order is removed. Returns the approximate number of records written.
+    /// Removes an unused account that has no orders, or indexes a recently used one again. An
+    /// unused account with orders is indexed again when an order is removed. Returns the
+    /// approximate number of records written.
     async fn tidy_account(&mut self, cx: Cx<'_>, id: &str, cutoff: i64) -> Result<usize, Failure> {
         let Some(account) = cx.store.get::<AcmeAccountRecord>(id).await? else {
             return Ok(0);
@@ -147,7 +155,8 @@ fn remove_account(cx: Cx<'_>, id: &str, account: &AcmeAccountRecord) {
     cx.store.remove::<AcmeAccountRecord>(id);
 }
 
-/// Tidies at feature level 1, which has no index. Removes up to `max_removals` orders and as many accounts, each in a command of its own. Returns the counts of removed orders and accounts.
+/// Tidies at feature level 1, which has no index. Removes up to `max_removals` orders and as many
+/// accounts, each in a command of its own. Returns the counts of removed orders and accounts.
 async fn tidy_by_scan(cx: Cx<'_>, cutoff: i64, max_removals: u64) -> Result<(u64, u64), Failure> {
     let mut removed_orders = 0;
     let mut removed_accounts = 0;
@@ -165,7 +174,8 @@ async fn tidy_by_scan(cx: Cx<'_>, cutoff: i64, max_removals: u64) -> Result<(u64
             } else {
                 has_orders = true;
             }
-            // Commit even if nothing was removed, so that the next command is not conditional on all earlier reads.
+            // Commit even if nothing was removed, so that the next command is not conditional on
+            // all earlier reads.
             cx.store.commit_now().await?;
         }
 
@@ -192,7 +202,8 @@ async fn tidy_by_scan(cx: Cx<'_>, cutoff: i64, max_removals: u64) -> Result<(u64
     Ok((removed_orders, removed_accounts))
 }
 
-/// Removes an expired order, unless its certificate expires after `cutoff`. Returns the removed order.
+/// Removes an expired order, unless its certificate expires after `cutoff`. Returns the removed
+/// order.
 async fn remove_order_if_expired(
     cx: Cx<'_>,
     account_id: &str,
@@ -231,7 +242,9 @@ async fn load_account_if_older_than(
     Ok(account.filter(|account| account.revoked_or_created_secs() < cutoff))
 }
 
-/// The accounts with a certificate that expires after `cutoff`. It also removes the owner records that it finds to be obsolete. Orders cannot be used for this, because version 0.1.0 removed them after a day.
+/// The accounts with a certificate that expires after `cutoff`. It also removes the owner records
+/// that it finds to be obsolete. Orders cannot be used for this, because version 0.1.0 removed them
+/// after a day.
 async fn accounts_with_certificates(cx: Cx<'_>, cutoff: i64) -> Result<BTreeSet<String>, Failure> {
     let mut account_ids = BTreeSet::new();
     for serial in cx.store.names::<AcmeCertificateOwner>("").await? {

@@ -1,4 +1,5 @@
-//! The [time indexes](crate::time_index) that tell `tidy_acme` which orders and accounts may be due for removal, from feature level 2 on.
+//! The [time indexes](crate::time_index) that tell `tidy_acme` which orders and accounts may be due
+//! for removal, from feature level 2 on.
 //!
 //! Invariants, once the backfill has indexed the older records
 //! - An order is in [`OPEN_ORDERS`] or in [`ISSUED_ORDERS`].
@@ -20,12 +21,14 @@ use crate::time_index::{self, TimeIndex, TimeIndexBackfill};
 pub(super) const OPEN_ORDERS: TimeIndex = TimeIndex("acme-orders");
 /// Orders, by the expiry of their certificate.
 pub(super) const ISSUED_ORDERS: TimeIndex = TimeIndex("acme-issued");
-/// The [`AcmeCertificateOwner`] records that are imported or from before feature level 2, by the expiry of their certificate. They may have no order.
+/// The [`AcmeCertificateOwner`] records that are imported or from before feature level 2, by the
+/// expiry of their certificate. They may have no order.
 pub(super) const CERTIFICATE_OWNERS: TimeIndex = TimeIndex("acme-owners");
 /// Accounts, by a time from which they may have been unused.
 pub(super) const ACCOUNTS: TimeIndex = TimeIndex("acme-accounts");
 
-/// A recent order of an account. While it exists, the account is known to have orders without listing them.
+/// A recent order of an account. While it exists, the account is known to have orders without
+/// listing them.
 #[derive(Serialize, Deserialize)]
 struct AcmeRecentOrder {
     id: String,
@@ -35,7 +38,8 @@ impl StoredRecord for AcmeRecentOrder {
     const FOLDER: &str = "acme/recent-order";
 }
 
-/// The latest expiry of the certificates that an account obtained before feature level 2, or before it was imported.
+/// The latest expiry of the certificates that an account obtained before feature level 2, or before
+/// it was imported.
 #[derive(Serialize, Deserialize)]
 struct AcmeLastExpiry {
     /// Seconds since the Unix epoch.
@@ -79,7 +83,8 @@ pub(super) fn mark_issued(
     ISSUED_ORDERS.add(cx, &name, not_after);
 }
 
-/// Indexes an existing order by its own expiry or, once that has passed, by the expiry of its certificate.
+/// Indexes an existing order by its own expiry or, once that has passed, by the expiry of its
+/// certificate.
 pub(super) async fn reindex_order(cx: Cx<'_>, account_id: &str, id: &str) -> Result<(), Failure> {
     let Some(order) = cx
         .store
@@ -96,7 +101,8 @@ pub(super) async fn reindex_order(cx: Cx<'_>, account_id: &str, id: &str) -> Res
     Ok(())
 }
 
-/// Whether an account has an order. A concurrent new order makes the transaction fail, because it writes the [`AcmeRecentOrder`] that is read here.
+/// Whether an account has an order. A concurrent new order makes the transaction fail, because it
+/// writes the [`AcmeRecentOrder`] that is read here.
 pub(super) async fn has_orders(cx: Cx<'_>, account_id: &str) -> Result<bool, Failure> {
     if let Some(recent) = cx.store.get::<AcmeRecentOrder>(account_id).await?
         && cx
@@ -145,12 +151,14 @@ pub(super) fn skip_backfill(cx: Cx<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Indexes up to `limit` further accounts and orders, and as many owners. Returns whether all are indexed.
+/// Indexes up to `limit` further accounts and orders, and as many owners. Returns whether all are
+/// indexed.
 pub(super) async fn backfill(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
     Ok(backfill_accounts(cx, limit).await? && backfill_owners(cx, limit).await?)
 }
 
-/// Indexes accounts and their orders. All IDs have the same length, so the names `ACCOUNT` and `ACCOUNT/ORDER` are visited in sorted order.
+/// Indexes accounts and their orders. All IDs have the same length, so the names `ACCOUNT` and
+/// `ACCOUNT/ORDER` are visited in sorted order.
 async fn backfill_accounts(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
     let Some(mut backfill) = TimeIndexBackfill::resume(cx, ACCOUNTS.0, limit).await? else {
         return Ok(true);
@@ -183,7 +191,8 @@ async fn backfill_accounts(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
     Ok(true)
 }
 
-/// Indexes the owner records of certificates, and computes each account's [`AcmeLastExpiry`] from them.
+/// Indexes the owner records of certificates, and computes each account's [`AcmeLastExpiry`] from
+/// them.
 async fn backfill_owners(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
     let Some(mut backfill) = TimeIndexBackfill::resume(cx, CERTIFICATE_OWNERS.0, limit).await?
     else {

@@ -94,7 +94,8 @@ fn a_ca_is_renewed_and_cross_signed_under_its_exact_subject() {
                 subject(&write(&mount, "root/sign-intermediate", request.clone())),
                 want
             );
-            // Another mount knows the encodings of Vault and of version 0.1.0. Importing another one warns.
+            // Another mount knows the encodings of Vault and of version 0.1.0. Importing another
+            // one warns.
             let crossed = write(&other, "root/sign-intermediate", request);
             let is_kept = strings == "default";
             assert_eq!(subject(&crossed) == want, is_kept, "{name} {path}");

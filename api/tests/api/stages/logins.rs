@@ -1,4 +1,5 @@
-//! What the pipeline adds to an auth method: MFA across namespaces and remounts, and external groups at renewal.
+//! What the pipeline adds to an auth method: MFA across namespaces and remounts, and external
+//! groups at renewal.
 
 use serde_json::{Value, json};
 
@@ -150,7 +151,8 @@ async fn commas_alone_do_not_clear_bound_cidrs() {
 }
 
 const PUBLIC_KEY: &str = "-----BEGIN PUBLIC KEY-----\nMCowBQYDK2VwAyEAxWEgwwLT5/AK2Q4aG6UzXx1B0Mtt2/htsZ5JMy9QPYk=\n-----END PUBLIC KEY-----";
-/// `{"sub":"ann","aud":"a","nbf":1,"exp":4102444800,"groups":["ops","dev"]}`, signed with that Ed25519 key.
+/// `{"sub":"ann","aud":"a","nbf":1,"exp":4102444800,"groups":["ops","dev"]}`, signed with that
+/// Ed25519 key.
 const JWT: &str = "eyJhbGciOiJFZERTQSJ9.eyJzdWIiOiJhbm4iLCJhdWQiOiJhIiwibmJmIjoxLCJleHAiOjQxMDI0NDQ4MDAsImdyb3VwcyI6WyJvcHMiLCJkZXYiXX0.\
                    CDZsBjLzbRgB9TqQq3o8vuifLRHhCox1PrYU1h2HGn_pAFHraG4zqQnMZoEUQL-dd2rmhl0HeDx9fb5BLgt0Dg";
 

@@ -1,4 +1,5 @@
-//! No request leaves the pipeline by a side path: snapshots, help, replays, self-committing handlers, followers, invalid tokens.
+//! No request leaves the pipeline by a side path: snapshots, help, replays, self-committing
+//! handlers, followers, invalid tokens.
 
 mod audited;
 mod followers;

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 
 use crate::support::lab::Lab;
 
-/// Sends the requests ten at a time. All must succeed; returns how many log entries were wasted on failed conditions.
+/// Sends the requests ten at a time. All must succeed; returns how many log entries were wasted on
+/// failed conditions.
 async fn ten_at_a_time(lab: &Lab, requests: impl Iterator<Item = (String, Value)>) -> u64 {
     let wasted = || {
         let state = lab.cluster.state.lock().unwrap();

@@ -1,6 +1,8 @@
-//! What every [`Store`] promises. `node/server/src/keys/wire/tests.rs` includes this file too, and runs it on Raft.
+//! What every [`Store`] promises. `node/server/src/keys/wire/tests.rs` includes this file too, and
+//! runs it on Raft.
 //!
-//! The parent module provides `with_store`: the leader of a new one-node cluster, with [`MAX_ENTRY_SIZE`] and no key that starts with `~`.
+//! The parent module provides `with_store`: the leader of a new one-node cluster, with
+//! [`MAX_ENTRY_SIZE`] and no key that starts with `~`.
 
 use std::{
     ops::ControlFlow,

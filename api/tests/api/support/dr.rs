@@ -1,4 +1,5 @@
-//! DR replication that records its calls. Only tests change the mode, so that tests of all endpoints can call these too.
+//! DR replication that records its calls. Only tests change the mode, so that tests of all
+//! endpoints can call these too.
 
 use std::{sync::Mutex, time::Instant};
 

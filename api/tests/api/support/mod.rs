@@ -87,7 +87,8 @@ pub(crate) struct State {
     responses: BTreeMap<u64, Bytes>,
     /// Batches applied, repetitions not counted.
     pub(crate) applied: usize,
-    /// Deleted keys, which scans step over as in RocksDB before a compaction, with the log index of the deletion.
+    /// Deleted keys, which scans step over as in RocksDB before a compaction, with the log index of
+    /// the deletion.
     tombstones: BTreeMap<Vec<u8>, u64>,
     /// Keys and tombstones that scans have stepped over.
     pub(crate) scanned: Arc<AtomicUsize>,
@@ -144,9 +145,11 @@ pub(crate) struct Cluster {
     pub(crate) wraps: AtomicUsize,
     /// Sets of recovery shares that the HSM was asked about.
     pub(crate) key_checks: AtomicUsize,
-    /// Before the next commit that a follower asks for, this stored key is written by somebody else.
+    /// Before the next commit that a follower asks for, this stored key is written by somebody
+    /// else.
     pub(crate) overtake: Mutex<Option<Vec<u8>>>,
-    /// Reading the value under this stored key writes something, as that of a token with limited uses will.
+    /// Reading the value under this stored key writes something, as that of a token with limited
+    /// uses will.
     pub(crate) counted: Mutex<Option<Vec<u8>>>,
     /// Keys that a node has released, in order.
     pub(crate) released: Mutex<Vec<Vec<u8>>>,
@@ -172,7 +175,8 @@ pub(crate) struct Cluster {
     nodes: Mutex<Vec<Weak<TestNode>>>,
 }
 
-/// Where a set of recovery shares is recorded that has taken the place of the first: its number, its size, how many are needed.
+/// Where a set of recovery shares is recorded that has taken the place of the first: its number,
+/// its size, how many are needed.
 const RECOVERY_KEY: &[u8] = b"core/recovery-key";
 
 impl Cluster {
@@ -247,7 +251,8 @@ impl Cluster {
         (cluster, nodes, token.to_string())
     }
 
-    /// Has requests end after a second. Only for those that are to run out of time: any other may, too, on a busy machine.
+    /// Has requests end after a second. Only for those that are to run out of time: any other may,
+    /// too, on a busy machine.
     pub(crate) fn set_impatient(&self, impatient: bool) {
         self.impatient.store(impatient, Ordering::SeqCst);
     }
@@ -269,7 +274,8 @@ impl Cluster {
         *self.leader.lock().unwrap() = leader;
     }
 
-    /// Has node `next` lead. The leader notices when it needs the others; until then its state is today's without what `lacks` says.
+    /// Has node `next` lead. The leader notices when it needs the others; until then its state is
+    /// today's without what `lacks` says.
     pub(crate) fn depose(&self, next: usize, lacks: &[u8]) {
         self.behind.lock().unwrap().remove(&next);
         let mut leader = self.leader.lock().unwrap();

@@ -25,7 +25,8 @@ pub(crate) async fn past_rate_limit(send: impl AsyncFn() -> Answer) -> Answer {
     }
 }
 
-/// Starts a PUT and returns once the service has read the first byte of its body. The body ends when the sender is dropped.
+/// Starts a PUT and returns once the service has read the first byte of its body. The body ends
+/// when the sender is dropped.
 pub(crate) async fn unfinished_put(
     service: &Service,
     uri: &str,

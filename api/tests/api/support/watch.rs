@@ -1,4 +1,5 @@
-//! The watch of the store in memory. It compares states, so it also sees what a test changes directly.
+//! The watch of the store in memory. It compares states, so it also sees what a test changes
+//! directly.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,5 @@
-//! What a node keeps parsed in memory is never used after it has changed, whichever node has changed it.
+//! What a node keeps parsed in memory is never used after it has changed, whichever node has
+//! changed it.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,5 @@
-//! The small endpoints under `sys/`: what they answer, in the words of the real server where programs look for them.
+//! The small endpoints under `sys/`: what they answer, in the words of the real server where
+//! programs look for them.
 
 mod browsers;
 mod caches;
@@ -38,7 +39,8 @@ async fn send(node: &Arc<TestNode>, method: &str, path: &str, token: &str, body:
     Answer::of(&service, request(method, path, token, body)).await
 }
 
-/// Requests, one after the other: method, path, body, status, and what the answer holds (of an error: its text).
+/// Requests, one after the other: method, path, body, status, and what the answer holds (of an
+/// error: its text).
 async fn check(node: &Arc<TestNode>, token: &str, cases: &[(&str, &str, Value, u16, Value)]) {
     for (method, path, body, status, wanted) in cases {
         let body = if body.is_null() {

@@ -65,7 +65,8 @@ async fn a_forwarded_request_gets_no_stream() {
     );
 }
 
-/// Opens a stream, checks that it outlasts some checks of its token, and that it ends after `change`.
+/// Opens a stream, checks that it outlasts some checks of its token, and that it ends after
+/// `change`.
 async fn assert_ends_after(change: impl AsyncFnOnce(&Lab, &str)) {
     // On the paused clock. Deadlines of later requests are that much nearer.
     const SOME_CHECKS: Duration = Duration::from_secs(3);

@@ -26,7 +26,8 @@ const EVERYTHING: [&str; 7] = [
 const ONLY_IN_ROOT: &str = "operation only available in root namespace";
 const NONE: Value = Value::Null;
 
-/// Two nodes, and namespaces `a`, `a/b` and `ab`: each with `kv/a`, which says where it is, and the policy `all`.
+/// Two nodes, and namespaces `a`, `a/b` and `ab`: each with `kv/a`, which says where it is, and the
+/// policy `all`.
 async fn lab() -> Lab {
     let lab = Lab::new(2).await;
     for (parent, name) in [("", "a"), ("a/", "b"), ("", "ab")] {
@@ -222,7 +223,8 @@ async fn no_endpoint_lets_a_token_out_of_its_namespace() {
 
 #[tokio::test]
 async fn every_endpoint_is_either_a_namespaces_own_or_only_in_the_root() {
-    // Of `sys`, by how they begin. Who adds one here says that it touches nothing of another namespace.
+    // Of `sys`, by how they begin. Who adds one here says that it touches nothing of another
+    // namespace.
     const OWN: &str = "auth capabilities experiments internal/counters/entities internal/counters/tokens internal/specs internal/ui/mounts \
         internal/ui/namespaces internal/ui/resultant-acl internal/ui/session leases locked-users mfa mounts namespaces plugins polic remount renew revoke tools wrapping";
     let lab = full_lab(&["a/"]).await;
@@ -232,7 +234,8 @@ async fn every_endpoint_is_either_a_namespaces_own_or_only_in_the_root() {
         .json()["data"]["id"]
         .take();
     let own = format!("namespaces/{}/", id.as_str().unwrap());
-    // Where all namespaces have their mounts and tokens, entries may come; none of those that were there may change.
+    // Where all namespaces have their mounts and tokens, entries may come; none of those that were
+    // there may change.
     let shared = [
         "core/mounts",
         "sys/token/id/",

@@ -25,7 +25,8 @@ fn needed(operation: Operation) -> &'static [&'static str] {
     }
 }
 
-/// Whether the pipeline has refused it. Some endpoints say by themselves, and more clearly, who may.
+/// Whether the pipeline has refused it. Some endpoints say by themselves, and more clearly, who
+/// may.
 pub(crate) fn is_refusal(answer: &Answer) -> bool {
     let texts = [
         "permission denied",
@@ -93,7 +94,8 @@ impl World {
         token
     }
 
-    /// Whether the last request has left everything in place: some end what they are sent with, or the node.
+    /// Whether the last request has left everything in place: some end what they are sent with, or
+    /// the node.
     async fn is_whole(&self, token: &str) -> bool {
         let look = json!({ "token": token }).to_string();
         let mut is_whole = true;
@@ -123,7 +125,8 @@ impl World {
         for at in [0, 1] {
             let (answer, has_changed) = self.ask(at, asked, token).await;
             let what = format!("{} {}: {whose}", asked.method(), asked.uri());
-            // A wrapping token that is dead was used by somebody else, and its holder must hear that.
+            // A wrapping token that is dead was used by somebody else, and its holder must hear
+            // that.
             let is_used_up = answer.error() == "wrapping token is not valid or does not exist"
                 && token.is_some();
             assert!(is_refusal(&answer) || is_used_up, "{what}: {answer:?}");

@@ -9,7 +9,8 @@ use crate::support::{
     request,
 };
 
-/// A role whose logins need a code, and the method by which it is checked. Its app is an engine: `totp/code/app`.
+/// A role whose logins need a code, and the method by which it is checked. Its app is an engine:
+/// `totp/code/app`.
 async fn guarded(lab: &Lab) -> String {
     lab.role(json!({})).await;
     let entity = lab.log_in(0).await.json()["auth"]["entity_id"].clone();

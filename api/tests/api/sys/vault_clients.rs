@@ -1,4 +1,5 @@
-//! What the `vault` command and the Terraform provider need from `sys`. The responses are those of Vault 2.0.1 Community.
+//! What the `vault` command and the Terraform provider need from `sys`. The responses are those of
+//! Vault 2.0.1 Community.
 
 use std::sync::atomic::Ordering;
 

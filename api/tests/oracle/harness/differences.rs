@@ -1,4 +1,5 @@
-//! The list in docs/reference/compatibility.md of where Strongroom's access control is stricter than Vault's.
+//! The list in docs/reference/compatibility.md of where Strongroom's access control is stricter
+//! than Vault's.
 
 use std::collections::BTreeSet;
 

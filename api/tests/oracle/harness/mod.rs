@@ -33,8 +33,8 @@ pub(crate) trait Generator {
     /// The same cases in every run: all randomness comes from an [`Rng`] with a fixed seed.
     fn cases() -> Vec<Self::Case>;
 
-    /// Runs the cases in order on a new server. Returns one short line for each, without anything that varies from run to run
-    /// (tokens, times).
+    /// Runs the cases in order on a new server. Returns one short line for each, without anything
+    /// that varies from run to run (tokens, times).
     async fn run(server: &Server, cases: &[Self::Case]) -> Vec<String>;
 
     /// Judges two outcomes that differ.

@@ -1,4 +1,5 @@
-//! Vault's outcomes on disk: a header with Vault's version and a digest of the cases, then one line for each case.
+//! Vault's outcomes on disk: a header with Vault's version and a digest of the cases, then one line
+//! for each case.
 
 use std::{fs, path::PathBuf};
 

@@ -1,4 +1,5 @@
-//! A seeded generator of our own, because the recordings depend on its output and a crate may change its algorithm.
+//! A seeded generator of our own, because the recordings depend on its output and a crate may
+//! change its algorithm.
 
 /// SplitMix64 (Steele, Lea and Flood, 2014).
 pub(crate) struct Rng(u64);

@@ -1,4 +1,5 @@
-//! The cases. Each family makes a token's policies and then requests that are likely to meet its rules.
+//! The cases. Each family makes a token's policies and then requests that are likely to meet its
+//! rules.
 
 use serde_json::{Value, json};
 

@@ -1,6 +1,8 @@
-//! Policy sets × paths × operations × parameters, as real requests and as questions to `sys/capabilities`.
+//! Policy sets × paths × operations × parameters, as real requests and as questions to
+//! `sys/capabilities`.
 //!
-//! An outcome is `allowed`, `denied` (403), the status of another error, or the reported capabilities.
+//! An outcome is `allowed`, `denied` (403), the status of another error, or the reported
+//! capabilities.
 
 mod case;
 mod generate;

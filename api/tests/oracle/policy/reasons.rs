@@ -1,4 +1,5 @@
-//! Which listed difference explains a case in which Strongroom is stricter. Shares no code with the server's matcher.
+//! Which listed difference explains a case in which Strongroom is stricter. Shares no code with the
+//! server's matcher.
 
 use serde_json::Value;
 use strongroom_kit::case::Case as _;

@@ -1,4 +1,5 @@
-//! The generated cases. All durations are whole hours, so that the seconds which a case takes do not show in its outcome.
+//! The generated cases. All durations are whole hours, so that the seconds which a case takes do
+//! not show in its outcome.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -239,7 +240,8 @@ fn request(rng: &mut Rng, number: usize, has_role: bool) -> Value {
     body
 }
 
-/// `shares_path`: the token has the path of the token that runs the cases, which must not be revoked.
+/// `shares_path`: the token has the path of the token that runs the cases, which must not be
+/// revoked.
 fn revocation(rng: &mut Rng, is_used: bool, shares_path: bool) -> Revocation {
     let by_token = ["revoke", "revoke-accessor", "revoke-orphan", "revoke-self"];
     let by_id = ["leases/revoke", "revoke"];

@@ -1,4 +1,5 @@
-//! Runs a case. Its outcome is a line of `name=value` pairs in the order of the requests, without empty values; durations are in hours.
+//! Runs a case. Its outcome is a line of `name=value` pairs in the order of the requests, without
+//! empty values; durations are in hours.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
@@ -218,7 +219,8 @@ impl Run<'_> {
         }
     }
 
-    /// Returns the token and its lease ID, which is made up if the case needs none or the token has none.
+    /// Returns the token and its lease ID, which is made up if the case needs none or the token has
+    /// none.
     async fn create(&mut self, parent: &Token) -> Option<(Token, String)> {
         let (site, case, path) = (self.site, self.case, self.path());
         let needs_lease = matches!(

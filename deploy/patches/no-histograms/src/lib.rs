@@ -1,9 +1,10 @@
-//! Stands in for the crate of this name, which openraft brings along. The first histogram that the real one (0.2.4) makes builds tables for
-//! all sixteen precisions: 25 MiB, for as long as the process lives. openraft records into histograms in any case, and shows them only with
-//! its feature `runtime-stats`, which is off; our own metrics are in `process/metrics.rs`.
+//! Stands in for the crate of this name, which openraft brings along. The first histogram that the
+//! real one (0.2.4) makes builds tables for all sixteen precisions: 25 MiB, for as long as the
+//! process lives. openraft records into histograms in any case, and shows them only with its
+//! feature `runtime-stats`, which is off; our own metrics are in `process/metrics.rs`.
 //!
-//! This is just enough for openraft to compile without that feature. Remove it, and its patch in `Cargo.toml`, to use the feature or when
-//! the real crate builds only the table that is asked for.
+//! This is just enough for openraft to compile without that feature. Remove it, and its patch in
+//! `Cargo.toml`, to use the feature or when the real crate builds only the table that is asked for.
 
 use std::{fmt, marker::PhantomData};
 

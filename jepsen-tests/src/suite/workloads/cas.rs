@@ -1,6 +1,8 @@
-//! Writes to KV version 2 with and without check-and-set. The versions give the order, so the checker needs no search.
+//! Writes to KV version 2 with and without check-and-set. The versions give the order, so the
+//! checker needs no search.
 //!
-//! Outputs are `[version, value]`, and a `cas` appends the version that it expected. A rejected `cas` counts as failed.
+//! Outputs are `[version, value]`, and a `cas` appends the version that it expected. A rejected
+//! `cas` counts as failed.
 
 use serde_json::{Value, json};
 
@@ -77,7 +79,8 @@ impl Workload for Cas {
 
     fn read_back(&self, caller: &mut Caller<'_>, key: u64, history: &[&Event]) -> Option<()> {
         let writes = answered(history, &WRITES);
-        // A write that was applied twice is in a version that no client was told about, so read those versions.
+        // A write that was applied twice is in a version that no client was told about, so read
+        // those versions.
         for version in 1..=self.read(caller, key, 0)? {
             if !writes.iter().any(|write| write.output[0] == version) {
                 self.read(caller, key, version)?;

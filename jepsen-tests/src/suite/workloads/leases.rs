@@ -64,7 +64,8 @@ impl Database {
         Request::new("GET", format!("{}/creds/reader", self.mount))
     }
 
-    /// Lists the users that the cluster created, once none satisfies `is_due` or `patience` has elapsed.
+    /// Lists the users that the cluster created, once none satisfies `is_due` or `patience` has
+    /// elapsed.
     fn users(&self, patience: Duration, is_due: impl Fn(&String) -> bool) -> BTreeSet<String> {
         let mut command = Command::new(program("redis-cli", "redis-tools"));
         command
@@ -133,7 +134,8 @@ impl Resource for Database {
     }
 }
 
-/// Short leases that expire without being revoked. The check also covers users whose creation was interrupted and that no client has seen.
+/// Short leases that expire without being revoked. The check also covers users whose creation was
+/// interrupted and that no client has seen.
 pub(super) struct Expiry(pub(super) Database);
 
 impl Workload for Expiry {

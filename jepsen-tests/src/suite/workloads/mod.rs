@@ -1,8 +1,10 @@
 //! The workloads, one per file. Each has its client operations and a checker for their history.
 //!
 //! Invariants
-//! - A checker is a function of the history of one key. Keys are retired after a while, so those histories are short.
-//! - An operation with an unknown outcome may explain an observation, but is never required to have happened.
+//! - A checker is a function of the history of one key. Keys are retired after a while, so those
+//!   histories are short.
+//! - An operation with an unknown outcome may explain an observation, but is never required to have
+//!   happened.
 
 mod cas;
 mod leases;
@@ -93,7 +95,8 @@ impl fmt::Display for Anomaly {
 }
 
 impl Anomaly {
-    /// Creates a finding with `events` as its proof. The last event is the one that revealed the anomaly.
+    /// Creates a finding with `events` as its proof. The last event is the one that revealed the
+    /// anomaly.
     fn shown_by(self, why: &str, events: &[&Event]) -> Finding {
         let lines: Vec<_> = events.iter().map(ToString::to_string).collect();
         Finding {
@@ -118,10 +121,12 @@ trait Workload: Sync {
     /// Performs one random operation. `id` is unique for each step and counts from 1.
     fn step(&self, caller: &mut Caller<'_>, id: u64);
 
-    /// Inspects state outside the cluster, once after the faults. Waits at most `_patience` for that state to converge.
+    /// Inspects state outside the cluster, once after the faults. Waits at most `_patience` for
+    /// that state to converge.
     fn audit(&self, _caller: &Caller<'_>, _bed: &Testbed, _patience: Duration) {}
 
-    /// Reads the key that has this history. Called through every node after the faults, and retried if it returns `None`.
+    /// Reads the key that has this history. Called through every node after the faults, and retried
+    /// if it returns `None`.
     fn read_back(&self, caller: &mut Caller<'_>, key: u64, history: &[&Event]) -> Option<()>;
 
     /// Returns the first anomaly in the history of one key.
@@ -189,7 +194,8 @@ impl Running {
         }
     }
 
-    /// Whether every kind of operation has succeeded. This matters because any checker accepts an empty history.
+    /// Whether every kind of operation has succeeded. This matters because any checker accepts an
+    /// empty history.
     pub(super) fn is_covered(&self) -> bool {
         let events = self.journal.events();
         self.workload
@@ -198,7 +204,8 @@ impl Running {
             .all(|f| events.iter().any(|event| event.is_ok(f)))
     }
 
-    /// Performs the final reads and the audit. `patience` limits the wait for the cluster's background work.
+    /// Performs the final reads and the audit. `patience` limits the wait for the cluster's
+    /// background work.
     pub(super) fn finish(&self, bed: &Testbed, patience: Duration) {
         let events = self.journal.events().clone();
         let caller = |node| Caller::new(&self.journal, node, bed.client(node), 0);
@@ -239,7 +246,8 @@ fn answered<'a>(history: &[&'a Event], functions: &[&str]) -> Vec<&'a Event> {
         .collect()
 }
 
-/// Checks a version counter that starts at `first` and that each of `writes` increments. The first output of each event in `seen` is the counter's value.
+/// Checks a version counter that starts at `first` and that each of `writes` increments. The first
+/// output of each event in `seen` is the counter's value.
 fn check_versions(
     seen: &[&Event],
     history: &[&Event],
@@ -286,7 +294,8 @@ impl Pool {
         self.0.lock().unwrap().get(&id).cloned()
     }
 
-    /// Picks one of the `newest` most recent items at random. May return `None` while there are fewer.
+    /// Picks one of the `newest` most recent items at random. May return `None` while there are
+    /// fewer.
     fn recent(&self, caller: &mut Caller<'_>, newest: u64) -> Option<(u64, Value)> {
         let items = self.0.lock().unwrap();
         let (id, item) = items.iter().nth_back(caller.below(newest) as usize)?;

@@ -1,4 +1,5 @@
-//! Registers in KV version 1, checked by [`verdict::judge`]. A write's input and a read's output are the value.
+//! Registers in KV version 1, checked by [`verdict::judge`]. A write's input and a read's output
+//! are the value.
 
 use serde_json::json;
 

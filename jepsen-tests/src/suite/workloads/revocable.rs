@@ -1,6 +1,8 @@
-//! Checks resources that are valid from creation until revocation, and never again: tokens, mounts and leases.
+//! Checks resources that are valid from creation until revocation, and never again: tokens, mounts
+//! and leases.
 //!
-//! The output of a `probe` is whether the resource is valid. Some probes are writes, such as a renewal, so that they race with the revocation.
+//! The output of a `probe` is whether the resource is valid. Some probes are writes, such as a
+//! renewal, so that they race with the revocation.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Grow-only sets, stored as names in a folder. Unlike in a register, a later write cannot hide a lost one.
+//! Grow-only sets, stored as names in a folder. Unlike in a register, a later write cannot hide a
+//! lost one.
 
 use serde_json::json;
 

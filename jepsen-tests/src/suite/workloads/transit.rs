@@ -1,6 +1,8 @@
-//! Transit keys that the first encryption creates and all clients rotate. A key version that is lost or created twice leaves ciphertext that cannot be decrypted.
+//! Transit keys that the first encryption creates and all clients rotate. A key version that is
+//! lost or created twice leaves ciphertext that cannot be decrypted.
 //!
-//! The output of `encrypt` and `rotate` is the key's version. That of `decrypt` is whether the plaintext matched.
+//! The output of `encrypt` and `rotate` is the key's version. That of `decrypt` is whether the
+//! plaintext matched.
 
 use serde_json::{Value, json};
 

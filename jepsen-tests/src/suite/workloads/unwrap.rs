@@ -1,4 +1,5 @@
-//! Clients race to unwrap wrapping tokens, and exactly one must get the secret. The output of `unwrap` is the secret, which equals the key, or empty if the token was already used.
+//! Clients race to unwrap wrapping tokens, and exactly one must get the secret. The output of
+//! `unwrap` is the secret, which equals the key, or empty if the token was already used.
 
 use serde_json::json;
 

@@ -35,8 +35,8 @@ pub fn head(until: Until, change_files: u64) -> Vec<u8> {
     head
 }
 
-/// Each file follows as pieces, `piece(len)` and then that many bytes (1 to 1 MiB), ended by `piece(0)`: first the base, then the
-/// change files in order.
+/// Each file follows as pieces, `piece(len)` and then that many bytes (1 to 1 MiB), ended by
+/// `piece(0)`: first the base, then the change files in order.
 pub fn piece(len: u32) -> [u8; 4] {
     len.to_be_bytes()
 }

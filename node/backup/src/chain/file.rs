@@ -180,7 +180,8 @@ impl ChangeFile {
         &self.sealed
     }
 
-    /// Decrypts the changes, which authenticates the header. `wrapper` must know the keys of [`Header::seal`].
+    /// Decrypts the changes, which authenticates the header. `wrapper` must know the keys of
+    /// [`Header::seal`].
     pub async fn open(&self, wrapper: &SealWrapper) -> io::Result<Vec<AppliedChange>> {
         let body = Box::pin(wrapper.unwrap(&self.bound, &self.sealed)).await;
         let mut body = body.map_err(io::Error::other)?;

@@ -1,6 +1,7 @@
 //! Applies changes to the sorted rows of a base, by an external sort.
 //!
-//! Invariant: memory holds the changes since the last [`Overlay::spill`], and one row of each spilled run.
+//! Invariant: memory holds the changes since the last [`Overlay::spill`], and one row of each
+//! spilled run.
 
 use std::{
     collections::BTreeMap,
@@ -65,7 +66,8 @@ impl Overlay {
         Ok(())
     }
 
-    /// Passes the rows of `base`, with the spilled changes applied, to `put` in key order. Can be repeated.
+    /// Passes the rows of `base`, with the spilled changes applied, to `put` in key order. Can be
+    /// repeated.
     pub fn apply(
         &self,
         base: impl FnOnce(&mut dyn FnMut(Row) -> io::Result<()>) -> io::Result<()>,

@@ -84,7 +84,8 @@ impl Base {
         (base.name() == name).then_some(base)
     }
 
-    /// Parses the name of any change file. The base has only what that name tells: no timeline, no index, and a short digest.
+    /// Parses the name of any change file. The base has only what that name tells: no timeline, no
+    /// index, and a short digest.
     pub fn parse_change(name: &str) -> Option<(Self, Link)> {
         let mut parts = name.strip_prefix("backup-changes-")?.split('-');
         let base = Self {
@@ -144,7 +145,8 @@ impl Base {
         (link.after < link.through && self.name_of(&link) == name).then_some(link)
     }
 
-    /// The unbroken sequence of files that reaches furthest, in order. Two leaders may have continued from the same file.
+    /// The unbroken sequence of files that reaches furthest, in order. Two leaders may have
+    /// continued from the same file.
     pub fn select(&self, mut links: Vec<Link>) -> Vec<Link> {
         links.sort();
         let root = (self.index, short(&self.sha256));

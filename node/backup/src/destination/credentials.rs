@@ -1,4 +1,5 @@
-//! Credentials for a bucket: those of the destination, or the host's from the chains that the cloud seals use.
+//! Credentials for a bucket: those of the destination, or the host's from the chains that the cloud
+//! seals use.
 
 use std::sync::Arc;
 

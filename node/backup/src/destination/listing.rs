@@ -1,6 +1,8 @@
-//! Checks that a response is a page of a bucket's listing, and that it leads to the next page if there is one.
+//! Checks that a response is a page of a bucket's listing, and that it leads to the next page if
+//! there is one.
 //!
-//! `object_store` reads any XML or HTML document as an empty listing, and a truncated one without a token as complete.
+//! `object_store` reads any XML or HTML document as an empty listing, and a truncated one without a
+//! token as complete.
 
 use roxmltree::Document;
 use strongroom_cloud::aws::xml::is_shallow;

@@ -2,7 +2,8 @@
 //!
 //! Invariants
 //! - A file is visible only when it is whole. Memory use does not depend on its size.
-//! - A listing is complete or an error. Every request to a bucket has a timeout and bounded retries.
+//! - A listing is complete or an error. Every request to a bucket has a timeout and bounded
+//!   retries.
 //! - Errors contain no credentials.
 
 mod bucket;
@@ -98,7 +99,8 @@ impl Client {
         }
     }
 
-    /// The files whose names start with `prefix`, in no particular order. `QuotaExceeded`: there are too many.
+    /// The files whose names start with `prefix`, in no particular order. `QuotaExceeded`: there
+    /// are too many.
     pub async fn list(&self, prefix: &str) -> io::Result<Vec<Listed>> {
         match &self.bucket {
             Some(bucket) => bucket.list(&self.to.key(""), prefix).await,

@@ -1,4 +1,5 @@
-//! The HTTP client of `object_store`: our TLS provider, the system's roots, timeouts and bounded bodies.
+//! The HTTP client of `object_store`: our TLS provider, the system's roots, timeouts and bounded
+//! bodies.
 
 use std::time::Duration;
 

@@ -1,14 +1,18 @@
-//! The snapshot file: gzip around a tar of `meta.json`, `state.bin`, `SHA256SUMS` and `SHA256SUMS.sealed`.
+//! The snapshot file: gzip around a tar of `meta.json`, `state.bin`, `SHA256SUMS` and
+//! `SHA256SUMS.sealed`.
 //!
-//! In: rows of a state and facts about them, or bytes from anywhere. Out: the file, or its rows once more.
+//! In: rows of a state and facts about them, or bytes from anywhere. Out: the file, or its rows
+//! once more.
 //!
 //! Invariants
 //! - Memory does not grow with the data: rows are streamed both ways.
-//! - What is read is whole: the gzip checksum, both SHA-256 sums, the rows' own trailer and the end of the tar are
-//!   verified before [`read`] returns.
-//! - Nothing in it is plaintext: rows are ciphertext, `meta.json` holds facts that are plain on every disk.
+//! - What is read is whole: the gzip checksum, both SHA-256 sums, the rows' own trailer and the end
+//!   of the tar are verified before [`read`] returns.
+//! - Nothing in it is plaintext: rows are ciphertext, `meta.json` holds facts that are plain on
+//!   every disk.
 //!
-//! The layout and names are Vault's, so that its tools can save the file; what is in `state.bin` is our own.
+//! The layout and names are Vault's, so that its tools can save the file; what is in `state.bin` is
+//! our own.
 
 use std::io::{self, Read, Write};
 
@@ -169,8 +173,8 @@ pub struct Whole {
 /// Takes one row after the other: key, log index of its last write, value.
 pub type PutRow<'a> = dyn FnMut(&[u8], u64, &[u8]) -> io::Result<()> + 'a;
 
-/// Writes a snapshot of `size` bytes of rows (see [`rows::Length`]), which `each` hands out one after the other; `seal`
-/// encrypts the sums.
+/// Writes a snapshot of `size` bytes of rows (see [`rows::Length`]), which `each` hands out one
+/// after the other; `seal` encrypts the sums.
 pub fn write<W: Write>(
     out: W,
     meta: &Meta,
@@ -181,7 +185,8 @@ pub fn write<W: Write>(
     let meta_json = serde_json::to_vec(meta)?;
     tar.append(&header(META, meta_json.len() as u64)?, &meta_json[..])?;
 
-    // The builder wants to read; rows are written. So the entry is written by hand: header, content, padding.
+    // The builder wants to read; rows are written. So the entry is written by hand: header,
+    // content, padding.
     tar.get_mut()
         .write_all(header(STATE, meta.size)?.as_bytes())?;
     let (written, state_sum) = write_rows(tar.get_mut(), each)?;
@@ -349,7 +354,8 @@ fn small<'a, R: Read + 'a>(
     Ok(content)
 }
 
-/// Reads on to the end of the gzip stream, whose checksum is verified there; only the tar's own padding may follow.
+/// Reads on to the end of the gzip stream, whose checksum is verified there; only the tar's own
+/// padding may follow.
 fn conclude(mut gzip: impl Read) -> Result<(), ArchiveError> {
     let mut rest = Vec::new();
     (&mut gzip)

@@ -1,4 +1,5 @@
-//! Fuzz targets for snapshot files, one for each layer. The target computes the checksums of the layers around it.
+//! Fuzz targets for snapshot files, one for each layer. The target computes the checksums of the
+//! layers around it.
 #![allow(clippy::unwrap_used, reason = "a panic is how a target reports")]
 
 use std::io::{Read as _, Write as _};
@@ -120,7 +121,8 @@ fn meta(input: &[u8]) -> bool {
     whole.is_some()
 }
 
-/// The rows that are read ascend, and encode to the same bytes. With the right trailer behind them, they are accepted.
+/// The rows that are read ascend, and encode to the same bytes. With the right trailer behind them,
+/// they are accepted.
 fn state(input: &[u8]) -> bool {
     let read = |bytes: &[u8]| {
         let (mut reader, mut rows) = (rows::Reader::new(bytes).ok()?, Vec::new());

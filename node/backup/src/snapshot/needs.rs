@@ -1,4 +1,5 @@
-//! The seal keys that a snapshot needs: those that its rows are wrapped by, not all that its seal configuration lists.
+//! The seal keys that a snapshot needs: those that its rows are wrapped by, not all that its seal
+//! configuration lists.
 //!
 //! Invariant: nothing is decrypted, and memory does not grow with the snapshot.
 

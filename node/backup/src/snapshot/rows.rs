@@ -5,7 +5,8 @@
 //! row:     0x01 | key length u32 BE | value length u32 BE | mod_index u64 BE | key | value
 //! trailer: 0x02 | number of rows u64 BE | checksum u32 BE (RowSum)
 //! ```
-//! In and out: opaque keys and bytes. Values and names are ciphertext already; nothing here needs a key.
+//! In and out: opaque keys and bytes. Values and names are ciphertext already; nothing here needs a
+//! key.
 //!
 //! Invariants
 //! - Keys ascend strictly, so that no key comes twice.

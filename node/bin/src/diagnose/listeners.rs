@@ -33,7 +33,8 @@ fn api_listeners(
     listeners.map(|listener| (listener.address, listener.tls.as_ref()))
 }
 
-/// Detects a server that already runs with `config`. `holds_data_lock` is whether some process has locked the data directory.
+/// Detects a server that already runs with `config`. `holds_data_lock` is whether some process has
+/// locked the data directory.
 pub(super) async fn find_server(config: &ServerConfig, holds_data_lock: bool) -> LocalServerState {
     let mut is_port_in_use = false;
     for (address, tls) in api_listeners(config) {
@@ -55,7 +56,8 @@ pub(super) async fn find_server(config: &ServerConfig, holds_data_lock: bool) ->
     }
 }
 
-/// Reads an unauthenticated endpoint of the server on this machine. No token is sent, so its certificate is not verified.
+/// Reads an unauthenticated endpoint of the server on this machine. No token is sent, so its
+/// certificate is not verified.
 pub(super) async fn read_unauthenticated(url: &str, path: &str) -> Option<Value> {
     let mut client = HttpClient::new(HttpClientSettings {
         tls: ClientTlsSettings {
@@ -136,7 +138,8 @@ async fn is_in_use(address: SocketAddr) -> bool {
     is_local_address && matches!(connecting.await, Ok(Ok(_)))
 }
 
-/// Returns the address at which this machine reaches a listener: loopback, if it listens on all interfaces.
+/// Returns the address at which this machine reaches a listener: loopback, if it listens on all
+/// interfaces.
 fn connect_address(address: SocketAddr) -> SocketAddr {
     match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => (Ipv4Addr::LOCALHOST, address.port()).into(),
@@ -152,7 +155,8 @@ fn api_host(config: &ServerConfig, address: SocketAddr) -> Option<ServerName<'st
     ServerName::try_from(url.host_str()?.trim_matches(['[', ']']).to_owned()).ok()
 }
 
-/// Checks the validity period, the host name and the key file's mode. Loading the configuration has already verified that the key matches the certificate.
+/// Checks the validity period, the host name and the key file's mode. Loading the configuration has
+/// already verified that the key matches the certificate.
 fn check_tls(
     name: &str,
     tls: &ListenerTls,

@@ -1,8 +1,10 @@
 //! `operator diagnose`: checks whether a node could start with a configuration.
 //!
 //! Invariants
-//! - A running server is not disturbed: none of its ports is bound, none of its files is locked or written, and its HSM is not used.
-//! - The only file that is written is the PIN guard, by the same HSM login that the server would perform at startup ([`seal`]).
+//! - A running server is not disturbed: none of its ports is bound, none of its files is locked or
+//!   written, and its HSM is not used.
+//! - The only file that is written is the PIN guard, by the same HSM login that the server would
+//!   perform at startup ([`seal`]).
 
 mod listeners;
 mod peers;

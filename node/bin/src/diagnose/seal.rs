@@ -1,8 +1,10 @@
 //! Checks that each seal is reachable and decrypts this node's keys.
 //!
 //! Invariants
-//! - A PIN is tried only under the server's own PIN guard. So this command does not try a PIN that the server would refuse to try, and the server does not retry a PIN that the HSM rejects here.
-//! - No login is attempted while a server may be running, or if the server could not read the guard afterwards.
+//! - A PIN is tried only under the server's own PIN guard. So this command does not try a PIN that
+//!   the server would refuse to try, and the server does not retry a PIN that the HSM rejects here.
+//! - No login is attempted while a server may be running, or if the server could not read the guard
+//!   afterwards.
 //! - No key is generated in an HSM.
 
 use std::{os::unix::fs::MetadataExt as _, time::Duration};
@@ -22,7 +24,8 @@ use strongroom_server::{
 use super::{CheckStatus, DiagnoseReport, LocalServerState, listeners};
 
 const CHECK_NAME: &str = "Seal";
-/// The limit for all calls to one seal. It is generous because the PIN guard counts an abandoned login as one with an unknown outcome.
+/// The limit for all calls to one seal. It is generous because the PIN guard counts an abandoned
+/// login as one with an unknown outcome.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 type SealCheckOutcome = (CheckStatus, String);
@@ -111,7 +114,8 @@ async fn check_stopped_node(config: &ServerConfig, report: &mut DiagnoseReport) 
         Err(error) => return report.add(CHECK_NAME, CheckStatus::Fail, format_chain(&error)),
     };
 
-    // Harden the process before any key is in memory. A failure is only a warning: the server's service may have other limits than this shell.
+    // Harden the process before any key is in memory. A failure is only a warning: the server's
+    // service may have other limits than this shell.
     if let Err(error) = harden(MemoryLocking::configured(config)) {
         report.add("Memory", CheckStatus::Warn, format_chain(&error));
     }
@@ -197,13 +201,15 @@ async fn check_seal(
     hsm.shutdown().await;
     match result.unwrap_or(Err(HsmError::Timeout)) {
         Ok(outcome) => outcome,
-        // The data is protected by unseal keys, which this command does not have: the cluster is migrating from a Shamir seal.
+        // The data is protected by unseal keys, which this command does not have: the cluster is
+        // migrating from a Shamir seal.
         Err(error @ HsmError::Locked) => (CheckStatus::Warn, format_chain(&error)),
         Err(error) => (CheckStatus::Fail, format_chain(&error)),
     }
 }
 
-/// Waits for the seal to connect, and has it decrypt the keys in `bundle`. Without a bundle, tests the seal without creating a key.
+/// Waits for the seal to connect, and has it decrypt the keys in `bundle`. Without a bundle, tests
+/// the seal without creating a key.
 async fn test_seal(
     hsm: &Hsm,
     seal: &SealSettings,

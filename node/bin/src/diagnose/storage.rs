@@ -80,7 +80,8 @@ pub(super) fn check(config: &ServerConfig, report: &mut DiagnoseReport) {
     report.add("Disk", status, message);
 }
 
-/// Whether a process has locked the data directory. This reads the kernel's list of locks, because trying the lock could make a starting server fail.
+/// Whether a process has locked the data directory. This reads the kernel's list of locks, because
+/// trying the lock could make a starting server fail.
 pub(super) fn is_data_directory_locked(config: &ServerConfig) -> bool {
     let Ok(lock) = fs::metadata(config.storage.path.join("raft.lock")) else {
         return false;

@@ -1,11 +1,17 @@
-//! Converts a data directory or a snapshot file of format 0, offline: `strongroom operator convert`. Format 0 is the storage format of early builds, which kept the Raft log in RocksDB.
+//! Converts a data directory or a snapshot file of format 0, offline:
+//! `strongroom operator convert`. Format 0 is the storage format of early builds, which kept the
+//! Raft log in RocksDB.
 //!
-//! Steps: (1) the source is opened and checked, (2) the HSM decrypts its keys, (3) every value is decrypted once, and the few puts and deletes that convert the data are computed, (4) the key-value pairs are written as a snapshot of feature level 1, (5) for a directory, that snapshot is restored as a single-node cluster.
+//! Steps: (1) the source is opened and checked, (2) the HSM decrypts its keys, (3) every value is
+//! decrypted once, and the few puts and deletes that convert the data are computed, (4) the
+//! key-value pairs are written as a snapshot of feature level 1, (5) for a directory, that snapshot
+//! is restored as a single-node cluster.
 //!
 //! Invariants
 //! - The source is only read, and no decrypted value is written.
 //! - The target is created atomically, by one rename.
-//! - A converted directory keeps the cluster ID and gets a new CA, so nodes with the old data cannot connect to it.
+//! - A converted directory keeps the cluster ID and gets a new CA, so nodes with the old data
+//!   cannot connect to it.
 
 mod error;
 mod records;
@@ -115,7 +121,8 @@ fn write_converted(
     Ok((result_path, report))
 }
 
-/// Creates the data directory of `config` as the only node of `old_identity`'s cluster, with the data of `candidate`.
+/// Creates the data directory of `config` as the only node of `old_identity`'s cluster, with the
+/// data of `candidate`.
 async fn restore_as_single_node(
     mut config: ServerConfig,
     old_identity: &RaftIdentity,

@@ -1,4 +1,5 @@
-//! Decrypts the keys of a source, converts its key-value pairs, and writes the result as a snapshot file.
+//! Decrypts the keys of a source, converts its key-value pairs, and writes the result as a snapshot
+//! file.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +32,8 @@ use tokio::runtime::Runtime;
 
 use super::{error::ConvertError, source::ConvertSource};
 
-/// The core parameters: the seal configuration and the wrapped keys. Their names are not encrypted, and their bytes are the same in both formats.
+/// The core parameters: the seal configuration and the wrapped keys. Their names are not encrypted,
+/// and their bytes are the same in both formats.
 const CORE_PARAMETER_NAMES: [&str; 4] = [SEAL_CONFIG, ROOT_KEY, RECOVERY_KEY, KEYRING];
 
 /// A verified source, and the changes that convert it.
@@ -41,7 +43,8 @@ pub(super) struct ConvertedRecords<'a> {
 }
 
 impl<'a> ConvertedRecords<'a> {
-    /// Decrypts every value, and computes the changes. Leaves `hsm` open with the keys of `source`. Blocks.
+    /// Decrypts every value, and computes the changes. Leaves `hsm` open with the keys of `source`.
+    /// Blocks.
     pub(super) fn convert(
         source: &'a ConvertSource,
         hsm: &Hsm,
@@ -60,7 +63,9 @@ impl<'a> ConvertedRecords<'a> {
                 return Err(ConvertError::NotFormat0(path.clone()));
             }
 
-            // A snapshot's checksums are sealed: encrypted by the HSM, which authenticates the file. The result gets newly sealed ones, so the original ones are verified first, or a modified snapshot would become valid.
+            // A snapshot's checksums are sealed: encrypted by the HSM, which authenticates the
+            // file. The result gets newly sealed ones, so the original ones are verified first, or
+            // a modified snapshot would become valid.
             match runtime.block_on(hsm.unwrap_core(SUMS_PATH, &verified_archive.sealed)) {
                 Ok(sums) if *sums.as_ref() == *verified_archive.sums => {}
                 Ok(_) | Err(HsmError::Rejected) => {
@@ -98,7 +103,8 @@ impl<'a> ConvertedRecords<'a> {
         hsm: &Hsm,
         runtime: &Runtime,
     ) -> io::Result<File> {
-        // The metadata needs the size and number of the key-value pairs, so a first pass counts them.
+        // The metadata needs the size and number of the key-value pairs, so a first pass counts
+        // them.
         let mut length = Length::empty();
         let mut pair_count = 0;
         self.for_each_pair(&mut |key, _, value| {
@@ -127,7 +133,8 @@ impl<'a> ConvertedRecords<'a> {
         Ok(file)
     }
 
-    /// Visits the key-value pairs of the source with the changes merged in, in key order. New values get the log index 0, because a restore assigns new indexes.
+    /// Visits the key-value pairs of the source with the changes merged in, in key order. New
+    /// values get the log index 0, because a restore assigns new indexes.
     fn for_each_pair(&self, visit: &mut PutRow<'_>) -> io::Result<()> {
         let changes = &self.conversion.changes;
         let puts = changes.puts.iter().map(|(key, value)| (&key[..], value));
@@ -147,7 +154,8 @@ impl<'a> ConvertedRecords<'a> {
     }
 }
 
-/// Decrypts the root key and the keyring of `source` with the HSM, and checks that the recovery key decrypts too.
+/// Decrypts the root key and the keyring of `source` with the HSM, and checks that the recovery key
+/// decrypts too.
 fn decrypt_keyring(
     source: &ConvertSource,
     hsm: &Hsm,

@@ -1,6 +1,8 @@
 //! `<target>.partial`, the directory in which a conversion builds its result.
 //!
-//! It remains after a failure, with the PIN guard in it, so that the next run does not try a rejected PIN again. The guard cannot be in the source, which is only read. Everything else that an earlier run has left is removed.
+//! It remains after a failure, with the PIN guard in it, so that the next run does not try a
+//! rejected PIN again. The guard cannot be in the source, which is only read. Everything else that
+//! an earlier run has left is removed.
 
 use std::{
     fs::{self, DirBuilder, File, TryLockError},
@@ -25,7 +27,8 @@ pub(super) struct ConvertWorkspace {
 }
 
 impl ConvertWorkspace {
-    /// Creates or takes over the workspace for `target`, which must not exist and must be outside `sources`.
+    /// Creates or takes over the workspace for `target`, which must not exist and must be outside
+    /// `sources`.
     pub(super) fn create(target: &Path, sources: &[PathBuf]) -> Result<Self, ConvertError> {
         ensure_absent(target)?;
         let absolute = std::path::absolute(target).map_err(ConvertError::with_path(target))?;
@@ -74,7 +77,8 @@ impl ConvertWorkspace {
         self.path.join("data")
     }
 
-    /// Returns the path of the PIN guard. The first run starts with a copy of the `configured` guard, or else of the first guard found in `sources`.
+    /// Returns the path of the PIN guard. The first run starts with a copy of the `configured`
+    /// guard, or else of the first guard found in `sources`.
     pub(super) fn prepare_pin_guard(
         &self,
         configured: &Path,

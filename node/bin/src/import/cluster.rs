@@ -24,7 +24,8 @@ const IMPORT_PATH: &str = "sys/import";
 /// The maximum number of attempts for one request. A repeated request has no further effect.
 const MAX_ATTEMPTS: u32 = 30;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The maximum number of requests to discard an import, that is, to delete its data. Each request deletes for a few seconds.
+/// The maximum number of requests to discard an import, that is, to delete its data. Each request
+/// deletes for a few seconds.
 const MAX_DISCARD_REQUESTS: usize = 10_000;
 /// The exit code after a second Ctrl-C.
 const EXIT_CODE_INTERRUPTED: i32 = 130;
@@ -32,7 +33,8 @@ const EXIT_CODE_INTERRUPTED: i32 = 130;
 /// The response of the `sys/import` endpoints.
 #[derive(Deserialize, Serialize)]
 pub(super) struct ClusterImportStatus {
-    /// `none`, `loading` (batches are being sent), `loaded` (complete, but not activated) or `active`.
+    /// `none`, `loading` (batches are being sent), `loaded` (complete, but not activated) or
+    /// `active`.
     pub(super) state: String,
     /// Whether the server is still deleting an import's data. Repeating the request continues that.
     pub(super) discarding: bool,
@@ -48,7 +50,8 @@ pub(super) struct ClusterImportStatus {
     pub(super) batches: u64,
     pub(super) items: u64,
     pub(super) warnings: Vec<String>,
-    /// Whether requests are not audited, because none of the source's audit devices could be enabled and the cluster has no other.
+    /// Whether requests are not audited, because none of the source's audit devices could be
+    /// enabled and the cluster has no other.
     pub(super) unaudited: bool,
     /// In the state `none`, what must be deleted from the cluster before an import can start.
     pub(super) contents: Vec<String>,
@@ -123,7 +126,8 @@ impl ImportClient {
         Err(CliError::Remote(format!("Cannot import: {reason}")))
     }
 
-    /// Makes Ctrl-C fail the next request instead of terminating the process. A second Ctrl-C terminates it.
+    /// Makes Ctrl-C fail the next request instead of terminating the process. A second Ctrl-C
+    /// terminates it.
     pub(super) fn catch_interrupt(&self) -> Result<(), CliError> {
         flag::register_conditional_shutdown(
             SIGINT,
@@ -172,7 +176,8 @@ impl ImportClient {
         self.call(&action, &body, "Error finishing the import")
     }
 
-    /// Activates the import `id`, or the loaded one if `id` is empty. From then on the cluster revokes leases and rotates credentials.
+    /// Activates the import `id`, or the loaded one if `id` is empty. From then on the cluster
+    /// revokes leases and rotates credentials.
     pub(super) fn activate(&mut self, id: &str) -> Result<ClusterImportStatus, CliError> {
         let before = self.status()?;
         let import_id = if id.is_empty() {
@@ -200,7 +205,8 @@ impl ImportClient {
         self.call_while_discarding("discard", &json!({}), "Error discarding the import")
     }
 
-    /// Repeats a request for as long as the server reports that it is still deleting an earlier import.
+    /// Repeats a request for as long as the server reports that it is still deleting an earlier
+    /// import.
     fn call_while_discarding(
         &mut self,
         action: &str,

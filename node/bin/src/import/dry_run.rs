@@ -11,7 +11,8 @@ use strongroom_import::{
 
 use super::conversion_error;
 
-/// The largest path and value that can be imported: the size of the largest possible Raft entry, minus the maximum overhead of encryption and the rest of a command.
+/// The largest path and value that can be imported: the size of the largest possible Raft entry,
+/// minus the maximum overhead of encryption and the rest of a command.
 const MAX_RECORD_BYTES: usize = (4 << 20) - (4 << 10);
 const TOO_LARGE_REASON: &str = "the record may exceed 4 MiB with encryption, which stops an \
     import; delete or split it on the source";
@@ -64,7 +65,8 @@ impl ImportSink for DryRunSink<'_, '_> {
     }
 }
 
-/// Returns the report that an import would print, with added findings for the records that are too large to import.
+/// Returns the report that an import would print, with added findings for the records that are too
+/// large to import.
 pub(super) fn convert(
     source: &SourceSnapshot,
     options: ConversionOptions,

@@ -35,8 +35,8 @@ pub(crate) struct ImportCommand {
     /// Enable seal wrap on all imported mounts.
     #[arg(long, requires = "snapshot")]
     seal_wrap: bool,
-    /// Start lease revocation and credential rotation, and permanently disable importing. Stop the source first. With a snapshot, it is
-    /// skipped if something is not imported or is disabled.
+    /// Start lease revocation and credential rotation, and permanently disable importing. Stop the
+    /// source first. With a snapshot, it is skipped if something is not imported or is disabled.
     #[arg(long)]
     activate: bool,
     /// A configuration file with the source's seal stanza, for a source that has no unseal keys.
@@ -119,7 +119,8 @@ impl ImportCommand {
     }
 }
 
-/// Disables core dumps. Locks memory only if the memlock limit is unlimited, because under a limit a later allocation would fail.
+/// Disables core dumps. Locks memory only if the memlock limit is unlimited, because under a limit
+/// a later allocation would fail.
 fn protect_memory() -> Result<(), CliError> {
     let may_lock = getrlimit(Resource::Memlock).current.is_none();
     if may_lock && harden(MemoryLocking::Enabled).is_ok() {

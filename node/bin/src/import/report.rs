@@ -13,7 +13,8 @@ use strongroom_import::{
 
 use super::cluster::ClusterImportStatus;
 
-/// The maximum number of subjects (the affected paths or names) that the text report lists for one reason in one mount.
+/// The maximum number of subjects (the affected paths or names) that the text report lists for one
+/// reason in one mount.
 const MAX_LISTED_SUBJECTS: usize = 10;
 const DRY_RUN_STATE: &str = "dry-run";
 
@@ -182,7 +183,8 @@ fn format_footer(state: &str, warnings: &[String]) -> String {
     lines.concat()
 }
 
-/// Replaces control characters: names come from the source's users, and must not control the terminal.
+/// Replaces control characters: names come from the source's users, and must not control the
+/// terminal.
 fn replace_control_characters(text: &str) -> String {
     text.replace(char::is_control, "\u{fffd}")
 }

@@ -1,4 +1,5 @@
-//! Converts on one thread, and sends the batches from another. Only a few batches are in memory at a time.
+//! Converts on one thread, and sends the batches from another. Only a few batches are in memory at
+//! a time.
 
 use std::{
     sync::{
@@ -26,7 +27,8 @@ const MAX_BATCH_ITEMS: usize = 500;
 const MAX_QUEUED_BATCHES: usize = 2;
 /// The time between two checks for Ctrl-C while no batch is ready.
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The converter thread's stack is as large as that of the main thread, on which a dry run converts.
+/// The converter thread's stack is as large as that of the main thread, on which a dry run
+/// converts.
 const STACK_BYTES: usize = 8 << 20;
 const FAILURE_HINT: &str = "An unfinished import serves no clients. Run the command again to \
                             start over, or run `strongroom operator import -discard`.";
@@ -51,7 +53,8 @@ impl UploadBatcher<'_> {
         if self.items.is_empty() {
             return Ok(());
         }
-        // Allocated at its final size, because a reallocation would leave a copy of the secrets behind.
+        // Allocated at its final size, because a reallocation would leave a copy of the secrets
+        // behind.
         let mut json = ZeroizingVec::new(Vec::with_capacity(self.bytes + self.items.len() + 1));
         let mut items = 0;
         for item in self.items.drain(..) {
@@ -165,7 +168,8 @@ fn convert_and_upload(
     Ok(())
 }
 
-/// Sends batches until the conversion has ended, successfully or not. Returns the number of items sent.
+/// Sends batches until the conversion has ended, successfully or not. Returns the number of items
+/// sent.
 fn send_all(
     cluster: &mut ImportClient,
     id: &str,

@@ -1,4 +1,5 @@
-//! Leadership, membership and autopilot; output recorded from `bao` 2.7.2, what it does not know left out.
+//! Leadership, membership and autopilot; output recorded from `bao` 2.7.2, what it does not know
+//! left out.
 
 use super::*;
 

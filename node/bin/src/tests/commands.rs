@@ -1,4 +1,5 @@
-//! Mounts, policies, tokens, leases, audit devices, key-value stores, logins: one table for each, recorded from `bao` 2.7.2.
+//! Mounts, policies, tokens, leases, audit devices, key-value stores, logins: one table for each,
+//! recorded from `bao` 2.7.2.
 
 use super::{data::V2, *};
 

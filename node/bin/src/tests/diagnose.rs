@@ -4,7 +4,8 @@ use std::{fs, path::Path};
 
 use super::*;
 
-/// Diagnoses a node whose two ports are closed. `listener` and `storage` are added to those stanzas.
+/// Diagnoses a node whose two ports are closed. `listener` and `storage` are added to those
+/// stanzas.
 fn diagnose(dir: &Path, listener: &str, storage: &str, flags: &str) -> Outcome {
     let ports = [closed_port(), closed_port()];
     let [address, cluster] = [0, 1].map(|at| ports[at].1.replace("http://", ""));

@@ -1,4 +1,5 @@
-//! Whole commands against a server that plays back a script: what is sent, what is printed, the exit code.
+//! Whole commands against a server that plays back a script: what is sent, what is printed, the
+//! exit code.
 //!
 //! The exchanges and the output were recorded from the real `bao` 2.7.2 and its server.
 

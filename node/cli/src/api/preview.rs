@@ -130,7 +130,8 @@ impl CliClient {
         })
     }
 
-    /// Renders a curl command. It obtains the token by command substitution, so the token itself is never printed.
+    /// Renders a curl command. It obtains the token by command substitution, so the token itself is
+    /// never printed.
     fn curl_command(
         &self,
         options: &[String],

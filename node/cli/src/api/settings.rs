@@ -110,7 +110,8 @@ fn parse_variable<T>(
     parsed.transpose()
 }
 
-/// Converts `RATE[:BURST]`, in requests per second, into the interval between requests. Evenly spaced requests stay within any burst limit.
+/// Converts `RATE[:BURST]`, in requests per second, into the interval between requests. Evenly
+/// spaced requests stay within any burst limit.
 fn parse_rate_limit(text: &str) -> Option<Duration> {
     let rate = text.split_once(':').map_or(text, |(rate, _burst)| rate);
     Duration::try_from_secs_f64(rate.parse::<f64>().ok()?.recip()).ok()
@@ -197,7 +198,8 @@ fn default_headers(
     Ok(headers)
 }
 
-/// Collects the headers of `VAULT_HEADERS` and `-header`. The flag overrides a header of the same name in the variable.
+/// Collects the headers of `VAULT_HEADERS` and `-header`. The flag overrides a header of the same
+/// name in the variable.
 fn custom_headers(
     options: &ServerOptions,
     environment: &Environment,

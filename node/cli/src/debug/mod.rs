@@ -1,8 +1,10 @@
 //! `debug`: collects a support bundle from one server.
 //!
 //! Invariants
-//! - Only the endpoints in [`POLLED_TARGETS`] and the log are read; none of them returns a stored secret.
-//! - Of the command's arguments and environment, only the server's address and the settings of the capture are recorded. Every file passes through [`redact`].
+//! - Only the endpoints in [`POLLED_TARGETS`] and the log are read; none of them returns a stored
+//!   secret.
+//! - Of the command's arguments and environment, only the server's address and the settings of the
+//!   capture are recorded. Every file passes through [`redact`].
 //! - A target that fails is listed in `index.json`, and does not stop the others.
 
 mod output;
@@ -59,11 +61,13 @@ enum DebugTarget {
     Pprof,
 }
 
-/// A target that is polled: everything but the log. Each poll appends one sample, a JSON object, to its file.
+/// A target that is polled: everything but the log. Each poll appends one sample, a JSON object, to
+/// its file.
 struct PolledTarget {
     target: DebugTarget,
     file: &'static str,
-    /// Pairs of a sample's field and the API path that fills it. With an empty field name, the response's fields are merged into the sample.
+    /// Pairs of a sample's field and the API path that fills it. With an empty field name, the
+    /// response's fields are merged into the sample.
     endpoints: &'static [(&'static str, &'static str)],
 }
 
@@ -348,9 +352,11 @@ impl DebugCapture {
     }
 }
 
-/// Reads an endpoint and returns the `data` of its response, or the whole response if it has no envelope.
+/// Reads an endpoint and returns the `data` of its response, or the whole response if it has no
+/// envelope.
 fn read_endpoint(api: &mut CliClient, path: &str) -> Result<Value, CliRequestError> {
-    // `sys/health` reports a node's state in its HTTP status. These parameters make it return 200 in every state.
+    // `sys/health` reports a node's state in its HTTP status. These parameters make it return 200
+    // in every state.
     let status_parameters: &[&str] = match path {
         "sys/health" => &[
             "standbycode",

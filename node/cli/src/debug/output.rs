@@ -19,7 +19,8 @@ pub(super) struct DebugBundleWriter {
 }
 
 impl DebugBundleWriter {
-    /// Creates the file or directory immediately, so that a bad path is reported before the capture. Never overwrites an existing path.
+    /// Creates the file or directory immediately, so that a bad path is reported before the
+    /// capture. Never overwrites an existing path.
     pub(super) fn create(mut path: PathBuf, compress: bool) -> Result<Self, CliError> {
         if compress && archive_stem(&path).is_none() {
             path.as_mut_os_string().push(".tar.gz");

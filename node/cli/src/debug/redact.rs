@@ -1,4 +1,5 @@
-//! Redacts sensitive data from a support bundle: tokens, passwords in URLs, and the names of secrets.
+//! Redacts sensitive data from a support bundle: tokens, passwords in URLs, and the names of
+//! secrets.
 
 use serde_json::{Map, Value};
 
@@ -9,7 +10,8 @@ const REDACTED: &str = "[redacted]";
 const TOKEN_PREFIXES: [&str; 6] = ["hvs.", "hvb.", "hvr.", "s.", "b.", "r."];
 /// Minimum number of random characters after a token's prefix.
 const MIN_TOKEN_RANDOM_CHARS: usize = 24;
-/// The command's own token is not redacted if it is shorter: a custom one, such as a development server's `root`, may also be an ordinary word.
+/// The command's own token is not redacted if it is shorter: a custom one, such as a development
+/// server's `root`, may also be an ordinary word.
 const MIN_CUSTOM_TOKEN_LEN: usize = 8;
 
 /// Redacts `own_token`, anything in the form of a token, and credentials in URLs.
@@ -27,7 +29,8 @@ pub(super) fn redact_text(text: &str, own_token: Option<&str>) -> String {
     redacted
 }
 
-/// Redacts the path of each request in flight, except for its first segment after `/v1/`, or the first two under `sys/` and `auth/`. The rest may name a secret, a user or a token.
+/// Redacts the path of each request in flight, except for its first segment after `/v1/`, or the
+/// first two under `sys/` and `auth/`. The rest may name a secret, a user or a token.
 pub(super) fn redact_request_paths(sample: &mut Map<String, Value>) {
     let requests = sample
         .get_mut(REQUESTS_FIELD)
@@ -45,7 +48,8 @@ pub(super) fn redact_request_paths(sample: &mut Map<String, Value>) {
 
 fn is_token(word: &str) -> bool {
     let mut suffixes = TOKEN_PREFIXES.iter().filter_map(|prefix| {
-        // The `hv` prefixes are distinctive enough to be found inside a word; the others count only at its start.
+        // The `hv` prefixes are distinctive enough to be found inside a word; the others count only
+        // at its start.
         let (before, rest) = word.split_once(prefix)?;
         if before.is_empty() || prefix.starts_with("hv") {
             Some(rest)

@@ -23,7 +23,8 @@ pub(super) struct Findings {
 }
 
 impl Findings {
-    /// Checks that `new` is an up-to-date secondary of `old`. Returns whether it receives the changes of `old`.
+    /// Checks that `new` is an up-to-date secondary of `old`. Returns whether it receives the
+    /// changes of `old`.
     pub(super) fn replication(
         &mut self,
         old: &DrStatus,
@@ -98,7 +99,8 @@ impl Findings {
         is_streaming
     }
 
-    /// Checks that the address of `primary` is that of one node. Behind a load balancer, it could not be promoted again.
+    /// Checks that the address of `primary` is that of one node. Behind a load balancer, it could
+    /// not be promoted again.
     pub(super) fn direct_address(&mut self, primary: &mut Site, token: &str) {
         let response = retry(ELECTION, || primary.get(Some(token), site::HA_STATUS));
         let Some(response) = self.optional("primary", response) else {
@@ -121,8 +123,9 @@ impl Findings {
         }
     }
 
-    /// Checks that `token` has the `needed` capabilities, and stays valid for `lifetime`. Policies and tokens are replicated, so the
-    /// primary's response holds for both clusters. Returns whether the checks passed.
+    /// Checks that `token` has the `needed` capabilities, and stays valid for `lifetime`. Policies
+    /// and tokens are replicated, so the primary's response holds for both clusters. Returns
+    /// whether the checks passed.
     pub(super) fn token(
         &mut self,
         primary: &mut Site,
@@ -177,8 +180,8 @@ impl Findings {
         self.problems.len() == before
     }
 
-    /// Checks that the secondary accepts and audits requests with `operator`, whose policy may take `max_lag` to arrive. Returns whether
-    /// it does.
+    /// Checks that the secondary accepts and audits requests with `operator`, whose policy may take
+    /// `max_lag` to arrive. Returns whether it does.
     pub(super) fn access(
         &mut self,
         secondary: &mut Site,
@@ -272,7 +275,8 @@ impl Findings {
         }
     }
 
-    /// As [`Findings::hsm`], for a break-glass key. A secondary that does not report its seal is assumed to have none.
+    /// As [`Findings::hsm`], for a break-glass key. A secondary that does not report its seal is
+    /// assumed to have none.
     pub(super) fn break_glass(&mut self, old: &DrStatus, new: &DrStatus) {
         use DrSealProtection::{BreakGlass, Hsm, Unknown};
         if old.seal_protection == BreakGlass && matches!(new.seal_protection, Hsm | Unknown) {
@@ -314,7 +318,8 @@ impl Findings {
     }
 }
 
-/// Whether a secondary accepts `operator`. The leader rejects an empty request only after it has authorized and audited it.
+/// Whether a secondary accepts `operator`. The leader rejects an empty request only after it has
+/// authorized and audited it.
 pub(super) fn probe(secondary: &mut Site, operator: &str) -> Result<(), Error> {
     match secondary.put(operator, site::UPDATE_PRIMARY, &json!({})) {
         Err(error)
@@ -345,7 +350,8 @@ fn seal_types<'v>(rewrap: &'v Value, state: &str) -> Vec<&'v str> {
         .collect()
 }
 
-/// Whether all seals are HSMs. Without a token that can read the seal keys, only the first seal is known.
+/// Whether all seals are HSMs. Without a token that can read the seal keys, only the first seal is
+/// known.
 fn has_hsm((cluster, token): (&mut Site, Option<&str>)) -> Result<bool, Error> {
     let status = retry(ELECTION, || cluster.get(None, site::SEAL_STATUS))?;
     let rewrap = match token.map(|token| retry(ELECTION, || cluster.get(Some(token), site::REWRAP)))

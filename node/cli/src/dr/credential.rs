@@ -1,7 +1,7 @@
 //! The temporary policy and batch token of a switchover without `-dr-token`.
 //!
-//! A batch token cannot be revoked; deleting its only policy leaves it without capabilities. Each run has its own policy, so a `-check`
-//! does not disturb a switchover in progress.
+//! A batch token cannot be revoked; deleting its only policy leaves it without capabilities. Each
+//! run has its own policy, so a `-check` does not disturb a switchover in progress.
 
 use std::time::Duration;
 

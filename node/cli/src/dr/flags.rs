@@ -16,20 +16,24 @@ pub struct Switchover {
     /// Its certificate is always verified. http:// is accepted only for a loopback address.
     #[arg(long, value_name = "URL", value_parser = secondary_address)]
     pub(super) secondary_address: String,
-    /// File with the CA certificates (PEM) to verify the secondary's certificate with [default: as for the primary].
+    /// File with the CA certificates (PEM) to verify the secondary's certificate with [default: as
+    /// for the primary].
     #[arg(long, value_name = "FILE")]
     pub(super) secondary_ca_cert: Option<String>,
     /// Name to verify the secondary's certificate against, instead of the host in its address.
     #[arg(long, value_name = "NAME")]
     pub(super) secondary_tls_server_name: Option<String>,
-    /// Batch token of the primary to use instead of a temporary one; "-" reads it from standard input.
+    /// Batch token of the primary to use instead of a temporary one; "-" reads it from standard
+    /// input.
     ///
-    /// To continue an interrupted switchover, it can also be a DR operation token of the demoted cluster.
+    /// To continue an interrupted switchover, it can also be a DR operation token of the demoted
+    /// cluster.
     #[arg(long, value_name = "TOKEN")]
     pub(super) dr_token: Option<String>,
     /// Accept an -address that is not the api_addr of one node, such as a tunnel.
     ///
-    /// It must still reach the cluster after the demotion, which a load balancer with a health check does not.
+    /// It must still reach the cluster after the demotion, which a load balancer with a health
+    /// check does not.
     #[arg(long)]
     pub(super) direct_address: bool,
     /// Only run the checks.
@@ -41,10 +45,12 @@ pub struct Switchover {
     /// How long to retry or wait for each step.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = step_timeout)]
     pub(super) timeout: Duration,
-    /// Cluster address at which secondaries reach the new primary [default: the cluster_addr of each of its nodes].
+    /// Cluster address at which secondaries reach the new primary [default: the cluster_addr of
+    /// each of its nodes].
     #[arg(long, value_name = "ADDRESS", value_parser = cluster_address)]
     pub(super) primary_cluster_addr: Option<String>,
-    /// Let a new primary with an HSM send its data to a former primary without one, or with a break-glass key.
+    /// Let a new primary with an HSM send its data to a former primary without one, or with a
+    /// break-glass key.
     #[arg(long)]
     pub(super) allow_without_hsm: bool,
 }

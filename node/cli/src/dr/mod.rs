@@ -22,14 +22,15 @@ use super::{
 pub enum Dr {
     /// Print the status of disaster recovery (DR) replication.
     ///
-    /// No token is required. The exit code is 0 if replication is healthy or disabled. It is 2 if a peer is disconnected, there is no peer
-    /// or no complete copy, or replication reports an error.
+    /// No token is required. The exit code is 0 if replication is healthy or disabled. It is 2 if a
+    /// peer is disconnected, there is no peer or no complete copy, or replication reports an error.
     #[command(after_help = "Example:\n  $ strongroom operator dr status")]
     Status(WithServer<WithFormat<Status>>),
     /// Swap the roles of the primary and a secondary without losing a write.
     ///
-    /// Run it against a node of the primary, with a token that has sudo. It checks both clusters, demotes the primary, waits until the secondary has
-    /// every write, promotes the secondary, and makes the former primary follow it. Clients are not served between the demotion and the
+    /// Run it against a node of the primary, with a token that has sudo. It checks both clusters,
+    /// demotes the primary, waits until the secondary has every write, promotes the secondary, and
+    /// makes the former primary follow it. Clients are not served between the demotion and the
     /// promotion. To continue an interrupted switchover, run it again with the same addresses.
     #[command(after_help = "Examples:
   $ strongroom operator dr switchover -secondary-address=https://dr.example.com:8200 -check

@@ -1,11 +1,15 @@
-//! One run of a switchover: decides from the status of both clusters which steps remain, and what to do if one fails.
+//! One run of a switchover: decides from the status of both clusters which steps remain, and what
+//! to do if one fails.
 //!
-//! `old` is the cluster at `-address`, and `new` the one at `-secondary-address`, whatever their modes are.
+//! `old` is the cluster at `-address`, and `new` the one at `-secondary-address`, whatever their
+//! modes are.
 //!
 //! Invariants
 //! - `old` is promoted again only if `new` has certainly not been promoted.
-//! - The caller's token goes to `new` only after that has reported that it is the primary of the same replication set.
-//! - After the demotion, neither a first signal nor a closed output ends the process: only it has the temporary token.
+//! - The caller's token goes to `new` only after that has reported that it is the primary of the
+//!   same replication set.
+//! - After the demotion, neither a first signal nor a closed output ends the process: only it has
+//!   the temporary token.
 
 use std::{
     sync::{
@@ -213,7 +217,8 @@ impl Session<'_, '_> {
         }
     }
 
-    /// Runs every check that the results of earlier ones allow. Without problems, there is an operator token afterwards.
+    /// Runs every check that the results of earlier ones allow. Without problems, there is an
+    /// operator token afterwards.
     fn check(&mut self, old: &DrStatus, new: &DrStatus) -> Findings {
         let mut findings = Findings::default();
         let is_streaming = findings.replication(old, new, self.flags.max_lag);
@@ -292,7 +297,8 @@ impl Session<'_, '_> {
             .ok()
     }
 
-    /// A DR operation token is valid on one cluster only. With that of `old`, the way to a token for both is to start over.
+    /// A DR operation token is valid on one cluster only. With that of `old`, the way to a token
+    /// for both is to start over.
     fn resume_after_demotion(&mut self) -> Result<(), String> {
         let stuck = |why: &str, how: String| {
             format!("The primary has been demoted, and no cluster serves clients. {why}\n{how}")
@@ -327,7 +333,8 @@ impl Session<'_, '_> {
         status.is_ok_and(|status| status.mode == DrMode::Secondary)
     }
 
-    /// Drains and promotes. `demoted_at` is set if this run has demoted the primary, so no earlier run can have sent a promotion.
+    /// Drains and promotes. `demoted_at` is set if this run has demoted the primary, so no earlier
+    /// run can have sent a promotion.
     fn promote(&mut self, operator: &str, demoted_at: Option<Instant>) -> Result<(), String> {
         self.say("Waiting until the secondary has every write.");
         let sites = (&mut self.old, &mut self.new);
@@ -362,7 +369,8 @@ impl Session<'_, '_> {
         self.attach()
     }
 
-    /// Rolls back if it `is_certain` that `new` was not promoted. Returns the message for the operator.
+    /// Rolls back if it `is_certain` that `new` was not promoted. Returns the message for the
+    /// operator.
     fn abort(
         &mut self,
         why: &str,

@@ -2,7 +2,8 @@
 //!
 //! Invariants
 //! - A request carries only the token that is passed for it.
-//! - A request is sent again only by [`retry`] or [`poll`], so the caller knows whether an attempt may have taken effect.
+//! - A request is sent again only by [`retry`] or [`poll`], so the caller knows whether an attempt
+//!   may have taken effect.
 
 use std::{
     fmt,
@@ -204,7 +205,8 @@ pub(super) fn text<'v>(response: &'v Value, pointer: &str) -> Result<&'v str, Er
     text.ok_or_else(|| Error::unknown(format!("the response has no {pointer}")))
 }
 
-/// Repeats `attempt` until it succeeds, fails with an error that `is_final`, or `timeout` has passed.
+/// Repeats `attempt` until it succeeds, fails with an error that `is_final`, or `timeout` has
+/// passed.
 pub(super) fn poll<T>(
     timeout: Duration,
     is_final: impl Fn(&Error) -> bool,

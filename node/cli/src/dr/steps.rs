@@ -1,4 +1,5 @@
-//! The steps of a switchover. Each is repeated through leader changes, and judged by the status that it leads to.
+//! The steps of a switchover. Each is repeated through leader changes, and judged by the status
+//! that it leads to.
 //!
 //! Invariant: no promotion is forced.
 
@@ -42,7 +43,8 @@ pub(super) fn change_mode(
     };
     let status = retry(ELECTION, || {
         let status = cluster.status()?;
-        // A repeated request is rejected if the first one took effect, which a follower may report late.
+        // A repeated request is rejected if the first one took effect, which a follower may report
+        // late.
         if may_have_changed && status.mode != mode {
             return Err(Error::unknown("the mode has not changed".to_owned()));
         }

@@ -138,7 +138,8 @@ struct KvMetadataArgs {
 }
 
 impl KvMetadataArgs {
-    /// Builds the request body. `removed_keys` are the custom metadata keys to remove, which are sent as null.
+    /// Builds the request body. `removed_keys` are the custom metadata keys to remove, which are
+    /// sent as null.
     fn into_body(self, removed_keys: Vec<String>) -> Value {
         let mut body = flags_to_body(&self);
         let custom = self.custom_metadata.into_iter();

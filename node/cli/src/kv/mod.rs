@@ -1,4 +1,5 @@
-//! The `kv` commands, which look up the KV version of a mount and then use that version's API paths.
+//! The `kv` commands, which look up the KV version of a mount and then use that version's API
+//! paths.
 
 mod metadata;
 mod versions;
@@ -26,8 +27,8 @@ use super::{
 pub enum KvCommand {
     /// Delete a secret, or versions of it.
     ///
-    /// In KV version 2 this is a soft delete, which "strongroom kv undelete" reverses. The command also succeeds if the secret does not
-    /// exist.
+    /// In KV version 2 this is a soft delete, which "strongroom kv undelete" reverses. The command
+    /// also succeeds if the secret does not exist.
     #[command(after_help = "Example:\n  $ strongroom kv delete -mount=kv app")]
     Delete(WithServer<WithFormat<KvDeleteCommand>>),
     /// Permanently destroy versions of a secret.
@@ -56,8 +57,8 @@ pub enum KvCommand {
     Patch(WithServer<WithField<KvPatchCommand>>),
     /// Write a secret, replacing all its fields.
     ///
-    /// Pass data as KEY=VALUE pairs. KEY=@FILE reads the value from a file, and KEY=- from standard input. "@FILE" or "-" without a key
-    /// reads a JSON object.
+    /// Pass data as KEY=VALUE pairs. KEY=@FILE reads the value from a file, and KEY=- from standard
+    /// input. "@FILE" or "-" without a key reads a JSON object.
     #[command(after_help = "Example:\n  $ strongroom kv put -mount=kv app password=x")]
     Put(WithServer<WithField<KvPutCommand>>),
     /// Restore an earlier version of a secret as a new version.
@@ -115,7 +116,8 @@ struct KvSecretLocation {
 }
 
 impl KvSecretLocation {
-    /// Builds the API path. `prefix`, such as `data` or `metadata`, is inserted only for KV version 2.
+    /// Builds the API path. `prefix`, such as `data` or `metadata`, is inserted only for KV
+    /// version 2.
     fn api_path(&self, prefix: &str) -> String {
         let prefix = if self.is_versioned { prefix } else { "" };
         let segments = [self.mount.as_str(), prefix, self.relative_path.as_str()];
@@ -307,7 +309,8 @@ fn print_written_version(
 /// `kv put`.
 #[derive(Args)]
 pub struct KvPutCommand {
-    /// Check-and-set: write only if this is the current version, or with 0, only if the secret does not exist.
+    /// Check-and-set: write only if this is the current version, or with 0, only if the secret does
+    /// not exist.
     ///
     /// KV version 2 only.
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
@@ -347,7 +350,8 @@ fn parse_required_pairs(
     parse_pairs(cx, data)
 }
 
-/// Builds the body of a KV version 2 write. With `cas`, the write succeeds only if that is the current version.
+/// Builds the body of a KV version 2 write. With `cas`, the write succeeds only if that is the
+/// current version.
 fn write_body(data: &Map<String, Value>, cas: Option<i64>) -> Value {
     let options = cas.map_or_else(|| json!({}), |cas| json!({ "cas": cas }));
     json!({"data": data, "options": options})
@@ -453,7 +457,8 @@ fn read_modify_write(
     Ok(response.unwrap_or_default())
 }
 
-/// Sets the fields in `changes`, and removes those whose change is null. Other fields stay as they are, even if they are null.
+/// Sets the fields in `changes`, and removes those whose change is null. Other fields stay as they
+/// are, even if they are null.
 fn apply_changes(data: &mut Map<String, Value>, changes: Map<String, Value>) {
     data.retain(|name, _| changes.get(name) != Some(&Value::Null));
     data.extend(changes.into_iter().filter(|(_, value)| !value.is_null()));

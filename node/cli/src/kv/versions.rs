@@ -1,4 +1,5 @@
-//! The `kv delete`, `undelete`, `destroy` and `rollback` commands, which act on versions of a secret.
+//! The `kv delete`, `undelete`, `destroy` and `rollback` commands, which act on versions of a
+//! secret.
 
 use clap::Args;
 use http::Method;

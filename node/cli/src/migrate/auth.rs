@@ -1,6 +1,8 @@
-//! Copies the settings and roles of auth methods. Values that a server never returns (passwords, secret IDs, keys) are reported instead.
+//! Copies the settings and roles of auth methods. Values that a server never returns (passwords,
+//! secret IDs, keys) are reported instead.
 //!
-//! A new role is copied completely or not at all. Settings and mappings apply to logins with any role, so if one of them fails to copy, logins at the auth method stay blocked.
+//! A new role is copied completely or not at all. Settings and mappings apply to logins with any
+//! role, so if one of them fails to copy, logins at the auth method stay blocked.
 
 use std::collections::BTreeSet;
 
@@ -81,7 +83,8 @@ const UNREADABLE_SECRETS: [(&str, &str); 7] = [
 /// Read-only fields that the `gcp` method derives from its `credentials`.
 const GCP_CREDENTIAL_FIELDS: [&str; 4] =
     ["client_email", "client_id", "private_key_id", "project_id"];
-/// Settings that Strongroom does not have and that restrict no login. They are left out and reported.
+/// Settings that Strongroom does not have and that restrict no login. They are left out and
+/// reported.
 const DROPPED_SETTINGS: [&str; 12] = [
     "disable_automated_rotation",
     "google_certs_endpoint",
@@ -129,7 +132,9 @@ impl ServerMigration {
         for path in layout.settings {
             let path = format!("{mount_path}{path}");
             let is_copied = self.migrate_item(&path, |this| this.copy_auth_config(mount, &path))?;
-            // `jwt` and `oidc` accept no login without a configuration, so they need no block while the target has none. An operator has to write a configuration that has a client secret.
+            // `jwt` and `oidc` accept no login without a configuration, so they need no block while
+            // the target has none. An operator has to write a configuration that has a client
+            // secret.
             let needs_config = matches!(kind, "jwt" | "oidc");
             if !is_copied && (!needs_config || self.target.read(&path)?.is_some()) {
                 self.keep_logins_blocked(mount_path, &format!("{path} was not fully migrated"));
@@ -161,7 +166,8 @@ impl ServerMigration {
         self.read_role_ids(mount)
     }
 
-    /// Reports the roles or mappings that only the target has. They may have been revoked on the source.
+    /// Reports the roles or mappings that only the target has. They may have been revoked on the
+    /// source.
     fn report_target_only_roles(
         &mut self,
         mount: &MigratedMount,
@@ -186,7 +192,8 @@ impl ServerMigration {
             if source.paths.contains(&path) || lowercase.contains(&path) {
                 continue;
             }
-            // A token role matters only if a policy of the source may allow creating tokens with it.
+            // A token role matters only if a policy of the source may allow creating tokens with
+            // it.
             let create_path = path.replacen("/roles/", "/create/", 1);
             let mut rules = self.policies.rules.values().flatten();
             if !mount.is_token_store() || rules.any(|rule| rule.may_write(&create_path)) {
@@ -205,7 +212,8 @@ impl ServerMigration {
 
     fn adapt_for_target(&mut self, path: &str, source_fields: &MigratedFields) -> MigratedFields {
         let mut fields = source_fields.clone();
-        // A read returns some settings under two names, such as `policies` and `token_policies`. Only the `token_` one is written.
+        // A read returns some settings under two names, such as `policies` and `token_policies`.
+        // Only the `token_` one is written.
         let is_legacy_alias =
             |name: &str| name != "type" && source_fields.contains_key(&format!("token_{name}"));
         fields
@@ -244,7 +252,8 @@ impl ServerMigration {
             }
         }
 
-        // Without `bindpass`, searches run as the user, who may not see a group that denies access. A `binddn` on the target shows that an operator has set both.
+        // Without `bindpass`, searches run as the user, who may not see a group that denies access.
+        // A `binddn` on the target shows that an operator has set both.
         if is_set("binddn") && (is_set("groupdn") || is_set("use_token_groups")) {
             let target_fields = self.target.read(path)?.unwrap_or_default();
             if parse_field::<String>(&target_fields, "binddn")?.is_empty() {
@@ -258,7 +267,8 @@ impl ServerMigration {
         self.write_and_verify(path, desired)
     }
 
-    /// Fails unless the target's CRLs list every serial number that the source's do. Otherwise, the roles would admit revoked certificates.
+    /// Fails unless the target's CRLs list every serial number that the source's do. Otherwise, the
+    /// roles would admit revoked certificates.
     fn check_crls(&mut self, mount_path: &str) -> Result<(), MigrateError> {
         let folder = format!("{mount_path}crls/");
         for name in self.source.list(&folder)? {
@@ -283,7 +293,8 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// Copies a role. If that fails, a new role is deleted again; for one that the target already had, logins stay blocked unless the source's clients cannot use it.
+    /// Copies a role. If that fails, a new role is deleted again; for one that the target already
+    /// had, logins stay blocked unless the source's clients cannot use it.
     fn migrate_role(&mut self, mount: &MigratedMount, path: &str) -> Result<(), MigrateError> {
         let is_new = self.target.read(path)?.is_none();
         let outcome = self.copy_role(mount, path);
@@ -303,7 +314,8 @@ impl ServerMigration {
         outcome
     }
 
-    /// Whether the target's AppRole role at `path` has another role ID, so that the source's clients cannot log in to it. An operator may have created it.
+    /// Whether the target's AppRole role at `path` has another role ID, so that the source's
+    /// clients cannot log in to it. An operator may have created it.
     fn has_different_role_id(&mut self, path: &str) -> Result<bool, MigrateError> {
         let path = format!("{path}/role-id");
         match (self.source.read(&path), self.target.read(&path)) {
@@ -370,7 +382,8 @@ impl ServerMigration {
         self.write_and_verify(path, settings)
     }
 
-    /// Reports the certificates that an `aws` method has registered, which are not copied, and copies its tidy settings.
+    /// Reports the certificates that an `aws` method has registered, which are not copied, and
+    /// copies its tidy settings.
     fn finish_aws_method(&mut self, mount_path: &str) -> Result<(), MigrateError> {
         let certificates = self.list_source(&format!("{mount_path}config/certificates"))?;
         for name in certificates.unwrap_or_default() {
@@ -387,7 +400,8 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// Records the target's IDs of `aws` and `gcp` roles. By default, a role's ID is the alias name of its logins.
+    /// Records the target's IDs of `aws` and `gcp` roles. By default, a role's ID is the alias name
+    /// of its logins.
     pub(super) fn read_role_ids(&mut self, mount: &MigratedMount) -> Result<(), MigrateError> {
         if !mount.is_auth() || !matches!(mount.kind.as_str(), "aws" | "gcp") {
             return Ok(());

@@ -1,10 +1,14 @@
 //! Blocks logins on the target while it could allow more than the source.
 //!
-//! The gate is an MFA login enforcement with a method in which no user is enrolled. It is stored on the target, so it outlasts an interrupted run. It destroys nothing, so passwords and secret IDs that an operator has set there survive it.
+//! The gate is an MFA login enforcement with a method in which no user is enrolled. It is stored on
+//! the target, so it outlasts an interrupted run. It destroys nothing, so passwords and secret IDs
+//! that an operator has set there survive it.
 //!
 //! Invariants
-//! - It closes for all migrated auth methods before the first write that can change access. A run that changes nothing, or only KV secrets, does not close it.
-//! - It opens only at the end of a complete run, and not for the auth methods that must stay blocked.
+//! - It closes for all migrated auth methods before the first write that can change access. A run
+//!   that changes nothing, or only KV secrets, does not close it.
+//! - It opens only at the end of a complete run, and not for the auth methods that must stay
+//!   blocked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +31,8 @@ pub(super) struct LoginGate {
 }
 
 impl LoginGate {
-    /// Registers an auth method of the target. After a new one, the next gated write closes the gate again, so that it covers that method too.
+    /// Registers an auth method of the target. After a new one, the next gated write closes the
+    /// gate again, so that it covers that method too.
     pub(super) fn add_mount(&mut self, path: &str, accessor: &str) {
         // The token store has no logins.
         if path != TOKEN_STORE_PATH {
@@ -40,7 +45,8 @@ impl LoginGate {
 }
 
 impl ServerMigration {
-    /// Closes the gate, then performs a write that can change access. Returns the data of the response.
+    /// Closes the gate, then performs a write that can change access. Returns the data of the
+    /// response.
     pub(super) fn write_gated(
         &mut self,
         path: &str,
@@ -69,7 +75,8 @@ impl ServerMigration {
         self.report_not_migrated(path, &format!("logins are blocked: {reason}"));
     }
 
-    /// Keeps logins blocked at the auth method that has this accessor on the source, if it was migrated.
+    /// Keeps logins blocked at the auth method that has this accessor on the source, if it was
+    /// migrated.
     pub(super) fn keep_logins_blocked_by_accessor(&mut self, accessor: &str, reason: &str) {
         if let Some(path) = self
             .auth_mounts
@@ -80,7 +87,8 @@ impl ServerMigration {
         }
     }
 
-    /// Keeps logins blocked at all auth methods, for a missing restriction that could apply to any user.
+    /// Keeps logins blocked at all auth methods, for a missing restriction that could apply to any
+    /// user.
     pub(super) fn keep_all_logins_blocked(&mut self, reason: &str) {
         let paths: Vec<String> = self.gate.accessors_by_path.keys().cloned().collect();
         for path in paths {
@@ -107,7 +115,8 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// Unblocks logins except at the auth methods that must stay blocked. If there are none, deletes the enforcement and its method.
+    /// Unblocks logins except at the auth methods that must stay blocked. If there are none,
+    /// deletes the enforcement and its method.
     pub(super) fn open_gate(&mut self) -> Result<(), MigrateError> {
         let LoginGate {
             accessors_by_path,

@@ -89,7 +89,8 @@ impl MigratedIdentity {
         self.report_name().fold_case()
     }
 
-    /// Whether it is an entity that a login has created automatically and nobody has changed, so that it grants nothing.
+    /// Whether it is an entity that a login has created automatically and nobody has changed, so
+    /// that it grants nothing.
     fn is_implicit_entity(&self) -> bool {
         let mut settings = self.settings.iter();
         self.base_path == ENTITY_PATH
@@ -131,7 +132,8 @@ impl MigratedIdentityStores {
 }
 
 impl ServerMigration {
-    /// Copies all entities and groups. Their `disabled` flag is finalized later, when all restrictions are known.
+    /// Copies all entities and groups. Their `disabled` flag is finalized later, when all
+    /// restrictions are known.
     pub(super) fn copy_identities(&mut self) -> Result<MigratedIdentityStores, MigrateError> {
         let mut stores = MigratedIdentityStores::default();
         stores.is_complete = self.read_identity_stores(&mut stores)?;
@@ -202,7 +204,8 @@ impl ServerMigration {
         Ok(stores)
     }
 
-    /// Reads the records of both servers into `stores`. Returns whether all of the source's records could be read.
+    /// Reads the records of both servers into `stores`. Returns whether all of the source's records
+    /// could be read.
     fn read_identity_stores(
         &mut self,
         stores: &mut MigratedIdentityStores,
@@ -243,7 +246,8 @@ impl ServerMigration {
         Ok(records)
     }
 
-    /// Reports the entities, groups and aliases that only the target has, and keeps the logins blocked that could gain access from them.
+    /// Reports the entities, groups and aliases that only the target has, and keeps the logins
+    /// blocked that could gain access from them.
     pub(super) fn report_target_only_identities(
         &mut self,
         stores: &MigratedIdentityStores,
@@ -364,7 +368,8 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// An alias's name on the target. It differs if it is the ID of a role, which the target generates.
+    /// An alias's name on the target. It differs if it is the ID of a role, which the target
+    /// generates.
     fn target_alias_name<'a>(&'a self, alias: &'a MigratedAlias) -> &'a str {
         self.target_role_ids.get(&alias.name).unwrap_or(&alias.name)
     }
@@ -375,7 +380,8 @@ impl ServerMigration {
                 || target_alias.name == self.target_alias_name(source_alias))
     }
 
-    /// Creates or updates the alias on the target's record `canonical_id`, whose existing aliases are `target_aliases`.
+    /// Creates or updates the alias on the target's record `canonical_id`, whose existing aliases
+    /// are `target_aliases`.
     fn copy_alias(
         &mut self,
         base_path: &str,
@@ -438,7 +444,8 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// Renames the aliases that are named after a role's ID. Runs after the roles have their IDs on the target.
+    /// Renames the aliases that are named after a role's ID. Runs after the roles have their IDs on
+    /// the target.
     pub(super) fn rename_role_id_aliases(
         &mut self,
         stores: &MigratedIdentityStores,
@@ -477,7 +484,8 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// Sets a group's members on the target. The source determines the membership of `migrated` records; members that only the target has are preserved.
+    /// Sets a group's members on the target. The source determines the membership of `migrated`
+    /// records; members that only the target has are preserved.
     fn copy_group_members(
         &mut self,
         group: &MigratedIdentity,

@@ -1,9 +1,11 @@
 //! Copies the secrets of KV mounts.
 //!
 //! Invariants
-//! - Versions keep their numbers, which clients pin. An unreadable version is written empty and then destroyed.
+//! - Versions keep their numbers, which clients pin. An unreadable version is written empty and
+//!   then destroyed.
 //! - Each version is written with check-and-set, so none is written twice.
-//! - A secret is not modified if the target has a newer version than the source, or lacks the same data in a version that both have.
+//! - A secret is not modified if the target has a newer version than the source, or lacks the same
+//!   data in a version that both have.
 
 use std::collections::BTreeMap;
 
@@ -103,7 +105,8 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// Reports the secrets that only the target has. They are never deleted, because the target could hold the only copy.
+    /// Reports the secrets that only the target has. They are never deleted, because the target
+    /// could hold the only copy.
     fn report_target_only_secrets(&mut self, folder: &str) -> Result<(), MigrateError> {
         if !self.is_resumed {
             return Ok(());
@@ -138,7 +141,8 @@ impl ServerMigration {
 
         let settings = pick_fields(&metadata, &METADATA_SETTINGS);
         if target.current < source.current {
-            // The source can have more versions than its `max_versions`, if that was lowered after the last write.
+            // The source can have more versions than its `max_versions`, if that was lowered after
+            // the last write.
             let mut with_raised_limit = settings.clone();
             with_raised_limit.insert("max_versions".to_owned(), source.versions.len().into());
             self.write_secret_metadata(&path, &with_raised_limit)?;
@@ -164,7 +168,9 @@ impl ServerMigration {
         self.write_secret_metadata(&path, &settings)
     }
 
-    /// Compares the target's existing versions with the source's. For each version that the source has since deleted or destroyed, returns the endpoint to call (`delete` or `destroy`) and the version number.
+    /// Compares the target's existing versions with the source's. For each version that the source
+    /// has since deleted or destroyed, returns the endpoint to call (`delete` or `destroy`) and the
+    /// version number.
     fn compare_versions(
         &mut self,
         secret: MigratedKvSecret<'_>,
@@ -195,7 +201,8 @@ impl ServerMigration {
             } else if !target.retains_data(number) {
                 self.report_deleted_version(secret, source, number);
             } else if !source.retains_data(number) || copy == Some(json!({})) {
-                // An empty version is the placeholder for an unreadable one, left by an interrupted run.
+                // An empty version is the placeholder for an unreadable one, left by an interrupted
+                // run.
                 changes.push(("destroy", number));
                 self.report_deleted_version(secret, source, number);
             } else if copy.is_some() {
@@ -205,7 +212,8 @@ impl ServerMigration {
         Ok(changes)
     }
 
-    /// Reads a version's data from the source; `None` if it is deleted, destroyed or no longer stored.
+    /// Reads a version's data from the source; `None` if it is deleted, destroyed or no longer
+    /// stored.
     fn read_source_version(
         &mut self,
         secret: MigratedKvSecret<'_>,

@@ -1,4 +1,5 @@
-//! Copies TOTP methods and login enforcements. Users' secrets cannot be read, so an enforced login fails until the user is enrolled again.
+//! Copies TOTP methods and login enforcements. Users' secrets cannot be read, so an enforced login
+//! fails until the user is enrolled again.
 
 use std::collections::BTreeSet;
 

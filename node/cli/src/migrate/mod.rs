@@ -1,11 +1,17 @@
-//! `migrate`: copies mounts, policies, identity, auth roles and key-value secrets from a running Vault or OpenBao.
+//! `migrate`: copies mounts, policies, identity, auth roles and key-value secrets from a running
+//! Vault or OpenBao.
 //!
 //! Invariants
-//! - The source is only read, with a token and TLS settings of its own: neither server sees the other's token.
-//! - No state is stored on this machine. Each step compares both servers and writes the differences, so running it again resumes.
+//! - The source is only read, with a token and TLS settings of its own: neither server sees the
+//!   other's token.
+//! - No state is stored on this machine. Each step compares both servers and writes the
+//!   differences, so running it again resumes.
 //! - No entity, group, alias, role or policy that the target had before a run is deleted.
-//! - An item that fails to copy is in the report, by path and reason, and so are the settings in `system.rs` that are never copied. The report never contains a secret's value.
-//! - No login gets more access on the target than on the source. Logins are blocked while a run changes anything but KV secrets (`gate.rs`). Afterward, a missing restriction fails closed: the role is omitted, the entity is disabled, or the auth method stays blocked.
+//! - An item that fails to copy is in the report, by path and reason, and so are the settings in
+//!   `system.rs` that are never copied. The report never contains a secret's value.
+//! - No login gets more access on the target than on the source. Logins are blocked while a run
+//!   changes anything but KV secrets (`gate.rs`). Afterward, a missing restriction fails closed:
+//!   the role is omitted, the entity is disabled, or the auth method stays blocked.
 
 mod auth;
 mod gate;
@@ -65,7 +71,8 @@ pub struct MigrateCommand {
     /// Namespace of the source to copy.
     #[arg(long, value_name = "NAMESPACE")]
     from_namespace: Option<String>,
-    /// Continue an earlier run. Items that exist on both servers are overwritten from the source, and those that only the target has are kept.
+    /// Continue an earlier run. Items that exist on both servers are overwritten from the source,
+    /// and those that only the target has are kept.
     #[arg(long)]
     resume: bool,
 }
@@ -134,7 +141,8 @@ impl RunCommand for MigrateCommand {
     }
 }
 
-/// The state of one run. The source is the Vault or OpenBao server; the target is the Strongroom server.
+/// The state of one run. The source is the Vault or OpenBao server; the target is the Strongroom
+/// server.
 struct ServerMigration {
     source: MigrationSource,
     target: MigrationClient,
@@ -142,7 +150,8 @@ struct ServerMigration {
     is_resumed: bool,
     /// The source's auth methods that the target has too, by the source's accessor.
     auth_mounts: BTreeMap<String, MigratedMount>,
-    /// Maps the source's accessors of auth methods, and its IDs of entities, groups, aliases and MFA methods, to the target's.
+    /// Maps the source's accessors of auth methods, and its IDs of entities, groups, aliases and
+    /// MFA methods, to the target's.
     target_ids: MigratedIdMap,
     /// Maps the source's IDs of `aws` and `gcp` roles to the target's.
     target_role_ids: MigratedIdMap,
@@ -152,7 +161,8 @@ struct ServerMigration {
 }
 
 impl ServerMigration {
-    /// Returns the path of an item that both servers have, other than the built-in ones. A resumed run has no conflicts.
+    /// Returns the path of an item that both servers have, other than the built-in ones. A resumed
+    /// run has no conflicts.
     fn find_conflict(&mut self) -> Result<Option<String>, MigrateError> {
         let on_target = mounts::read_mounts(|path| self.target.read_required(path))?;
         let source = mounts::read_mounts(|path| self.source.read_required(path))?;
@@ -244,7 +254,8 @@ impl ServerMigration {
         self.open_gate()
     }
 
-    /// Runs `work`. An item failure is recorded in the report under `path` and yields `None`; a fatal error is returned and stops the run.
+    /// Runs `work`. An item failure is recorded in the report under `path` and yields `None`; a
+    /// fatal error is returned and stops the run.
     fn try_or_report<T>(
         &mut self,
         path: &str,
@@ -259,7 +270,8 @@ impl ServerMigration {
         }
     }
 
-    /// Migrates one item with `work`, and counts it as copied or unchanged. Returns whether it succeeded.
+    /// Migrates one item with `work`, and counts it as copied or unchanged. Returns whether it
+    /// succeeded.
     fn migrate_item(
         &mut self,
         path: &str,
@@ -281,7 +293,8 @@ impl ServerMigration {
         self.try_or_report(folder, |this| this.source.list(folder))
     }
 
-    /// Migrates each item below a folder of the source, at any depth. Returns whether all succeeded.
+    /// Migrates each item below a folder of the source, at any depth. Returns whether all
+    /// succeeded.
     fn migrate_each(
         &mut self,
         folder: &str,

@@ -1,4 +1,5 @@
-//! Enables the source's secrets engines and auth methods on the target, at the same paths and with the same tuning.
+//! Enables the source's secrets engines and auth methods on the target, at the same paths and with
+//! the same tuning.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -166,7 +167,8 @@ impl ServerMigration {
             }
         }
 
-        // This follows the loop: a failure of the token store blocks all auth methods, which must be registered with the gate first.
+        // This follows the loop: a failure of the token store blocks all auth methods, which must
+        // be registered with the gate first.
         for path in failed_tuning {
             let reason = format!("the tuning of {path} was not fully migrated");
             self.keep_logins_blocked(path, &reason);
@@ -174,7 +176,9 @@ impl ServerMigration {
         Ok(migrated)
     }
 
-    /// Sets `disable_upsert` on a transit mount, so that encryption cannot create a new key under the name of one that is not restored yet. Does nothing if the target has all of the source's keys and the source allows upserts.
+    /// Sets `disable_upsert` on a transit mount, so that encryption cannot create a new key under
+    /// the name of one that is not restored yet. Does nothing if the target has all of the source's
+    /// keys and the source allows upserts.
     fn disable_upsert(&mut self, mount_path: &str, is_new: bool) -> Result<(), MigrateError> {
         let keys = format!("{mount_path}keys/");
         let config = format!("{mount_path}config/keys");
@@ -243,7 +247,8 @@ impl ServerMigration {
                 })?;
         }
 
-        // The tune endpoint returns the effective TTLs, which may come from the source's configuration file.
+        // The tune endpoint returns the effective TTLs, which may come from the source's
+        // configuration file.
         let path = format!("{}/tune", mount.sys_path());
         let mut tuning = self.source.read_required(&path)?;
         // The server's default TTL is returned even if it exceeds the mount's maximum.

@@ -22,14 +22,16 @@ const POLICY_FIELDS: [&str; 3] = ["policies", "token_policies", "value"];
 pub(super) struct MigratedPolicies {
     /// The source's rules.
     pub(super) rules: BTreeMap<String, Vec<MigratedPolicyRule>>,
-    /// Policies that are missing on the target, or restrict less there. No token that should have one of them may be issued.
+    /// Policies that are missing on the target, or restrict less there. No token that should have
+    /// one of them may be issued.
     incomplete: BTreeSet<String>,
     /// Policies that only the target has. On the source, their names grant nothing.
     target_only: BTreeSet<String>,
 }
 
 impl MigratedPolicies {
-    /// Fails if a role, mapping, entity or group attaches an incomplete policy, or a token role allows an incomplete or target-only one.
+    /// Fails if a role, mapping, entity or group attaches an incomplete policy, or a token role
+    /// allows an incomplete or target-only one.
     pub(super) fn check_references(&self, item: &MigratedFields) -> Result<(), MigrateError> {
         let allowed = policy_names_in(item, "allowed_policies");
         let patterns = policy_names_in(item, "allowed_policies_glob");
@@ -70,7 +72,8 @@ fn policy_names_in(item: &MigratedFields, key: &str) -> Vec<String> {
     names.filter(|name| !name.is_empty()).collect()
 }
 
-/// Whether it is Vault 2.0's `default-ceiling`, which serves its agent registry. One that an operator has extended is copied.
+/// Whether it is Vault 2.0's `default-ceiling`, which serves its agent registry. One that an
+/// operator has extended is copied.
 fn is_builtin_default_ceiling(name: &str, rules: &[MigratedPolicyRule]) -> bool {
     let is_builtin = |rule: &MigratedPolicyRule| {
         rule.path.starts_with("agent-registry/")

@@ -1,4 +1,5 @@
-//! Finds the entities that the target would restrict less than the source does, and disables them there.
+//! Finds the entities that the target would restrict less than the source does, and disables them
+//! there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +49,8 @@ fn reachable_records<'a>(
 }
 
 impl ServerMigration {
-    /// Sets the `disabled` flag of every migrated entity: disabled if it is on the source or lacks a restriction on the target, and otherwise enabled.
+    /// Sets the `disabled` flag of every migrated entity: disabled if it is on the source or lacks
+    /// a restriction on the target, and otherwise enabled.
     pub(super) fn disable_underrestricted_entities(
         &mut self,
         stores: &MigratedIdentityStores,
@@ -89,7 +91,8 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// Finds the entities and groups that were not fully migrated or lack a policy or an MFA enforcement, and all members of those groups.
+    /// Finds the entities and groups that were not fully migrated or lack a policy or an MFA
+    /// enforcement, and all members of those groups.
     fn find_missing_restrictions(
         &mut self,
         stores: &MigratedIdentityStores,
@@ -121,7 +124,9 @@ impl ServerMigration {
         }
     }
 
-    /// Finds the members of external groups that have not joined them on the target yet. An external group restricts its members at every auth method, but on the target they join it only by logging in at the group's auth method.
+    /// Finds the members of external groups that have not joined them on the target yet. An
+    /// external group restricts its members at every auth method, but on the target they join it
+    /// only by logging in at the group's auth method.
     fn find_unjoined_external_members(
         &mut self,
         stores: &MigratedIdentityStores,
@@ -192,7 +197,8 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// Finds the entities that lack alias data which a restricting rule's template needs: an alias that was not migrated, or metadata that only a login at the alias's auth method sets.
+    /// Finds the entities that lack alias data which a restricting rule's template needs: an alias
+    /// that was not migrated, or metadata that only a login at the alias's auth method sets.
     fn find_incomplete_aliases(
         &self,
         stores: &MigratedIdentityStores,
@@ -240,7 +246,8 @@ impl ServerMigration {
         }
     }
 
-    /// Finds the users that are locked out on the source. A lockout cannot be written, so the user's entity is disabled instead.
+    /// Finds the users that are locked out on the source. A lockout cannot be written, so the
+    /// user's entity is disabled instead.
     fn find_locked_users(
         &mut self,
         stores: &MigratedIdentityStores,

@@ -1,4 +1,5 @@
-//! Analyzes the text of an ACL policy: which rules restrict access, and where they refer to IDs and accessors.
+//! Analyzes the text of an ACL policy: which rules restrict access, and where they refer to IDs and
+//! accessors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,8 @@ pub(super) type MigratedIdMap = BTreeMap<String, String>;
 pub(super) struct MigratedPolicyRule {
     pub(super) path: String,
     capabilities: BTreeSet<String>,
-    /// The rule has `deny`, or a setting other than its capabilities, such as a constraint on parameters or response wrapping.
+    /// The rule has `deny`, or a setting other than its capabilities, such as a constraint on
+    /// parameters or response wrapping.
     pub(super) is_restriction: bool,
 }
 
@@ -40,7 +42,8 @@ pub(super) fn parse(text: &str) -> Option<Vec<MigratedPolicyRule>> {
 }
 
 impl MigratedPolicyRule {
-    /// Whether a token with the `others` could do more without this rule. Only the most specific rule applies, so a grant can restrict too.
+    /// Whether a token with the `others` could do more without this rule. Only the most specific
+    /// rule applies, so a grant can restrict too.
     pub(super) fn restricts<'r>(&self, others: impl IntoIterator<Item = &'r Self>) -> bool {
         self.is_restriction
             || others.into_iter().any(|other| {
@@ -50,7 +53,8 @@ impl MigratedPolicyRule {
             })
     }
 
-    /// Whether this rule can grant a write to `path`, judging by the text before its first wildcard or template.
+    /// Whether this rule can grant a write to `path`, judging by the text before its first wildcard
+    /// or template.
     pub(super) fn may_write(&self, path: &str) -> bool {
         let mut capabilities = self.capabilities.iter();
         // A rule without capabilities uses the older `policy` setting.
@@ -64,7 +68,8 @@ impl MigratedPolicyRule {
         writes && covers
     }
 
-    /// Whether this rule's path can be wider than that of `narrow`, judging by the text before its first wildcard.
+    /// Whether this rule's path can be wider than that of `narrow`, judging by the text before its
+    /// first wildcard.
     fn may_cover(&self, narrow: &Self) -> bool {
         let Some((literal, _)) = self.normalized_path().split_once(['*', '+']) else {
             return false;
@@ -90,7 +95,8 @@ impl MigratedPolicyRule {
             .unwrap_or_default()
     }
 
-    /// Whether this rule can cover endpoints that take IDs. Elsewhere an ID is part of a name, such as a secret's, and names do not change.
+    /// Whether this rule can cover endpoints that take IDs. Elsewhere an ID is part of a name, such
+    /// as a secret's, and names do not change.
     fn covers_id_endpoints(&self) -> bool {
         let literal_prefix = self.literal_prefix();
         ["identity/", "sys/locked-users/"]
@@ -98,17 +104,20 @@ impl MigratedPolicyRule {
             .any(|prefix| literal_prefix.starts_with(*prefix) || prefix.starts_with(literal_prefix))
     }
 
-    /// Whether a template puts an ID into a name. The items of that name keep the source's ID, so the rule misses them on the target.
+    /// Whether a template puts an ID into a name. The items of that name keep the source's ID, so
+    /// the rule misses them on the target.
     pub(super) fn has_id_template_in_name(&self) -> bool {
         !self.normalized_path().starts_with("identity/")
             && self.path.split("{{").skip(1).any(is_id_template)
     }
 
-    /// Whether this rule, after [`translate_ids`], can miss something that it covered on the source.
+    /// Whether this rule, after [`translate_ids`], can miss something that it covered on the
+    /// source.
     pub(super) fn is_broken_by_new_ids(&self, ids: &MigratedIdMap) -> bool {
         let path = self.normalized_path();
         let is_target_id = |word: &str| ids.values().any(|target_id| target_id == word);
-        // If the parsed path still has a source ID, that was written with escape sequences, and `translate_ids` missed it.
+        // If the parsed path still has a source ID, that was written with escape sequences, and
+        // `translate_ids` missed it.
         let quoted = format!("\"{}\"", self.path);
         if self.has_id_template_in_name()
             || translate_ids(&quoted, std::slice::from_ref(self), ids) != quoted
@@ -116,7 +125,8 @@ impl MigratedPolicyRule {
             return true;
         }
 
-        // A rule without a literal prefix covers names as well as IDs, and names keep the source's ID.
+        // A rule without a literal prefix covers names as well as IDs, and names keep the source's
+        // ID.
         if self.literal_prefix().is_empty() && id_words(path).any(|(_, word)| is_target_id(word)) {
             return true;
         }
@@ -136,7 +146,8 @@ impl MigratedPolicyRule {
         let selector = selector.and_then(|rest| rest.split('/').next());
         let selector = selector.unwrap_or_default().trim_end_matches('*');
 
-        // Any other selector cannot be translated: it is the prefix of an ID, an ID in metadata, or an ID of another namespace.
+        // Any other selector cannot be translated: it is the prefix of an ID, an ID in metadata, or
+        // an ID of another namespace.
         !(matches!(selector, "" | "+")
             || is_target_id(selector)
             || selector.strip_prefix("{{").is_some_and(is_id_template)
@@ -161,7 +172,8 @@ fn id_words(text: &str) -> impl Iterator<Item = (usize, &str)> {
     })
 }
 
-/// Replaces the source's IDs and accessors in a policy with the target's: in templates, and in the paths and parameters of endpoints that take them.
+/// Replaces the source's IDs and accessors in a policy with the target's: in templates, and in the
+/// paths and parameters of endpoints that take them.
 pub(super) fn translate_ids(
     text: &str,
     rules: &[MigratedPolicyRule],

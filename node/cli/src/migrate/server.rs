@@ -1,4 +1,5 @@
-//! API clients for the source and target of a migration. A [`MigrationSource`] has no methods that write.
+//! API clients for the source and target of a migration. A [`MigrationSource`] has no methods that
+//! write.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,7 +9,8 @@ use serde_json::{Map, Value};
 
 use crate::api::{CliClient, CliRequestError};
 
-/// Every migration reads this path from both servers, so a token that cannot read it is no longer valid.
+/// Every migration reads this path from both servers, so a token that cannot read it is no longer
+/// valid.
 const TOKEN_PROBE_PATH: &str = "sys/auth";
 /// Seconds to wait before each retry of a request that a rate limit quota has rejected.
 const BACKOFF_SECONDS: [u64; 4] = [1, 2, 4, 8];
@@ -27,7 +29,8 @@ pub(super) enum MigrateError {
     /// One item cannot be migrated; the run continues.
     #[error("{0}")]
     ItemFailed(String),
-    /// The run cannot continue: a server is unavailable, sealed or overloaded, or rejects its token.
+    /// The run cannot continue: a server is unavailable, sealed or overloaded, or rejects its
+    /// token.
     #[error("{0}")]
     Fatal(String),
 }
@@ -126,7 +129,8 @@ impl MigrationClient {
         }
     }
 
-    /// Sends a request and returns the data of the response. Backs off and retries when a rate limit quota rejects it.
+    /// Sends a request and returns the data of the response. Backs off and retries when a rate
+    /// limit quota rejects it.
     fn send(
         &mut self,
         request: impl Fn(&mut CliClient) -> Result<Option<Value>, CliRequestError>,

@@ -1,6 +1,7 @@
 //! Writes items to the target and verifies the result.
 //!
-//! Servers ignore unknown fields, and such a field may be a restriction, so each item is read back after it is written.
+//! Servers ignore unknown fields, and such a field may be a restriction, so each item is read back
+//! after it is written.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,8 @@ use serde_json::{Value, json};
 use super::{MigrateError, ServerMigration, server::MigratedFields};
 
 impl ServerMigration {
-    /// Writes the `desired` fields to `path` unless they already match. Fails if the target did not apply all of them.
+    /// Writes the `desired` fields to `path` unless they already match. Fails if the target did not
+    /// apply all of them.
     pub(super) fn write_and_verify(
         &mut self,
         path: &str,
@@ -47,7 +49,8 @@ impl ServerMigration {
         }
     }
 
-    /// Copies a role or a policy. A new one is copied completely or not at all; one that the target already had is never deleted.
+    /// Copies a role or a policy. A new one is copied completely or not at all; one that the target
+    /// already had is never deleted.
     pub(super) fn write_all_or_nothing(
         &mut self,
         path: &str,
@@ -83,7 +86,8 @@ pub(super) fn fields_match(desired: &MigratedFields, existing: &MigratedFields) 
         .all(|(name, value)| values_match(value, existing.get(name).unwrap_or(&Value::Null)))
 }
 
-/// Builds the body that changes `existing` into `desired`. A list or map is cleared with an empty one, because in version 0.1.0 `null` would leave a list unchanged.
+/// Builds the body that changes `existing` into `desired`. A list or map is cleared with an empty
+/// one, because in version 0.1.0 `null` would leave a list unchanged.
 pub(super) fn build_request_body(
     desired: &MigratedFields,
     existing: &MigratedFields,
@@ -122,7 +126,8 @@ fn check_all_supported(
     )))
 }
 
-/// Compares two settings. The order of lists is ignored, all unset values are equal, and 10 equals 10.0.
+/// Compares two settings. The order of lists is ignored, all unset values are equal, and 10 equals
+/// 10.0.
 fn values_match(left: &Value, right: &Value) -> bool {
     if let (Value::Array(left), Value::Array(right)) = (left, right) {
         // A group can have many thousands of members.

@@ -77,7 +77,8 @@ fn default_settings() -> [(&'static str, Value); 5] {
 }
 
 impl ServerMigration {
-    /// Keeps all logins blocked if the source has Sentinel policies: one can deny any request, and Strongroom enforces none.
+    /// Keeps all logins blocked if the source has Sentinel policies: one can deny any request, and
+    /// Strongroom enforces none.
     pub(super) fn check_sentinel(&mut self) -> Result<(), MigrateError> {
         for folder in SENTINEL_POLICY_PATHS {
             let names = self.list_source(folder)?;
@@ -142,7 +143,8 @@ impl ServerMigration {
         }
         let scope: String = parse_field(&quota, "path")?;
         let mut expected = quota.clone();
-        // In a namespace, reads prefix `path` with the namespace's path, so only its end is compared.
+        // In a namespace, reads prefix `path` with the namespace's path, so only its end is
+        // compared.
         expected.remove("path");
         let is_copy = |existing: &MigratedFields| {
             let target_scope = existing.get("path").and_then(Value::as_str);
@@ -161,7 +163,8 @@ impl ServerMigration {
         ))
     }
 
-    /// Keeps the logins blocked that could exceed a quota that was not migrated. `scope` is the quota's `path` setting: what it applies to.
+    /// Keeps the logins blocked that could exceed a quota that was not migrated. `scope` is the
+    /// quota's `path` setting: what it applies to.
     fn keep_logins_blocked_for_quota(
         &mut self,
         path: &str,
@@ -225,7 +228,8 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// Reads `path` from the source; empty if it does not exist, or if the read fails, which is reported.
+    /// Reads `path` from the source; empty if it does not exist, or if the read fails, which is
+    /// reported.
     fn read_source_or_empty(&mut self, path: &str) -> Result<MigratedFields, MigrateError> {
         let source_fields = self.try_or_report(path, |this| this.source.read(path))?;
         Ok(source_fields.flatten().unwrap_or_default())

@@ -1,7 +1,7 @@
 //! Refuses a restore to a time that a wrong clock has made ambiguous.
 //!
-//! Times in a backup never decrease. After a clock was ahead, changes keep its time until that is reached, so a restore to a
-//! time in between would omit changes that were made before it.
+//! Times in a backup never decrease. After a clock was ahead, changes keep its time until that is
+//! reached, so a restore to a time in between would omit changes that were made before it.
 
 use strongroom_backup::chain::names::is_ahead;
 use strongroom_base::clock::rfc3339;
@@ -44,7 +44,8 @@ pub(super) fn check(
     let in_the_future = later
         .first()
         .filter(|next| is_ahead(next.recorded_ms, now_ms));
-    // When the clock has reached that time, this remains: a file repeats a time that had not come when it was stored.
+    // When the clock has reached that time, this remains: a file repeats a time that had not come
+    // when it was stored.
     let oldest_ms = files.first().map_or(0, |file| file.recorded_ms);
     let stored_early = || {
         let mut pairs = later.iter().zip(later.iter().skip(1));

@@ -1,4 +1,5 @@
-//! `operator raft snapshot restore -from`: lists a continuous backup, selects files and uploads them. Needs no key.
+//! `operator raft snapshot restore -from`: lists a continuous backup, selects files and uploads
+//! them. Needs no key.
 
 mod misdated;
 mod orphans;
@@ -35,16 +36,20 @@ use super::{
 };
 use crate::progress::ProgressPrinter;
 
-// The flags that select a point in a continuous backup. A doc comment would become the command's help.
+// The flags that select a point in a continuous backup. A doc comment would become the command's
+// help.
 #[derive(Args)]
 pub(super) struct PointInTime {
-    /// Restore from a continuous backup: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or azure://CONTAINER/PREFIX.
+    /// Restore from a continuous backup: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
+    /// azure://CONTAINER/PREFIX.
     #[arg(long, value_name = "DIR|URL", conflicts_with = "file")]
     pub(super) from: Option<String>,
-    /// The last change to restore: an RFC 3339 time or a log index. The default is the end of the backup.
+    /// The last change to restore: an RFC 3339 time or a log index. The default is the end of the
+    /// backup.
     #[arg(long, value_name = "TIME|INDEX", value_parser = until, conflicts_with = "file")]
     until: Option<Until>,
-    /// A field of the backup's destination, such as aws_s3_endpoint. @FILE reads the value from a file. Can be repeated.
+    /// A field of the backup's destination, such as aws_s3_endpoint. @FILE reads the value from a
+    /// file. Can be repeated.
     #[arg(long, value_name = "FIELD=VALUE", conflicts_with = "file")]
     from_option: Vec<String>,
     /// The cluster whose backup is used, if the destination has several.
@@ -53,7 +58,8 @@ pub(super) struct PointInTime {
     /// The timeline to use, if several contain the point.
     #[arg(long, value_name = "ID", conflicts_with = "file")]
     timeline: Option<String>,
-    /// List the backup's chains and their restorable ranges, and restore nothing. No server is required.
+    /// List the backup's chains and their restorable ranges, and restore nothing. No server is
+    /// required.
     #[arg(long, conflicts_with_all = ["file", "until", "verify_only"])]
     pub(super) list: bool,
 }

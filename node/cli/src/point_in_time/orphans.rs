@@ -1,4 +1,5 @@
-//! Finds change files whose base is missing. They cannot be restored, but show that the backup went further.
+//! Finds change files whose base is missing. They cannot be restored, but show that the backup went
+//! further.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,7 +38,8 @@ fn later_prefixes(base: &Base) -> Vec<String> {
     prefixes
 }
 
-/// All change files, or if they are too many for one listing, those after each cluster's newest base.
+/// All change files, or if they are too many for one listing, those after each cluster's newest
+/// base.
 async fn change_files(client: &Client) -> io::Result<Vec<Listed>> {
     match Box::pin(client.list("backup-changes-")).await {
         Err(error) if error.kind() == io::ErrorKind::QuotaExceeded => {}

@@ -2,7 +2,8 @@
 //!
 //! Invariants
 //! - Memory use does not depend on the files' sizes.
-//! - A file's end marker is sent only if its digest matches its name, so the server never has a whole bundle with a damaged file.
+//! - A file's end marker is sent only if its digest matches its name, so the server never has a
+//!   whole bundle with a damaged file.
 
 use std::{
     io,

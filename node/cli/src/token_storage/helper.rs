@@ -1,6 +1,9 @@
-//! An external token helper: the program that `token_helper` names in the CLI's configuration file, which is `~/.vault`, `~/.bao` or `VAULT_CONFIG_PATH`. It is run with the argument `get` or `store`.
+//! An external token helper: the program that `token_helper` names in the CLI's configuration file,
+//! which is `~/.vault`, `~/.bao` or `VAULT_CONFIG_PATH`. It is run with the argument `get` or
+//! `store`.
 //!
-//! Invariant: once a helper is configured, any problem with it is an error. The token is never written to `~/.vault-token` instead.
+//! Invariant: once a helper is configured, any problem with it is an error. The token is never
+//! written to `~/.vault-token` instead.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -118,7 +121,8 @@ fn config_file(environment: &Environment) -> Option<PathBuf> {
     files.into_iter().find(|file| Path::is_file(file))
 }
 
-/// Parses the `token_helper` setting. Errors never quote the text, because Ansible users store a password in `~/.vault`.
+/// Parses the `token_helper` setting. Errors never quote the text, because Ansible users store a
+/// password in `~/.vault`.
 fn parse_token_helper(text: &str) -> Result<Option<String>, String> {
     if !text.to_ascii_lowercase().contains("helper") {
         return Ok(None);

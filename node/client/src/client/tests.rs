@@ -12,7 +12,8 @@ use strongroom_base::errors::format_chain;
 use super::*;
 use crate::UNIX_SOCKET_URL;
 
-/// A port of this test that refuses connections: bound, and not listening. It is free again when the socket is dropped.
+/// A port of this test that refuses connections: bound, and not listening. It is free again when
+/// the socket is dropped.
 fn closed_port() -> (tokio::net::TcpSocket, String) {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -50,7 +51,8 @@ fn read_request(stream: &mut impl std::io::Read) -> String {
     request
 }
 
-/// Answers each connection with the next text; `None` closes it unanswered. Gives back the heads of the requests.
+/// Answers each connection with the next text; `None` closes it unanswered. Gives back the heads of
+/// the requests.
 fn serve(answers: Vec<Option<String>>) -> (String, std::thread::JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
@@ -232,8 +234,9 @@ async fn every_request_ends() {
     }
 }
 
-/// A TLS server with a self-signed `CA:TRUE` certificate for `name`, as `openssl req -x509` writes one. It responds with the SNI name
-/// and the request. Returns its port, and the certificate as PEM.
+/// A TLS server with a self-signed `CA:TRUE` certificate for `name`, as `openssl req -x509` writes
+/// one. It responds with the SNI name and the request. Returns its port, and the certificate as
+/// PEM.
 async fn serve_tls(name: &str) -> (u16, String) {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();

@@ -1,6 +1,7 @@
 //! Lists the running EC2 instances that have a tag.
 //!
-//! Credentials come from the setting, or else from the host's [`AwsCredentials`]. The region comes from the setting, `AWS_REGION`, the instance metadata or `AWS_DEFAULT_REGION`.
+//! Credentials come from the setting, or else from the host's [`AwsCredentials`]. The region comes
+//! from the setting, `AWS_REGION`, the instance metadata or `AWS_DEFAULT_REGION`.
 
 use std::{collections::BTreeSet, net::IpAddr};
 

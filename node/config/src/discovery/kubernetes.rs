@@ -1,6 +1,7 @@
 //! Lists pods by label, using the service account of the pod that this node runs in.
 //!
-//! Pods that are not ready are included: two nodes that are initialized at the same time must discover each other.
+//! Pods that are not ready are included: two nodes that are initialized at the same time must
+//! discover each other.
 
 use std::{collections::BTreeSet, net::IpAddr, path::PathBuf};
 

@@ -1,10 +1,14 @@
-//! `auto_join`: finds the addresses of other nodes in DNS, in Kubernetes, or by the tags of EC2 instances.
+//! `auto_join`: finds the addresses of other nodes in DNS, in Kubernetes, or by the tags of EC2
+//! instances.
 //!
-//! The setting has the form `provider=… key=value …`, with the key names of HashiCorp's go-discover. The result is a set of IP addresses.
+//! The setting has the form `provider=… key=value …`, with the key names of HashiCorp's
+//! go-discover. The result is a set of IP addresses.
 //!
 //! Invariants
-//! - A discovered node gets no extra trust: its certificate and seal key are checked like those of an explicitly listed node.
-//! - Only the configuration can specify a provider. `sys/storage/raft/join` is unauthenticated, so it must not control how the host's credentials are used.
+//! - A discovered node gets no extra trust: its certificate and seal key are checked like those of
+//!   an explicitly listed node.
+//! - Only the configuration can specify a provider. `sys/storage/raft/join` is unauthenticated, so
+//!   it must not control how the host's credentials are used.
 //! - No message contains a value from the setting that may be a secret.
 
 pub(crate) mod aws;

@@ -10,7 +10,9 @@ pub struct CloudSealConfig {
     pub key: CloudSealKey,
     /// Overrides the service's URL. Has no trailing slash.
     pub endpoint: Option<String>,
-    /// The stanza's credentials, as overrides of the environment variables in which the cloud's client looks for credentials (its credential chain). `None` hides the process's variable. The first entry for a name wins.
+    /// The stanza's credentials, as overrides of the environment variables in which the cloud's
+    /// client looks for credentials (its credential chain). `None` hides the process's variable.
+    /// The first entry for a name wins.
     pub variables: Vec<(&'static str, Option<Secret>)>,
 }
 
@@ -31,7 +33,8 @@ impl CloudSealConfig {
         }
     }
 
-    /// The key's full name. It excludes the endpoint, because nodes may reach the service through different ones.
+    /// The key's full name. It excludes the endpoint, because nodes may reach the service through
+    /// different ones.
     pub fn key_name(&self) -> String {
         match &self.key {
             CloudSealKey::Aws(key) => key.id.clone(),

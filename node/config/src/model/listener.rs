@@ -47,7 +47,8 @@ pub struct HttpTimeouts {
     pub write: Option<Duration>,
 }
 
-/// Which sources are trusted to report the client's address in a PROXY header at the start of a connection.
+/// Which sources are trusted to report the client's address in a PROXY header at the start of a
+/// connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProxyProtocolPolicy {
     /// `use_always`: every source is trusted.
@@ -60,7 +61,8 @@ pub enum ProxyProtocolPolicy {
     },
 }
 
-/// The TLS settings of a listener. The files were readable and valid when the configuration was loaded.
+/// The TLS settings of a listener. The files were readable and valid when the configuration was
+/// loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenerTls {
     /// PEM certificate chain, starting with the node's own certificate.
@@ -85,7 +87,8 @@ pub enum TlsVersion {
 pub enum TlsClientAuth {
     /// No certificate is requested.
     Off,
-    /// A certificate is optional and not verified in the handshake. The code that uses it must verify it.
+    /// A certificate is optional and not verified in the handshake. The code that uses it must
+    /// verify it.
     Requested,
     /// A certificate is optional, but is verified against the CA if presented.
     VerifiedIfGiven {

@@ -89,7 +89,8 @@ pub struct HsmSeal {
     pub mechanism: Option<ConfiguredMechanism>,
     /// Hash of RSA-OAEP.
     pub rsa_oaep_hash: ConfiguredOaepHash,
-    /// Whether RSA encryption runs outside the HSM. If `None`, it does so only if the HSM cannot encrypt.
+    /// Whether RSA encryption runs outside the HSM. If `None`, it does so only if the HSM cannot
+    /// encrypt.
     pub rsa_encrypt_local: Option<bool>,
     /// Generate the key at initialization if it does not exist.
     pub generate_key: bool,

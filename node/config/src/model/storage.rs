@@ -11,7 +11,8 @@ use strongroom_raft::{ScrubOptions, SnapshotOptions};
 pub struct RaftStorageConfig {
     /// The data directory; may not exist yet.
     pub path: PathBuf,
-    /// `storage "inmem"`: a data directory is created at startup and removed at exit. `path` is empty until it is created.
+    /// `storage "inmem"`: a data directory is created at startup and removed at exit. `path` is
+    /// empty until it is created.
     pub is_temporary: bool,
     /// The operator's name for this node. Generated when absent: see `node_id_is_new`.
     pub node_id: String,
@@ -56,7 +57,8 @@ pub struct RetryJoin {
 /// The nodes that a `retry_join` block refers to.
 #[derive(Clone, Debug)]
 pub enum RetryJoinTarget {
-    /// `leader_api_addr`: the API address of one node, as `scheme://host:port` with an optional path.
+    /// `leader_api_addr`: the API address of one node, as `scheme://host:port` with an optional
+    /// path.
     LeaderApiAddr(String),
     /// `auto_join`: the nodes that the provider lists each time it is queried.
     AutoJoin {

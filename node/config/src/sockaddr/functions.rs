@@ -17,7 +17,8 @@ pub(super) enum SockaddrValue {
     Addresses(Vec<InterfaceAddress>),
 }
 
-/// Calls a template function. It is a pipeline function if its last argument is an address list, and a source function otherwise.
+/// Calls a template function. It is a pipeline function if its last argument is an address list,
+/// and a source function otherwise.
 pub(super) fn call(
     function: &str,
     mut arguments: Vec<SockaddrValue>,
@@ -210,7 +211,8 @@ fn matches_selector(net: &IpNet, selector: &str, parameter: &str) -> Result<bool
     }
 }
 
-/// As in go-sockaddr: the interface has all of the named flags, or the address has one of the named properties.
+/// As in go-sockaddr: the interface has all of the named flags, or the address has one of the named
+/// properties.
 fn has_flags(address: &InterfaceAddress, names: &str) -> Result<bool, String> {
     let ip = address.net.addr();
     let is_link_local = match ip {
@@ -266,7 +268,8 @@ fn sorted(mut list: Vec<InterfaceAddress>, order: &str) -> Result<Vec<InterfaceA
     Ok(list)
 }
 
-/// The `math` function. `address` adds `operand` to the address. `network` counts from the network's first address, or back from its end if `operand` is negative.
+/// The `math` function. `address` adds `operand` to the address. `network` counts from the
+/// network's first address, or back from its end if `operand` is negative.
 fn math(net: IpNet, operation: &str, operand: i128) -> Result<IpNet, String> {
     let to_integer = |ip: IpAddr| match ip {
         IpAddr::V4(ip) => u128::from(ip.to_bits()),

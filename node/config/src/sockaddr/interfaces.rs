@@ -1,4 +1,5 @@
-//! Lists the addresses of this host's network interfaces. IPv6 link-local addresses are omitted, because they cannot be used without a zone.
+//! Lists the addresses of this host's network interfaces. IPv6 link-local addresses are omitted,
+//! because they cannot be used without a zone.
 
 use std::{fs, io};
 

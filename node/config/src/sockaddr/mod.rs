@@ -2,9 +2,11 @@
 //!
 //! Each `{{ … }}` action in a setting is replaced by its value on this host.
 //!
-//! Invariant: an action that finds no address is an error. It would otherwise turn `{{ … }}:8200` into `:8200`, which binds all interfaces.
+//! Invariant: an action that finds no address is an error. It would otherwise turn `{{ … }}:8200`
+//! into `:8200`, which binds all interfaces.
 //!
-//! Source: the documentation of `hashicorp/go-sockaddr/template`. Of Go's template language, pipelines and parentheses are supported.
+//! Source: the documentation of `hashicorp/go-sockaddr/template`. Of Go's template language,
+//! pipelines and parentheses are supported.
 
 mod functions;
 mod interfaces;

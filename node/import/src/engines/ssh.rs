@@ -1,4 +1,5 @@
-//! Converts the SSH engine: issuers and roles. A mount of Vault, or of an early OpenBao, has a *single CA* instead of issuers.
+//! Converts the SSH engine: issuers and roles. A mount of Vault, or of an early OpenBao, has a
+//! *single CA* instead of issuers.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let has_rsa_ca = convert_issuers(job)?;
     convert_roles(job, has_rsa_ca)?;
 
-    // An OTP is stored only under its salted hash, and revoking its lease in Strongroom could not remove it. So OTPs are not imported.
+    // An OTP is stored only under its salted hash, and revoking its lease in Strongroom could not
+    // remove it. So OTPs are not imported.
     let mut unused_otps = 0_usize;
     for name in job.source.names("otp/") {
         job.source
@@ -83,7 +85,8 @@ fn convert_issuers(job: &MountJob<'_, '_>) -> Result<bool, ImportError> {
     Ok(has_rsa_ca == Some(true))
 }
 
-/// In an [attempt](MountJob::attempt), the atomic conversion of one object: returns the key at the first of `paths` that exists, or an empty key if neither does.
+/// In an [attempt](MountJob::attempt), the atomic conversion of one object: returns the key at the
+/// first of `paths` that exists, or an empty key if neither does.
 fn take_ca_key(job: &MountJob<'_, '_>, paths: [&str; 2]) -> Result<Secret, ConversionError> {
     let [current, legacy] = paths.map(|path| job.consume_record(path));
     let Some(stored) = current?.or(legacy?) else {
@@ -157,7 +160,8 @@ fn convert_roles(job: &MountJob<'_, '_>, has_rsa_ca: bool) -> Result<(), ImportE
     Ok(())
 }
 
-/// Returns the request fields that create a role, or `None` for a role that the source cannot use either.
+/// Returns the request fields that create a role, or `None` for a role that the source cannot use
+/// either.
 fn role_fields(
     job: &MountJob<'_, '_>,
     path: &str,
@@ -183,7 +187,9 @@ fn role_fields(
         );
     }
 
-    // The source upgrades a role when it is used, so older forms can remain. Before version 2, the default algorithm of an RSA CA was `ssh-rsa`; before version 3, `not_before_duration` was not stored.
+    // The source upgrades a role when it is used, so older forms can remain. Before version 2, the
+    // default algorithm of an RSA CA was `ssh-rsa`; before version 3, `not_before_duration` was not
+    // stored.
     let version: u32 = role.take("role_version")?;
     if version < 2 && has_rsa_ca {
         role.set("algorithm_signer", "ssh-rsa");

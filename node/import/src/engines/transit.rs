@@ -1,8 +1,11 @@
-//! Converts transit keys. Each key becomes a backup for the `restore` endpoint, which preserves whether it is exportable.
+//! Converts transit keys. Each key becomes a backup for the `restore` endpoint, which preserves
+//! whether it is exportable.
 //!
-//! The source stores a key as a *policy* record, with its settings and the versions that may decrypt, and an *archive* record with all versions.
+//! The source stores a key as a *policy* record, with its settings and the versions that may
+//! decrypt, and an *archive* record with all versions.
 //!
-//! Invariant: if a key is left out, `encrypt` creates no key in the mount. Otherwise there could be ciphertexts of two different keys under one name.
+//! Invariant: if a key is left out, `encrypt` creates no key in the mount. Otherwise there could be
+//! ciphertexts of two different keys under one name.
 
 use std::collections::BTreeMap;
 
@@ -149,7 +152,8 @@ fn build_backup(
     Ok(ZeroizingVec::new(parts.concat()))
 }
 
-/// Returns the number that `restore` uses for a key type. From 10 on, the numbers mean different types in Vault and OpenBao.
+/// Returns the number that `restore` uses for a key type. From 10 on, the numbers mean different
+/// types in Vault and OpenBao.
 fn convert_key_type(product: SourceProduct, number: u8) -> Result<u8, ConversionError> {
     match (product, number) {
         (SourceProduct::Vault, 0..=9) | (SourceProduct::OpenBao, 0..=14) => Ok(number),
@@ -184,7 +188,8 @@ fn take_versions(
     };
     let archived: Vec<Map<String, Value>> = JsonRecord::parse(archive)?.take("keys")?;
 
-    // The archive is written before the key. After an interrupted trim it starts at a later version than the key says, and after an interrupted rotation it has a version that was never used.
+    // The archive is written before the key. After an interrupted trim it starts at a later version
+    // than the key says, and after an interrupted rotation it has a version that was never used.
     let count = u32::try_from(archived.len()).unwrap_or(u32::MAX);
     let first_archived = first_archived.max(last_archived.saturating_add(1).saturating_sub(count));
     for (number, version) in (first_archived..=last_archived).zip(archived) {
@@ -195,7 +200,8 @@ fn take_versions(
     Ok(versions)
 }
 
-/// Upgrades a convergent key to version 3 of convergent encryption. Returns whether any key version used version 2, which differs only in how it derives nonces.
+/// Upgrades a convergent key to version 3 of convergent encryption. Returns whether any key version
+/// used version 2, which differs only in how it derives nonces.
 fn upgrade_convergence(
     policy: &mut JsonRecord,
     versions: &SourceTransitKeyVersions,

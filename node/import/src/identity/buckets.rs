@@ -1,4 +1,5 @@
-//! Reads buckets: the 256 records into which the source packs all entities, all groups, or all local aliases (those of mounts that it does not replicate).
+//! Reads buckets: the 256 records into which the source packs all entities, all groups, or all
+//! local aliases (those of mounts that it does not replicate).
 
 use prost::Message as _;
 
@@ -29,7 +30,8 @@ pub(super) const LOCAL_ALIASES: IdentityBucketKind = IdentityBucketKind {
     message_types: &["LocalAliases"],
 };
 
-/// Calls `convert_item` with the ID and the encoded message of each item, in one atomic [attempt](MountJob::attempt) for each bucket. Any failure stops the import.
+/// Calls `convert_item` with the ID and the encoded message of each item, in one atomic
+/// [attempt](MountJob::attempt) for each bucket. Any failure stops the import.
 pub(super) fn for_each_item(
     job: &MountJob<'_, '_>,
     kind: &IdentityBucketKind,
@@ -61,7 +63,8 @@ pub(super) fn for_each_item(
     Ok(())
 }
 
-/// Whether an item with this namespace ID belongs to the job's namespace. Fails if it belongs to another one that is imported.
+/// Whether an item with this namespace ID belongs to the job's namespace. Fails if it belongs to
+/// another one that is imported.
 pub(super) fn belongs_to_namespace(
     job: &MountJob<'_, '_>,
     namespaces: &[SourceNamespace],

@@ -1,6 +1,9 @@
-//! Converts entities and their aliases. The buckets are read twice, so that only IDs and names stay in memory.
+//! Converts entities and their aliases. The buckets are read twice, so that only IDs and names stay
+//! in memory.
 //!
-//! The source tolerates duplicates that Strongroom cannot distinguish. If several entities have the same alias of an imported mount, all of them are disabled: a login could otherwise reach another user's entity.
+//! The source tolerates duplicates that Strongroom cannot distinguish. If several entities have the
+//! same alias of an imported mount, all of them are disabled: a login could otherwise reach another
+//! user's entity.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -89,7 +92,8 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
         self.index_by_id.len()
     }
 
-    /// Returns the index of an entity, which is below [`Self::count`], or `None` if it does not exist.
+    /// Returns the index of an entity, which is below [`Self::count`], or `None` if it does not
+    /// exist.
     pub(super) fn index_of(&self, id: &str) -> Option<usize> {
         self.index_by_id.get(id).copied()
     }
@@ -179,7 +183,8 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
         }
     }
 
-    /// Removes duplicate aliases, so that each alias is on one entity, once. Disables the entity if it shares an alias of an imported mount.
+    /// Removes duplicate aliases, so that each alias is on one entity, once. Disables the entity if
+    /// it shares an alias of an imported mount.
     fn deduplicate_aliases(&self, entity: &mut EntityProto, used: &mut UsedEntityIdentifiers) {
         let job = self.job;
         let subject = report_subject(entity);

@@ -1,4 +1,5 @@
-//! Converts groups. The source stores a group's members in the group; Strongroom stores an entity's groups in the entity.
+//! Converts groups. The source stores a group's members in the group; Strongroom stores an entity's
+//! groups in the entity.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -129,7 +130,8 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
         })
     }
 
-    /// Ensures that each alias is on one group. `owners` maps each alias seen so far to its group's ID.
+    /// Ensures that each alias is on one group. `owners` maps each alias seen so far to its group's
+    /// ID.
     fn deduplicate_alias(
         &self,
         group: &mut GroupProto,
@@ -154,7 +156,8 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
         Ok(())
     }
 
-    /// Whether an ID that is unknown in this namespace has the suffix of another imported namespace.
+    /// Whether an ID that is unknown in this namespace has the suffix of another imported
+    /// namespace.
     fn is_in_other_namespace(&self, id: &str) -> bool {
         let suffix = id.split_once('.').map_or("root", |(_, suffix)| suffix);
         suffix != self.job.namespace.id
@@ -164,7 +167,8 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
                 .any(|namespace| namespace.id == suffix)
     }
 
-    /// Checks for memberships across namespaces, which Strongroom does not support. Dropping one is safe only if it does nothing but grant capabilities; any other is an error.
+    /// Checks for memberships across namespaces, which Strongroom does not support. Dropping one is
+    /// safe only if it does nothing but grant capabilities; any other is an error.
     fn check_cross_namespace_memberships(
         &self,
         group: &GroupProto,

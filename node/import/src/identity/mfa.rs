@@ -1,6 +1,8 @@
 //! Converts login MFA, which the source stores below `sys/` and Strongroom in the identity mount.
 //!
-//! A record is in the folder of its namespace or in that of the root namespace; its `namespace_id` names the namespace that owns it. A TOTP secret is in the namespace of its entity, whichever namespace the method belongs to.
+//! A record is in the folder of its namespace or in that of the root namespace; its `namespace_id`
+//! names the namespace that owns it. A TOTP secret is in the namespace of its entity, whichever
+//! namespace the method belongs to.
 
 use std::collections::{HashMap, HashSet};
 
@@ -71,7 +73,8 @@ pub(super) fn convert<'j, 'a>(
 }
 
 impl MfaConverter<'_, '_> {
-    /// Reads the TOTP methods and enforcements of the ancestor namespaces. Malformed records are ignored: the ancestors' own jobs report them.
+    /// Reads the TOTP methods and enforcements of the ancestor namespaces. Malformed records are
+    /// ignored: the ancestors' own jobs report them.
     fn load_from_ancestors(&mut self, namespaces: &[SourceNamespace]) -> Result<(), ImportError> {
         let job = self.job;
         let current_namespace = job.namespace;
@@ -229,7 +232,8 @@ impl MfaConverter<'_, '_> {
         self.enforced_group_ids.contains(id)
     }
 
-    /// In an [attempt](MountJob::attempt), the atomic conversion of one object: converts the TOTP secrets of `entity`. If a secret is missing, the entity's logins fail that MFA method.
+    /// In an [attempt](MountJob::attempt), the atomic conversion of one object: converts the TOTP
+    /// secrets of `entity`. If a secret is missing, the entity's logins fail that MFA method.
     pub(super) fn convert_secrets(&self, entity: &EntityProto) -> Result<(), ImportError> {
         for (method_id, enrollment) in &entity.enrollments {
             let has_method = self.stored_method_ids.contains(method_id)
@@ -272,7 +276,8 @@ impl MfaConverter<'_, '_> {
         })
     }
 
-    /// Marks the remaining TOTP secrets as unneeded: they belong to deleted entities, methods or enrollments.
+    /// Marks the remaining TOTP secrets as unneeded: they belong to deleted entities, methods or
+    /// enrollments.
     pub(super) fn mark_remaining_secrets_unneeded(&self) {
         if let Some(folder) = self.folders.first() {
             folder.mark_unneeded(&[TOTP_SECRETS_PREFIX]);

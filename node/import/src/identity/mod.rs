@@ -1,6 +1,8 @@
 //! Converts the identity mount of a namespace, and the namespace's login MFA.
 //!
-//! Invariant: no entity, group or login enforcement is left out while its users can still log in. Their logins would create new entities, without the denials and the MFA of the old ones. So any such record that cannot be converted stops the import.
+//! Invariant: no entity, group or login enforcement is left out while its users can still log in.
+//! Their logins would create new entities, without the denials and the MFA of the old ones. So any
+//! such record that cannot be converted stops the import.
 
 mod buckets;
 mod entities;
@@ -44,7 +46,8 @@ pub(crate) fn convert(
     oidc::convert(job)
 }
 
-/// The ACL policies of the namespace that may restrict access. The check is a text search that errs toward including a policy.
+/// The ACL policies of the namespace that may restrict access. The check is a text search that errs
+/// toward including a policy.
 #[derive(Default)]
 struct RestrictivePolicies {
     /// Their names, case-folded.
@@ -74,7 +77,8 @@ impl RestrictivePolicies {
     }
 }
 
-/// In an [attempt](MountJob::attempt), the atomic conversion of one object: runs a function of [`import`]. Later transactions cannot read its writes.
+/// In an [attempt](MountJob::attempt), the atomic conversion of one object: runs a function of
+/// [`import`]. Later transactions cannot read its writes.
 fn run_in_transaction(
     job: &MountJob<'_, '_>,
     work: impl FnOnce(&Transaction<'_>) -> Result<(), Failure>,
@@ -128,7 +132,8 @@ fn convert_alias(alias: messages::AliasProto) -> import::ImportedAlias {
     }
 }
 
-/// Returns the key by which Strongroom looks up an alias: the mount's accessor, and the name in the lower case of stored names (`legacy_case`).
+/// Returns the key by which Strongroom looks up an alias: the mount's accessor, and the name in the
+/// lower case of stored names (`legacy_case`).
 fn alias_key(alias: &messages::AliasProto) -> String {
     format!("{}/{}", alias.mount_accessor, alias.name.legacy_case())
 }
@@ -153,7 +158,8 @@ fn without_root_policy(
     names
 }
 
-/// Adds `name` to `used_names`. If it is already there, ignoring case, appends `id` to `name` first. Returns whether it was renamed.
+/// Adds `name` to `used_names`. If it is already there, ignoring case, appends `id` to `name`
+/// first. Returns whether it was renamed.
 fn make_unique(used_names: &mut HashSet<String>, name: &mut String, id: &str) -> bool {
     let mut renamed = false;
     while !used_names.insert(name.legacy_case()) {

@@ -1,6 +1,7 @@
 //! Converts the keys and roles of identity tokens, and OIDC providers.
 //!
-//! Invariant: the built-in `default` key and provider allow all clients, so one that cannot be converted is replaced by one that allows none.
+//! Invariant: the built-in `default` key and provider allow all clients, so one that cannot be
+//! converted is replaced by one that allows none.
 
 use serde::Deserialize;
 use strongroom_identity::import::{self, JwkMembers};
@@ -34,7 +35,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     }
 
     job.convert_each(KEYS_PREFIX, |name, stored| convert_key(job, name, stored))?;
-    // The public keys that `convert_key` did not use have expired, or are copies of what the signing keys contain.
+    // The public keys that `convert_key` did not use have expired, or are copies of what the
+    // signing keys contain.
     job.source.mark_unneeded(&[PUBLIC_KEYS_PREFIX]);
 
     job.convert_each(ROLES_PREFIX, |name, stored| convert_role(job, name, stored))?;
@@ -139,7 +141,8 @@ fn convert_key(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<(), 
     run_in_transaction(job, |store| import::oidc_key(store, name, key))
 }
 
-/// Reports a template that Strongroom does not accept. It is stored anyway, for the operator to correct.
+/// Reports a template that Strongroom does not accept. It is stored anyway, for the operator to
+/// correct.
 fn check_template(job: &MountJob<'_, '_>, subject: &str, template: &str) {
     if let Err(ConversionError::Skipped(reason)) =
         import::check_template(template).map_err(ConversionError::from)
@@ -168,7 +171,8 @@ fn convert_scope(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<()
     let template: String = record.take("template")?;
     record.finish()?;
     check_template(job, &format!("oidc/scope/{name}"), &template);
-    // The write is cached in memory for later transactions, because a provider checks that its scopes exist.
+    // The write is cached in memory for later transactions, because a provider checks that its
+    // scopes exist.
     job.run_in_engine(async move |cx: Cx<'_>| {
         import::oidc_scope(cx.store, name, description, template)
     })

@@ -12,7 +12,8 @@ use strongroom_kit::{
 use super::{MountJob, storage::WriteMode};
 use crate::error::ConversionError;
 
-/// Stands in for the source's server-wide `max_lease_ttl`, which is in its configuration file and not in the snapshot.
+/// Stands in for the source's server-wide `max_lease_ttl`, which is in its configuration file and
+/// not in the snapshot.
 const UNLIMITED_TTL_SECONDS: u64 = 100 * 365 * 86_400;
 
 thread_local! {
@@ -21,7 +22,9 @@ thread_local! {
 }
 
 impl MountJob<'_, '_> {
-    /// In an [attempt](MountJob::attempt), the atomic conversion of one object: writes to an endpoint of the mount, which must not call another system. Its writes are cached, so later calls can read them.
+    /// In an [attempt](MountJob::attempt), the atomic conversion of one object: writes to an
+    /// endpoint of the mount, which must not call another system. Its writes are cached, so later
+    /// calls can read them.
     pub(crate) fn write_endpoint(
         &self,
         path: &str,
@@ -30,7 +33,8 @@ impl MountJob<'_, '_> {
         self.call_endpoint(path, fields, WriteMode::Cached)
     }
 
-    /// Like [`MountJob::write_endpoint`], for objects that can be numerous. Its writes are not cached.
+    /// Like [`MountJob::write_endpoint`], for objects that can be numerous. Its writes are not
+    /// cached.
     pub(crate) fn write_endpoint_uncached(
         &self,
         path: &str,
@@ -39,7 +43,8 @@ impl MountJob<'_, '_> {
         self.call_endpoint(path, fields, WriteMode::Uncached)
     }
 
-    /// In an attempt: runs a function of the mount's engine in a transaction. Its writes are cached, so later calls can read them.
+    /// In an attempt: runs a function of the mount's engine in a transaction. Its writes are
+    /// cached, so later calls can read them.
     pub(crate) fn run_in_engine<T>(
         &self,
         work: impl AsyncFnOnce(Cx<'_>) -> Result<T, Failure>,
@@ -47,7 +52,8 @@ impl MountJob<'_, '_> {
         self.transact("", &RequestFields::default(), WriteMode::Cached, work)
     }
 
-    /// Like [`MountJob::run_in_engine`], for objects that can be numerous. Its writes are not cached.
+    /// Like [`MountJob::run_in_engine`], for objects that can be numerous. Its writes are not
+    /// cached.
     pub(crate) fn run_in_engine_uncached<T>(
         &self,
         work: impl AsyncFnOnce(Cx<'_>) -> Result<T, Failure>,
@@ -70,7 +76,8 @@ impl MountJob<'_, '_> {
         let mut response = self.transact(path, fields, write_mode, async |cx: Cx<'_>| {
             table.handle_request(&(), cx.store, cx.request).await
         })?;
-        // A `refusal` is an error with which a handler still commits its writes. Here it fails the attempt.
+        // A `refusal` is an error with which a handler still commits its writes. Here it fails the
+        // attempt.
         match response.refusal.take() {
             Some(refusal) => Err((*refusal).into()),
             None => Ok(response),
@@ -142,7 +149,8 @@ fn check_field_names(row: &'static Row, fields: &RequestFields) -> Result<(), Co
     })
 }
 
-/// Returns the names of the fields that an endpoint recognizes, or an empty list if it accepts any field.
+/// Returns the names of the fields that an endpoint recognizes, or an empty list if it accepts any
+/// field.
 fn field_names(row: &Row) -> Vec<String> {
     // `ask` generates the JSON Schema of the request's fields.
     let schema = (row.ask)();

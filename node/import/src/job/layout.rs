@@ -20,17 +20,19 @@ pub(crate) struct SourceNamespace {
 
 /// A mount that is imported.
 pub(crate) struct SourceMount {
-    /// The Strongroom mount that it becomes, with the source's UUID, accessor and full path. `kind` is Strongroom's name of the type.
+    /// The Strongroom mount that it becomes, with the source's UUID, accessor and full path. `kind`
+    /// is Strongroom's name of the type.
     pub(crate) target: Mount,
-    /// The prefix of its records, with a trailing slash: `logical/<uuid>/` or `auth/<uuid>/` below that of the namespace. For `sys/` it is
-    /// `sys/`, and for `auth/token/` it is `sys/token/`.
+    /// The prefix of its records, with a trailing slash: `logical/<uuid>/` or `auth/<uuid>/` below
+    /// that of the namespace. For `sys/` it is `sys/`, and for `auth/token/` it is `sys/token/`.
     pub(crate) folder: String,
     /// The name of the subfolder in which KV version 2 stores its records.
     pub(crate) backend_aware_uuid: String,
 }
 
 impl SourceNamespace {
-    /// Returns the built-in mount of this type, which is `system`, `token`, `identity` or `cubbyhole`.
+    /// Returns the built-in mount of this type, which is `system`, `token`, `identity` or
+    /// `cubbyhole`.
     pub(crate) fn built_in_mount(&self, mount_type: &str) -> Option<&SourceMount> {
         self.mounts
             .iter()

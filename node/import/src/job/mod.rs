@@ -1,8 +1,12 @@
-//! The conversion of one mount: its records in the snapshot, its engine in memory, and its findings, which are its entries in the report.
+//! The conversion of one mount: its records in the snapshot, its engine in memory, and its
+//! findings, which are its entries in the report.
 //!
-//! An *attempt* ([`MountJob::attempt`]) converts one object, such as a role or a key, atomically. A function whose documentation starts with "In an attempt" must be called inside one. To *send* an item is to pass it to the [`ImportSink`].
+//! An *attempt* ([`MountJob::attempt`]) converts one object, such as a role or a key, atomically. A
+//! function whose documentation starts with "In an attempt" must be called inside one. To *send* an
+//! item is to pass it to the [`ImportSink`].
 //!
-//! Invariant: the writes of an attempt are sent completely or not at all, so no object is imported without its restrictions.
+//! Invariant: the writes of an attempt are sent completely or not at all, so no object is imported
+//! without its restrictions.
 
 mod engine;
 mod layout;
@@ -130,7 +134,10 @@ impl<'j, 'a> MountJob<'j, 'a> {
 
     /// Runs `work` as one attempt. Attempts do not nest.
     ///
-    /// If `work` succeeds, its writes are sent, the records that it has [consumed](MountJob::mark_consumed) count as converted, and its result is returned. Otherwise nothing is sent, those records count as reported, `subject` is reported as not imported, and the result is `None`. A fatal error is returned instead of being reported.
+    /// If `work` succeeds, its writes are sent, the records that it has
+    /// [consumed](MountJob::mark_consumed) count as converted, and its result is returned.
+    /// Otherwise nothing is sent, those records count as reported, `subject` is reported as not
+    /// imported, and the result is `None`. A fatal error is returned instead of being reported.
     pub(crate) fn attempt<T>(
         &self,
         subject: &str,
@@ -171,7 +178,8 @@ impl<'j, 'a> MountJob<'j, 'a> {
         }
     }
 
-    /// Runs an [attempt](MountJob::attempt) on the record at `path`. Returns `None` if the attempt fails or there is no such record.
+    /// Runs an [attempt](MountJob::attempt) on the record at `path`. Returns `None` if the attempt
+    /// fails or there is no such record.
     pub(crate) fn convert_record<T>(
         &self,
         path: &str,
@@ -183,7 +191,8 @@ impl<'j, 'a> MountJob<'j, 'a> {
         }
     }
 
-    /// Runs an [attempt](MountJob::attempt) on each record below `prefix`. `work` gets the rest of the path and the value. Returns whether all attempts succeeded.
+    /// Runs an [attempt](MountJob::attempt) on each record below `prefix`. `work` gets the rest of
+    /// the path and the value. Returns whether all attempts succeeded.
     pub(crate) fn convert_each(
         &self,
         prefix: &str,
@@ -198,7 +207,8 @@ impl<'j, 'a> MountJob<'j, 'a> {
         Ok(all_converted)
     }
 
-    /// In an attempt: makes the record at `path` count as converted if the attempt succeeds, and as reported if it fails.
+    /// In an attempt: makes the record at `path` count as converted if the attempt succeeds, and as
+    /// reported if it fails.
     pub(crate) fn mark_consumed(&self, path: &str) {
         self.attempt_buffer
             .borrow_mut()
@@ -206,7 +216,8 @@ impl<'j, 'a> MountJob<'j, 'a> {
             .push(path.to_owned());
     }
 
-    /// In an attempt: returns the plaintext at `path`, and marks the record as [consumed](MountJob::mark_consumed).
+    /// In an attempt: returns the plaintext at `path`, and marks the record as
+    /// [consumed](MountJob::mark_consumed).
     pub(crate) fn consume_record(&self, path: &str) -> Result<Option<ZeroizingVec>, ImportError> {
         let value = self.source.get(path)?;
         if value.is_some() {
@@ -220,7 +231,8 @@ impl<'j, 'a> MountJob<'j, 'a> {
         self.attempt_buffer.borrow_mut().items.push(item);
     }
 
-    /// In an attempt: queues a write to the mount's storage, as an [`ImportItem::Row`], which is one stored key-value pair. The job's engine cannot read it.
+    /// In an attempt: queues a write to the mount's storage, as an [`ImportItem::Row`], which is
+    /// one stored key-value pair. The job's engine cannot read it.
     pub(crate) fn put(&self, write: StorageWrite) {
         self.send(ImportItem::Row(ImportedRow {
             mount: self.mount.target.uuid.clone(),
@@ -230,7 +242,8 @@ impl<'j, 'a> MountJob<'j, 'a> {
         }));
     }
 
-    /// In an attempt: queues a finding about a difference from the source, which is reported if the attempt succeeds.
+    /// In an attempt: queues a finding about a difference from the source, which is reported if the
+    /// attempt succeeds.
     pub(crate) fn report_change(&self, subject: &str, reason: impl Into<String>) {
         let change = BufferedChange {
             subject: subject.to_owned(),

@@ -1,4 +1,5 @@
-//! The in-memory storage that a job's engine reads and writes. It also collects all writes, which the job sends to the server if their *attempt*, the atomic conversion of one object, succeeds.
+//! The in-memory storage that a job's engine reads and writes. It also collects all writes, which
+//! the job sends to the server if their *attempt*, the atomic conversion of one object, succeeds.
 
 use std::{
     collections::BTreeMap,
@@ -44,7 +45,8 @@ impl ConversionStorage {
         self.state().write_mode = write_mode;
     }
 
-    /// Commits a transaction: queues its writes for the job, and caches them if the write mode says so.
+    /// Commits a transaction: queues its writes for the job, and caches them if the write mode says
+    /// so.
     pub(super) fn apply(&self, changes: ReadWriteSet) {
         let mut state = self.state();
         let is_cached = state.write_mode == WriteMode::Cached;
@@ -108,7 +110,8 @@ impl StorageView for ConversionStorage {
         Ok(names)
     }
 
-    /// Returns the default policy for any name, because a setting may name any password policy, as it did in the source. A conversion generates no password.
+    /// Returns the default policy for any name, because a setting may name any password policy, as
+    /// it did in the source. A conversion generates no password.
     async fn password_policy(&self, _name: &str) -> Result<Option<String>, Failure> {
         Ok(Some(password::DEFAULT_POLICY.to_owned()))
     }

@@ -1,4 +1,5 @@
-//! Converts the AppRole auth method: `role/<name>`, and `secret_id/<HMAC of the role's name>/<HMAC of the secret ID>`.
+//! Converts the AppRole auth method: `role/<name>`, and
+//! `secret_id/<HMAC of the role's name>/<HMAC of the secret ID>`.
 
 use std::collections::{HashMap, HashSet};
 
@@ -60,7 +61,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     Ok(())
 }
 
-/// Returns the original names of the roles that were created with uppercase letters, by their lowercase name. Old versions hashed the original spelling.
+/// Returns the original names of the roles that were created with uppercase letters, by their
+/// lowercase name. Old versions hashed the original spelling.
 fn read_original_role_names(
     job: &MountJob<'_, '_>,
 ) -> Result<HashMap<String, String>, ImportError> {
@@ -105,7 +107,8 @@ fn convert_role(
 
     let bind_secret_id: bool = role.take("bind_secret_id")?;
     role.set("bind_secret_id", bind_secret_id);
-    // This field has had three stored forms. The source prefers `bound_cidr_list_list`, then `bound_cidr_list`, then `secret_id_bound_cidrs`.
+    // This field has had three stored forms. The source prefers `bound_cidr_list_list`, then
+    // `bound_cidr_list`, then `secret_id_bound_cidrs`.
     role.copy_nonzero(&["secret_id_num_uses", "secret_id_bound_cidrs"]);
     let legacy_cidrs: String = role.take("bound_cidr_list")?;
     if !legacy_cidrs.is_empty() {
@@ -158,7 +161,8 @@ fn convert_secret_ids(
         "accessor/"
     };
 
-    // The source refuses a secret ID whose accessor is not in the index: its destruction was interrupted.
+    // The source refuses a secret ID whose accessor is not in the index: its destruction was
+    // interrupted.
     let is_indexed = |accessor: &str| {
         salt.is_none_or(|salt| {
             let hash = digest::digest(

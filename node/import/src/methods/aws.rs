@@ -1,4 +1,5 @@
-//! Converts the AWS auth method: `config/…`, `role/<name>`, the identity access list and the role tag deny list.
+//! Converts the AWS auth method: `config/…`, `role/<name>`, the identity access list and the role
+//! tag deny list.
 
 use strongroom_kit::{Cx, Secret, encoding};
 use strongroom_methods::import::{self, AwsRole, ImportedInstance};

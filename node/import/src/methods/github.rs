@@ -1,4 +1,5 @@
-//! Converts the GitHub auth method: `config`, and `struct/map/{teams,users}/<name>`. Without `config`, every login fails.
+//! Converts the GitHub auth method: `config`, and `struct/map/{teams,users}/<name>`. Without
+//! `config`, every login fails.
 
 use strongroom_kit::{Cx, case::Case as _};
 use strongroom_methods::import;

@@ -1,4 +1,5 @@
-//! Converts the JWT and OIDC auth methods: `config` and `role/<name>`. Without `config`, every login fails.
+//! Converts the JWT and OIDC auth methods: `config` and `role/<name>`. Without `config`, every
+//! login fails.
 
 use serde_json::Value;
 use strongroom_kit::Cx;
@@ -75,7 +76,8 @@ fn convert_role(job: &MountJob<'_, '_>, path: &str, json: &[u8]) -> Result<(), C
         );
     }
 
-    // The provider's polling interval applies, and only the callback mode `direct` asks for confirmation.
+    // The provider's polling interval applies, and only the callback mode `direct` asks for
+    // confirmation.
     role.ignore(&["oidc_disable_confirmation", "poll_interval"]);
     role.copy_nonzero(&[
         "allowed_redirect_uris",

@@ -1,4 +1,5 @@
-//! Converts the Kubernetes auth method: `config` and `role/<name>`. Without `config`, every login fails.
+//! Converts the Kubernetes auth method: `config` and `role/<name>`. Without `config`, every login
+//! fails.
 
 use serde_json::Value;
 use strongroom_kit::Cx;

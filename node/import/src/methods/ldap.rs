@@ -13,7 +13,8 @@ use crate::{
     source::json_record::JsonRecord,
 };
 
-/// A URL that never resolves (RFC 6761). The default URL would reach a directory on the server's own host.
+/// A URL that never resolves (RFC 6761). The default URL would reach a directory on the server's
+/// own host.
 const UNRESOLVABLE_URL: &str = "ldaps://not-imported.invalid";
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {

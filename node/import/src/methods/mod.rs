@@ -1,6 +1,7 @@
 //! Dispatches an auth method's mount to the converter for its type.
 //!
-//! Invariant: if a record that restricts the logins of a whole mount is not imported, neither are the records that allow logins.
+//! Invariant: if a record that restricts the logins of a whole mount is not imported, neither are
+//! the records that allow logins.
 
 mod approle;
 mod aws;
@@ -52,7 +53,8 @@ fn convert_if_present(
     Ok(job.convert_record(path, work)?.is_some() || !job.source.contains(path))
 }
 
-/// Like [`MountJob::convert_each`], for objects that both the source and Strongroom look up by their lowercase name.
+/// Like [`MountJob::convert_each`], for objects that both the source and Strongroom look up by
+/// their lowercase name.
 fn convert_each_lowercase_name(
     job: &MountJob<'_, '_>,
     prefix: &str,
@@ -64,7 +66,8 @@ fn convert_each_lowercase_name(
     })
 }
 
-/// Rejects a name with uppercase letters, which could replace the object with that name in lowercase, and one with a slash, which would reach another endpoint.
+/// Rejects a name with uppercase letters, which could replace the object with that name in
+/// lowercase, and one with a slash, which would reach another endpoint.
 fn check_name(name: &str) -> Result<(), ConversionError> {
     if name.contains('/') || name.contains(char::is_uppercase) {
         return Err(ConversionError::skipped(

@@ -12,7 +12,9 @@ const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// Parses a record and moves its `token_*` fields to the request.
 ///
-/// `deprecated_fields` are the deprecated equivalents of these fields: `"ttl"` for `token_ttl`, or `"TTL=ttl"` if the stored name differs. A deprecated field applies if its `token_*` field is not set. It is also sent under its own name, so that reads return it.
+/// `deprecated_fields` are the deprecated equivalents of these fields: `"ttl"` for `token_ttl`, or
+/// `"TTL=ttl"` if the stored name differs. A deprecated field applies if its `token_*` field is not
+/// set. It is also sent under its own name, so that reads return it.
 pub(super) fn parse_with_token_settings(
     job: &MountJob<'_, '_>,
     subject: &str,
@@ -39,7 +41,8 @@ pub(super) fn parse_with_token_settings(
         }
     }
 
-    // The source caps `token_ttl` and `token_period` at login. Strongroom's endpoints refuse values above the cap, so lower them here.
+    // The source caps `token_ttl` and `token_period` at login. Strongroom's endpoints refuse values
+    // above the cap, so lower them here.
     let max_ttl = stored.get("token_max_ttl").and_then(Value::as_u64);
     let mut limits = vec![("token_ttl", max_ttl.unwrap_or(0), "token_max_ttl")];
     let mount = &job.mount.target;
@@ -97,7 +100,8 @@ pub(super) fn drop_rotation_settings(
     ]);
 }
 
-/// Moves the selection of alias metadata fields of `aws` and `gcp` to the request. `null` selects the default fields, and an empty list selects none.
+/// Moves the selection of alias metadata fields of `aws` and `gcp` to the request. `null` selects
+/// the default fields, and an empty list selects none.
 pub(super) fn copy_alias_metadata_selection(
     config: &mut JsonRecord,
     kind: &str,
@@ -109,7 +113,8 @@ pub(super) fn copy_alias_metadata_selection(
     handler.finish().map(drop)
 }
 
-/// Moves a flag to the request. `mapping` is `"field"` or `"Stored=field"`. `default` is its value in the records of old versions, which did not store it.
+/// Moves a flag to the request. `mapping` is `"field"` or `"Stored=field"`. `default` is its value
+/// in the records of old versions, which did not store it.
 pub(super) fn copy_flag(
     object: &mut JsonRecord,
     mapping: &str,

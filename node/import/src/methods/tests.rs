@@ -38,7 +38,8 @@ fn subjects(done: &ConvertedTestMount, effect: FindingEffect) -> Vec<&str> {
 
 const ACCESSOR: &str = "86df2b80-281b-fe03-2e06-da75d8520e46";
 
-/// A role with the secret ID `custom`, which expires an hour after the import, and with one whose accessor is not in the index.
+/// A role with the secret ID `custom`, which expires an hour after the import, and with one whose
+/// accessor is not in the index.
 fn approle() -> ConvertedTestMount {
     let folder = "secret_id/789121734bb8c302131fac913f66e0e08f16dd08f867c1dd6eda6cb9c421a254";
     let live = format!("{folder}/73cd0b667c8c80fc4e572fc80b4d52004feb9947ca8544171e2ce3f79db2d737");

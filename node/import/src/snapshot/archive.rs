@@ -1,4 +1,5 @@
-//! Reads the snapshot's container: a gzipped tar of `meta.json`, `state.bin`, `SHA256SUMS` and `SHA256SUMS.sealed`.
+//! Reads the snapshot's container: a gzipped tar of `meta.json`, `state.bin`, `SHA256SUMS` and
+//! `SHA256SUMS.sealed`.
 
 use std::io::{self, BufRead as _, BufReader, Read};
 
@@ -16,7 +17,8 @@ pub(super) const META_FILE: &str = "meta.json";
 pub(super) const STATE_FILE: &str = "state.bin";
 pub(super) const CHECKSUMS_FILE: &str = "SHA256SUMS";
 pub(super) const SEALED_CHECKSUMS_FILE: &str = "SHA256SUMS.sealed";
-/// The ID that Vault and OpenBao give every snapshot. Consul and Nomad use the same container with other IDs.
+/// The ID that Vault and OpenBao give every snapshot. Consul and Nomad use the same container with
+/// other IDs.
 const SNAPSHOT_ID: &str = "bolt-snapshot";
 /// The first byte of a gzip file.
 const GZIP_MAGIC_BYTE: u8 = 0x1f;
@@ -24,7 +26,8 @@ const GZIP_MAGIC_BYTE: u8 = 0x1f;
 const MAX_METADATA_BYTES: u64 = 1 << 20;
 const READ_BUFFER_BYTES: usize = 256 << 10;
 
-/// A snapshot file whose members match `SHA256SUMS`. That file is in plaintext, so this detects damage but not tampering.
+/// A snapshot file whose members match `SHA256SUMS`. That file is in plaintext, so this detects
+/// damage but not tampering.
 pub(super) struct SourceArchive {
     pub(super) state: SpooledState,
     /// `SHA256SUMS.sealed`: the same checksums, encrypted by the source's seal.
@@ -90,7 +93,8 @@ pub(super) fn read(
     let mut tar = MultiGzDecoder::new(file);
     let archive = read_members(&mut tar);
     if !matches!(archive, Err(ImportError::Io(_))) {
-        // Reading to the end verifies the gzip trailer. Corruption would explain any other error, so it is reported first.
+        // Reading to the end verifies the gzip trailer. Corruption would explain any other error,
+        // so it is reported first.
         let is_padding = is_only_zeros(&mut tar).map_err(from_read_error)?;
         if archive.is_ok() && !is_padding {
             return Err(damaged_snapshot(
@@ -122,7 +126,8 @@ fn is_only_zeros(rest: &mut dyn Read) -> io::Result<bool> {
 
 fn read_members(tar: &mut dyn Read) -> Result<SourceArchive, ImportError> {
     let mut tar = tar::Archive::new(tar);
-    // Raw mode, because the tar crate would otherwise read extension headers of any size into memory.
+    // Raw mode, because the tar crate would otherwise read extension headers of any size into
+    // memory.
     let mut members = tar.entries().map_err(from_read_error)?.raw(true);
 
     let first = members.next().and_then(Result::ok);

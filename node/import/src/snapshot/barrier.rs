@@ -1,4 +1,5 @@
-//! Decrypts the values of the source's barrier. A value consists of its key term (4 bytes), a version (1), a nonce (12), and AES-256-GCM ciphertext with its tag.
+//! Decrypts the values of the source's barrier. A value consists of its key term (4 bytes), a
+//! version (1), a nonce (12), and AES-256-GCM ciphertext with its tag.
 
 use std::collections::HashMap;
 
@@ -13,7 +14,8 @@ use crate::{
 };
 
 pub(super) const KEYRING_PATH: &str = "core/keyring";
-/// The parts of a large write that was not committed: it was in progress, or a leader change interrupted it.
+/// The parts of a large write that was not committed: it was in progress, or a leader change
+/// interrupted it.
 const RAFT_CHUNKS_PREFIX: &str = "raftchunking/";
 /// The length of an AES-GCM nonce, in bytes.
 pub(super) const NONCE_LEN: usize = 12;
@@ -43,12 +45,14 @@ impl SourceCipher {
     }
 }
 
-/// Whether `value` starts like a key term, a small big-endian number. JSON, protobuf and text never start with a zero byte.
+/// Whether `value` starts like a key term, a small big-endian number. JSON, protobuf and text never
+/// start with a zero byte.
 pub(super) fn is_encrypted(value: &[u8]) -> bool {
     value.first() == Some(&0)
 }
 
-/// The source's keyring. It borrows from the plaintext, which is zeroized, so that parsing leaves no other copy of an encoded key.
+/// The source's keyring. It borrows from the plaintext, which is zeroized, so that parsing leaves
+/// no other copy of an encoded key.
 #[derive(Deserialize)]
 struct SourceKeyring<'a> {
     #[serde(rename = "Keys", borrow)]
@@ -130,7 +134,8 @@ impl SourceBarrier {
 impl SourceValueReader for SourceBarrier {
     fn read(&self, path: &str, location: SpoolLocation) -> Result<ZeroizingVec, ImportError> {
         let value = self.spool.read(location)?;
-        // Records that a sealed server needs are outside the barrier: seal configuration, locks, the cluster's name, backups of shares.
+        // Records that a sealed server needs are outside the barrier: seal configuration, locks,
+        // the cluster's name, backups of shares.
         let may_be_unencrypted = path.starts_with("core/") || path.starts_with(RAFT_CHUNKS_PREFIX);
         if may_be_unencrypted && !is_encrypted(&value) {
             return Ok(ZeroizingVec::new(value));

@@ -8,7 +8,8 @@ pub(super) fn damaged_snapshot(reason: &str) -> ImportError {
     ImportError::Damaged(format!("the snapshot is truncated or damaged: {reason}"))
 }
 
-/// Converts a read error. Only the operating system's messages are shown, because a decoder's may quote the file.
+/// Converts a read error. Only the operating system's messages are shown, because a decoder's may
+/// quote the file.
 pub(super) fn from_read_error(error: io::Error) -> ImportError {
     if error.raw_os_error().is_some() {
         ImportError::Io(format!("the snapshot cannot be read: {error}"))

@@ -1,4 +1,5 @@
-//! Fuzz targets for `deploy/fuzz`, one for each layer of a snapshot. A target computes the checksums of the layers around its own.
+//! Fuzz targets for `deploy/fuzz`, one for each layer of a snapshot. A target computes the
+//! checksums of the layers around its own.
 #![allow(clippy::unwrap_used, reason = "a panic is how a target reports")]
 
 use std::{collections::BTreeMap, io::Write as _};
@@ -21,7 +22,8 @@ use super::{
 };
 use crate::{ImportError, SourceSnapshot};
 
-/// A function that returns valid inputs, and one that checks an input and returns whether the parser accepted it.
+/// A function that returns valid inputs, and one that checks an input and returns whether the
+/// parser accepted it.
 pub type SnapshotFuzzTarget = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
 
 /// The targets for the whole file, its tar, `meta.json` and `state.bin`, in this order.

@@ -4,8 +4,10 @@
 //!
 //! Invariants
 //! - The file is read once, and its plaintext checksums are verified before a key is needed.
-//! - No value of the barrier is decrypted before the seal has authenticated the checksums. Only the root key is decrypted earlier.
-//! - Every record of a [`SourceSnapshot`] has been decrypted once, so reading it later can fail only with an I/O error of the temporary file.
+//! - No value of the barrier is decrypted before the seal has authenticated the checksums. Only the
+//!   root key is decrypted earlier.
+//! - Every record of a [`SourceSnapshot`] has been decrypted once, so reading it later can fail
+//!   only with an I/O error of the temporary file.
 //! - Only bytes that the file itself contains are written to disk, never decrypted values.
 
 mod archive;
@@ -48,7 +50,8 @@ pub struct EncryptedSourceSnapshot {
     archive: SourceArchive,
     seal: SourceSeal,
     sealed_checksums: SealBlobProto,
-    /// The encrypted root key. A Shamir seal from before Vault 1.3 has none: its shares combine to the root key.
+    /// The encrypted root key. A Shamir seal from before Vault 1.3 has none: its shares combine to
+    /// the root key.
     stored_keys: Option<SealBlobProto>,
 }
 
@@ -99,7 +102,8 @@ impl EncryptedSourceSnapshot {
         let mut entries = state.entries;
         let total_entries = entries.len();
         let mut findings = namespaces::remove_own_seal_namespaces(&mut entries, &barrier)?;
-        // Identify the version first, because an unsupported one is the likely cause of records that do not decrypt.
+        // Identify the version first, because an unsupported one is the likely cause of records
+        // that do not decrypt.
         let version = version::identify(&entries, &barrier)?;
         require_readable(&entries, &barrier)?;
         findings.extend(version.finding);
@@ -115,7 +119,8 @@ impl EncryptedSourceSnapshot {
         Ok(source)
     }
 
-    /// Verifies the archive against the checksums that the seal encrypted, and returns the root key.
+    /// Verifies the archive against the checksums that the seal encrypted, and returns the root
+    /// key.
     fn authenticate(&self, key: &SourceSealKey<'_>) -> Result<ZeroizingVec, ImportError> {
         let wrong_key = || ImportError::WrongKey(key.mismatch_message().to_owned());
         let root_key = match (&self.stored_keys, key) {
@@ -152,7 +157,8 @@ fn missing_record(path: &str) -> ImportError {
     ))
 }
 
-/// Formats the number of `entries` and their first paths for an error. Returns `None` if there are none.
+/// Formats the number of `entries` and their first paths for an error. Returns `None` if there are
+/// none.
 fn summarize_paths<'e>(
     entries: impl Iterator<Item = &'e SpoolIndexEntry> + Clone,
 ) -> Option<String> {

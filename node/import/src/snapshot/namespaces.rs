@@ -1,4 +1,5 @@
-//! Removes OpenBao namespaces that have their own seal. The server's keys decrypt neither their records nor those of their child namespaces.
+//! Removes OpenBao namespaces that have their own seal. The server's keys decrypt neither their
+//! records nor those of their child namespaces.
 
 use std::collections::{HashMap, HashSet};
 
@@ -24,13 +25,15 @@ fn split_namespace_uuid(path: &str) -> Option<(&str, &str)> {
     path.strip_prefix("namespaces/")?.split_once('/')
 }
 
-/// The UUID of the namespace that the record at `path` declares. That record is stored by the parent.
+/// The UUID of the namespace that the record at `path` declares. That record is stored by the
+/// parent.
 fn declared_namespace_uuid(path: &str) -> Option<&str> {
     let local_path = split_namespace_uuid(path).map_or(path, |(_, local_path)| local_path);
     local_path.strip_prefix("core/namespaces/")
 }
 
-/// Removes the namespaces that have their own seal, and their descendants, from `entries`. Returns a finding for each outermost one.
+/// Removes the namespaces that have their own seal, and their descendants, from `entries`. Returns
+/// a finding for each outermost one.
 pub(super) fn remove_own_seal_namespaces(
     entries: &mut Vec<SpoolIndexEntry>,
     barrier: &SourceBarrier,

@@ -30,10 +30,12 @@ pub enum SourceSeal {
     Auto(&'static str),
 }
 
-/// Decrypts a data key with a cloud's key management service, given the recorded key ID and the wrapped key.
+/// Decrypts a data key with a cloud's key management service, given the recorded key ID and the
+/// wrapped key.
 type UnwrapDataKeyFn<'a> = dyn Fn(&str, &[u8]) -> Result<ZeroizingVec, String> + 'a;
 
-/// The key of a [`SourceSeal`], or a function that uses it. The errors of these functions are shown to the operator.
+/// The key of a [`SourceSeal`], or a function that uses it. The errors of these functions are shown
+/// to the operator.
 pub enum SourceSealKey<'a> {
     /// The combined shares.
     Shamir(&'a [u8]),
@@ -92,7 +94,8 @@ impl SourceSeal {
         }
     }
 
-    /// Fails if `blob` was encrypted by another type of seal. That happens during a seal migration, which encrypts the root key with the new seal before it records the new type.
+    /// Fails if `blob` was encrypted by another type of seal. That happens during a seal migration,
+    /// which encrypts the root key with the new seal before it records the new type.
     pub(super) fn require_matching_blob(self, blob: &SealBlobProto) -> Result<(), ImportError> {
         let is_envelope = !blob.key_info().wrapped_key.is_empty();
         let is_transit = blob.ciphertext.starts_with(b"vault:");
@@ -131,7 +134,8 @@ pub(super) struct SealBlobProto {
 pub(super) struct SealKeyInfoProto {
     #[prost(string, tag = "3")]
     pub(super) id: String,
-    /// With a cloud seal: the data key that encrypts the blob, itself encrypted by the key management service.
+    /// With a cloud seal: the data key that encrypts the blob, itself encrypted by the key
+    /// management service.
     #[prost(bytes = "vec", tag = "5")]
     pub(super) wrapped_key: Vec<u8>,
 }
@@ -202,9 +206,11 @@ pub(super) enum SourceSealWrap {
     SealWrapped,
 }
 
-/// Detects seal wrap. A wrapped value is a blob followed by `s`, or starts with the marker of Seal HA.
+/// Detects seal wrap. A wrapped value is a blob followed by `s`, or starts with the marker of Seal
+/// HA.
 pub(super) fn detect_seal_wrap(path: &str, value: &[u8]) -> SourceSealWrap {
-    // The stored keys and the recovery key are blobs without being seal-wrapped. They are matched by suffix, because a namespace with its own seal has them too.
+    // The stored keys and the recovery key are blobs without being seal-wrapped. They are matched
+    // by suffix, because a namespace with its own seal has them too.
     if is_encrypted(value) || path.ends_with(STORED_KEYS_PATH) || path.ends_with(RECOVERY_KEY_PATH)
     {
         return SourceSealWrap::None;

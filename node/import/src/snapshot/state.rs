@@ -1,4 +1,5 @@
-//! Reads `state.bin`: the records, sorted by path, each a length-prefixed protobuf message. Their paths go to an index in memory, and their values to the *spool*, a temporary file.
+//! Reads `state.bin`: the records, sorted by path, each a length-prefixed protobuf message. Their
+//! paths go to an index in memory, and their values to the *spool*, a temporary file.
 
 use std::io::{BufRead, Read as _};
 

@@ -1,6 +1,7 @@
 //! Identifies the product and version that wrote the snapshot.
 //!
-//! `core/versions/` lists every version that has run on the data. The highest counts, because a downgrade does not undo its changes.
+//! `core/versions/` lists every version that has run on the data. The highest counts, because a
+//! downgrade does not undo its changes.
 
 use serde::Deserialize;
 

@@ -1,4 +1,5 @@
-//! Decompresses values that start with a one-byte compression marker, such as mount tables and identity buckets.
+//! Decompresses values that start with a one-byte compression marker, such as mount tables and
+//! identity buckets.
 
 use std::io::Read;
 

@@ -5,7 +5,8 @@ use strongroom_kit::ZeroizingVec;
 use super::{ConversionStatus, SourceProduct, SourceRecord, SourceSnapshot};
 use crate::ImportError;
 
-/// A part of a [`SourceSnapshot`]. Reading a record does not mark it: [`MountJob`](crate::job::MountJob) does.
+/// A part of a [`SourceSnapshot`]. Reading a record does not mark it:
+/// [`MountJob`](crate::job::MountJob) does.
 #[derive(Clone)]
 pub(crate) struct SourceFolder<'s> {
     source: &'s SourceSnapshot,

@@ -1,4 +1,5 @@
-//! A JSON record of the source whose fields are taken out one by one, so that [`JsonRecord::finish`] can detect any that was not handled.
+//! A JSON record of the source whose fields are taken out one by one, so that
+//! [`JsonRecord::finish`] can detect any that was not handled.
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -16,9 +17,11 @@ pub(crate) const TOKEN_TYPES: [&str; 5] = [
     "default-batch",
 ];
 
-/// A stored JSON object, and the request fields that are built from it. What remains of both is wiped on drop.
+/// A stored JSON object, and the request fields that are built from it. What remains of both is
+/// wiped on drop.
 ///
-/// In a list of mappings, `"stored"` keeps the stored name in the request, and `"Stored=field"` renames it to `field`. A field that is absent or `null` is not sent.
+/// In a list of mappings, `"stored"` keeps the stored name in the request, and `"Stored=field"`
+/// renames it to `field`. A field that is absent or `null` is not sent.
 #[derive(Default)]
 pub(crate) struct JsonRecord {
     stored: Map<String, Value>,
@@ -66,7 +69,8 @@ impl JsonRecord {
         Ok(Self::from(serde_json::from_slice::<Map<_, _>>(json)?))
     }
 
-    /// Returns a stored field without taking it, or `None` if it is absent, `null` or already taken.
+    /// Returns a stored field without taking it, or `None` if it is absent, `null` or already
+    /// taken.
     pub(crate) fn peek(&self, name: &str) -> Option<&Value> {
         self.stored.get(name).filter(|value| !value.is_null())
     }
@@ -138,7 +142,8 @@ impl JsonRecord {
         Ok(())
     }
 
-    /// Moves the `token_*` fields and `alias_metadata`, which all auth methods and token roles have, unless they have their zero value.
+    /// Moves the `token_*` fields and `alias_metadata`, which all auth methods and token roles
+    /// have, unless they have their zero value.
     pub(crate) fn copy_token_settings(&mut self) -> Result<(), ConversionError> {
         self.copy_nonzero(&[
             "alias_metadata",
@@ -169,7 +174,8 @@ impl JsonRecord {
         }
     }
 
-    /// Returns the request fields. Fails if a stored field that was not taken has a nonzero value, because it may be a restriction.
+    /// Returns the request fields. Fails if a stored field that was not taken has a nonzero value,
+    /// because it may be a restriction.
     pub(crate) fn finish(mut self) -> Result<RequestFields, ConversionError> {
         let unhandled = self.stored.iter().filter(|(_, value)| !is_zero(value));
         let unhandled: Vec<_> = unhandled.map(|(name, _)| name.as_str()).collect();
@@ -183,7 +189,8 @@ impl JsonRecord {
     }
 }
 
-/// Whether `value` is a map with at least one key. Keys may be significant even if their values are empty.
+/// Whether `value` is a map with at least one key. Keys may be significant even if their values are
+/// empty.
 fn is_map_with_keys(value: &Value) -> bool {
     value.as_object().is_some_and(|fields| !fields.is_empty())
 }

@@ -24,7 +24,8 @@ pub enum SourceProduct {
     OpenBao,
 }
 
-/// The position of a value in the spool, the temporary file from which a [`SourceValueReader`] reads it.
+/// The position of a value in the spool, the temporary file from which a [`SourceValueReader`]
+/// reads it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SpoolLocation {
     pub(crate) offset: u64,
@@ -78,7 +79,8 @@ pub struct SourceSnapshot {
     pub version: String,
     /// The findings from opening it.
     pub(crate) findings: Vec<ImportFinding>,
-    /// The number of records of namespaces with their own seal, which are not in `records`. `findings` explains them.
+    /// The number of records of namespaces with their own seal, which are not in `records`.
+    /// `findings` explains them.
     pub(crate) unreadable_count: u64,
     /// Sorted by path.
     records: Vec<SourceRecord>,

@@ -23,7 +23,8 @@ impl Timestamp {
     }
 }
 
-/// Parses an RFC 3339 time into milliseconds since the Unix epoch. An empty string and Go's zero time become 0.
+/// Parses an RFC 3339 time into milliseconds since the Unix epoch. An empty string and Go's zero
+/// time become 0.
 pub(crate) fn parse_unix_ms(text: &str) -> Result<u64, ConversionError> {
     if text.is_empty() {
         return Ok(0);
@@ -33,7 +34,8 @@ pub(crate) fn parse_unix_ms(text: &str) -> Result<u64, ConversionError> {
     Ok(u64::try_from(ms).unwrap_or(0))
 }
 
-/// Converts a duration from nanoseconds to seconds, rounding down. A nonzero duration below one second becomes 1, because 0 means no limit.
+/// Converts a duration from nanoseconds to seconds, rounding down. A nonzero duration below one
+/// second becomes 1, because 0 means no limit.
 pub(crate) fn nanos_to_seconds(nanoseconds: u64) -> u64 {
     (nanoseconds / NANOS_PER_SECOND).max(nanoseconds.min(1))
 }

@@ -108,7 +108,8 @@ fn convert_devices(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     Ok(())
 }
 
-/// Converts a device, and returns whether it is supported. An unsupported device is sent too: the server stores its salt, and refuses to activate the import while it has no device.
+/// Converts a device, and returns whether it is supported. An unsupported device is sent too: the
+/// server stores its salt, and refuses to activate the import while it has no device.
 fn convert_device(
     job: &MountJob<'_, '_>,
     subject: &str,

@@ -1,4 +1,5 @@
-//! Converts the lockouts of users after failed logins. Each record holds the time of the last failure, in seconds.
+//! Converts the lockouts of users after failed logins. Each record holds the time of the last
+//! failure, in seconds.
 
 use strongroom_kit::{Cx, lockout};
 
@@ -31,7 +32,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             let prefix = format!("{folder}{}/", mount.target.accessor);
             for name in records.names(&prefix) {
                 let path = [prefix.as_str(), name].concat();
-                // The name is not used as the finding's subject: it may be a role ID, or a password typed into the wrong field.
+                // The name is not used as the finding's subject: it may be a role ID, or a password
+                // typed into the wrong field.
                 convert_record_outside_mount(&method_job, &path, "locked users", |value| {
                     let last_failure_seconds: u64 = serde_json::from_slice(&decompress(value)?)?;
                     if !matches!(mount.target.kind.as_str(), "userpass" | "ldap") {
@@ -51,7 +53,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         }
     }
 
-    // The remaining records belong to auth methods that were disabled or left out, or to a namespace that is converted later.
+    // The remaining records belong to auth methods that were disabled or left out, or to a
+    // namespace that is converted later.
     for record in context
         .source
         .records(&[namespace.folder.as_str(), LOCKED_USERS_PREFIX].concat())

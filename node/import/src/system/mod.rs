@@ -1,4 +1,5 @@
-//! Converts the server's own records: namespaces, mount tables, policies, quotas, settings and audit devices.
+//! Converts the server's own records: namespaces, mount tables, policies, quotas, settings and
+//! audit devices.
 
 mod audit;
 mod http_settings;
@@ -59,7 +60,8 @@ pub(crate) fn convert_settings(
     Ok(())
 }
 
-/// Runs an atomic [attempt](MountJob::attempt) to convert the record at the full `path`, which lies outside the job's mount.
+/// Runs an atomic [attempt](MountJob::attempt) to convert the record at the full `path`, which lies
+/// outside the job's mount.
 fn convert_record_outside_mount(
     job: &MountJob<'_, '_>,
     path: &str,

@@ -14,7 +14,8 @@ use crate::{
     source::json_record::{JsonRecord, TOKEN_TYPES},
 };
 
-/// An entry of a mount table: the parsed fields that identify and locate the mount, and its remaining fields.
+/// An entry of a mount table: the parsed fields that identify and locate the mount, and its
+/// remaining fields.
 pub(super) struct SourceMountEntry {
     /// The path of its record, if it is stored in a record of its own.
     pub(super) record_path: Option<String>,
@@ -120,7 +121,8 @@ impl SourceMountEntry {
         self.apply_to(new_mount)
     }
 
-    /// Whether the mount runs an external plugin. A plugin in the catalog replaces a built-in one of the same name, and may store anything.
+    /// Whether the mount runs an external plugin. A plugin in the catalog replaces a built-in one
+    /// of the same name, and may store anything.
     fn is_external_plugin(&self, source: &SourceSnapshot) -> bool {
         let string_field = |name: &str| {
             self.remaining_fields
@@ -141,7 +143,8 @@ impl SourceMountEntry {
             || (is_replaced && string_field("plugin_version").is_empty())
     }
 
-    /// Copies the entry's identifiers and settings to `mount`, a new mount of the same type and path.
+    /// Copies the entry's identifiers and settings to `mount`, a new mount of the same type and
+    /// path.
     pub(super) fn apply_to(self, mut mount: Mount) -> Result<Mount, ConversionError> {
         let mut remaining_fields = self.remaining_fields;
         mount.uuid = self.uuid;
@@ -159,7 +162,8 @@ impl SourceMountEntry {
         }
 
         remaining_fields.ignore(&[
-            // Vault leaves "unmounting" on an auth method that has been moved, and continues to serve it.
+            // Vault leaves "unmounting" on an auth method that has been moved, and continues to
+            // serve it.
             "mount_state",
             "table",
             "plugin_version",

@@ -73,7 +73,8 @@ pub(super) fn read(
             if entry.namespace_id.is_empty() {
                 entry.namespace_id.clone_from(&namespace.id);
             }
-            // While OpenBao is splitting a table into records, an entry is in both the table and its own record.
+            // While OpenBao is splitting a table into records, an entry is in both the table and
+            // its own record.
             if uuids.insert(entry.uuid.clone()) {
                 let namespace_entries = by_namespace.entry(entry.namespace_id.clone());
                 namespace_entries.or_default().push(entry);
@@ -143,7 +144,8 @@ fn read_entries(
     Ok(mount_entries)
 }
 
-/// Adds the mount of `entry` to `namespace`, updates the built-in mount that it describes, or reports it as not imported.
+/// Adds the mount of `entry` to `namespace`, updates the built-in mount that it describes, or
+/// reports it as not imported.
 fn add_mount(
     context: &ConversionContext<'_>,
     namespace: &mut SourceNamespace,

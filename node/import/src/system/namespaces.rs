@@ -1,6 +1,8 @@
-//! Reads OpenBao's namespaces. Each has a record in its parent's `core/namespaces/`, and its own records below `namespaces/<uuid>/`.
+//! Reads OpenBao's namespaces. Each has a record in its parent's `core/namespaces/`, and its own
+//! records below `namespaces/<uuid>/`.
 //!
-//! If a namespace is left out, so are its tokens, mounts and descendants, and nothing in it can be reached.
+//! If a namespace is left out, so are its tokens, mounts and descendants, and nothing in it can be
+//! reached.
 
 use std::collections::{HashMap, HashSet};
 
@@ -38,7 +40,8 @@ pub(super) fn read(context: &ConversionContext<'_>) -> Result<Vec<SourceNamespac
     let mut by_path = HashMap::from([(String::new(), root.target.clone())]);
     let mut used_ids = HashSet::new();
     let mut namespaces = vec![root];
-    // Folders without an imported namespace are left over from deleted namespaces, unless a namespace was left out.
+    // Folders without an imported namespace are left over from deleted namespaces, unless a
+    // namespace was left out.
     let mut unknown_folder_status = ConversionStatus::Unneeded;
 
     // A breadth-first traversal, with `namespaces` as the queue.
@@ -119,7 +122,8 @@ fn read_entries(
     Ok(entries)
 }
 
-/// Converts a namespace, or returns `None` if it is being deleted. `used_ids` holds the IDs and UUIDs of the namespaces converted so far.
+/// Converts a namespace, or returns `None` if it is being deleted. `used_ids` holds the IDs and
+/// UUIDs of the namespaces converted so far.
 fn convert_namespace(
     context: &ConversionContext<'_>,
     path: &str,

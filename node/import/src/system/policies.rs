@@ -1,6 +1,9 @@
 //! Converts ACL, Sentinel and password policies.
 //!
-//! Invariant: no ACL policy or Sentinel role governing policy (`policy-rgp/`) that the source enforces is left out, since its denials would be lost. The exception is the unchanged text of [`BUILT_IN_POLICY_DIGESTS`]. A policy that cannot be enforced is stored as disabled, which denies every request of the tokens that have it.
+//! Invariant: no ACL policy or Sentinel role governing policy (`policy-rgp/`) that the source
+//! enforces is left out, since its denials would be lost. The exception is the unchanged text of
+//! [`BUILT_IN_POLICY_DIGESTS`]. A policy that cannot be enforced is stored as disabled, which
+//! denies every request of the tokens that have it.
 
 use sha2::{Digest as _, Sha256};
 use strongroom_api::policy::StoredPolicy;
@@ -14,7 +17,8 @@ use crate::{
     source::{ConversionStatus, json_record::JsonRecord},
 };
 
-/// Vault's built-in policies for features that Strongroom lacks, with the SHA-256 of their unchanged text.
+/// Vault's built-in policies for features that Strongroom lacks, with the SHA-256 of their
+/// unchanged text.
 const BUILT_IN_POLICY_DIGESTS: [(&str, &str); 2] = [
     (
         "control-group",
@@ -25,7 +29,8 @@ const BUILT_IN_POLICY_DIGESTS: [(&str, &str); 2] = [
         "dcd2b0c209ce2dcf2721dae600ff5d7899e8e51c2a7e4f3699d84800028f9e06",
     ),
 ];
-/// The maximum size of a disabled policy's text that is stored, so that its record fits in a Raft entry.
+/// The maximum size of a disabled policy's text that is stored, so that its record fits in a Raft
+/// entry.
 const MAX_DISABLED_POLICY_BYTES: usize = 512 << 10;
 
 /// The outcome of parsing a policy that is not disabled.
@@ -35,7 +40,8 @@ enum ParsedPolicy {
     Unneeded,
 }
 
-/// Stops the import if the namespace has Sentinel endpoint policies. They guard paths, not tokens, so there is nothing that could be disabled in their place.
+/// Stops the import if the namespace has Sentinel endpoint policies. They guard paths, not tokens,
+/// so there is nothing that could be disabled in their place.
 pub(super) fn reject_sentinel_endpoint_policies(
     context: &ConversionContext<'_>,
     namespace: &SourceNamespace,
@@ -106,7 +112,8 @@ fn convert_policy(job: &MountJob<'_, '_>, path: &str, name: &str) -> Result<(), 
     Ok(())
 }
 
-/// Parses a stored policy into `policy`. Fails if it cannot be enforced; the text of `policy` is set even then.
+/// Parses a stored policy into `policy`. Fails if it cannot be enforced; the text of `policy` is
+/// set even then.
 fn parse_policy(
     job: &MountJob<'_, '_>,
     path: &str,

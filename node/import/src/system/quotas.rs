@@ -1,4 +1,6 @@
-//! Converts quotas. A quota that cannot be enforced stops the import, since it may guard a whole namespace. One whose mount or namespace is not imported, or whose mount was moved, is only reported.
+//! Converts quotas. A quota that cannot be enforced stops the import, since it may guard a whole
+//! namespace. One whose mount or namespace is not imported, or whose mount was moved, is only
+//! reported.
 
 use std::collections::HashSet;
 
@@ -98,7 +100,8 @@ fn for_each_quota(
     Ok(())
 }
 
-/// Parses a quota and handles the fields that all types share. Returns `None` if its mount or namespace is not imported.
+/// Parses a quota and handles the fields that all types share. Returns `None` if its mount or
+/// namespace is not imported.
 fn parse_common_quota_fields(
     job: &MountJob<'_, '_>,
     path: &str,
@@ -119,7 +122,8 @@ fn parse_common_quota_fields(
         job.report_change(&format!("quota {name}"), reason);
         return Ok(None);
     }
-    // When a mount is moved, the source moves its quotas only in memory. It enforces them until it restarts.
+    // When a mount is moved, the source moves its quotas only in memory. It enforces them until it
+    // restarts.
     if !scopes.imported.contains(quota_path.as_str()) {
         let reason = format!(
             "its mount {quota_path} was moved, and the snapshot does not say where; write the \

@@ -1,6 +1,7 @@
 //! Finds a token's cubbyhole, and reads the wrapping information in it.
 //!
-//! A token's folder is its `cubbyhole_id`. Without one, it is the SHA-1 of the mount's UUID and the token's *salted ID*, the hash that names the token's record.
+//! A token's folder is its `cubbyhole_id`. Without one, it is the SHA-1 of the mount's UUID and the
+//! token's *salted ID*, the hash that names the token's record.
 
 use aws_lc_rs::digest;
 use strongroom_api::token::TokenEntry;
@@ -12,7 +13,8 @@ use crate::{
     source::json_record::JsonRecord,
 };
 
-/// The cubbyhole record that holds the response of `sys/wrapping/lookup`. Strongroom stores that information with the token.
+/// The cubbyhole record that holds the response of `sys/wrapping/lookup`. Strongroom stores that
+/// information with the token.
 pub(super) const WRAP_INFO_NAME: &str = "wrapinfo";
 
 pub(super) fn hashed_folder(mount: &SourceMount, salted_id: &str) -> String {
@@ -21,7 +23,8 @@ pub(super) fn hashed_folder(mount: &SourceMount, salted_id: &str) -> String {
     hex::encode(hash.as_ref())
 }
 
-/// Sets a wrapping token's path and issue time to those of its wrapped response. After a rewrap, that path differs from the token's own.
+/// Sets a wrapping token's path and issue time to those of its wrapped response. After a rewrap,
+/// that path differs from the token's own.
 pub(super) fn apply_wrap_info(
     converter: &TokenConverter<'_, '_>,
     namespace: &SourceNamespace,

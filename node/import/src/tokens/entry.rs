@@ -54,7 +54,8 @@ pub(super) struct ValidSourceToken {
     pub(super) renewal_difference: Option<&'static str>,
 }
 
-/// Reads the token stored under `name`, the salted hash of its ID. Fails if its [`SourceTokenLinks`], such as its ID, cannot be read.
+/// Reads the token stored under `name`, the salted hash of its ID. Fails if its
+/// [`SourceTokenLinks`], such as its ID, cannot be read.
 pub(super) fn read(
     converter: &TokenConverter<'_, '_>,
     namespace: &SourceNamespace,
@@ -108,7 +109,8 @@ fn remove_empty_segments(path: &str) -> String {
     segments.join("/")
 }
 
-/// Fills in the rest of `entry` from `stored` and the token's lease. Returns `None` if the source would refuse the token.
+/// Fills in the rest of `entry` from `stored` and the token's lease. Returns `None` if the source
+/// would refuse the token.
 fn validate_and_complete(
     converter: &TokenConverter<'_, '_>,
     namespace: &SourceNamespace,
@@ -141,7 +143,8 @@ fn validate_and_complete(
     reject_unsupported(stored, namespace, &entry)?;
 
     let mut auth = lease.take_object("auth")?;
-    // The token's creation time has only whole seconds. The lease, written a moment later, supplies the milliseconds.
+    // The token's creation time has only whole seconds. The lease, written a moment later, supplies
+    // the milliseconds.
     let latest_issued_ms = entry.issued_ms.saturating_add(999);
     entry.issued_ms = lease
         .take_unix_ms("issue_time")?
@@ -188,7 +191,8 @@ pub(super) fn nonzero_or(value: u64, fallback: u64) -> u64 {
     if value == 0 { fallback } else { value }
 }
 
-/// Moves the token's plain properties from `stored` to `entry`. The names in camel case are those of early versions.
+/// Moves the token's plain properties from `stored` to `entry`. The names in camel case are those
+/// of early versions.
 fn take_properties(stored: &mut JsonRecord, entry: &mut TokenEntry) -> Result<(), ConversionError> {
     let names: [String; 2] = [stored.take("display_name")?, stored.take("DisplayName")?];
     let name = names.into_iter().find(|name| !name.is_empty());
@@ -207,7 +211,8 @@ fn take_properties(stored: &mut JsonRecord, entry: &mut TokenEntry) -> Result<()
     Ok(())
 }
 
-/// Fails if the remaining fields of `stored` restrict the token in a way that Strongroom cannot enforce.
+/// Fails if the remaining fields of `stored` restrict the token in a way that Strongroom cannot
+/// enforce.
 fn reject_unsupported(
     mut stored: JsonRecord,
     namespace: &SourceNamespace,

@@ -19,7 +19,8 @@ use crate::{
 
 /// The stored number of the batch token type.
 const BATCH_TOKEN_TYPE: u8 = 2;
-/// The name of a lease's external system, which holds its credentials, for an engine that has only one.
+/// The name of a lease's external system, which holds its credentials, for an engine that has only
+/// one.
 const SINGLE_SYSTEM_NAME: &str = "-";
 
 /// The source's index of the token that each lease is revoked with, by lease ID.
@@ -51,7 +52,8 @@ struct LeaseConverter<'l, 'j, 'a> {
     owner_index: Option<LeaseOwnerIndex>,
 }
 
-/// Converts the leases that no converter has handled. It must run after the tokens are sent, which marks the tokens' own leases as handled.
+/// Converts the leases that no converter has handled. It must run after the tokens are sent, which
+/// marks the tokens' own leases as handled.
 pub(super) fn convert(
     token_converter: &TokenConverter<'_, '_>,
     tree: &SourceTokenTree<'_>,
@@ -154,7 +156,8 @@ impl LeaseConverter<'_, '_, '_> {
         Ok(ConversionStatus::Converted)
     }
 
-    /// Binds `lease` to its token, or to the nearest imported ancestor if that token is not imported.
+    /// Binds `lease` to its token, or to the nearest imported ancestor if that token is not
+    /// imported.
     fn bind_to_token(
         &mut self,
         lease: &mut ImportedLease,
@@ -167,7 +170,8 @@ impl LeaseConverter<'_, '_, '_> {
             || ["hvb.", "b."]
                 .iter()
                 .any(|prefix| token.reveal().starts_with(*prefix));
-        // The lease of a batch token is revoked with that token's parent, which only the index records.
+        // The lease of a batch token is revoked with that token's parent, which only the index
+        // records.
         let owner = match self.tree.find(token.reveal()) {
             Some(token_index) => Some(token_index),
             None => match self.indexed_owner(source_id)? {
@@ -229,7 +233,8 @@ impl LeaseConverter<'_, '_, '_> {
         Ok(index)
     }
 
-    /// Returns the name of the external system that holds the lease's credentials, and the data that the mount's engine needs to renew and revoke it.
+    /// Returns the name of the external system that holds the lease's credentials, and the data
+    /// that the mount's engine needs to renew and revoke it.
     fn convert_internal_data(
         &self,
         mount: &SourceMount,

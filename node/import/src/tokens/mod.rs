@@ -1,6 +1,9 @@
-//! Converts the service tokens, token roles, cubbyholes, wrapped responses and leases of all namespaces.
+//! Converts the service tokens, token roles, cubbyholes, wrapped responses and leases of all
+//! namespaces.
 //!
-//! Tokens are read twice: first to decide which of them are imported, which depends on their ancestors, and then to send them. A finding identifies a token by its accessor or, if its record cannot be read, by the salted hash that names the record; never by its ID.
+//! Tokens are read twice: first to decide which of them are imported, which depends on their
+//! ancestors, and then to send them. A finding identifies a token by its accessor or, if its record
+//! cannot be read, by the salted hash that names the record; never by its ID.
 
 mod cubbyhole_folder;
 mod cubbyholes;
@@ -132,7 +135,8 @@ pub(crate) fn convert(
     Ok(())
 }
 
-/// Whether the server can store a record under `path`, after adding its own prefix and name. Any other path would make it refuse the whole import.
+/// Whether the server can store a record under `path`, after adding its own prefix and name. Any
+/// other path would make it refuse the whole import.
 fn is_storable_path(path: &str) -> bool {
     let is_name = |segment: &str| !matches!(segment, "" | "..");
     path.len() <= MAX_PATH_LEN
@@ -195,9 +199,12 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
         Ok(tokens)
     }
 
-    /// Marks a token whose parent is missing as unsupported, unless it is certain that the parent is gone.
+    /// Marks a token whose parent is missing as unsupported, unless it is certain that the parent
+    /// is gone.
     ///
-    /// The source accepts a token whose parent is gone, and its tidy operation makes it an orphan. But a parent whose record cannot be read still exists, and as long as the parent's lease exists, the source will revoke the token together with that lease.
+    /// The source accepts a token whose parent is gone, and its tidy operation makes it an orphan.
+    /// But a parent whose record cannot be read still exists, and as long as the parent's lease
+    /// exists, the source will revoke the token together with that lease.
     fn reject_unconfirmed_orphans(
         &self,
         tokens: &mut [SourceToken<'_>],

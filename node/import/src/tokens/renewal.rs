@@ -1,6 +1,8 @@
-//! Builds the data that each auth method needs to renew a token, from the source's record of the login.
+//! Builds the data that each auth method needs to renew a token, from the source's record of the
+//! login.
 //!
-//! Only named fields are copied, because the source also stores LDAP passwords and GitHub tokens there.
+//! Only named fields are copied, because the source also stores LDAP passwords and GitHub tokens
+//! there.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -34,7 +36,8 @@ struct SourceLogin<'e> {
     entry: &'e TokenEntry,
 }
 
-/// Completes the renewable `entry` of an auth method from the `auth` field of its lease. Returns how its renewal differs from the source's, if it does.
+/// Completes the renewable `entry` of an auth method from the `auth` field of its lease. Returns
+/// how its renewal differs from the source's, if it does.
 pub(super) fn prepare_for_renewal(
     method_type: &str,
     mut auth: JsonRecord,
@@ -77,7 +80,8 @@ impl SourceLogin<'_> {
         self.entry.metadata.get(name).map(String::as_str)
     }
 
-    /// Returns a nonempty field of the internal data, or of the metadata, where older versions stored it.
+    /// Returns a nonempty field of the internal data, or of the metadata, where older versions
+    /// stored it.
     fn field(&self, name: &str) -> Option<&str> {
         let internal = self.internal_data.peek(name).and_then(Value::as_str);
         let value = internal.or_else(|| self.metadata(name));
@@ -91,7 +95,8 @@ impl SourceLogin<'_> {
         names.join(",")
     }
 
-    /// Returns the token's internal data for renewals. Returns `None` if a required field is missing, and for GitHub, whose tokens Strongroom never renews.
+    /// Returns the token's internal data for renewals. Returns `None` if a required field is
+    /// missing, and for GitHub, whose tokens Strongroom never renews.
     fn renewal_data(&self, method_type: &str) -> Option<StringMap> {
         let policies = self.joined_policies();
         let policies = policies.as_str();
@@ -107,7 +112,8 @@ impl SourceLogin<'_> {
             }
             "ldap" => Some(string_map([
                 ("name", self.metadata("username")?),
-                // `standing` is the stored name of the fingerprint that the LDAP method requires to be unchanged at renewal.
+                // `standing` is the stored name of the fingerprint that the LDAP method requires to
+                // be unchanged at renewal.
                 ("standing", format!("policies:{policies}").as_str()),
             ])),
             "cert" => {
@@ -132,7 +138,8 @@ impl SourceLogin<'_> {
         }
     }
 
-    /// A renewal checks the role's bounds against `client`. Attributes that the source did not store are empty, and match no bound.
+    /// A renewal checks the role's bounds against `client`. Attributes that the source did not
+    /// store are empty, and match no bound.
     fn cloud_renewal_data(&self, client: &Value, policies: &str) -> Option<StringMap> {
         Some(string_map([
             ("role", self.field("role")?),

@@ -1,4 +1,5 @@
-//! Decides which tokens are imported, given their ancestors. It takes linear time, and does not recurse.
+//! Decides which tokens are imported, given their ancestors. It takes linear time, and does not
+//! recurse.
 
 use std::collections::HashMap;
 
@@ -65,7 +66,8 @@ impl<'t> SourceTokenTree<'t> {
             && let Some(node) = self.nodes.get_mut(index)
             && node.status.is_none()
         {
-            // A provisional status: it ends the walk at a cycle of parents, whose tokens stay invalid.
+            // A provisional status: it ends the walk at a cycle of parents, whose tokens stay
+            // invalid.
             node.status = Some(TokenImportStatus::Invalid);
             chain.push(index);
             next = node.parent;

@@ -1,7 +1,8 @@
 //! No crate has an import cycle between its folders and files.
 //!
-//! The children of each module must have an order in which every child uses only those after it. The items of `lib.rs` count as one
-//! more child of the root, because shared types there would hide a cycle.
+//! The children of each module must have an order in which every child uses only those after it.
+//! The items of `lib.rs` count as one more child of the root, because shared types there would hide
+//! a cycle.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -28,7 +29,8 @@ type Graph = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
 fn graphs(tree: &Tree) -> BTreeMap<ModulePath, Graph> {
     let mut graphs = BTreeMap::<ModulePath, Graph>::new();
     for (user, module) in &tree.0 {
-        // A module re-exports its deprecated names from `compat`, which refers to their replacements in that module.
+        // A module re-exports its deprecated names from `compat`, which refers to their
+        // replacements in that module.
         if user.first().is_some_and(|first| first == "compat") {
             continue;
         }

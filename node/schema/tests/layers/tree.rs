@@ -69,7 +69,8 @@ impl Tree {
         self.0.insert(path.to_vec(), module);
     }
 
-    /// The module that defines the item which `path` names in `from`. `None` for a module, and for an item of another crate.
+    /// The module that defines the item which `path` names in `from`. `None` for a module, and for
+    /// an item of another crate.
     pub(crate) fn owner(&self, from: &[String], path: &[String]) -> Option<ModulePath> {
         match self.resolve(from, path, MAX_REEXPORTS)? {
             Target::Item(module) => Some(module),
@@ -177,7 +178,8 @@ fn is_test_only(item: &Item) -> bool {
     })
 }
 
-/// The identifier after the first keyword that declares one, also inside a macro that wraps a declaration.
+/// The identifier after the first keyword that declares one, also inside a macro that wraps a
+/// declaration.
 fn name_of(item: &Item) -> Vec<String> {
     const DECLARING: [&str; 7] = ["const", "enum", "fn", "static", "struct", "trait", "type"];
     let (tokens, most) = if let Item::Macro(call) = item {

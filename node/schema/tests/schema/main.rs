@@ -14,7 +14,8 @@ use std::{fs, path::Path};
 use sha2::{Digest as _, Sha256};
 use strongroom_schema::{HELP, ParsedWorkspace, WorkspaceSources, check, extract, feature_levels};
 
-/// SHA-256 of the file of each released level. A release adds an entry. No entry ever changes: data and nodes of that level exist.
+/// SHA-256 of the file of each released level. A release adds an entry. No entry ever changes: data
+/// and nodes of that level exist.
 const RELEASED: &[&str] = &[
     "d05ac28d8d229c2fa8d71ad69376bf6c6ce1802b15d88f264155659c9b588d58",
     "b43a2b8ed11c85696d3366d0a2975c4cef769beec24ebde815396ec6521ebe22",

@@ -1,4 +1,5 @@
-//! Copies of the data: snapshots on request and on a schedule, the continuous backup, and the seal keys that they need.
+//! Copies of the data: snapshots on request and on a schedule, the continuous backup, and the seal
+//! keys that they need.
 
 pub(crate) mod continuous;
 mod names;

@@ -10,7 +10,8 @@ pub(super) const ENDING: &str = ".snap";
 /// Of the time in a name, which is in nanoseconds.
 pub(super) const TIME_DIGITS: usize = 19;
 
-/// The time in a snapshot's name, in nanoseconds. `None` if the name does not have this prefix and ending.
+/// The time in a snapshot's name, in nanoseconds. `None` if the name does not have this prefix and
+/// ending.
 pub(super) fn taken_at(name: &str, prefix: &str, ending: &str) -> Option<u64> {
     let digits = name
         .strip_prefix(prefix)?
@@ -22,7 +23,8 @@ pub(super) fn taken_at(name: &str, prefix: &str, ending: &str) -> Option<u64> {
         .then(|| digits.parse().ok())?
 }
 
-/// The name for a snapshot at `now_ms`. After a clock was set back, that of the exact time can exist already.
+/// The name for a snapshot at `now_ms`. After a clock was set back, that of the exact time can
+/// exist already.
 pub(super) fn unused_name(prefix: &str, now_ms: u64, is_used: impl Fn(&str) -> bool) -> String {
     let mut names = (now_ms..u64::MAX).map(|ms| format!("{prefix}-{ms}000000{ENDING}"));
     names.find(|name| !is_used(name)).unwrap_or_default()

@@ -1,10 +1,12 @@
-//! Saving a snapshot: the state of this node as a file, streamed to a client or written to a directory.
+//! Saving a snapshot: the state of this node as a file, streamed to a client or written to a
+//! directory.
 //!
 //! Invariants
-//! - Memory does not grow with the data: a held checkpoint is read twice (tar wants to know the length before), and what
-//!   the reader has not taken yet is bounded.
+//! - Memory does not grow with the data: a held checkpoint is read twice (tar wants to know the
+//!   length before), and what the reader has not taken yet is bounded.
 //! - Nothing is sent before the HSM has shown that it can seal the checksums.
-//! - They are sealed by the key that was active at the start, which the snapshot has on record. A restore that drops it makes the save fail.
+//! - They are sealed by the key that was active at the start, which the snapshot has on record. A
+//!   restore that drops it makes the save fail.
 //! - Packing takes half a processor at most for each snapshot, so that requests keep theirs.
 //! - A client that takes nothing for [`STALL`] is given up, and the checkpoint with it.
 
@@ -83,7 +85,8 @@ impl Snapshot {
         let taken = tokio::task::spawn_blocking(move || {
             let checkpoint = state.checkpoint().map_err(|error| format_chain(&error))?;
             let meta = describe(&checkpoint, facts).map_err(|error| error.to_string())?;
-            // The slot too: a client that goes away meanwhile makes no room before the checkpoint is gone.
+            // The slot too: a client that goes away meanwhile makes no room before the checkpoint
+            // is gone.
             Ok((checkpoint, meta, slot))
         });
         let (checkpoint, meta, slot) = taken
@@ -152,7 +155,8 @@ impl Snapshot {
     }
 }
 
-/// Rests as long as it has worked: the rows are read, hashed and packed as fast as a processor can, which all requests share.
+/// Rests as long as it has worked: the rows are read, hashed and packed as fast as a processor can,
+/// which all requests share.
 struct Pace {
     bytes: usize,
     since: Instant,

@@ -1,4 +1,5 @@
-//! Verifies an uploaded chain of a continuous backup, and merges it into a snapshot. Needs no key: `restore/upload.rs` decrypts the change files. Every function here blocks.
+//! Verifies an uploaded chain of a continuous backup, and merges it into a snapshot. Needs no key:
+//! `restore/upload.rs` decrypts the change files. Every function here blocks.
 
 use std::{
     collections::BTreeSet,
@@ -131,7 +132,8 @@ pub(crate) struct Chain {
 }
 
 impl Chain {
-    /// Verifies the base, the links between the change files, and that the chain covers the requested point.
+    /// Verifies the base, the links between the change files, and that the chain covers the
+    /// requested point.
     pub(crate) fn verify(upload: &File, disk: Disk) -> Result<Self, SnapshotError> {
         let mut reader = open_upload(upload)?;
         let size = upload.metadata().map_err(spool_error)?.len();
@@ -240,7 +242,8 @@ impl Chain {
         header: &Header,
         changes: &[AppliedChange],
     ) -> Result<(), SnapshotError> {
-        // Overcounting uses of the barrier key is safe, and those after the requested point did happen.
+        // Overcounting uses of the barrier key is safe, and those after the requested point did
+        // happen.
         self.puts = self.puts.max(header.put_count);
 
         let until = self.reader.until;
@@ -294,14 +297,16 @@ impl Chain {
         self.overlay.spill(file).map_err(spool_error)
     }
 
-    /// Writes the snapshot as of the point reached. The caller has authenticated the base and all files, or the restore is forced.
+    /// Writes the snapshot as of the point reached. The caller has authenticated the base and all
+    /// files, or the restore is forced.
     pub(crate) fn into_candidate(mut self) -> Result<RestoreCandidate, SnapshotError> {
         self.spill()?;
         let until = self.reader.until;
         // Frees the upload's disk space.
         drop(self.reader);
 
-        // The metadata needs the size and number of the key-value pairs, so a first pass counts them.
+        // The metadata needs the size and number of the key-value pairs, so a first pass counts
+        // them.
         let overlay = &self.overlay;
         let base = &self.base.file;
         let mut length = Length::empty();
@@ -323,7 +328,8 @@ impl Chain {
         meta.strongroom.rows = rows;
         meta.strongroom.puts = self.puts;
         meta.strongroom.created.clone_from(&point.time);
-        // These are the base's keys. Only the check of the sealed checksums reads them, and this file has no sealed checksums.
+        // These are the base's keys. Only the check of the sealed checksums reads them, and this
+        // file has no sealed checksums.
         meta.strongroom.seal_keys.clear();
 
         let out = BufWriter::new(self.disk.create_file(length.0)?);

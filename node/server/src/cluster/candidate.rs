@@ -1,6 +1,8 @@
-//! Prepares an uploaded snapshot for a restore: spools it to disk, verifies it, and decrypts its keys.
+//! Prepares an uploaded snapshot for a restore: spools it to disk, verifies it, and decrypts its
+//! keys.
 //!
-//! A snapshot holds its checksums twice: in plaintext, which detects damage, and *sealed* (encrypted by the seal), which authenticates it.
+//! A snapshot holds its checksums twice: in plaintext, which detects damage, and *sealed*
+//! (encrypted by the seal), which authenticates it.
 
 use std::{
     collections::HashMap,
@@ -43,7 +45,8 @@ const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of an upload between two checks of the free disk space.
 const SPACE_CHECK_INTERVAL_BYTES: u64 = 4 << 20;
 
-/// A snapshot whose plaintext checksums match, with the keys and metadata that a restore needs. It is not authenticated until [`RestoreCandidate::check_sealed_checksums`] has passed.
+/// A snapshot whose plaintext checksums match, with the keys and metadata that a restore needs. It
+/// is not authenticated until [`RestoreCandidate::check_sealed_checksums`] has passed.
 pub struct RestoreCandidate {
     /// The snapshot. A spooled upload is unlinked, so it disappears when the process exits.
     pub file: File,
@@ -76,7 +79,8 @@ pub(crate) async fn receive_upload(
 }
 
 impl RestoreCandidate {
-    /// Verifies the plaintext checksums of `file`, and collects its core parameters and the seal keys that it needs. Blocks.
+    /// Verifies the plaintext checksums of `file`, and collects its core parameters and the seal
+    /// keys that it needs. Blocks.
     pub fn verify(mut file: File) -> Result<Self, SnapshotError> {
         file.rewind().map_err(spool_error)?;
         let core_names: HashMap<Vec<u8>, &'static str> =
@@ -125,7 +129,8 @@ impl RestoreCandidate {
         self.required_keys.needs.wrappings()
     }
 
-    /// Like [`RestoreCandidate::wrappings`], but only for the root key, the recovery key and the keyring.
+    /// Like [`RestoreCandidate::wrappings`], but only for the root key, the recovery key and the
+    /// keyring.
     pub(crate) fn core_parameter_wrappings(&self) -> Vec<Wrapping> {
         let parameters = self.core_parameters.values();
         parameters
@@ -148,16 +153,19 @@ impl RestoreCandidate {
         )
     }
 
-    /// Rejects a snapshot of format 0 (see [`super::format0`]), which can be recognized only with its keys.
+    /// Rejects a snapshot of format 0 (see [`super::format0`]), which can be recognized only with
+    /// its keys.
     pub async fn reject_if_format0(&self, hsm: &Hsm) -> Result<(), SnapshotError> {
         let keyring = self.bundle.open(hsm).await.map_err(keyring_error)?;
         super::format0::reject_format0(&self.file, &self.verified_archive.meta, keyring).await
     }
 
-    /// Checks that the HSM, with its current keys, decrypts the sealed checksums, and that they match the snapshot.
+    /// Checks that the HSM, with its current keys, decrypts the sealed checksums, and that they
+    /// match the snapshot.
     pub async fn check_sealed_checksums(&self, hsm: &Hsm) -> Result<(), SnapshotError> {
         if self.point_in_time.is_some() {
-            // This node merged it from a base that passed this check and from authenticated change files, unless the restore is forced.
+            // This node merged it from a base that passed this check and from authenticated change
+            // files, unless the restore is forced.
             return Ok(());
         }
 
@@ -185,7 +193,8 @@ impl RestoreCandidate {
         }
     }
 
-    /// Returns the wrapped keyring for the restored state: the snapshot's keyring with the CAs and the DR replication state of `cluster_keyring`.
+    /// Returns the wrapped keyring for the restored state: the snapshot's keyring with the CAs and
+    /// the DR replication state of `cluster_keyring`.
     pub(crate) async fn wrap_keyring(
         &self,
         hsm: &Hsm,
@@ -198,14 +207,17 @@ impl RestoreCandidate {
             .map_err(keyring_error)?;
         let mut merged = keyring.with_ca_of(cluster_keyring);
         if self.bundle.config.level() < strongroom_kit::Feature::Replication.level() {
-            // The snapshot's feature level has no DR replication, so the restored keyring must have no replication state. Replication is disabled, so at most the private key for a future activation is dropped.
+            // The snapshot's feature level has no DR replication, so the restored keyring must have
+            // no replication state. Replication is disabled, so at most the private key for a
+            // future activation is dropped.
             merged.set_replication(zeroize::Zeroizing::default());
         }
 
         let encrypted = merged
             .encrypt(&root_key)
             .map_err(|error| unavailable(format_chain(&error)))?;
-        // A backup is needed most when a seal is lost, so one available seal is enough. The leader wraps the keyring with the others when they are available.
+        // A backup is needed most when a seal is lost, so one available seal is enough. The leader
+        // wraps the keyring with the others when they are available.
         hsm.wrap_core_by_any(KEYRING, &encrypted)
             .await
             .map_err(|error| keyring_error(error.into()))
@@ -242,7 +254,8 @@ fn keyring_error(error: OpenKeyringError) -> SnapshotError {
     ))
 }
 
-/// Writes an upload to an unlinked file, so that nothing remains of it even after a crash. `free_space` returns the number of bytes that may still be written.
+/// Writes an upload to an unlinked file, so that nothing remains of it even after a crash.
+/// `free_space` returns the number of bytes that may still be written.
 async fn spool_to_disk(
     upload: &mut BodyStream,
     dir: &Path,
@@ -363,7 +376,8 @@ mod tests {
         BodyStream::from_stream(futures_util::stream::iter(pieces))
     }
 
-    /// A disk with this much room, of which every look takes [`SPACE_CHECK_INTERVAL_BYTES`]; and how often it was looked at.
+    /// A disk with this much room, of which every look takes [`SPACE_CHECK_INTERVAL_BYTES`]; and
+    /// how often it was looked at.
     fn disk(bytes: u64) -> (Arc<AtomicU64>, impl Fn() -> io::Result<u64> + Clone + Send) {
         let looks = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&looks);

@@ -1,4 +1,5 @@
-//! Recognizes a snapshot file of format 0, the storage format of early builds. The file's layout and metadata are those of format 1, so only its encrypted names distinguish it.
+//! Recognizes a snapshot file of format 0, the storage format of early builds. The file's layout
+//! and metadata are those of format 1, so only its encrypted names distinguish it.
 
 use std::{
     fs::File,
@@ -16,7 +17,8 @@ use crate::keys::adapters::BarrierPort;
 /// The version that all builds of format 0 report, as do the first builds of format 1.
 const FORMAT0_SOFTWARE_VERSION: &str = "0.1.0";
 
-/// Whether the snapshot in `file` has format 0: it has none of the names that only later formats store. `barrier` has its keys. Blocks.
+/// Whether the snapshot in `file` has format 0: it has none of the names that only later formats
+/// store. `barrier` has its keys. Blocks.
 pub fn is_format0(
     mut file: &File,
     meta: &Meta,
@@ -38,7 +40,8 @@ pub fn is_format0(
     Ok(!is_format1)
 }
 
-/// Rejects a snapshot of format 0, whose root token would not work after a restore. `keyring` is the snapshot's.
+/// Rejects a snapshot of format 0, whose root token would not work after a restore. `keyring` is
+/// the snapshot's.
 pub(crate) async fn reject_format0(
     file: &File,
     meta: &Meta,

@@ -1,10 +1,16 @@
 //! Initialization: turns an empty data directory into a single-node cluster with its keys.
 //!
-//! Steps, each of which is safe to interrupt: (1) the identity is written to disk, (2) Raft is bootstrapped as a single voter without a network, (3) the *intent*, a record of which HSM key will be used, is committed, (4) that key is generated, or found if it exists, and tested by encrypting and decrypting the canary, (5) *one* command commits the seal configuration, the wrapped keys and the first entries together.
+//! Steps, each of which is safe to interrupt: (1) the identity is written to disk, (2) Raft is
+//! bootstrapped as a single voter without a network, (3) the *intent*, a record of which HSM key
+//! will be used, is committed, (4) that key is generated, or found if it exists, and tested by
+//! encrypting and decrypting the canary, (5) *one* command commits the seal configuration, the
+//! wrapped keys and the first entries together.
 //!
 //! Invariants
-//! - Before step 5 the node is not initialized, and a later init continues from the recorded intent, so no second HSM key is generated.
-//! - Step 5 is skipped if the client no longer waits for the response, because the recovery shares and the root token are returned only once.
+//! - Before step 5 the node is not initialized, and a later init continues from the recorded
+//!   intent, so no second HSM key is generated.
+//! - Step 5 is skipped if the client no longer waits for the response, because the recovery shares
+//!   and the root token are returned only once.
 //!
 //! Source: `docs/hsm/setup.md`, "Key generation".
 
@@ -60,7 +66,8 @@ pub(crate) struct InitParameters {
     feature_level: u32,
 }
 
-/// Validates what the API layer could not: the shares and threshold of the recovery key or, with `is_manual_unseal`, of the unseal key.
+/// Validates what the API layer could not: the shares and threshold of the recovery key or, with
+/// `is_manual_unseal`, of the unseal key.
 pub(crate) fn validate_request(
     request: &InitRequest,
     is_manual_unseal: bool,
@@ -110,7 +117,8 @@ pub(crate) fn validate_request(
     }
 }
 
-/// With entropy augmentation, waits for the HSM's entropy. Every key of a new cluster needs it, and the first key is generated before any other call to the HSM.
+/// With entropy augmentation, waits for the HSM's entropy. Every key of a new cluster needs it, and
+/// the first key is generated before any other call to the HSM.
 pub(crate) async fn await_entropy(config: &ServerConfig, hsm: &Hsm) -> Result<(), InitError> {
     if !config.augments_entropy {
         return Ok(());
@@ -163,7 +171,8 @@ pub async fn bootstrap(config: &ServerConfig, dir: &Path) -> Result<BootstrapNod
     start_single_node(config, identity, stores).await
 }
 
-/// Starts Raft on `stores` without a network and waits until it leads and has applied its whole log.
+/// Starts Raft on `stores` without a network and waits until it leads and has applied its whole
+/// log.
 pub(crate) async fn start_single_node(
     config: &ServerConfig,
     identity: RaftIdentity,
@@ -204,7 +213,8 @@ impl BootstrapNode {
         Ok(())
     }
 
-    /// Returns the bundle in the state. It exists after step 5, also if that init was interrupted afterwards.
+    /// Returns the bundle in the state. It exists after step 5, also if that init was interrupted
+    /// afterwards.
     pub(crate) fn committed_bundle(&self) -> Result<Option<SealBundle>, bundle::BundleError> {
         SealBundle::from_state(&self.raft.state())
     }
@@ -214,7 +224,8 @@ impl BootstrapNode {
         self.raft.shutdown().await;
     }
 
-    /// Replaces steps 3 to 5: takes the keys and data from a snapshot, and generates a CA for this new cluster. `id` identifies the restore in the log.
+    /// Replaces steps 3 to 5: takes the keys and data from a snapshot, and generates a CA for this
+    /// new cluster. `id` identifies the restore in the log.
     pub async fn restore(
         &self,
         hsm: &Hsm,
@@ -244,7 +255,9 @@ impl BootstrapNode {
         }
     }
 
-    /// Runs steps 3 to 5. `root_token` is a fixed value for the root token; without it, one is generated. Nothing is initialized unless `is_client_waiting` returns `true` just before the commit.
+    /// Runs steps 3 to 5. `root_token` is a fixed value for the root token; without it, one is
+    /// generated. Nothing is initialized unless `is_client_waiting` returns `true` just before the
+    /// commit.
     pub(crate) async fn initialize(
         &self,
         hsm: &Hsm,
@@ -351,7 +364,8 @@ impl BootstrapNode {
         hsm.establish_key(&intent).await.map_err(hsm_error)
     }
 
-    /// Returns the API's first entries (mounts, root token, cluster name), encrypted under the new keyring, and the root token.
+    /// Returns the API's first entries (mounts, root token, cluster name), encrypted under the new
+    /// keyring, and the root token.
     async fn initial_entries(
         &self,
         hsm: &Hsm,
@@ -380,7 +394,8 @@ impl BootstrapNode {
     }
 }
 
-/// Adds a break-glass key to `config`, and opens the HSM with the result. Returns the new configuration and the key's shares, which are all that remains of the key.
+/// Adds a break-glass key to `config`, and opens the HSM with the result. Returns the new
+/// configuration and the key's shares, which are all that remains of the key.
 async fn add_break_glass(
     hsm: &Hsm,
     config: &SealConfig,

@@ -1,12 +1,18 @@
-//! Joining a cluster: the joiner proves that its seal holds the cluster's key, and gets a Raft ID and the seal bundle.
+//! Joining a cluster: the joiner proves that its seal holds the cluster's key, and gets a Raft ID
+//! and the seal bundle.
 //!
-//! The exchange has two requests, named as in Vault, to the API port of any node (a follower forwards them to the leader):
+//! The exchange has two requests, named as in Vault, to the API port of any node (a follower
+//! forwards them to the leader):
 //! 1. challenge: the leader returns a secret that its HSM has encrypted;
-//! 2. answer: the joiner sends an HMAC under that secret over all its claims about itself. Only then does the leader assign a Raft ID. Its response, the *grant*, has that ID and the seal bundle, and is authenticated in the same way.
+//! 2. answer: the joiner sends an HMAC under that secret over all its claims about itself. Only
+//!    then does the leader assign a Raft ID. Its response, the *grant*, has that ID and the seal
+//!    bundle, and is authenticated in the same way.
 //!
 //! Invariants
-//! - The cluster's state does not change before the leader has verified the answer; a node whose HSM holds another key is rejected.
-//! - The joiner stores nothing of the cluster before it has verified the grant. Before that it only removes the remains of an interrupted init.
+//! - The cluster's state does not change before the leader has verified the answer; a node whose
+//!   HSM holds another key is rejected.
+//! - The joiner stores nothing of the cluster before it has verified the grant. Before that it only
+//!   removes the remains of an interrupted init.
 //! - The joiner commits by writing `node.json` last; everything before that can be repeated.
 //! - `join_gate.rs` issues the challenges and verifies the answers.
 
@@ -31,7 +37,8 @@ use crate::{
     process::{files, hostname},
 };
 
-/// A member that responded within this time is alive, so a joiner with its name means that two nodes were given the same name.
+/// A member that responded within this time is alive, so a joiner with its name means that two
+/// nodes were given the same name.
 const MEMBER_ALIVE_WINDOW: Duration = Duration::from_secs(60);
 /// For this long after its election, a leader assumes that members it has not heard from are alive.
 const NEW_LEADER_GRACE_MS: u64 = 60_000;
@@ -40,7 +47,8 @@ const IDENTITY_FILE: &str = "node.json";
 /// The maximum length of `node_id`, the upgrade version and the redundancy zone.
 const MAX_NAME_BYTES: usize = 256;
 
-/// Adds an authenticated joiner as a learner; the leader promotes it when it has caught up. The returned grant is not signed yet.
+/// Adds an authenticated joiner as a learner; the leader promotes it when it has caught up. The
+/// returned grant is not signed yet.
 pub(crate) async fn admit_learner(
     raft: &Raft,
     bundle: &SealBundle,
@@ -98,7 +106,8 @@ fn ensure_name_unused(
             || member
                 .last_ack
                 .map_or(just_elected, |age| age < MEMBER_ALIVE_WINDOW);
-        // Two live nodes cannot have the same address: a joiner at the member's address is that member, wiped and restarted.
+        // Two live nodes cannot have the same address: a joiner at the member's address is that
+        // member, wiped and restarted.
         alive
             && member.info.name == request.server_id
             && member.info.cluster_addr != request.cluster_addr
@@ -193,7 +202,8 @@ pub(crate) struct DecryptedChallenge {
     secret: SecretBytes,
 }
 
-/// Step 1 on the joiner: fetches a challenge from `target` and decrypts it with the HSM. Stores nothing of the cluster, and may be cancelled at any time.
+/// Step 1 on the joiner: fetches a challenge from `target` and decrypts it with the HSM. Stores
+/// nothing of the cluster, and may be cancelled at any time.
 pub(crate) async fn fetch_challenge(
     config: &ServerConfig,
     hsm: &Hsm,
@@ -250,7 +260,8 @@ pub(crate) async fn fetch_challenge(
     })))
 }
 
-/// Step 2 on the joiner: sends the answer, verifies the grant, and commits the identity to disk. Must not be cancelled; the HTTP client's timeouts bound its duration.
+/// Step 2 on the joiner: sends the answer, verifies the grant, and commits the identity to disk.
+/// Must not be cancelled; the HTTP client's timeouts bound its duration.
 pub(crate) async fn complete_join(
     challenge: DecryptedChallenge,
     hsm: &Hsm,
@@ -263,7 +274,8 @@ pub(crate) async fn complete_join(
     } = challenge;
     let failed = |error: &dyn std::error::Error| JoinError::Failed(format_chain(error));
 
-    // Do this before the leader assigns an ID: stores that an interrupted init has left belong to another identity, and would not open afterwards.
+    // Do this before the leader assigns an ID: stores that an interrupted init has left belong to
+    // another identity, and would not open afterwards.
     discard_incomplete_init(dir).map_err(|e| failed(&e))?;
     let grant: JoinGrant = send_join_request(&target, "answer", &answer).await?;
     if !join_gate::is_grant_authentic(&secret, &answer.answer, &grant) {
@@ -276,7 +288,8 @@ pub(crate) async fn complete_join(
     let mut cluster_id = [0; 16];
     hex::decode_to_slice(&grant.cluster_id, &mut cluster_id).map_err(|e| failed(&e))?;
     let bundle = SealBundle::parse(grant.seal_bundle.as_bytes()).map_err(|e| failed(&e))?;
-    // Test the bundle before storing anything: if this HSM cannot decrypt it, the node would never unseal.
+    // Test the bundle before storing anything: if this HSM cannot decrypt it, the node would never
+    // unseal.
     bundle.open(hsm).await.map_err(|e| failed(&e))?;
 
     let identity = RaftIdentity {
@@ -285,7 +298,8 @@ pub(crate) async fn complete_join(
         name: answer.server_id,
     };
     bundle.save(dir).map_err(|e| failed(&e))?;
-    // Create the log before the identity: a member without a log is assumed to have lost it, and does not start.
+    // Create the log before the identity: a member without a log is assumed to have lost it, and
+    // does not start.
     let log_dir = dir.to_owned();
     let owner = identity.clone();
     let created = tokio::task::spawn_blocking(move || create_log(&log_dir, &owner)).await;
@@ -296,7 +310,9 @@ pub(crate) async fn complete_join(
     Ok((identity, bundle))
 }
 
-/// Removes the remains of an interrupted init, none of which was ever acknowledged. The identity is removed first, so that a crash in between leaves an empty node, not one with an identity and no data.
+/// Removes the remains of an interrupted init, none of which was ever acknowledged. The identity is
+/// removed first, so that a crash in between leaves an empty node, not one with an identity and no
+/// data.
 fn discard_incomplete_init(dir: &Path) -> std::io::Result<()> {
     let was_removed = |removed: std::io::Result<()>| match removed {
         Ok(()) => Ok(true),
@@ -361,7 +377,8 @@ async fn try_query_init_state(target: &JoinTarget) -> Option<PeerInitState> {
     }))
 }
 
-/// Sends one request of the exchange, and parses the response's `data`. The text of an error response is passed on.
+/// Sends one request of the exchange, and parses the response's `data`. The text of an error
+/// response is passed on.
 async fn send_join_request<Request: serde::Serialize, Response: serde::de::DeserializeOwned>(
     target: &JoinTarget,
     step: &str,

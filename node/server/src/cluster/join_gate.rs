@@ -1,11 +1,19 @@
-//! Authenticates joining nodes: challenges that only the cluster's HSM key decrypts, and the proofs derived from them.
+//! Authenticates joining nodes: challenges that only the cluster's HSM key decrypts, and the proofs
+//! derived from them.
 //!
-//! A challenge is a secret, wrapped by the leader's HSM, and a numbered nonce. One secret serves all requests within a minute, so unauthenticated clients cause one HSM call a minute (one a second while the HSM fails), however many requests they send, and cannot lock a node out. The joiner's answer is an HMAC under the secret over all its claims about itself. The leader's response to that, the grant, has an HMAC over all its fields.
+//! A challenge is a secret, wrapped by the leader's HSM, and a numbered nonce. One secret serves
+//! all requests within a minute, so unauthenticated clients cause one HSM call a minute (one a
+//! second while the HSM fails), however many requests they send, and cannot lock a node out. The
+//! joiner's answer is an HMAC under the secret over all its claims about itself. The leader's
+//! response to that, the grant, has an HMAC over all its fields.
 //!
 //! Invariants
-//! - No state is stored for a client that requests a challenge, only for one that has authenticated. Such state caused Vault's CVE-2024-8185.
-//! - A challenge is valid for one join, of the node that it was issued to, at the leader that issued it, in the same term.
-//! - A join invalidates every earlier challenge for that node name, so an answer that is replayed, or that an attacker has delayed, displaces no member.
+//! - No state is stored for a client that requests a challenge, only for one that has
+//!   authenticated. Such state caused Vault's CVE-2024-8185.
+//! - A challenge is valid for one join, of the node that it was issued to, at the leader that
+//!   issued it, in the same term.
+//! - A join invalidates every earlier challenge for that node name, so an answer that is replayed,
+//!   or that an attacker has delayed, displaces no member.
 
 use std::{
     collections::HashMap,
@@ -20,11 +28,13 @@ use strongroom_seal::{
     config::SealConfig, constant_time_eq, hmac_sha256, hsm::Hsm, secret::SecretBytes,
 };
 
-/// The path that the wrapped secret is bound to. Nothing is stored there, so a challenge cannot be mistaken for a stored value.
+/// The path that the wrapped secret is bound to. Nothing is stored there, so a challenge cannot be
+/// mistaken for a stored value.
 pub(crate) const CHALLENGE_PATH: &str = "core/join-challenge";
 /// How long new challenges use the same secret.
 const SECRET_ISSUE_PERIOD: Duration = Duration::from_secs(60);
-/// How long answers under a secret are accepted. The margin over [`SECRET_ISSUE_PERIOD`] allows for the joiner's HSM and a slow start.
+/// How long answers under a secret are accepted. The margin over [`SECRET_ISSUE_PERIOD`] allows for
+/// the joiner's HSM and a slow start.
 const SECRET_ACCEPT_PERIOD: Duration = Duration::from_secs(120);
 /// After a failure, the HSM is not called again for this long.
 const HSM_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -33,12 +43,14 @@ const HSM_RETRY_DELAY: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct JoinGate {
     issued: Mutex<IssuedChallenges>,
-    /// The time and reason of the HSM's last failure. The lock is held while the HSM wraps a secret, so that one call serves all waiting requests.
+    /// The time and reason of the HSM's last failure. The lock is held while the HSM wraps a
+    /// secret, so that one call serves all waiting requests.
     last_wrap_failure: tokio::sync::Mutex<Option<(Instant, String)>>,
 }
 
 impl JoinGate {
-    /// Issues a challenge for the node named `server_id`, as the leader of `term`. `config` lists the keys that the HSM has in use.
+    /// Issues a challenge for the node named `server_id`, as the leader of `term`. `config` lists
+    /// the keys that the HSM has in use.
     pub(crate) async fn issue_challenge(
         &self,
         hsm: &Hsm,
@@ -86,7 +98,8 @@ impl JoinGate {
         })
     }
 
-    /// Verifies an answer and consumes its challenge. Returns the secret with which to sign the grant.
+    /// Verifies an answer and consumes its challenge. Returns the secret with which to sign the
+    /// grant.
     pub(crate) fn verify_answer(
         &self,
         term: u64,
@@ -125,7 +138,8 @@ pub(crate) struct ChallengeSecret {
     wrapped: String,
     /// The seal keys that wrap the secret.
     seal_config: SealConfig,
-    /// The term of the leader that created it. Another leader does not know which nodes have joined since.
+    /// The term of the leader that created it. Another leader does not know which nodes have joined
+    /// since.
     term: u64,
     created_at: Instant,
 }
@@ -207,7 +221,8 @@ impl IssuedChallenges {
     }
 }
 
-/// Returns the number of a challenge with its HMAC. Without the secret, an attacker cannot forge a nonce that will be issued later.
+/// Returns the number of a challenge with its HMAC. Without the secret, an attacker cannot forge a
+/// nonce that will be issued later.
 fn challenge_nonce(secret: &SecretBytes, number: u64, server_id: &str) -> String {
     let parts: [&[u8]; 3] = [
         b"strongroom-join-challenge",
@@ -270,7 +285,8 @@ fn grant_proof(secret: &SecretBytes, answer: &str, grant: &JoinGrant) -> [u8; 32
 }
 
 impl ChallengeSecret {
-    /// The feature level that the joiner has shown it supports, by reading the challenge's seal configuration.
+    /// The feature level that the joiner has shown it supports, by reading the challenge's seal
+    /// configuration.
     pub(crate) fn feature_level(&self) -> u32 {
         self.seal_config.level()
     }

@@ -1,8 +1,11 @@
-//! Leaving the cluster at a graceful shutdown (`leave_on_shutdown`), and rejoining at the next start.
+//! Leaving the cluster at a graceful shutdown (`leave_on_shutdown`), and rejoining at the next
+//! start.
 //!
 //! Invariants
 //! - A node leaves only if the others keep a quorum; if not, it stops as a member.
-//! - The marker file `left` is written after the cluster has removed the node, and deleted after the old data is archived. After a crash during archiving, the next start archives the remaining files in another folder.
+//! - The marker file `left` is written after the cluster has removed the node, and deleted after
+//!   the old data is archived. After a crash during archiving, the next start archives the
+//!   remaining files in another folder.
 //! - No data is deleted: it is moved to the folder `removed-<time>` in the data directory.
 
 use std::{
@@ -18,7 +21,8 @@ use crate::process::files;
 
 /// Records that the cluster has removed this node.
 const LEFT_MARKER_FILE: &str = "left";
-/// The files and directories that belong to one cluster membership. The identity, `node.json`, is moved last: without it, the rest belongs to no node.
+/// The files and directories that belong to one cluster membership. The identity, `node.json`, is
+/// moved last: without it, the rest belongs to no node.
 const MEMBERSHIP_FILES: [&str; 7] = [
     "raft",
     "state",
@@ -32,7 +36,8 @@ const MEMBERSHIP_FILES: [&str; 7] = [
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Requests the removal of this node, which is no longer the leader. Returns `false` if it remains a member.
+/// Requests the removal of this node, which is no longer the leader. Returns `false` if it remains
+/// a member.
 pub(crate) async fn leave(raft: &Raft, dir: &Path) -> bool {
     let deadline = Instant::now() + LEAVE_TIMEOUT;
     loop {

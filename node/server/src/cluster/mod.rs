@@ -16,7 +16,9 @@ use strongroom_raft::{OpenError, RaftIdentity, Stores};
 
 use crate::keys::bundle::SealBundle;
 
-/// Opens the log and the state on a blocking thread, because recovery waits for the disk. A missing log is created only for an unfinished init: on a cluster's first node, before it has a `seal.json`.
+/// Opens the log and the state on a blocking thread, because recovery waits for the disk. A missing
+/// log is created only for an unfinished init: on a cluster's first node, before it has a
+/// `seal.json`.
 pub(crate) async fn open_stores(dir: &Path, identity: &RaftIdentity) -> Result<Stores, OpenError> {
     let dir = dir.to_owned();
     let identity = identity.clone();

@@ -1,4 +1,6 @@
-//! Stages a snapshot, and commits it. Staging replicates its key-value pairs (`rows` in the snapshot format) through the Raft log in chunks, without making them visible. One command then replaces the data with them.
+//! Stages a snapshot, and commits it. Staging replicates its key-value pairs (`rows` in the
+//! snapshot format) through the Raft log in chunks, without making them visible. One command then
+//! replaces the data with them.
 
 use std::{
     fs::File,
@@ -30,7 +32,8 @@ pub(crate) const RESTORE_STEP_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const RESTORE_RETRY_DELAY: Duration = Duration::from_millis(50);
 pub(crate) type RestoreId = [u8; 16];
 
-/// Tracks the restore and the verification (`snapshot-verify`) that this node is running, at most one of each.
+/// Tracks the restore and the verification (`snapshot-verify`) that this node is running, at most
+/// one of each.
 #[derive(Default)]
 pub(crate) struct RestoreCoordinator {
     current_restore: Mutex<Option<RestoreId>>,
@@ -64,7 +67,8 @@ impl RestoreKind {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RestoreStepOutcome {
     Applied,
-    /// One of the step's conditions does not hold, so it has changed nothing. The data stays staged.
+    /// One of the step's conditions does not hold, so it has changed nothing. The data stays
+    /// staged.
     ConditionFailed,
 }
 
@@ -117,7 +121,8 @@ impl Drop for RestorePermit {
     }
 }
 
-/// Stages the snapshot and commits it as the data of a new cluster. `keyring` is wrapped, and replaces the snapshot's.
+/// Stages the snapshot and commits it as the data of a new cluster. `keyring` is wrapped, and
+/// replaces the snapshot's.
 pub(crate) async fn stage_and_commit(
     raft: &Raft,
     id: RestoreId,
@@ -134,7 +139,8 @@ pub(crate) async fn stage_and_commit(
     run_or_abort(raft, id, steps).await
 }
 
-/// Runs the `steps` of restore `id`. After a failure, the staged data is removed, by this node or else by the next leader. Succeeds if the commit turns out to have been applied.
+/// Runs the `steps` of restore `id`. After a failure, the staged data is removed, by this node or
+/// else by the next leader. Succeeds if the commit turns out to have been applied.
 pub(crate) async fn run_or_abort(
     raft: &Raft,
     id: RestoreId,
@@ -168,7 +174,8 @@ pub(crate) async fn stage(
     Ok(())
 }
 
-/// Replaces the data with the staged data, if `conditions` hold for the current data. `keyring` is wrapped, and replaces the snapshot's. `may_commit` is called right before each attempt.
+/// Replaces the data with the staged data, if `conditions` hold for the current data. `keyring` is
+/// wrapped, and replaces the snapshot's. `may_commit` is called right before each attempt.
 pub(crate) async fn commit_staged(
     raft: &Raft,
     id: RestoreId,
@@ -251,7 +258,8 @@ fn read_chunks(mut file: File, chunks: &mpsc::Sender<PairChunk>) -> Result<Whole
     Ok(verified)
 }
 
-/// Commits one step of a restore, with its conditions among `extra_ops`. Only a commit step can fail with `Unknown` (its outcome is unknown), because no other step has a visible effect.
+/// Commits one step of a restore, with its conditions among `extra_ops`. Only a commit step can
+/// fail with `Unknown` (its outcome is unknown), because no other step has a visible effect.
 pub(crate) async fn propose_step(
     raft: &Raft,
     step: RestoreStep,

@@ -1,4 +1,5 @@
-//! The [`Core`] that an unsealed node serves requests with: the API's mounts, tokens, policies and caches, on top of the decrypted keys.
+//! The [`Core`] that an unsealed node serves requests with: the API's mounts, tokens, policies and
+//! caches, on top of the decrypted keys.
 
 use std::sync::{
     Arc,
@@ -13,7 +14,8 @@ use crate::keys::NodeKeys;
 
 /// A core, its keys, and the restore count of the data that it belongs to.
 pub(crate) struct ActiveCore {
-    /// The restore count: how many restores had replaced the data when the core was built. See [`RaftState::restores`].
+    /// The restore count: how many restores had replaced the data when the core was built. See
+    /// [`RaftState::restores`].
     pub(crate) restores: u64,
     pub(crate) core: Arc<Core>,
     pub(crate) keys: Arc<NodeKeys>,
@@ -29,11 +31,14 @@ impl ActiveCore {
 /// The current core. A restore replaces it.
 pub(crate) struct ServingHandle {
     pub(crate) raft: Raft,
-    /// The core that was built last. Just after a restore it still belongs to the replaced data, so use [`ServingHandle::active_core`] to serve.
+    /// The core that was built last. Just after a restore it still belongs to the replaced data, so
+    /// use [`ServingHandle::active_core`] to serve.
     pub(crate) current: ArcSwapOption<ActiveCore>,
-    /// Set when a restore or a repair has just replaced the data, until the new core is ready or the first attempt to decrypt its keys has failed.
+    /// Set when a restore or a repair has just replaced the data, until the new core is ready or
+    /// the first attempt to decrypt its keys has failed.
     pub(crate) rebuilding: AtomicBool,
-    /// A warning for `sys/seal-status`: the keys in the state cannot be decrypted, or the node has joined and received no data.
+    /// A warning for `sys/seal-status`: the keys in the state cannot be decrypted, or the node has
+    /// joined and received no data.
     pub(crate) unavailable_reason: ArcSwapOption<String>,
 }
 

@@ -43,11 +43,13 @@ static DELETE_TIMER: Timer = Timer::new(
     "Time to commit a transaction, once for each value deleted, in milliseconds",
 );
 
-/// Implements [`Store`] on the Raft node. It serves one core: once a restore has replaced that core's data, its reads and commits fail with `Superseded`.
+/// Implements [`Store`] on the Raft node. It serves one core: once a restore has replaced that
+/// core's data, its reads and commits fail with `Superseded`.
 pub(crate) struct StorePort {
     raft: Raft,
     state: Arc<strongroom_raft::RaftState>,
-    /// The restore count of the data that this store serves. See [`strongroom_raft::RaftState::restores`].
+    /// The restore count of the data that this store serves. See
+    /// [`strongroom_raft::RaftState::restores`].
     restores: u64,
     encryption_counter: Arc<EncryptionCounter>,
 }
@@ -66,7 +68,8 @@ impl StorePort {
         }
     }
 
-    /// Replicates `batch` with `propose`. In `lost_puts`, the command also reports the values that this node encrypted for commands that were never applied.
+    /// Replicates `batch` with `propose`. In `lost_puts`, the command also reports the values that
+    /// this node encrypted for commands that were never applied.
     async fn propose(
         &self,
         batch: StoredBatch,
@@ -90,7 +93,8 @@ impl StorePort {
         DELETE_TIMER.record(elapsed, deletes);
 
         let committed = to_committed(applied.map_err(propose_error)?);
-        // `first` is set if the request ID had already been applied, so that this command wrote nothing.
+        // `first` is set if the request ID had already been applied, so that this command wrote
+        // nothing.
         if matches!(committed, Ok(Committed { first: None, .. })) {
             in_flight.mark_applied();
         } else {
@@ -148,7 +152,8 @@ impl Store for StorePort {
 
     async fn outcome(&self, request_id: [u8; 16]) -> Result<Option<IdempotencyRecord>, StoreError> {
         let record = self.raft.outcome(request_id).await.map_err(state_error)?;
-        // Checked after the read, as in `mod_index`: a stored response is encrypted with the keys of the data that it belongs to.
+        // Checked after the read, as in `mod_index`: a stored response is encrypted with the keys
+        // of the data that it belongs to.
         if self.state.restores() != self.restores {
             return Err(StoreError::Superseded);
         }
@@ -158,7 +163,8 @@ impl Store for StorePort {
                 answer: record.first_answer.unwrap_or_default(),
             }),
             ApplyOutcome::CheckFailed { .. } => Some(IdempotencyRecord::CheckFailed),
-            // Neither outcome is final: another copy of the command may still be applied, or may have been.
+            // Neither outcome is final: another copy of the command may still be applied, or may
+            // have been.
             ApplyOutcome::Superseded | ApplyOutcome::Expired => None,
         }))
     }
@@ -207,7 +213,8 @@ impl Store for StorePort {
 
     async fn mod_index(&self, key: &[u8]) -> Result<Option<u64>, StoreError> {
         let index = self.raft.mod_index(key).await.map_err(state_error)?;
-        // Checked after the read: if there has been no restore, the index belongs to this store's data.
+        // Checked after the read: if there has been no restore, the index belongs to this store's
+        // data.
         if self.state.restores() == self.restores {
             Ok(index)
         } else {
@@ -242,7 +249,8 @@ impl Store for StorePort {
     }
 }
 
-/// Converts the outcome of a command. `first` is the stored response of the original request, if the command was a retry.
+/// Converts the outcome of a command. `first` is the stored response of the original request, if
+/// the command was a retry.
 pub(crate) fn to_committed(applied: Applied) -> Result<Committed, StoreError> {
     match applied.outcome {
         ApplyOutcome::Applied => Ok(Committed {
@@ -251,12 +259,14 @@ pub(crate) fn to_committed(applied: Applied) -> Result<Committed, StoreError> {
         }),
         ApplyOutcome::CheckFailed { .. } => Err(StoreError::CheckFailed),
         ApplyOutcome::Superseded => Err(StoreError::Superseded),
-        // This copy of the command wrote nothing. An earlier copy may have, but too long ago for its outcome to be known.
+        // This copy of the command wrote nothing. An earlier copy may have, but too long ago for
+        // its outcome to be known.
         ApplyOutcome::Expired => Err(StoreError::Unknown),
     }
 }
 
-/// Converts a batch to a Raft command: checks, then puts, then deletes. Its restore count is 0, as for data that was never restored.
+/// Converts a batch to a Raft command: checks, then puts, then deletes. Its restore count is 0, as
+/// for data that was never restored.
 pub(crate) fn to_command(batch: StoredBatch) -> Command {
     let checks = batch.checks.into_iter().map(|(key, expect)| Op::Check {
         key: key.into(),
@@ -310,7 +320,8 @@ pub(crate) fn state_error(error: StateError) -> StoreError {
     }
 }
 
-/// Implements [`Barrier`] on the seal crate's barrier, with the count of values that the whole cluster has encrypted.
+/// Implements [`Barrier`] on the seal crate's barrier, with the count of values that the whole
+/// cluster has encrypted.
 pub struct BarrierPort {
     inner: Arc<barrier::Barrier>,
     encryption_counter: Arc<EncryptionCounter>,
@@ -340,7 +351,9 @@ impl BarrierPort {
         }
     }
 
-    /// The cluster's count of encrypted values, from which the use of the active key is computed. It is 0 on a DR secondary, whose own count would overstate that use: it includes the values that its primary has encrypted, and more.
+    /// The cluster's count of encrypted values, from which the use of the active key is computed.
+    /// It is 0 on a DR secondary, whose own count would overstate that use: it includes the values
+    /// that its primary has encrypted, and more.
     fn cluster_encryption_count(&self) -> u64 {
         if self.dr_role().is_secondary() {
             return 0;

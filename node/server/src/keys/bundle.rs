@@ -1,9 +1,15 @@
-//! The seal bundle, which a node needs to unseal itself: seal configuration, HSM-wrapped root key and encrypted keyring.
+//! The seal bundle, which a node needs to unseal itself: seal configuration, HSM-wrapped root key
+//! and encrypted keyring.
 //!
-//! The cluster's copy is in the replicated state, as *core parameters*: values whose names are not encrypted, so that they can be read before unseal. Each node also keeps `seal.json` beside its databases, because a node that just joined has an empty state, and because the state database may lag behind its log after a crash while the log cannot be replayed before the node is unsealed.
+//! The cluster's copy is in the replicated state, as *core parameters*: values whose names are not
+//! encrypted, so that they can be read before unseal. Each node also keeps `seal.json` beside its
+//! databases, because a node that just joined has an empty state, and because the state database
+//! may lag behind its log after a crash while the log cannot be replayed before the node is
+//! unsealed.
 //!
 //! Invariants
-//! - A bundle has no key in the clear. Only the seal configuration and the log indexes are plaintext.
+//! - A bundle has no key in the clear. Only the seal configuration and the log indexes are
+//!   plaintext.
 //! - Of two copies, the one with the higher log index is used.
 
 use std::path::Path;
@@ -22,7 +28,8 @@ use strongroom_seal::{
 
 use crate::process::files;
 
-// The names of the core parameters, besides `SEAL_CONFIG`. Renaming one makes every existing cluster unreadable.
+// The names of the core parameters, besides `SEAL_CONFIG`. Renaming one makes every existing
+// cluster unreadable.
 /// The intent: a record of the seal key that an init or a rotation is about to create or adopt.
 pub(crate) const SEAL_INTENT: &str = "core/seal-intent";
 pub const ROOT_KEY: &str = "core/hsm/root-key";
@@ -36,14 +43,18 @@ const FORMAT: u32 = 1;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SealBundle {
     format: u32,
-    /// The highest log index at which the seal configuration, the root key or the keyring was written.
+    /// The highest log index at which the seal configuration, the root key or the keyring was
+    /// written.
     pub index: u64,
-    /// The log index (not a time) at which the keyring was written; 0 in a file from a build that did not store it.
+    /// The log index (not a time) at which the keyring was written; 0 in a file from a build that
+    /// did not store it.
     #[serde(default)]
     pub(crate) keyring_at: u64,
-    /// The restore count: how many restores had replaced the state. Keys and data with different counts do not belong together.
+    /// The restore count: how many restores had replaced the state. Keys and data with different
+    /// counts do not belong together.
     pub(crate) restores: u64,
-    /// The seal configuration: the versions of the seal key, the number of recovery shares, and the feature level.
+    /// The seal configuration: the versions of the seal key, the number of recovery shares, and the
+    /// feature level.
     pub config: SealConfig,
     /// Base64 of the HSM-wrapped root key.
     root_key: String,
@@ -51,7 +62,8 @@ pub struct SealBundle {
     keyring: String,
 }
 
-/// Where in the log a bundle's values were written; see the fields of [`SealBundle`]. The default is for values that are not in this node's log, such as a snapshot's.
+/// Where in the log a bundle's values were written; see the fields of [`SealBundle`]. The default
+/// is for values that are not in this node's log, such as a snapshot's.
 #[derive(Clone, Copy, Default)]
 pub struct BundlePosition {
     pub index: u64,
@@ -104,10 +116,12 @@ impl SealBundle {
         }
     }
 
-    /// Loads the newer of the copies in the state and in `seal.json`. Returns `None` before initialization.
+    /// Loads the newer of the copies in the state and in `seal.json`. Returns `None` before
+    /// initialization.
     pub fn load_newest(dir: &Path, state: &RaftState) -> Result<Option<Self>, BundleError> {
         let state = match Self::from_state(state) {
-            // The keys in the file give access to the cluster port, through which the state is repaired.
+            // The keys in the file give access to the cluster port, through which the state is
+            // repaired.
             Err(error @ BundleError::State(_)) if state.damage().is_some() => {
                 return Self::load_file(dir)?.ok_or(error).map(Some);
             }
@@ -220,7 +234,8 @@ impl SealBundle {
         Ok(files::write_atomically(dir, FILE, &json)?)
     }
 
-    /// Opens the HSM with the bundle's seal configuration, decrypts the root key, and decrypts the keyring with it.
+    /// Opens the HSM with the bundle's seal configuration, decrypts the root key, and decrypts the
+    /// keyring with it.
     ///
     /// # Errors
     /// `Hsm` if the HSM is unavailable, rejects the request, or does not hold the cluster's key.

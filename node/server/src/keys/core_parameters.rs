@@ -1,4 +1,6 @@
-//! Reads and conditionally changes the *core parameters* of the replicated state: the seal configuration, the wrapped keys, and the intent (a record of the seal key that a rotation is about to create). Their names are not encrypted.
+//! Reads and conditionally changes the *core parameters* of the replicated state: the seal
+//! configuration, the wrapped keys, and the intent (a record of the seal key that a rotation is
+//! about to create). Their names are not encrypted.
 
 use std::{
     collections::HashMap,
@@ -68,13 +70,15 @@ impl From<CoreParameterError> for ClusterError {
     }
 }
 
-/// The core parameters that exist, each with the log index of its write. All were read at the same restore count.
+/// The core parameters that exist, each with the log index of its write. All were read at the same
+/// restore count.
 pub(crate) struct CoreParameters {
     restores: u64,
     values: HashMap<&'static str, (u64, Bytes)>,
 }
 
-/// A change of core parameters. It applies only if those in `checks` are unchanged since they were read.
+/// A change of core parameters. It applies only if those in `checks` are unchanged since they were
+/// read.
 pub(crate) struct CoreParameterChange {
     pub(crate) checks: Vec<&'static str>,
     pub(crate) puts: Vec<(&'static str, Vec<u8>)>,

@@ -1,10 +1,15 @@
-//! Counts the encryptions of the whole cluster, so that writes are rejected when the barrier key reaches its usage limit, and warns before that.
+//! Counts the encryptions of the whole cluster, so that writes are rejected when the barrier key
+//! reaches its usage limit, and warns before that.
 //!
-//! The state counts the values of applied commands, identically on every node. A value that was encrypted for a command that was never applied has used the key too. Such values are called *lost puts*, and the node's next command reports them ([`Command::lost_puts`]).
+//! The state counts the values of applied commands, identically on every node. A value that was
+//! encrypted for a command that was never applied has used the key too. Such values are called
+//! *lost puts*, and the node's next command reports them ([`Command::lost_puts`]).
 //!
 //! Invariants
-//! - The count outlives the process, and every node adds to the same one. It may be too low by what is in flight on other nodes, and by what a node had not reported when it was killed.
-//! - Whatever the order of events, a value is eventually counted once; twice if the node never learned that its command was applied.
+//! - The count outlives the process, and every node adds to the same one. It may be too low by what
+//!   is in flight on other nodes, and by what a node had not reported when it was killed.
+//! - Whatever the order of events, a value is eventually counted once; twice if the node never
+//!   learned that its command was applied.
 //!
 //! [`Command::lost_puts`]: strongroom_raft::Command::lost_puts
 
@@ -16,7 +21,8 @@ use std::sync::{
 use strongroom_raft::RaftState;
 use strongroom_seal::barrier::MAX_ENCRYPTIONS;
 
-/// The count at which warnings start. The key should have been rotated automatically by then, and at 10,000 writes a second there are seven hours left.
+/// The count at which warnings start. The key should have been rotated automatically by then, and
+/// at 10,000 writes a second there are seven hours left.
 const WARN_THRESHOLD: u64 = MAX_ENCRYPTIONS / 16 * 15;
 /// The warning is logged again after this many more encryptions.
 const WARN_INTERVAL: u64 = MAX_ENCRYPTIONS / 64;
@@ -26,13 +32,16 @@ const WARN_INTERVAL: u64 = MAX_ENCRYPTIONS / 64;
 pub struct EncryptionCounter {
     /// `None` before the node has a Raft state.
     state: Option<Arc<RaftState>>,
-    /// The values encrypted here that no command has reported, minus those that a command has reported too early: a command cannot distinguish its own values from those of commands that are being built concurrently.
+    /// The values encrypted here that no command has reported, minus those that a command has
+    /// reported too early: a command cannot distinguish its own values from those of commands that
+    /// are being built concurrently.
     unreported: AtomicI64,
     /// The count at the last logged warning, divided by [`WARN_INTERVAL`].
     last_warned_interval: AtomicU64,
 }
 
-/// The encryptions that a command in flight reports. If it is dropped without an outcome, they count as unreported again.
+/// The encryptions that a command in flight reports. If it is dropped without an outcome, they
+/// count as unreported again.
 pub(crate) struct InFlightEncryptions {
     counter: Arc<EncryptionCounter>,
     /// The number of the command's own values.
@@ -56,7 +65,8 @@ impl EncryptionCounter {
         replicated.saturating_add(unreported.unsigned_abs())
     }
 
-    /// Counts one encrypted value. `encryptions` is the active key's new total, which may trigger a warning.
+    /// Counts one encrypted value. `encryptions` is the active key's new total, which may trigger a
+    /// warning.
     pub(crate) fn record_encryption(&self, encryptions: u64) {
         self.unreported.fetch_add(1, Ordering::Relaxed);
         let Some(warning) = exhaustion_warning(encryptions) else {
@@ -68,7 +78,8 @@ impl EncryptionCounter {
         }
     }
 
-    /// Starts the report for a command that is about to be proposed. `puts` is the number of its encrypted values, including its stored response.
+    /// Starts the report for a command that is about to be proposed. `puts` is the number of its
+    /// encrypted values, including its stored response.
     pub(crate) fn begin_report(self: &Arc<Self>, puts: usize) -> InFlightEncryptions {
         let puts = i64::try_from(puts).unwrap_or(i64::MAX);
         let remainder = |unreported: i64| Some(unreported.saturating_sub(puts).min(0));
@@ -90,7 +101,8 @@ impl InFlightEncryptions {
         self.lost_puts = 0;
     }
 
-    /// Records that the command is in the log but was not applied, or repeats one that was. The state has counted its `lost_puts`, but not its own values.
+    /// Records that the command is in the log but was not applied, or repeats one that was. The
+    /// state has counted its `lost_puts`, but not its own values.
     pub(crate) fn mark_not_applied(mut self) {
         self.lost_puts = 0;
     }
@@ -106,7 +118,8 @@ impl Drop for InFlightEncryptions {
     }
 }
 
-/// Returns the operator's warning for a key that has encrypted `encryptions` values, or `None` below the threshold.
+/// Returns the operator's warning for a key that has encrypted `encryptions` values, or `None`
+/// below the threshold.
 pub(crate) fn exhaustion_warning(encryptions: u64) -> Option<String> {
     if encryptions < WARN_THRESHOLD {
         return None;

@@ -1,6 +1,7 @@
 //! Implements the API's [`Kms`] trait, for managed keys, on this node's PKCS#11 libraries.
 //!
-//! Invariant: a [`KmsPort`] belongs to one core and is dropped with it, so its HSM logins end when the node is sealed.
+//! Invariant: a [`KmsPort`] belongs to one core and is dropped with it, so its HSM logins end when
+//! the node is sealed.
 
 use std::sync::Arc;
 

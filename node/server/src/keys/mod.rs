@@ -1,10 +1,15 @@
 //! A node's active keys, and how it follows the cluster's rotations while it serves.
 //!
-//! The wrapped keys are values of the replicated state ([`bundle`]), so the log determines the index from which new keys apply. Every node polls them periodically, and checks immediately when it finds evidence of newer keys: a value with an unknown key term, or a write that was rejected because it was encrypted with an old key.
+//! The wrapped keys are values of the replicated state ([`bundle`]), so the log determines the
+//! index from which new keys apply. Every node polls them periodically, and checks immediately when
+//! it finds evidence of newer keys: a value with an unknown key term, or a write that was rejected
+//! because it was encrypted with an old key.
 //!
 //! Invariants
-//! - A node never uses keys that are not committed. It returns to older keys only in a restore, which replaces the data too.
-//! - A node whose HSM cannot decrypt the newest keys lets other nodes serve its reads, and transfers leadership if another voter can decrypt them.
+//! - A node never uses keys that are not committed. It returns to older keys only in a restore,
+//!   which replaces the data too.
+//! - A node whose HSM cannot decrypt the newest keys lets other nodes serve its reads, and
+//!   transfers leadership if another voter can decrypt them.
 
 pub(crate) mod adapters;
 pub(crate) mod bundle;
@@ -96,7 +101,8 @@ impl NodeKeys {
         }
     }
 
-    /// Waits until this node uses the newest keyring in its state. See [`strongroom_core::ports::Barrier::catch_up`].
+    /// Waits until this node uses the newest keyring in its state. See
+    /// [`strongroom_core::ports::Barrier::catch_up`].
     pub(crate) async fn catch_up(&self) -> Result<(), BarrierError> {
         let stored_index = self.raft.mod_index(&core_key(KEYRING)).await;
         let stored_index =
@@ -113,7 +119,8 @@ impl NodeKeys {
         let caught_up = async {
             tokio::select! {
                 _ = in_use.wait_for(|in_use| in_use.since >= stored_index) => {}
-                // After a restore, these keys are no longer updated, and whatever uses them is superseded.
+                // After a restore, these keys are no longer updated, and whatever uses them is
+                // superseded.
                 _ = state.wait_for_restore(self.in_use().restores) => {}
             }
         };
@@ -136,7 +143,8 @@ impl NodeKeys {
         self.barrier.replace_keyring(keyring);
         self.replication
             .store(Arc::new(VersionedReplicationState { state, generation }));
-        // Updated last: a write that read `in_use` before this may be encrypted with either keyring, and is rejected.
+        // Updated last: a write that read `in_use` before this may be encrypted with either
+        // keyring, and is rejected.
         self.in_use.send_replace(in_use);
     }
 }

@@ -1,6 +1,7 @@
 //! The cluster's DR replication state, which is stored as JSON in its keyring.
 //!
-//! As a result, only the seal can decrypt it, it stays with the cluster in a restore, and changing it fails every write in flight.
+//! As a result, only the seal can decrypt it, it stays with the cluster in a restore, and changing
+//! it fails every write in flight.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ use zeroize::Zeroizing;
 
 const NAME: &str = "replication state";
 
-/// The cluster's role in DR replication, with its credentials. The default is that of a cluster that does not replicate, and is stored as zero bytes.
+/// The cluster's role in DR replication, with its credentials. The default is that of a cluster
+/// that does not replicate, and is stored as zero bytes.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ReplicationState {
@@ -21,9 +23,12 @@ pub(crate) struct ReplicationState {
     pub(crate) set_id: String,
     /// 1 for the first primary; each promotion raises it.
     pub(crate) epoch: u64,
-    /// The epoch of a promotion that this cluster or its primary has learned of but not followed, or 0 if there is none. On a primary that has stopped serving to allow a promotion whose outcome it has not learned yet, its own epoch.
+    /// The epoch of a promotion that this cluster or its primary has learned of but not followed,
+    /// or 0 if there is none. On a primary that has stopped serving to allow a promotion whose
+    /// outcome it has not learned yet, its own epoch.
     pub(crate) superseded_by: u64,
-    /// The replication CA. Set on a primary, and on a demoted primary until it gets a primary of its own.
+    /// The replication CA. Set on a primary, and on a demoted primary until it gets a primary of
+    /// its own.
     pub(crate) authority: Option<Authority>,
     /// Set on a secondary that has a primary.
     pub(crate) upstream: Option<Upstream>,
@@ -35,7 +40,8 @@ pub(crate) struct ReplicationState {
     pub(crate) pending_key: Secret,
 }
 
-/// The CA that issues the secondaries' certificates, and the list of secondaries. Certificates and keys are DER in base64.
+/// The CA that issues the secondaries' certificates, and the list of secondaries. Certificates and
+/// keys are DER in base64.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Authority {
@@ -101,7 +107,8 @@ impl ReplicationState {
         }
     }
 
-    /// Like [`ReplicationState::of`], but a cluster whose state is unreadable counts as a secondary, which serves and changes nothing.
+    /// Like [`ReplicationState::of`], but a cluster whose state is unreadable counts as a
+    /// secondary, which serves and changes nothing.
     pub(crate) fn or_fenced(keyring: &Keyring) -> Self {
         Self::of(keyring).unwrap_or_else(|error| {
             tracing::error!(%error, "this node serves no clients");

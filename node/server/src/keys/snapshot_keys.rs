@@ -1,4 +1,5 @@
-//! Collects a snapshot's unseal keys on a running node, after a restore was rejected because they were missing.
+//! Collects a snapshot's unseal keys on a running node, after a restore was rejected because they
+//! were missing.
 //!
 //! Invariant: the node keeps using the cluster's current unseal keys until a restore is committed.
 
@@ -41,7 +42,8 @@ pub(crate) struct ShareProgress {
 }
 
 impl SnapshotUnsealKeys {
-    /// Starts accepting the unseal keys of `config`. Shares that were already provided for it are kept.
+    /// Starts accepting the unseal keys of `config`. Shares that were already provided for it are
+    /// kept.
     pub(crate) fn start_collecting(&self, config: &SealConfig) {
         let mut pending = self.lock_pending();
         let previous = pending.take().filter(|existing| existing.config == *config);
@@ -64,7 +66,8 @@ impl SnapshotUnsealKeys {
         })
     }
 
-    /// Adds a share, and passes the key to `hsm` when it is complete. Returns `None` if no shares are expected.
+    /// Adds a share, and passes the key to `hsm` when it is complete. Returns `None` if no shares
+    /// are expected.
     pub(crate) fn add_share(
         &self,
         hsm: &Hsm,

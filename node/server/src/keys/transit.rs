@@ -1,8 +1,11 @@
-//! The [`RemoteKey`] of `seal "transit"`: another cluster encrypts and decrypts the seal key. The token for that cluster is renewed as long as the node runs.
+//! The [`RemoteKey`] of `seal "transit"`: another cluster encrypts and decrypts the seal key. The
+//! token for that cluster is renewed as long as the node runs.
 //!
 //! Invariants
-//! - The other cluster is needed to unseal, but not to serve requests, because the seal key is in memory then.
-//! - Each request, with its one retry, ends within [`REQUEST_TIMEOUT`]. Further retries are up to the caller.
+//! - The other cluster is needed to unseal, but not to serve requests, because the seal key is in
+//!   memory then.
+//! - Each request, with its one retry, ends within [`REQUEST_TIMEOUT`]. Further retries are up to
+//!   the caller.
 
 use std::{sync::Arc, time::Duration};
 
@@ -115,13 +118,15 @@ impl RemoteKey for TransitSealKey {
     }
 }
 
-/// Builds the JSON in one allocation, without a JSON value, so that no copy of `plaintext` is left in memory. Base64 needs no escaping.
+/// Builds the JSON in one allocation, without a JSON value, so that no copy of `plaintext` is left
+/// in memory. Base64 needs no escaping.
 fn encrypt_request_body(plaintext: &[u8]) -> Zeroizing<String> {
     let base64 = Zeroizing::new(BASE64.encode(plaintext));
     Zeroizing::new([r#"{"plaintext":""#, &base64, r#""}"#].concat())
 }
 
-/// The fields that this file reads from the other cluster's responses. The parser skips the rest, so it makes no copy of the token that they may contain.
+/// The fields that this file reads from the other cluster's responses. The parser skips the rest,
+/// so it makes no copy of the token that they may contain.
 #[derive(Default, Deserialize)]
 struct TransitResponse {
     data: Option<TransitData>,
@@ -181,7 +186,8 @@ impl From<TransitRequestError> for HsmError {
     }
 }
 
-/// After status 400 a retry does not help: the server works, but its key of this name does not decrypt the cluster's ciphertext.
+/// After status 400 a retry does not help: the server works, but its key of this name does not
+/// decrypt the cluster's ciphertext.
 fn decrypt_error(error: TransitRequestError) -> HsmError {
     if matches!(
         error,
@@ -197,7 +203,8 @@ fn decrypt_error(error: TransitRequestError) -> HsmError {
     error.into()
 }
 
-/// Sends a request to the other cluster, and returns a successful response. A body that does not parse counts as empty.
+/// Sends a request to the other cluster, and returns a successful response. A body that does not
+/// parse counts as empty.
 async fn send(
     settings: &TransitSealConfig,
     method: Method,

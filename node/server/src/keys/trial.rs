@@ -1,4 +1,5 @@
-//! The *unseal trial*: a running node tests whether it could unseal itself now, by decrypting the root key and the keyring with its seal.
+//! The *unseal trial*: a running node tests whether it could unseal itself now, by decrypting the
+//! root key and the keyring with its seal.
 
 use strongroom_base::errors::format_chain;
 use strongroom_seal::hsm::{Hsm, HsmError};
@@ -8,10 +9,12 @@ use super::bundle::{OpenKeyringError, SealBundle};
 /// The reason that a node could not unseal itself.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UnsealTrialError {
-    /// The seal responds, but does not decrypt the keys. The periodic trial then stops the node from seal-wrapping values.
+    /// The seal responds, but does not decrypt the keys. The periodic trial then stops the node
+    /// from seal-wrapping values.
     #[error("{0}")]
     FailedProof(String),
-    /// No failed proof needs to be recorded: the seal is unavailable, `break_glass` is set, or the connection to the HSM has already detected the wrong key and rejects all calls.
+    /// No failed proof needs to be recorded: the seal is unavailable, `break_glass` is set, or the
+    /// connection to the HSM has already detected the wrong key and rejects all calls.
     #[error("{0}")]
     Inconclusive(String),
 }

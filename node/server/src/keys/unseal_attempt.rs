@@ -37,7 +37,8 @@ impl UnsealAttempt {
         self.shares.len()
     }
 
-    /// Adds a share, ignoring a duplicate. At the threshold, returns all shares and resets the attempt.
+    /// Adds a share, ignoring a duplicate. At the threshold, returns all shares and resets the
+    /// attempt.
     pub(crate) fn add_share(
         &mut self,
         share: Zeroizing<Vec<u8>>,

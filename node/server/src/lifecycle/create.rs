@@ -27,9 +27,11 @@ use crate::{
     shared::{JoinSource, NodePhase, SNAPSHOT_NEEDS_UNSEAL_KEYS, SharedNodeState},
 };
 
-/// How long the response to an init waits for the node to serve. The keys exist by then, so the response is sent in any case.
+/// How long the response to an init waits for the node to serve. The keys exist by then, so the
+/// response is sent in any case.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Logged if the response cannot be delivered: the recovery keys and the root token are returned only once.
+/// Logged if the response cannot be delivered: the recovery keys and the root token are returned
+/// only once.
 pub(crate) const INIT_RESPONSE_LOST: &str = "the client disconnected before it received the \
     initialization response, so the recovery keys and root token are lost; wipe the data directory \
     and initialize again";
@@ -63,14 +65,16 @@ pub(crate) async fn initialize(
     let created = create_cluster(shared, retry_join, populate, |error| error).await;
 
     match &created {
-        // If the cluster has unseal keys, wipe them from memory, so that their holders must unseal the node and thereby show that the keys work.
+        // If the cluster has unseal keys, wipe them from memory, so that their holders must unseal
+        // the node and thereby show that the keys work.
         Ok((_, node)) => _ = shared.hsm.lock(&node.bundle.config),
         Err(_) => shared.hsm.clear_operator_keys(),
     }
     created
 }
 
-/// Runs the checks of [`restore`]. If the snapshot needs unseal keys that the node lacks, fails and makes the node accept them.
+/// Runs the checks of [`restore`]. If the snapshot needs unseal keys that the node lacks, fails and
+/// makes the node accept them.
 pub(crate) async fn check_snapshot(
     shared: &SharedNodeState,
     candidate: &RestoreCandidate,
@@ -101,7 +105,8 @@ pub(crate) async fn check_snapshot(
     checks::check_on_uninitialized_node(&shared.prover(), candidate, options).await
 }
 
-/// Creates a new cluster from a snapshot. Like an init, it can be repeated after an interruption at any point.
+/// Creates a new cluster from a snapshot. Like an init, it can be repeated after an interruption at
+/// any point.
 pub(crate) async fn restore(
     shared: &SharedNodeState,
     retry_join: &[RetryJoin],
@@ -163,9 +168,12 @@ async fn create_cluster<T, E>(
     Ok((result, node))
 }
 
-/// Shows other nodes, in `sys/init`, that this one is creating a cluster: until the guard is dropped, or for the life of the process after a success.
+/// Shows other nodes, in `sys/init`, that this one is creating a cluster: until the guard is
+/// dropped, or for the life of the process after a success.
 ///
-/// Two nodes that list each other in `retry_join`, and can reach each other, never both proceed. Each shows its attempt before it queries the other, so if both query at about the same time, at least one sees the other. If both do, neither proceeds.
+/// Two nodes that list each other in `retry_join`, and can reach each other, never both proceed.
+/// Each shows its attempt before it queries the other, so if both query at about the same time, at
+/// least one sees the other. If both do, neither proceeds.
 struct ClusterCreationGuard<'a> {
     shared: &'a SharedNodeState,
     attempt_id: String,
@@ -187,7 +195,8 @@ impl<'a> ClusterCreationGuard<'a> {
         })
     }
 
-    /// Fails if a node of `retry_join` belongs to a cluster, which this node is about to join, is creating one, or is still starting. An unreachable node is ignored.
+    /// Fails if a node of `retry_join` belongs to a cluster, which this node is about to join, is
+    /// creating one, or is still starting. An unreachable node is ignored.
     async fn ensure_no_other_cluster(&self, retry_join: &[RetryJoin]) -> Result<(), InitError> {
         let mut targets = Vec::new();
         for stanza in retry_join {
@@ -231,9 +240,12 @@ impl Drop for ClusterCreationGuard<'_> {
     }
 }
 
-/// Replies to the init or restore request as soon as the node serves, or after [`READY_TIMEOUT`] in any case, since the cluster exists by then. `lost_message` is logged if the client no longer waits for the result.
+/// Replies to the init or restore request as soon as the node serves, or after [`READY_TIMEOUT`] in
+/// any case, since the cluster exists by then. `lost_message` is logged if the client no longer
+/// waits for the result.
 ///
-/// Returns the next stage, or `None` if no cluster was created and the error was sent to the client.
+/// Returns the next stage, or `None` if no cluster was created and the error was sent to the
+/// client.
 pub(crate) fn reply_when_ready<T: Send + 'static, E: std::error::Error + Send + 'static>(
     shared: &Arc<SharedNodeState>,
     created: Result<(T, SealedNode), E>,
@@ -263,7 +275,8 @@ pub(crate) fn reply_when_ready<T: Send + 'static, E: std::error::Error + Send + 
     }
 }
 
-/// Waits until this node is the leader and serves, or until `deadline`. Does not wait if operators have to unseal the node first.
+/// Waits until this node is the leader and serves, or until `deadline`. Does not wait if operators
+/// have to unseal the node first.
 async fn wait_until_serving(shared: &SharedNodeState, deadline: Instant) {
     let is_serving = || {
         shared.unsealed().is_some_and(|unsealed| {

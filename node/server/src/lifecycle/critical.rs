@@ -22,7 +22,8 @@ impl CriticalTasks {
         }
     }
 
-    /// Runs `task` in a span that adds `name` to its log lines. If it panics, the node stops ([`CriticalTasks::panicked`]).
+    /// Runs `task` in a span that adds `name` to its log lines. If it panics, the node stops
+    /// ([`CriticalTasks::panicked`]).
     pub(super) fn spawn(
         &self,
         name: &'static str,

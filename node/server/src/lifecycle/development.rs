@@ -1,6 +1,7 @@
 //! Prepares a development server (`server -dev`).
 //!
-//! It turns a node that has just started with an empty data directory into a serving single-node cluster, with a known root token and a KV mount at `secret/`.
+//! It turns a node that has just started with an empty data directory into a serving single-node
+//! cluster, with a known root token and a KV mount at `secret/`.
 
 use std::{net::Ipv4Addr, sync::Arc};
 

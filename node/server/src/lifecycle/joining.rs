@@ -18,7 +18,8 @@ use crate::{
     shared::{JoinSource, NodePhase, SharedNodeState},
 };
 
-/// The number of targets beyond which join requests do not extend the list. Each target that does not respond adds seconds to a round.
+/// The number of targets beyond which join requests do not extend the list. Each target that does
+/// not respond adds seconds to a round.
 const MAX_TARGETS: usize = 16;
 /// The reason that `seal-status` reports.
 pub(crate) const WAITING_FOR_UNSEAL_KEYS: &str =
@@ -31,7 +32,8 @@ pub(crate) struct RetryTarget {
     pub(crate) non_voter: bool,
 }
 
-/// Enters the phase in which the node has found a cluster, but needs that cluster's unseal keys to authenticate.
+/// Enters the phase in which the node has found a cluster, but needs that cluster's unseal keys to
+/// authenticate.
 pub(crate) fn wait_for_unseal_keys(shared: &SharedNodeState, config: SealConfig) {
     let reason = WAITING_FOR_UNSEAL_KEYS.to_owned();
     let is_already_waiting = matches!(
@@ -67,7 +69,8 @@ pub(crate) async fn join_round(
     Err(last_error.unwrap_or_else(|| JoinError::Failed("no node to join".to_owned())))
 }
 
-/// Tries the nodes of one stanza. The error has every node's reason, because the last one alone may come from this node itself.
+/// Tries the nodes of one stanza. The error has every node's reason, because the last one alone may
+/// come from this node itself.
 async fn first_challenge(
     shared: &SharedNodeState,
     stanza: &RetryJoin,
@@ -89,7 +92,9 @@ async fn first_challenge(
     Err(combined.unwrap_or_else(|| JoinError::Unavailable("auto_join found no nodes".to_owned())))
 }
 
-/// Handles a join request from the API. With `retry`, the target is added to `retry_targets` and the caller gets `false` immediately. Returns `None` if the node will join as soon as operators have unsealed it.
+/// Handles a join request from the API. With `retry`, the target is added to `retry_targets` and
+/// the caller gets `false` immediately. Returns `None` if the node will join as soon as operators
+/// have unsealed it.
 pub(crate) async fn handle_join_request(
     shared: &SharedNodeState,
     request: JoinRequest,

@@ -1,14 +1,23 @@
-//! A node's lifecycle: uninitialized → (init | join | restore) → sealed → unsealed → (sealed by request →) stopped, driven by one task.
+//! A node's lifecycle: uninitialized → (init | join | restore) → sealed → unsealed → (sealed by
+//! request →) stopped, driven by one task.
 //!
-//! The seal's handle ([`Hsm`](strongroom_seal::hsm::Hsm)) hides the type of seal: a Shamir seal is unavailable until operators have provided its unseal keys, just as an HSM is unavailable until it is connected.
+//! The seal's handle ([`Hsm`](strongroom_seal::hsm::Hsm)) hides the type of seal: a Shamir seal is
+//! unavailable until operators have provided its unseal keys, just as an HSM is unavailable until
+//! it is connected.
 //!
-//! The task acts on the data directory, the HSM's health, requests from the API (init, join, restore) and the stop signal. Its own state is a [`LifecycleStage`]; it publishes a [`NodePhase`], which determines the API's responses.
+//! The task acts on the data directory, the HSM's health, requests from the API (init, join,
+//! restore) and the stop signal. Its own state is a [`LifecycleStage`]; it publishes a
+//! [`NodePhase`], which determines the API's responses.
 //!
 //! Invariants
-//! - Only this task changes the phase, starts Raft, or writes the identity (`node.json`). It also stops Raft, except at process exit ([`stop::close`](crate::stop::close)).
-//! - Until the node is unsealed, only this task writes `seal.json`. Afterwards, that file follows rotations and restores ([`serving`](crate::tasks::serving)).
-//! - Every failure to join or unseal that is not a [`FatalError`] is retried: the listener stays up, `seal-status` reports the reason, and no operator is needed when the cause goes away.
-//! - Before unseal, no connection on the cluster port is made or accepted. A join uses the other nodes' API port.
+//! - Only this task changes the phase, starts Raft, or writes the identity (`node.json`). It also
+//!   stops Raft, except at process exit ([`stop::close`](crate::stop::close)).
+//! - Until the node is unsealed, only this task writes `seal.json`. Afterwards, that file follows
+//!   rotations and restores ([`serving`](crate::tasks::serving)).
+//! - Every failure to join or unseal that is not a [`FatalError`] is retried: the listener stays
+//!   up, `seal-status` reports the reason, and no operator is needed when the cause goes away.
+//! - Before unseal, no connection on the cluster port is made or accepted. A join uses the other
+//!   nodes' API port.
 
 pub(crate) mod create;
 mod critical;
@@ -70,7 +79,8 @@ pub(crate) async fn run_lifecycle(
         .await
         .map_err(|error| FatalError::data_directory(dir, error))?;
     loop {
-        // Record the feature level before unsealing, which may take operators days: an older version must not open this directory meanwhile.
+        // Record the feature level before unsealing, which may take operators days: an older
+        // version must not open this directory meanwhile.
         if let LifecycleStage::Sealed(node) = &stage {
             let recorded = feature_level::record(dir, node.bundle.config.level()).await;
             recorded.map_err(|error| FatalError::data_directory(dir, error))?;
@@ -142,7 +152,8 @@ async fn load_initial_stage(
         .into());
     }
 
-    // An identity without seal data means that an init was interrupted. Its log shows whether it had finished.
+    // An identity without seal data means that an init was interrupted. Its log shows whether it
+    // had finished.
     let bootstrap_node = init::start_single_node(&shared.config, identity.clone(), stores).await?;
     let committed = bootstrap_node.committed_bundle();
     bootstrap_node.close().await;
@@ -340,7 +351,8 @@ fn set_unseal_failed(shared: &SharedNodeState, bundle: &SealBundle, reason: &str
     });
 }
 
-/// Responds to requests that arrive when the node is already in a cluster. Resolves only when all senders are dropped.
+/// Responds to requests that arrive when the node is already in a cluster. Resolves only when all
+/// senders are dropped.
 async fn reject_requests(requests: &mut mpsc::Receiver<LifecycleRequest>) {
     while let Some(lifecycle_request) = requests.recv().await {
         // The caller may have disconnected.

@@ -1,4 +1,6 @@
-//! Executes a quorum recovery: an operator's `raft/peers.json` replaces the membership of a cluster that has lost its quorum. It runs between unsealing and the start of Raft, because the listed nodes need their certificates to compare logs.
+//! Executes a quorum recovery: an operator's `raft/peers.json` replaces the membership of a cluster
+//! that has lost its quorum. It runs between unsealing and the start of Raft, because the listed
+//! nodes need their certificates to compare logs.
 
 use std::{path::Path, sync::Arc};
 
@@ -16,7 +18,8 @@ use crate::{
     shared::SharedNodeState,
 };
 
-/// Returns `stores` once Raft may start on them. Until then the node is sealed, and `seal-status` reports the reason.
+/// Returns `stores` once Raft may start on them. Until then the node is sealed, and `seal-status`
+/// reports the reason.
 pub(super) async fn recover(
     shared: &SharedNodeState,
     bundle: &SealBundle,
@@ -54,7 +57,8 @@ pub(super) async fn audit_recovery(host: Arc<HostHandle>, serving: Arc<ServingHa
     }
 }
 
-/// Fails if a data directory without a cluster's data has a peers file, because a join or an init would hide that mistake.
+/// Fails if a data directory without a cluster's data has a peers file, because a join or an init
+/// would hide that mistake.
 pub(super) fn ensure_no_peers_file(dir: &Path) -> Result<(), DataDirectoryError> {
     if peers_file(dir).exists() {
         return Err(DataDirectoryError::NothingToRecover);

@@ -102,7 +102,9 @@ pub(crate) enum ClusterPortError {
     },
 }
 
-/// The state of the lifecycle task. Unlike a [`NodePhase`](crate::shared::NodePhase), which the listeners read, a stage owns the node's identity and stores. There is no unsealed stage: the node serves within `Sealed`, once that is unsealed.
+/// The state of the lifecycle task. Unlike a [`NodePhase`](crate::shared::NodePhase), which the
+/// listeners read, a stage owns the node's identity and stores. There is no unsealed stage: the
+/// node serves within `Sealed`, once that is unsealed.
 pub(crate) enum LifecycleStage {
     Uninitialized,
     Sealed(Box<SealedNode>),

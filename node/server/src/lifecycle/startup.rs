@@ -259,7 +259,9 @@ fn spawn_tasks(
     });
 }
 
-/// Keeps this node's addresses and version current in the membership, by sending them to the leader whenever they differ. Once is not enough, because a leader of an older version drops the fields that it does not know.
+/// Keeps this node's addresses and version current in the membership, by sending them to the leader
+/// whenever they differ. Once is not enough, because a leader of an older version drops the fields
+/// that it does not know.
 pub(crate) async fn publish_peer_info(raft: Raft, info: PeerInfo) {
     let (version_sender, version_receiver) = watch::channel(None);
     tokio::join!(
@@ -268,7 +270,8 @@ pub(crate) async fn publish_peer_info(raft: Raft, info: PeerInfo) {
     );
 }
 
-/// `version_override` is an upgrade version that replaces the configured one; see [`readiness::request_promotion`].
+/// `version_override` is an upgrade version that replaces the configured one; see
+/// [`readiness::request_promotion`].
 async fn publish_peer_info_loop(
     raft: &Raft,
     info: &PeerInfo,

@@ -1,6 +1,7 @@
 //! Tracks what a client connection is doing, which determines the timeout that applies to it.
 //!
-//! hyper has one timeout for both the wait between requests and the request headers, and none for HTTP/2 or for a response that is not read.
+//! hyper has one timeout for both the wait between requests and the request headers, and none for
+//! HTTP/2 or for a response that is not read.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -20,7 +21,8 @@ pub(super) enum HttpProtocol {
     Http2,
 }
 
-/// What a connection waits for while it has no request in flight. An HTTP/2 connection is always idle then.
+/// What a connection waits for while it has no request in flight. An HTTP/2 connection is always
+/// idle then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConnectionPhase {
     /// Waiting for the next request.
@@ -114,7 +116,8 @@ impl ConnectionActivity {
         state.since = Instant::now();
     }
 
-    /// Resolves when the connection has been in one phase for too long. While `is_crowded` (the listener has many connections), the header timeout also applies to an idle connection.
+    /// Resolves when the connection has been in one phase for too long. While `is_crowded` (the
+    /// listener has many connections), the header timeout also applies to an idle connection.
     pub(super) async fn timed_out(&self, is_crowded: impl Fn() -> bool) -> ConnectionPhase {
         let HttpTimeouts {
             read_header, idle, ..
@@ -129,7 +132,8 @@ impl ConnectionActivity {
                     ConnectionPhase::Idle if is_crowded() => idle.min(read_header),
                     ConnectionPhase::Idle | ConnectionPhase::Sending => idle,
                 };
-                // A pipelined request or a streamed response stays in flight while its client reads nothing.
+                // A pipelined request or a streamed response stays in flight while its client reads
+                // nothing.
                 let (phase, timeout, since) = match state.blocked_since {
                     Some(since) if state.requests_in_flight > 0 => {
                         (ConnectionPhase::Sending, idle, since)
@@ -146,7 +150,8 @@ impl ConnectionActivity {
             if remaining.is_zero() {
                 return phase;
             }
-            // A phase that begins during the sleep cannot time out before the next check, so requests never have to reset a timer.
+            // A phase that begins during the sleep cannot time out before the next check, so
+            // requests never have to reset a timer.
             let shortest = if is_closing { CLOSE_TIMEOUT } else { idle };
             tokio::time::sleep(remaining.min(read_header).min(shortest)).await;
         }

@@ -1,4 +1,5 @@
-//! A client's byte stream, shared between hyper and the request that watches for the client to disconnect.
+//! A client's byte stream, shared between hyper and the request that watches for the client to
+//! disconnect.
 
 use std::{
     io::{self, IoSlice},
@@ -21,7 +22,8 @@ pub(super) struct ClientStream<S> {
 /// How a client has stopped sending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StreamEnd {
-    /// The client has closed the connection, or only its sending side: TCP does not distinguish the two.
+    /// The client has closed the connection, or only its sending side: TCP does not distinguish the
+    /// two.
     Eof,
     /// The connection is broken.
     Reset,
@@ -59,7 +61,8 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
         }
     }
 
-    /// Ready once everything that the client will send has been read. Call it only from the task that reads the stream, because it replaces that task's waker.
+    /// Ready once everything that the client will send has been read. Call it only from the task
+    /// that reads the stream, because it replaces that task's waker.
     pub(super) fn poll_end(&self, context: &mut Context<'_>) -> Poll<StreamEnd> {
         let mut stream = self.lock();
         match Pin::new(&mut *stream).poll_fill_buf(context) {
@@ -84,7 +87,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
         let has_read_ahead = !stream.buffer().is_empty();
         let read = Pin::new(&mut *stream).poll_read(context, buffer);
         if has_read_ahead && buffer.remaining() > 0 {
-            // Read again, or a body would arrive byte by byte. After a failure here, the next read ends the stream.
+            // Read again, or a body would arrive byte by byte. After a failure here, the next read
+            // ends the stream.
             let _ = Pin::new(&mut *stream).poll_read(context, buffer);
         }
         if read.is_ready() {

@@ -1,11 +1,18 @@
-//! Certificates of the cluster port. The cluster CA is generated at initialization and stored in the keyring. Each node issues its own certificate from it at startup, in memory only.
+//! Certificates of the cluster port. The cluster CA is generated at initialization and stored in
+//! the keyring. Each node issues its own certificate from it at startup, in memory only.
 //!
-//! The CAs in the decrypted keyring, the node's Raft ID and the cluster ID yield rustls configurations for mutual TLS 1.3, which follow changes to the keyring's CAs ([`NodeTlsIdentity::reload_trusted_cas`]).
+//! The CAs in the decrypted keyring, the node's Raft ID and the cluster ID yield rustls
+//! configurations for mutual TLS 1.3, which follow changes to the keyring's CAs
+//! ([`NodeTlsIdentity::reload_trusted_cas`]).
 //!
 //! Invariants
 //! - No private key of the cluster port is ever on disk outside the keyring.
-//! - Node N's certificate names exactly `n<N>.<cluster id in hex>.strongroom`. Peers verify that name, so they reject a node of another cluster or with another ID.
-//! - Certificates deliberately do not expire in practice (they are valid until 4096): trust comes from holding the CA's key, which needs the seal, and from membership, and an expiry would eventually cause an outage. A node replaces its certificate at each unseal and at each step of a CA rotation.
+//! - Node N's certificate names exactly `n<N>.<cluster id in hex>.strongroom`. Peers verify that
+//!   name, so they reject a node of another cluster or with another ID.
+//! - Certificates deliberately do not expire in practice (they are valid until 4096): trust comes
+//!   from holding the CA's key, which needs the seal, and from membership, and an expiry would
+//!   eventually cause an outage. A node replaces its certificate at each unseal and at each step of
+//!   a CA rotation.
 
 use std::{fmt, sync::Arc};
 
@@ -71,7 +78,8 @@ pub(crate) struct NodeTlsIdentity {
 /// The CAs that a node trusts.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TrustedCaState {
-    /// Digest of all trusted CAs. Members compare it to learn whether they are at the same step of a rotation.
+    /// Digest of all trusted CAs. Members compare it to learn whether they are at the same step of
+    /// a rotation.
     pub(crate) digest: String,
     /// Whether a CA rotation is in progress.
     pub(crate) is_rotating: bool,
@@ -105,7 +113,8 @@ pub(crate) fn generate_named_ca(name: &str) -> Result<ClusterCa, ClusterTlsError
     })
 }
 
-/// Issues this node's certificate and builds both TLS configurations. The server accepts the protocols in `alpn`.
+/// Issues this node's certificate and builds both TLS configurations. The server accepts the
+/// protocols in `alpn`.
 pub(crate) fn node_tls(
     keyring: &Keyring,
     cluster_id: &[u8; 16],
@@ -174,7 +183,8 @@ fn generate_node_certificate(
     Ok(CertifiedKey::new(chain, key.map_err(ClusterTlsError::Ca)?))
 }
 
-/// Issues a certificate for the DNS name `name`. `ca` is the CA's certificate and its PKCS#8 key, both DER.
+/// Issues a certificate for the DNS name `name`. `ca` is the CA's certificate and its PKCS#8 key,
+/// both DER.
 pub(crate) fn issue_certificate(
     ca: (&[u8], &[u8]),
     name: &str,

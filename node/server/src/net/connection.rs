@@ -2,7 +2,9 @@
 //!
 //! Invariants
 //! - A connection without a request in flight is closed after a bounded time.
-//! - An HTTP/1.1 client that shuts down its sending side still gets the response to a read. A write is aborted instead, so that it does not start long after its client has given up; a command that was already proposed may still commit.
+//! - An HTTP/1.1 client that shuts down its sending side still gets the response to a read. A write
+//!   is aborted instead, so that it does not start long after its client has given up; a command
+//!   that was already proposed may still commit.
 
 use std::{
     future::poll_fn,
@@ -81,7 +83,8 @@ pub(super) async fn serve<S>(
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    // `ConnectionActivity` enforces the header timeout, and `RequestMonitor` handles a half-closed connection.
+    // `ConnectionActivity` enforces the header timeout, and `RequestMonitor` handles a half-closed
+    // connection.
     builder.http1().header_read_timeout(None).half_close(true);
     builder
         .http2()
@@ -161,12 +164,15 @@ async fn respond<S: AsyncRead + Unpin>(
         aborted = poll_fn(|context| monitor.poll_aborted(context)) => return Err(aborted),
         response = listener.service.handle(request, client) => response,
     };
-    // Requests become ready in groups, after a read index or a commit. Yielding lets the whole group build its responses before any is sent: each stage finds its code in the CPU caches, and a peer on this machine is woken less often.
+    // Requests become ready in groups, after a read index or a commit. Yielding lets the whole
+    // group build its responses before any is sent: each stage finds its code in the CPU caches,
+    // and a peer on this machine is woken less often.
     tokio::task::yield_now().await;
     Ok(response.map(|body| MonitoredResponseBody { body, monitor }))
 }
 
-/// Whether `path` transfers a snapshot or streams the log. These requests are long-running and have their own limits. They exist only in the root namespace, so their paths have no prefix.
+/// Whether `path` transfers a snapshot or streams the log. These requests are long-running and have
+/// their own limits. They exist only in the root namespace, so their paths have no prefix.
 fn is_streamed_path(path: &str) -> bool {
     let is_snapshot = matches!(
         path.trim_end_matches('/'),
@@ -182,7 +188,10 @@ fn is_log_monitor_path(path: &str) -> bool {
     path.trim_end_matches('/') == "/v1/sys/monitor"
 }
 
-/// Whether the request continues after its client has stopped sending. TCP cannot distinguish a half-close from a client that has given up, whose write must not overwrite a later one. A log stream (`sys/monitor`) is aborted too: it never ends by itself, and only a few may run at a time.
+/// Whether the request continues after its client has stopped sending. TCP cannot distinguish a
+/// half-close from a client that has given up, whose write must not overwrite a later one. A log
+/// stream (`sys/monitor`) is aborted too: it never ends by itself, and only a few may run at a
+/// time.
 fn survives_eof<B>(request: &Request<B>) -> bool {
     let is_read = matches!(
         request.method().as_str(),
@@ -252,7 +261,8 @@ impl Body for TimedRequestBody {
     }
 }
 
-/// A response body that keeps its request in flight, and fails if the request is aborted while the next frame is pending.
+/// A response body that keeps its request in flight, and fails if the request is aborted while the
+/// next frame is pending.
 struct MonitoredResponseBody<S> {
     body: HttpResponseBody,
     monitor: RequestMonitor<S>,

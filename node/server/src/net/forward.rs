@@ -1,10 +1,13 @@
-//! Request forwarding: a follower sends whole requests to the leader over the cluster port, as HTTP/2 over mutual TLS 1.3 with ALPN `strongroom-forward/1`.
+//! Request forwarding: a follower sends whole requests to the leader over the cluster port, as
+//! HTTP/2 over mutual TLS 1.3 with ALPN `strongroom-forward/1`.
 //!
 //! Invariants
 //! - A request that was not sent is distinguished from one whose response was lost.
 //! - A forwarded request is never forwarded again (see `Service::follower_api`).
 //! - Response sizes and waiting times are bounded.
-//! - Once another node leads, no request waits for a connection to the former leader, and a request in flight waits at most [`FORMER_LEADER_GRACE`] for its response. That limit does not apply to [`Forwarder::forward_stream`] and [`Forwarder::send_to_member`].
+//! - Once another node leads, no request waits for a connection to the former leader, and a request
+//!   in flight waits at most [`FORMER_LEADER_GRACE`] for its response. That limit does not apply to
+//!   [`Forwarder::forward_stream`] and [`Forwarder::send_to_member`].
 
 use std::{
     collections::HashMap,
@@ -42,10 +45,12 @@ const MAX_RESPONSE_BYTES: usize = 64 << 20;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The longest an unsent request waits for a leader and for a connection to it.
 const SEND_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long to wait for a former leader's response. A leader that transferred leadership or was deposed still responds to the requests it has received; one that has vanished does not.
+/// How long to wait for a former leader's response. A leader that transferred leadership or was
+/// deposed still responds to the requests it has received; one that has vanished does not.
 const FORMER_LEADER_GRACE: Duration = Duration::from_millis(500);
 
-/// The longest wait for the response to a streamed request. The leader cuts off a stalled upload much earlier.
+/// The longest wait for the response to a streamed request. The leader cuts off a stalled upload
+/// much earlier.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 type RequestSender = SendRequest<Full<Bytes>>;
@@ -82,7 +87,8 @@ impl Forwarder {
         }
     }
 
-    /// Sends `request` to the leader. Waits up to [`SEND_TIMEOUT`] for a leader, and until `deadline` for the response.
+    /// Sends `request` to the leader. Waits up to [`SEND_TIMEOUT`] for a leader, and until
+    /// `deadline` for the response.
     pub(crate) async fn forward(
         &self,
         request: http::Request<Bytes>,
@@ -122,7 +128,9 @@ impl Forwarder {
         }
     }
 
-    /// Like [`Forwarder::forward`], for a body of any length. The request uses its own connection, so that it does not delay others, and is sent only once. `send_deadline` bounds everything before it is sent.
+    /// Like [`Forwarder::forward`], for a body of any length. The request uses its own connection,
+    /// so that it does not delay others, and is sent only once. `send_deadline` bounds everything
+    /// before it is sent.
     pub(crate) async fn forward_stream(
         &self,
         request: http::Request<BodyStream>,
@@ -173,7 +181,8 @@ impl Forwarder {
         let request = http::Request::from_parts(to_http2_head(head)?, Full::new(body));
 
         let raft = self.raft.clone();
-        // This slot is separate from those for forwarding, whose connections close when the member loses leadership.
+        // This slot is separate from those for forwarding, whose connections close when the member
+        // loses leadership.
         let slot = ConnectionSlot {
             raft_id: member,
             number: CONNECTIONS_PER_LEADER,
@@ -240,7 +249,8 @@ impl Forwarder {
             raft_id: leader,
             number: self.next_slot.fetch_add(1, Ordering::Relaxed) % CONNECTIONS_PER_LEADER,
         };
-        // Connecting has its own deadline, so that with an unreachable leader the caller still learns in time that nothing was sent.
+        // Connecting has its own deadline, so that with an unreachable leader the caller still
+        // learns in time that nothing was sent.
         let raft = self.raft.clone();
         let connecting = self
             .pool
@@ -306,7 +316,9 @@ struct ConnectionSlot {
 struct ForwardConnectionPool(Mutex<HashMap<ConnectionSlot, SharedConnection>>);
 
 impl ForwardConnectionPool {
-    /// Returns the connection in `slot`. If there is none, all callers share one `connect` attempt: after a failover, a thousand waiting requests need only one connection, and all learn at once if it fails.
+    /// Returns the connection in `slot`. If there is none, all callers share one `connect` attempt:
+    /// after a failover, a thousand waiting requests need only one connection, and all learn at
+    /// once if it fails.
     fn get_or_connect(
         &self,
         slot: ConnectionSlot,
@@ -444,7 +456,8 @@ impl ForwardMetrics {
     }
 }
 
-/// Why one attempt to forward a request failed. An unsent request is returned, so that it can be sent again.
+/// Why one attempt to forward a request failed. An unsent request is returned, so that it can be
+/// sent again.
 enum ForwardAttemptError {
     NotSent(Box<http::Request<Full<Bytes>>>, String),
     OutcomeUnknown(String),

@@ -1,4 +1,5 @@
-//! The receiving side of [`forward`](super::forward): serves the requests and calls of other members.
+//! The receiving side of [`forward`](super::forward): serves the requests and calls of other
+//! members.
 
 use std::{convert::Infallible, net::Ipv4Addr, sync::Arc, time::Duration};
 

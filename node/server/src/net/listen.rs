@@ -1,7 +1,9 @@
-//! The client port: accepts connections, terminates TLS, passes requests to the API, and drains at shutdown.
+//! The client port: accepts connections, terminates TLS, passes requests to the API, and drains at
+//! shutdown.
 //!
 //! Invariants
-//! - Connections are bounded. Beyond [`MAX_CONNECTIONS`], the client with the most unauthenticated connections (those that have sent no valid token) loses one.
+//! - Connections are bounded. Beyond [`MAX_CONNECTIONS`], the client with the most unauthenticated
+//!   connections (those that have sent no valid token) loses one.
 //! - A peer that stalls in the handshake or in the request head is disconnected.
 //! - Certificates are reloaded on SIGHUP; if the new pair fails to load, the old one stays in use.
 
@@ -36,7 +38,8 @@ use super::{
     proxy,
 };
 
-/// Open connections per listener. Each holds a slot of a [`FairSlotPool`], which divides them among client addresses.
+/// Open connections per listener. Each holds a slot of a [`FairSlotPool`], which divides them among
+/// client addresses.
 const MAX_CONNECTIONS: usize = 8192;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -112,8 +115,9 @@ pub(crate) trait ClientListener: Send + Sync {
     fn next_client(&self) -> impl Future<Output = io::Result<(Self::Stream, IpAddr)>> + Send;
 }
 
-/// Bytes that the kernel queues for a client beyond its receive window. Without a limit, a socket becomes writable only after
-/// megabytes have drained, and a client that reads slowly looks like one that reads nothing.
+/// Bytes that the kernel queues for a client beyond its receive window. Without a limit, a socket
+/// becomes writable only after megabytes have drained, and a client that reads slowly looks like
+/// one that reads nothing.
 const MAX_UNSENT_BYTES: u32 = 128 << 10;
 
 impl ClientListener for TcpListener {
@@ -132,7 +136,8 @@ impl ClientListener for TcpListener {
     }
 }
 
-/// Serves `service` on `listener` until `stop` is cancelled, then closes idle connections and lets requests in flight finish. The caller bounds that wait.
+/// Serves `service` on `listener` until `stop` is cancelled, then closes idle connections and lets
+/// requests in flight finish. The caller bounds that wait.
 pub(crate) async fn serve(
     listener: impl ClientListener,
     timeouts: HttpTimeouts,
@@ -203,7 +208,9 @@ pub(crate) async fn serve(
     context.connections.closed().await;
 }
 
-/// Half of the connections that a listener can have. An authenticated connection is never evicted, so beyond this number idle ones must not keep their slots and descriptors for `http_idle_timeout`.
+/// Half of the connections that a listener can have. An authenticated connection is never evicted,
+/// so beyond this number idle ones must not keep their slots and descriptors for
+/// `http_idle_timeout`.
 fn crowding_threshold() -> usize {
     let descriptors = getrlimit(Resource::Nofile).current;
     let descriptors = descriptors.and_then(|limit| usize::try_from(limit).ok());
@@ -230,7 +237,8 @@ async fn serve_http<S>(
     Box::pin(connection::serve(stream, protocol, accepted, context)).await;
 }
 
-/// Determines the client's address and acquires a slot for it. Returns `None` if the connection must be closed.
+/// Determines the client's address and acquires a slot for it. Returns `None` if the connection
+/// must be closed.
 async fn admit_connection<S: AsyncRead + Unpin>(
     stream: S,
     peer_ip: IpAddr,
@@ -262,7 +270,9 @@ async fn admit_connection<S: AsyncRead + Unpin>(
 /// What an HTTP/2 client sends first. Source: RFC 9113, section 3.4.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Reads until the HTTP version is known. The connection's timeouts start only afterwards, so without `head_timeout` a client that sends nothing, or stops within the preface, would hold its slot forever. Such a client is also disconnected at `stop`.
+/// Reads until the HTTP version is known. The connection's timeouts start only afterwards, so
+/// without `head_timeout` a client that sends nothing, or stops within the preface, would hold its
+/// slot forever. Such a client is also disconnected at `stop`.
 async fn read_preface<S>(
     mut stream: S,
     head_timeout: Duration,
@@ -313,7 +323,8 @@ async fn accept<L: ClientListener>(listener: &L) -> Option<(L::Stream, IpAddr)> 
     match listener.next_client().await {
         Ok(accepted) => Some(accepted),
         Err(error) => {
-            // Usually the process is out of descriptors: wait for a connection to close instead of spinning.
+            // Usually the process is out of descriptors: wait for a connection to close instead of
+            // spinning.
             tracing::warn!(%error, "accepting a client connection failed");
             tokio::time::sleep(Duration::from_millis(100)).await;
             None

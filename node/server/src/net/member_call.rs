@@ -1,7 +1,9 @@
-//! Calls from one member to another that need no token: JSON over the connection that forwards requests.
+//! Calls from one member to another that need no token: JSON over the connection that forwards
+//! requests.
 //!
 //! Invariants
-//! - Only members can call: the cluster port requires mutual TLS, and a client's request is forwarded only if its path is the API's.
+//! - Only members can call: the cluster port requires mutual TLS, and a client's request is
+//!   forwarded only if its path is the API's.
 //! - Version 0.1.0 responds with 404 and does nothing else.
 
 use std::{sync::Arc, time::Instant};

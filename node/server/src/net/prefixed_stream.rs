@@ -61,7 +61,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PrefixedStream<S> {
         bytes: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match bytes {
-            // Nearly every response is a single buffer. Unlike `writev`, `send` bypasses the kernel's file layer.
+            // Nearly every response is a single buffer. Unlike `writev`, `send` bypasses the
+            // kernel's file layer.
             [single] => Pin::new(&mut self.stream).poll_write(context, single),
             _ => Pin::new(&mut self.stream).poll_write_vectored(context, bytes),
         }

@@ -1,9 +1,13 @@
-//! The PROXY protocol, versions 1 and 2: a load balancer that cannot read the traffic sends the client's address in a header at the start of the connection.
+//! The PROXY protocol, versions 1 and 2: a load balancer that cannot read the traffic sends the
+//! client's address in a header at the start of the connection.
 //!
 //! Invariants
-//! - With a list of authorized addresses, only those peers are trusted. The header of any other peer is stripped and ignored, or with `deny_unauthorized` its connection is closed. With `use_always`, every peer is trusted.
+//! - With a list of authorized addresses, only those peers are trusted. The header of any other
+//!   peer is stripped and ignored, or with `deny_unauthorized` its connection is closed. With
+//!   `use_always`, every peer is trusted.
 //! - As in Vault, a connection without the header comes directly from a client.
-//! - No data after the header is lost, and at most [`MAX_HEADER_BYTES`] bytes are read for the header.
+//! - No data after the header is lost, and at most [`MAX_HEADER_BYTES`] bytes are read for the
+//!   header.
 //!
 //! Source: <https://www.haproxy.org/download/2.8/doc/proxy-protocol.txt>
 
@@ -21,7 +25,8 @@ const MAX_HEADER_BYTES: usize = 4096;
 const V1_SIGNATURE: &[u8] = b"PROXY ";
 const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 
-/// Returns the client's address, and the stream after the PROXY header if there is one. `peer_ip` is the address of the TCP peer.
+/// Returns the client's address, and the stream after the PROXY header if there is one. `peer_ip`
+/// is the address of the TCP peer.
 ///
 /// # Errors
 /// The peer is not allowed, or the header is malformed or truncated. The connection must be closed.
@@ -135,7 +140,8 @@ mod tests {
         })
     }
 
-    /// The client that is taken for the one behind a connection from 10.0.0.9 that begins with `prefix`.
+    /// The client that is taken for the one behind a connection from 10.0.0.9 that begins with
+    /// `prefix`.
     async fn taken(prefix: &[u8], proxies: Option<ProxyProtocolPolicy>) -> io::Result<IpAddr> {
         let (mut sender, receiver) = tokio::io::duplex(8192);
         sender.write_all(prefix).await.unwrap();

@@ -1,6 +1,9 @@
-//! Implements the API's node traits: reports the node's phase and the leader, passes init and join requests to the lifecycle task, and delegates key management, snapshots and membership changes to their modules.
+//! Implements the API's node traits: reports the node's phase and the leader, passes init and join
+//! requests to the lifecycle task, and delegates key management, snapshots and membership changes
+//! to their modules.
 //!
-//! The traits document their methods. On a node that is not unsealed, most fail with `NotLeader` or `Superseded`.
+//! The traits document their methods. On a node that is not unsealed, most fail with `NotLeader` or
+//! `Superseded`.
 
 mod gauges;
 mod integrity;
@@ -169,7 +172,8 @@ impl LocalNode for NodePort {
     }
 
     fn strict_policies(&self) -> Option<bool> {
-        // An upgrade was finalized if the level recorded in the data directory says so. Unlike the active level, that does not fall when an older snapshot is restored.
+        // An upgrade was finalized if the level recorded in the data directory says so. Unlike the
+        // active level, that does not fall when an older snapshot is restored.
         let was_finalized = || {
             let level = self.0.unsealed()?.raft.recorded_level();
             (level >= strongroom_kit::Feature::StrictPolicies.level()).then_some(true)
@@ -266,7 +270,8 @@ impl NodeCluster for NodePort {
         deadline: Instant,
     ) -> Result<FeatureLevels, ClusterError> {
         let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
-        // Runs in its own task, so that a client that disconnects does not release the admission lock early.
+        // Runs in its own task, so that a client that disconnects does not release the admission
+        // lock early.
         let raise = async move { feature_level::raise(&unsealed.cluster, level, deadline).await };
         let raised = tokio::spawn(raise).await;
         raised.map_err(|error| ClusterError::Failed(format_chain(&error)))?
@@ -335,7 +340,8 @@ impl NodeCluster for NodePort {
         join::validate_node_id(&request.server_id)?;
         let term = unsealed.raft.role().term;
         let bundle = unsealed.key_store.bundle.load_full();
-        // After a restore of a snapshot with a lower feature level, the log still holds commands of the higher level that the data directory records. The joiner must support that one.
+        // After a restore of a snapshot with a lower feature level, the log still holds commands of
+        // the higher level that the data directory records. The joiner must support that one.
         let level = bundle.config.level().max(unsealed.raft.recorded_level());
         let config = bundle.config.at_level(level);
         let challenge =
@@ -782,7 +788,8 @@ impl NodePort {
     }
 }
 
-/// Counts requests that waited for a core. Registered at startup, so that the first increment shows in a rate.
+/// Counts requests that waited for a core. Registered at startup, so that the first increment shows
+/// in a rate.
 pub(crate) fn held_requests_counter() -> &'static Counter {
     static HELD: LazyLock<Counter> = LazyLock::new(|| {
         describe_counter!(
@@ -794,7 +801,8 @@ pub(crate) fn held_requests_counter() -> &'static Counter {
     &HELD
 }
 
-/// How long a caller waits while the node does not yet know whether it is initialized. Other nodes time out this request after two seconds.
+/// How long a caller waits while the node does not yet know whether it is initialized. Other nodes
+/// time out this request after two seconds.
 const INIT_STATE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The longest delay between two checks for a core.

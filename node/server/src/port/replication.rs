@@ -93,7 +93,8 @@ impl DrReplication for NodePort {
     ) -> Result<Vec<String>, ClusterError> {
         let shared = Arc::clone(&self.0);
         let cluster_addr = cluster_addr.to_owned();
-        // Runs in its own task, to outlive a client that disconnects: the primary may already have stepped aside.
+        // Runs in its own task, to outlive a client that disconnects: the primary may already have
+        // stepped aside.
         let promotion = tokio::spawn(async move {
             let operation = Self(shared).operation(deadline).await?;
             Box::pin(operation.promote(&cluster_addr, force)).await

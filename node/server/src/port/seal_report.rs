@@ -1,4 +1,5 @@
-//! The node's part of the seal report: the seal keys with their attributes, and the headers of stored values.
+//! The node's part of the seal report: the seal keys with their attributes, and the headers of
+//! stored values.
 
 use std::time::Instant;
 
@@ -72,7 +73,8 @@ pub(super) async fn inventory(
     })
 }
 
-/// Reports the key of one seal, and its HMAC key if it has one. Attributes are queried only if there is a `deadline`.
+/// Reports the key of one seal, and its HMAC key if it has one. Attributes are queried only if
+/// there is a `deadline`.
 async fn report_keys(hsm: &Hsm, part: &SealKey, deadline: Option<Instant>) -> Vec<ReportedKey> {
     // `kept` is the stored, encrypted material of a key outside an HSM.
     let in_hsm = part.kept.is_none();

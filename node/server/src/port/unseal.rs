@@ -1,10 +1,13 @@
 //! Manual unseal: operators submit their shares of the unseal key to each node, one at a time.
 //!
-//! Any client that reaches the port may submit shares. So no more shares are held than the threshold, and no share is reported as right or wrong before the last one has arrived.
+//! Any client that reaches the port may submit shares. So no more shares are held than the
+//! threshold, and no share is reported as right or wrong before the last one has arrived.
 //!
 //! Invariants
-//! - A key that does not unlock the cluster's seal changes nothing; all shares must then be submitted again.
-//! - Shares are zeroized once their key has been checked and passed to the seal, before the request waits for the node to serve.
+//! - A key that does not unlock the cluster's seal changes nothing; all shares must then be
+//!   submitted again.
+//! - Shares are zeroized once their key has been checked and passed to the seal, before the request
+//!   waits for the node to serve.
 
 use std::{
     sync::Arc,
@@ -27,7 +30,8 @@ use crate::{
     unsealed_node::UnsealedNode,
 };
 
-/// How long the response to the last share waits for the node to serve. A node that is about to join may need longer.
+/// How long the response to the last share waits for the node to serve. A node that is about to
+/// join may need longer.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between two checks of a condition that this module waits for.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -88,7 +92,8 @@ pub(crate) async fn handle_unseal_step(
         }
     };
     if !is_valid {
-        // The shares were also collected for a snapshot's unseal key, whose threshold may be higher. So they are not rejected yet.
+        // The shares were also collected for a snapshot's unseal key, whose threshold may be
+        // higher. So they are not rejected yet.
         let snapshot_shares = shared.restore_coordinator.snapshot_unseal_keys.progress();
         if snapshot_shares.is_some_and(|progress| progress.provided > 0)
             && !migrate
@@ -128,7 +133,8 @@ pub(crate) async fn handle_unseal_step(
     wait_until_serving(shared).await;
     if migrate && let Some(unsealed) = shared.unsealed() {
         unsealed.seal_key_rotation.wakeup.notify_one();
-        // Only a single node waits: in a larger cluster, the others may not have been restarted yet.
+        // Only a single node waits: in a larger cluster, the others may not have been restarted
+        // yet.
         if unsealed.raft.status().members.len() < 2 {
             wait_for_migration(shared).await;
         }
@@ -145,7 +151,8 @@ fn can_auto_unseal(shared: &SharedNodeState) -> bool {
     )
 }
 
-/// Returns the seal configuration that `step` applies to, or an error if the node's phase does not allow the step.
+/// Returns the seal configuration that `step` applies to, or an error if the node's phase does not
+/// allow the step.
 fn seal_config_for_step(
     shared: &SharedNodeState,
     step: &UnsealStep,
@@ -169,7 +176,8 @@ fn seal_config_for_step(
     }
 }
 
-/// Applies `step` to the unseal keys of a snapshot. Returns `None` if no such keys are awaited, or if the step may be meant for the cluster's current keys.
+/// Applies `step` to the unseal keys of a snapshot. Returns `None` if no such keys are awaited, or
+/// if the step may be meant for the cluster's current keys.
 async fn handle_snapshot_unseal_step(
     shared: &SharedNodeState,
     step: &UnsealStep,
@@ -202,7 +210,8 @@ async fn handle_snapshot_unseal_step(
     }
 }
 
-/// Whether this unsealed node lacks the cluster's current unseal keys, as after a rekey. See [`strongroom_core::ports::NodeLifecycle::lacks_unseal_keys`].
+/// Whether this unsealed node lacks the cluster's current unseal keys, as after a rekey. See
+/// [`strongroom_core::ports::NodeLifecycle::lacks_unseal_keys`].
 pub(crate) fn lacks_unseal_keys(shared: &SharedNodeState) -> bool {
     shared.config.seal.needs_unseal_keys()
         && shared.unsealed().is_some_and(|unsealed| {
@@ -210,7 +219,9 @@ pub(crate) fn lacks_unseal_keys(shared: &SharedNodeState) -> bool {
         })
 }
 
-/// Returns the newer of the seal configuration in use and the one in the state. A node that crashed before it stored new keys starts with the old ones, and finds the new ones, which need unseal keys, in its log.
+/// Returns the newer of the seal configuration in use and the one in the state. A node that crashed
+/// before it stored new keys starts with the old ones, and finds the new ones, which need unseal
+/// keys, in its log.
 fn newest_config(unsealed: &UnsealedNode) -> Result<SealConfig, BundleError> {
     let in_use = unsealed.key_store.bundle.load_full();
     let stored = SealBundle::from_state(&unsealed.raft.state())?;
@@ -220,7 +231,8 @@ fn newest_config(unsealed: &UnsealedNode) -> Result<SealConfig, BundleError> {
     })
 }
 
-/// Audits an `event` from before this node served requests. Waits for the core, because the table of audit devices is encrypted.
+/// Audits an `event` from before this node served requests. Waits for the core, because the table
+/// of audit devices is encrypted.
 pub(crate) async fn audit_startup_event(serving: Arc<ServingHandle>, event: &'static str) {
     let event_time_ms = clock::now_ms();
     loop {
@@ -259,7 +271,8 @@ async fn wait_until_serving(shared: &SharedNodeState) {
     let deadline = Instant::now() + READY_TIMEOUT;
     let is_serving = || match &**shared.phase.load() {
         NodePhase::Unsealed(unsealed) => unsealed.core().is_some(),
-        // With a snapshot's unseal keys there is nothing to wait for: the node serves only after the operator has repeated the restore.
+        // With a snapshot's unseal keys there is nothing to wait for: the node serves only after
+        // the operator has repeated the restore.
         NodePhase::Joining { source, .. } => matches!(source, JoinSource::Snapshot),
         NodePhase::Starting
         | NodePhase::Uninitialized { .. }

@@ -1,4 +1,5 @@
-//! This node's *vitals* for `sys/nodes`: its state, and recent counts and latencies of requests, HSM calls and disk syncs.
+//! This node's *vitals* for `sys/nodes`: its state, and recent counts and latencies of requests,
+//! HSM calls and disk syncs.
 
 use strongroom_base::clock;
 use strongroom_core::ports::{DiskVitals, HsmVitals, NodeVitals};
@@ -20,7 +21,8 @@ pub(crate) fn collect_vitals(shared: &SharedNodeState) -> NodeVitals {
     };
     let count = |outcome: &str| sum("strongroom.hsm_calls_total", &[outcome]);
 
-    // An HSM that responds now may still fail to unseal the node after a restart, so the last unseal trial counts too. Its `why` is the reason for a failure.
+    // An HSM that responds now may still fail to unseal the node after a restart, so the last
+    // unseal trial counts too. Its `why` is the reason for a failure.
     let trial = unsealed
         .as_ref()
         .and_then(|unsealed| unsealed.unseal_trial.load_full());

@@ -1,4 +1,5 @@
-//! Small files of the data directory, written so that a crash leaves the old or the new content, never a mix.
+//! Small files of the data directory, written so that a crash leaves the old or the new content,
+//! never a mix.
 
 use std::path::Path;
 

@@ -1,6 +1,8 @@
-//! Keeps secrets inside the process: no core dumps, no debugger without `CAP_SYS_PTRACE`, and no swap unless `disable_mlock` is set.
+//! Keeps secrets inside the process: no core dumps, no debugger without `CAP_SYS_PTRACE`, and no
+//! swap unless `disable_mlock` is set.
 //!
-//! Invariant: runs before any key is decrypted or generated. Secrets in the configuration, such as a PIN or a static key, are already in memory by then.
+//! Invariant: runs before any key is decrypted or generated. Secrets in the configuration, such as
+//! a PIN or a static key, are already in memory by then.
 
 use rustix::{
     mm::{MlockAllFlags, mlockall},
@@ -37,7 +39,8 @@ pub enum HardenError {
     LockMemory(#[source] std::io::Error),
 }
 
-/// Connections and database files need more descriptors than the 1,024 that most systems start with.
+/// Connections and database files need more descriptors than the 1,024 that most systems start
+/// with.
 fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {

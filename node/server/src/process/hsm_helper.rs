@@ -1,6 +1,8 @@
-//! `strongroom hsm-helper`: runs this binary as the process that loads a PKCS#11 module for a node (`isolation = "process"`).
+//! `strongroom hsm-helper`: runs this binary as the process that loads a PKCS#11 module for a node
+//! (`isolation = "process"`).
 //!
-//! Invariant: the helper sees the PIN and keys, so it is hardened like the node before it reads from its socket.
+//! Invariant: the helper sees the PIN and keys, so it is hardened like the node before it reads
+//! from its socket.
 
 use rustix::process::{Signal, set_parent_process_death_signal};
 use strongroom_base::{environment::parse_bool, errors::format_chain};
@@ -42,7 +44,8 @@ pub fn main(arguments: &[String], init_logging: fn(LogLevel, LogFormat)) -> u8 {
         return 1;
     };
     init_logging(log_level, log_format);
-    // When memory runs out, the kernel should kill the helper. This comes first, because a hardened process may not write to this file.
+    // When memory runs out, the kernel should kill the helper. This comes first, because a hardened
+    // process may not write to this file.
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "1000") {
         tracing::info!(%error, "the HSM helper process could not raise its OOM score");
     }

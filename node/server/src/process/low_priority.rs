@@ -1,8 +1,12 @@
 //! The priority of the CPU pool's threads.
 //!
-//! They run at a higher nice value than the rest of the server. If the process is allowed to leave `SCHED_IDLE` again, they also run under that policy, the only one that a waking `SCHED_BATCH` thread preempts. A *watchdog* thread keeps them from starving there. `node/DESIGN.md` gives the reasons.
+//! They run at a higher nice value than the rest of the server. If the process is allowed to leave
+//! `SCHED_IDLE` again, they also run under that policy, the only one that a waking `SCHED_BATCH`
+//! thread preempts. A *watchdog* thread keeps them from starving there. `node/DESIGN.md` gives the
+//! reasons.
 //!
-//! Invariant: only the watchdog moves a thread into `SCHED_IDLE`, and it moves a starved thread out again. It does not allocate to do so, because a starved thread may hold a lock of the allocator.
+//! Invariant: only the watchdog moves a thread into `SCHED_IDLE`, and it moves a starved thread out
+//! again. It does not allocate to do so, because a starved thread may hold a lock of the allocator.
 //!
 //! Source: sched(7), proc_pid_stat(5).
 
@@ -23,7 +27,8 @@ use thread_priority::{
 
 use super::scheduling::priority_for_nice;
 
-/// Added to the nice value: against one busy thread of the server, a pool thread gets a quarter of a processor.
+/// Added to the nice value: against one busy thread of the server, a pool thread gets a quarter of
+/// a processor.
 const NICE_INCREMENT: i32 = 5;
 const MAX_NICE: i32 = 19;
 /// A runnable thread that gains no clock tick (10 ms) of CPU time in this period is starved.
@@ -49,7 +54,8 @@ pub(crate) fn lower_thread_priority() {
 fn try_lower_thread_priority() -> io::Result<()> {
     let watchdog = WATCHDOG.as_ref();
     let nice = (getpriority_process(None)? + NICE_INCREMENT).min(MAX_NICE);
-    // Overshoot by one and step back: the step back needs the same permission as leaving `SCHED_IDLE`.
+    // Overshoot by one and step back: the step back needs the same permission as leaving
+    // `SCHED_IDLE`.
     setpriority_process(None, (nice + 1).min(MAX_NICE))?;
     if nice == MAX_NICE || setpriority_process(None, nice).is_err() {
         return Err(io::Error::other(format!(
@@ -87,7 +93,9 @@ enum PolicyChange {
 }
 
 fn run_watchdog(new_threads: &mpsc::Receiver<WatchedThread>) {
-    // `thread_priority` sets the policy of the given thread, and then the nice value of the calling one. Its result does not say which step failed, so it is ignored: a thread that could not enter `SCHED_IDLE` stays as it is.
+    // `thread_priority` sets the policy of the given thread, and then the nice value of the calling
+    // one. Its result does not say which step failed, so it is ignored: a thread that could not
+    // enter `SCHED_IDLE` stays as it is.
     let Some(watchdog_priority) = priority_for_nice(getpriority_process(None).unwrap_or_default())
     else {
         return;
@@ -157,7 +165,8 @@ struct StarvationTracker {
 }
 
 impl StarvationTracker {
-    /// Returns the policy change that the thread needs, if any. A thread that cannot be sampled counts as starved.
+    /// Returns the policy change that the thread needs, if any. A thread that cannot be sampled
+    /// counts as starved.
     fn observe(&mut self, sample: Option<ThreadCpuSample>) -> Option<PolicyChange> {
         let is_starved =
             sample.is_none_or(|current| current.is_runnable && current == self.last_sample);

@@ -7,7 +7,8 @@ const BYTES_PER_ENTRY: u64 = 512;
 /// Without a `cache_size`, the cache gets the memory divided by this number.
 const MEMORY_DIVISOR: u64 = 20;
 
-/// Returns the cache size in bytes: from the configured number of `entries`, or else a fraction of the machine's memory or of the cgroup's limit.
+/// Returns the cache size in bytes: from the configured number of `entries`, or else a fraction of
+/// the machine's memory or of the cgroup's limit.
 pub(crate) fn cache_bytes(entries: Option<u64>) -> u64 {
     if let Some(entries) = entries {
         return entries.saturating_mul(BYTES_PER_ENTRY);
@@ -19,7 +20,8 @@ pub(crate) fn cache_bytes(entries: Option<u64>) -> u64 {
     limit.map_or(total_memory, |limit| limit.min(total_memory)) / MEMORY_DIVISOR
 }
 
-/// Returns the lowest memory limit of the process's cgroups and their ancestors. Source: cgroups(7), versions 1 and 2.
+/// Returns the lowest memory limit of the process's cgroups and their ancestors. Source:
+/// cgroups(7), versions 1 and 2.
 fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
     let limit_of = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;

@@ -30,14 +30,16 @@ pub(crate) fn listener_settings(
     }
 }
 
-/// The limits that all listeners share. They leave room for the largest body that any listener accepts.
+/// The limits that all listeners share. They leave room for the largest body that any listener
+/// accepts.
 pub(crate) fn shared_limits(config: &ServerConfig) -> RequestLimits {
     let listeners = config.all_listeners();
     let max_sizes = listeners.map(|listener| listener.max_request_size.unwrap_or(MAX_BODY_BYTES));
     RequestLimits::for_bodies(max_sizes.max().unwrap_or(0))
 }
 
-/// The settings for requests forwarded by other nodes: for each limit, the most permissive of the default and this node's listeners.
+/// The settings for requests forwarded by other nodes: for each limit, the most permissive of the
+/// default and this node's listeners.
 pub(crate) fn forwarded_settings(config: &ServerConfig, limits: &RequestLimits) -> HttpSettings {
     let narrowest = HttpSettings {
         limits: limits.clone(),
@@ -92,7 +94,8 @@ pub fn cluster_uuid(cluster_id: &[u8; 16]) -> String {
     uuid::Uuid::from_bytes(*cluster_id).to_string()
 }
 
-/// The cluster's name and ID. Without a configured name, one is derived from the ID, so that it is the same on every node.
+/// The cluster's name and ID. Without a configured name, one is derived from the ID, so that it is
+/// the same on every node.
 pub(crate) fn cluster_identity(config: &ServerConfig, cluster_id: &[u8; 16]) -> ClusterIdentity {
     let id = cluster_uuid(cluster_id);
     let short = id.split('-').next().unwrap_or_default();

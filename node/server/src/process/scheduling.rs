@@ -1,6 +1,10 @@
 //! Requests `SCHED_BATCH`, so that a thread that wakes up does not preempt the running one.
 //!
-//! Under load, every request wakes a thread: a worker whose socket became readable, or the log writer. By default the kernel lets the woken thread preempt the running one, which is a worker of this process or its client, and most of these context switches gain nothing. `SCHED_BATCH` (sched(7)) disables that preemption without changing the CPU share. On two cores this gives a quarter more reads and a fifth more writes per second, at the same latency for a single client.
+//! Under load, every request wakes a thread: a worker whose socket became readable, or the log
+//! writer. By default the kernel lets the woken thread preempt the running one, which is a worker
+//! of this process or its client, and most of these context switches gain nothing. `SCHED_BATCH`
+//! (sched(7)) disables that preemption without changing the CPU share. On two cores this gives a
+//! quarter more reads and a fifth more writes per second, at the same latency for a single client.
 
 use rustix::process::getpriority_process;
 use thread_priority::{
@@ -20,7 +24,8 @@ enum SchedulingError {
     SetPolicy(thread_priority::Error),
 }
 
-/// Sets the policy of the calling thread and of all threads that it starts, unless the operator chose another policy.
+/// Sets the policy of the calling thread and of all threads that it starts, unless the operator
+/// chose another policy.
 pub(crate) fn use_batch_scheduling() {
     if !matches!(
         thread_schedule_policy(),
@@ -42,7 +47,8 @@ fn set_batch_policy() -> Result<(), SchedulingError> {
         .map_err(SchedulingError::SetPolicy)
 }
 
-/// Returns the priority that preserves the nice value `nice` (-20 to 19). `thread_priority` maps priorities 0 to 99 onto nice values, and always sets one together with the policy.
+/// Returns the priority that preserves the nice value `nice` (-20 to 19). `thread_priority` maps
+/// priorities 0 to 99 onto nice values, and always sets one together with the policy.
 pub(super) fn priority_for_nice(nice: i32) -> Option<ThreadPriority> {
     // Take the middle of the priorities that map to `nice`, because the crate computes with floats.
     let from_top = ((nice + 20) * 99 + 49) / 39;
@@ -55,7 +61,8 @@ pub(super) fn priority_for_nice(nice: i32) -> Option<ThreadPriority> {
 mod tests {
     use super::*;
 
-    /// Runs on a thread of its own, which starts with `nice` more: policy and nice value, first and afterwards.
+    /// Runs on a thread of its own, which starts with `nice` more: policy and nice value, first and
+    /// afterwards.
     fn before_and_after(nice: i32) -> [(ThreadSchedulePolicy, i32); 2] {
         let now = || {
             let nice = getpriority_process(None).unwrap();

@@ -1,8 +1,10 @@
 //! A temporary data directory, for `storage "inmem"` and development servers.
 //!
-//! The directory is in memory (`/dev/shm`) or, if there is not enough space there, in the system's temporary directory. It is removed when its [`ScratchDir`] is dropped.
+//! The directory is in memory (`/dev/shm`) or, if there is not enough space there, in the system's
+//! temporary directory. It is removed when its [`ScratchDir`] is dropped.
 //!
-//! Invariant: a process holds a lock on the directory while it uses it, so the next server can remove the directories that killed servers left behind.
+//! Invariant: a process holds a lock on the directory while it uses it, so the next server can
+//! remove the directories that killed servers left behind.
 
 use std::{
     fs,
@@ -13,10 +15,12 @@ use std::{
 };
 
 const SHM_DIR: &str = "/dev/shm";
-/// Containers usually have only 64 MiB in `/dev/shm`, which a server would soon report as a full disk.
+/// Containers usually have only 64 MiB in `/dev/shm`, which a server would soon report as a full
+/// disk.
 const MIN_SHM_FREE_BYTES: u64 = 1 << 30;
 const PREFIX: &str = "strongroom-";
-/// Creation is retried, because another server may remove the new directory as abandoned before it is locked.
+/// Creation is retried, because another server may remove the new directory as abandoned before it
+/// is locked.
 const MAX_ATTEMPTS: usize = 10;
 
 /// A locked temporary directory that is removed on drop.

@@ -1,6 +1,8 @@
-//! Reports the node's state to the service manager, for units with `Type=notify` or `Type=notify-reload`.
+//! Reports the node's state to the service manager, for units with `Type=notify` or
+//! `Type=notify-reload`.
 //!
-//! As in Vault, ready means that the listeners accept connections, not that the node is unsealed, which may need an operator.
+//! As in Vault, ready means that the listeners accept connections, not that the node is unsealed,
+//! which may need an operator.
 //!
 //! Source: sd_notify(3).
 

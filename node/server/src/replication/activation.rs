@@ -39,7 +39,8 @@ impl Operation {
         Ok(public_key)
     }
 
-    /// Uses up the token at its primary, and completes it with this cluster's key and secret. `addresses` replace its own.
+    /// Uses up the token at its primary, and completes it with this cluster's key and secret.
+    /// `addresses` replace its own.
     async fn redeem(
         &self,
         text: &str,
@@ -71,7 +72,8 @@ impl Operation {
         }
     }
 
-    /// Has the primary of a redeemed token prove its membership. `None`: this cluster already follows it.
+    /// Has the primary of a redeemed token prove its membership. `None`: this cluster already
+    /// follows it.
     async fn request_proof(&self, upstream: &Upstream) -> Result<Option<Proof>, ClusterError> {
         let state = self.served.keys.replication();
         if is_current_primary(&state, upstream) {
@@ -167,7 +169,8 @@ impl Operation {
         let proof = self.request_proof(&token.upstream).await?;
         let level = self.served.core.storage().feature_level();
         let accepts_old_primary = Feature::ReplicationGuards.require(level).is_err();
-        // The position of a secondary that is receiving changes is not final, and must not be a condition.
+        // The position of a secondary that is receiving changes is not final, and must not be a
+        // condition.
         let position = Position::load(&self.dr.cluster.raft)
             .await
             .map_err(ClusterError::Unavailable)?;
@@ -181,7 +184,8 @@ impl Operation {
             ops = vec![position.unchanged(), put.map_err(ClusterError::Failed)?];
         }
         self.change(DrMode::Secondary, |state, keyring| {
-            // Against the keys that this change is conditional on: a full copy may have replaced them during the request.
+            // Against the keys that this change is conditional on: a full copy may have replaced
+            // them during the request.
             let verified = match &proof {
                 Some(proof) => proof.verify(state, keyring, accepts_old_primary),
                 None if is_current_primary(state, &token.upstream) => Ok(()),
@@ -196,7 +200,8 @@ impl Operation {
                 .as_ref()
                 .map(|it| (&it.primary_id, state.epoch));
             let is_same = primary == Some((&token.upstream.primary_id, token.epoch));
-            // The new primary's keys clear it, and are stored only with data that belongs to its history.
+            // The new primary's keys clear it, and are stored only with data that belongs to its
+            // history.
             let superseded_by = state
                 .superseded_by
                 .max(if is_same { 0 } else { token.epoch });

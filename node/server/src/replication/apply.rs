@@ -1,8 +1,10 @@
 //! Stores a primary's changes and keys on a secondary.
 //!
 //! Invariants
-//! - A command of the primary is never split, and each command here is conditional on the position before it: a change is applied once.
-//! - A barrier key is retired only when the primary's values no longer need it, and neither do this cluster's own.
+//! - A command of the primary is never split, and each command here is conditional on the position
+//!   before it: a change is applied once.
+//! - A barrier key is retired only when the primary's values no longer need it, and neither do this
+//!   cluster's own.
 
 use std::{sync::Arc, time::Instant};
 
@@ -114,7 +116,8 @@ impl<'a> Applier<'a> {
         let has_direct = rows.iter().any(|row| row.form == i32::from(Form::Direct));
         let mut effects = match layers.wrap_all(rows, in_use.seal_key).await {
             Ok(effects) => effects.into_iter(),
-            // The primary's log keeps the value in this form, even after its mount has been converted.
+            // The primary's log keeps the value in this form, even after its mount has been
+            // converted.
             Err(why) if has_direct && layers.wrapper.direct_refusal().is_some() => {
                 return Err(Stop::NeedsFullCopy(why));
             }

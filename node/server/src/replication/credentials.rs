@@ -1,8 +1,10 @@
-//! The certificates and activation tokens of replication, under a CA of the primary that is not its members' CA.
+//! The certificates and activation tokens of replication, under a CA of the primary that is not its
+//! members' CA.
 //!
 //! Invariants
 //! - A secondary's certificate is valid only for a client, so it cannot pose as the primary.
-//! - A certificate alone authorizes nothing: the primary's state must list it, and after the activation its holder's secret too.
+//! - A certificate alone authorizes nothing: the primary's state must list it, and after the
+//!   activation its holder's secret too.
 
 use std::sync::Arc;
 

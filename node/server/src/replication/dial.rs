@@ -33,7 +33,8 @@ pub(super) const MAX_ADDRESSES: usize = 64;
 
 pub(super) type Connection = wire::Connection<TlsStream<TcpStream>>;
 
-/// Ends a session after a seal migration to or from an HSM: the primary must decide again whether the secondary's seal is acceptable.
+/// Ends a session after a seal migration to or from an HSM: the primary must decide again whether
+/// the secondary's seal is acceptable.
 pub(super) fn check_seal(key_store: &KeyStore, had_hsm: bool) -> Result<(), &'static str> {
     if has_hsm(&key_store.bundle.load().config) == had_hsm {
         return Ok(());
@@ -58,7 +59,8 @@ pub(super) fn hello(dr: &Replication, upstream: &Upstream, purpose: Purpose, epo
         secret: upstream.secret.reveal().to_owned(),
         cluster_id: cluster_uuid(&dr.cluster.id),
         epoch,
-        // A primary of version 0.2.0 reads only this field, and then requires `allow_without_hsm` for a break-glass key too.
+        // A primary of version 0.2.0 reads only this field, and then requires `allow_without_hsm`
+        // for a break-glass key too.
         has_hsm: seal == DrSealProtection::Hsm || (has_break_glass && purpose != Purpose::Activate),
         has_hsm_and_break_glass: Some(has_break_glass),
         node: Some(own_addresses(&dr.host)),
@@ -67,7 +69,8 @@ pub(super) fn hello(dr: &Replication, upstream: &Upstream, purpose: Purpose, epo
     }
 }
 
-/// Tries all addresses at once; only the leader welcomes or refuses, except a probe and the report of a promotion.
+/// Tries all addresses at once; only the leader welcomes or refuses, except a probe and the report
+/// of a promotion.
 pub(super) async fn dial(
     upstream: &Upstream,
     hello: &Hello,

@@ -1,6 +1,8 @@
-//! A promotion's wait for the last changes of its primary, which first steps aside if it serves clients.
+//! A promotion's wait for the last changes of its primary, which first steps aside if it serves
+//! clients.
 //!
-//! [`verdict`](super::verdict) decides each step. If the wait fails after the primary has stepped aside, the primary is asked to resume.
+//! [`verdict`](super::verdict) decides each step. If the wait fails after the primary has stepped
+//! aside, the primary is asked to resume.
 
 use std::{
     sync::Arc,
@@ -22,7 +24,8 @@ use super::{
 use crate::keys::{core_parameters::error_text, replication::ReplicationState};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Once the primary has been asked to step aside: its backlog may have taken [`TIMEOUT`] to build up.
+/// Once the primary has been asked to step aside: its backlog may have taken [`TIMEOUT`] to build
+/// up.
 const DISPLACED_TIMEOUT: Duration = Duration::from_secs(20);
 /// Ends the message of a refusal.
 const NO_SERVICE: &str = ". The primary was asked to step aside, so neither cluster may be serving clients. To undo that without a loss, \
@@ -37,7 +40,8 @@ impl Operation {
             .ok_or_else(|| ClusterError::Refused(why.to_owned()))
     }
 
-    /// The position, once nothing more can be expected from the primary. It is final only if no write is known to be lost.
+    /// The position, once nothing more can be expected from the primary. It is final only if no
+    /// write is known to be lost.
     pub(super) async fn drain(&self) -> Result<Point, ClusterError> {
         let began_ms = clock::now_ms();
         let mut until = self.end_of_wait(TIMEOUT);
@@ -103,7 +107,8 @@ impl Operation {
         }
     }
 
-    /// Ends a wait that has failed after the primary was asked to step aside. `Ok`: the primary is lost, so this cluster takes over.
+    /// Ends a wait that has failed after the primary was asked to step aside. `Ok`: the primary is
+    /// lost, so this cluster takes over.
     async fn restore_service(
         &self,
         obstacle: &Obstacle,
@@ -142,7 +147,8 @@ impl Operation {
         now + limit.min(self.deadline.saturating_duration_since(now) / 2)
     }
 
-    /// The current state, while this node leads a secondary. Waits `until` then for the keys of a full copy that has just ended.
+    /// The current state, while this node leads a secondary. Waits `until` then for the keys of a
+    /// full copy that has just ended.
     async fn state(&self, until: Instant) -> Result<Arc<ReplicationState>, ClusterError> {
         let leads = || self.dr.cluster.raft.role().is_ready_leader;
         while leads() && self.dr.serving.active_core().is_none() && Instant::now() < until {

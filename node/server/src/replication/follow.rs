@@ -1,5 +1,5 @@
-//! A secondary's leader: connects to the primary again and again, and hands its messages to [`apply`](super::apply) or
-//! [`full_copy`](super::full_copy).
+//! A secondary's leader: connects to the primary again and again, and hands its messages to
+//! [`apply`](super::apply) or [`full_copy`](super::full_copy).
 
 use std::{sync::Arc, time::Duration};
 

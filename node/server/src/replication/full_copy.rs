@@ -2,8 +2,10 @@
 //!
 //! Invariants
 //! - The previous copy stays whole and promotable until the one command that commits the new one.
-//! - The cluster keeps its seal, root key, CA, replication state and local values, which are re-encrypted by the primary's keys.
-//! - All values of a copy are wrapped by the seal key that is active when it is committed: a rewrap does not see staged values.
+//! - The cluster keeps its seal, root key, CA, replication state and local values, which are
+//!   re-encrypted by the primary's keys.
+//! - All values of a copy are wrapped by the seal key that is active when it is committed: a rewrap
+//!   does not see staged values.
 //! - Memory does not grow with the data.
 
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! How far a primary's secondaries are behind, and how much of its log they need.
 //!
-//! The leader stores their positions now and then, so that every node holds the log for a secondary that is away.
+//! The leader stores their positions now and then, so that every node holds the log for a secondary
+//! that is away.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -21,7 +22,8 @@ use crate::{
 const PATH: &str = "core/replication/confirmed";
 /// A position is stored again when it has advanced by this many log entries.
 const STORED_EVERY: u64 = 4096;
-/// How long the log is held after a promotion, so that the other clusters can follow without a full copy.
+/// How long the log is held after a promotion, so that the other clusters can follow without a full
+/// copy.
 const FORK_HELD_MS: u64 = 3600 * 1000;
 /// How much of the log is read to find the oldest change that a secondary lacks.
 const PEEK_BYTES: usize = 4 << 10;

@@ -70,7 +70,8 @@ pub(super) struct Uplink {
     pub(super) waiting_since_ms: Option<u64>,
     /// The rows so far of a full copy in progress.
     pub(super) copied_rows: Option<u64>,
-    /// The last point that the copy reached, and when. An idle primary's time advances without a write.
+    /// The last point that the copy reached, and when. An idle primary's time advances without a
+    /// write.
     pub(super) reached: Option<(Point, u64)>,
     pub(super) error: String,
 }

@@ -1,4 +1,5 @@
-//! The metrics of replication. Only the leader has connections, so the gauges about them are 0 on other nodes.
+//! The metrics of replication. Only the leader has connections, so the gauges about them are 0 on
+//! other nodes.
 
 use std::time::Duration;
 

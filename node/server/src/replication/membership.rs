@@ -1,9 +1,11 @@
 //! Checks that a secondary's new primary belongs to its replication set and has its data.
 //!
-//! An activation token is not signed, so it proves neither. The proof is the keyring that a primary of any version sends before its data:
-//! only a cluster with the same data has the name key and the HMAC key.
+//! An activation token is not signed, so it proves neither. The proof is the keyring that a primary
+//! of any version sends before its data: only a cluster with the same data has the name key and the
+//! HMAC key.
 //!
-//! Invariant: a secondary stores the CA of another primary only after this check. TLS authenticates every later session by that CA.
+//! Invariant: a secondary stores the CA of another primary only after this check. TLS authenticates
+//! every later session by that CA.
 
 use strongroom_seal::keyring::Keyring;
 
@@ -43,7 +45,8 @@ pub(super) enum MembershipError {
     PrimaryChanged,
 }
 
-/// Whether `upstream` is the primary that this cluster already follows, with other credentials or addresses.
+/// Whether `upstream` is the primary that this cluster already follows, with other credentials or
+/// addresses.
 pub(super) fn is_current_primary(state: &ReplicationState, upstream: &Upstream) -> bool {
     let current = state.upstream.as_ref();
     current.is_some_and(|current| current.ca_certificate == upstream.ca_certificate)
@@ -68,7 +71,8 @@ impl Proof {
         })
     }
 
-    /// Compares it with this cluster's state and keyring. `accepts_old_primary`: the primary need not report its set.
+    /// Compares it with this cluster's state and keyring. `accepts_old_primary`: the primary need
+    /// not report its set.
     pub(super) fn verify(
         &self,
         state: &ReplicationState,

@@ -1,10 +1,13 @@
-//! DR replication to a cluster with its own seal: starts and stops the tasks that the cluster's state calls for.
+//! DR replication to a cluster with its own seal: starts and stops the tasks that the cluster's
+//! state calls for.
 //!
-//! A secondary's leader ([`follow`]) connects to its primary's leader ([`source`]), which sends barrier ciphertext without the seal's
-//! layer ([`rows`]). [`operations`] change the [state](crate::keys::replication).
+//! A secondary's leader ([`follow`]) connects to its primary's leader ([`source`]), which sends
+//! barrier ciphertext without the seal's layer ([`rows`]). [`operations`] change the
+//! [state](crate::keys::replication).
 //!
 //! Invariants
-//! - A secondary's replicated values equal the primary's at its [`position`], which is written in the same command.
+//! - A secondary's replicated values equal the primary's at its [`position`], which is written in
+//!   the same command.
 //! - Every command of a secondary is conditional on its keyring, so none follows a promotion.
 //! - A primary never waits for a secondary.
 
@@ -127,7 +130,8 @@ async fn supervise(dr: &Arc<Replication>, guests: &mpsc::Sender<PeerStream>) {
     }
 }
 
-/// Has the cluster port accept the secondaries of the cluster's CA, if it has one. `current`: the CA that it accepts.
+/// Has the cluster port accept the secondaries of the cluster's CA, if it has one. `current`: the
+/// CA that it accepts.
 fn listen(
     raft: &Raft,
     state: &ReplicationState,

@@ -1,7 +1,7 @@
 //! Protects a serving primary from the promotion of a secondary that runs version 0.2.0.
 //!
-//! That version promotes itself at once unless the response to its probe has a demotion, and it probes only without `force`. So the
-//! primary decides in its place.
+//! That version promotes itself at once unless the response to its probe has a demotion, and it
+//! probes only without `force`. So the primary decides in its place.
 
 use std::time::{Duration, Instant};
 
@@ -12,8 +12,9 @@ use crate::keys::core_parameters::error_text;
 const CATCH_UP: Duration = Duration::from_millis(1500);
 
 impl Operation {
-    /// The point that the secondary must reach: this cluster's demotion, if the secondary keeps up. Otherwise this cluster keeps serving,
-    /// and returns a point on no timeline, so that the promotion fails.
+    /// The point that the secondary must reach: this cluster's demotion, if the secondary keeps up.
+    /// Otherwise this cluster keeps serving, and returns a point on no timeline, so that the
+    /// promotion fails.
     pub(super) async fn end_for_old_secondary(&self, certificate: &str) -> Result<Point, String> {
         let (raft, links) = (&self.dr.cluster.raft, &self.dr.links);
         let (applied, until) = (raft.state().applied(), Instant::now() + CATCH_UP);

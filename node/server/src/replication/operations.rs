@@ -1,6 +1,8 @@
-//! What operators do to the replication state; see [`strongroom_core::ports::replication::DrReplication`].
+//! What operators do to the replication state; see
+//! [`strongroom_core::ports::replication::DrReplication`].
 //!
-//! A secondary's [`activation`](super::activation) and [`promotion`](super::promotion) have their own modules.
+//! A secondary's [`activation`](super::activation) and [`promotion`](super::promotion) have their
+//! own modules.
 
 use std::{sync::Arc, time::Instant};
 

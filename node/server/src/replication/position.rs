@@ -1,7 +1,8 @@
 //! The point in a primary's history that this cluster's data equals.
 //!
-//! It is a core parameter, so no rewrap writes it again. Its own log index therefore keeps its meaning: the data at that index was the
-//! primary's at that point. After a promotion it is the fork, at which other clusters can continue.
+//! It is a core parameter, so no rewrap writes it again. Its own log index therefore keeps its
+//! meaning: the data at that index was the primary's at that point. After a promotion it is the
+//! fork, at which other clusters can continue.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,8 @@ struct StoredPosition {
     index: Option<u64>,
     time_ms: u64,
     is_final: bool,
-    /// ID of the restore that the row was written with or after. A row that comes with a snapshot has another one, and is void.
+    /// ID of the restore that the row was written with or after. A row that comes with a snapshot
+    /// has another one, and is void.
     restore: String,
 }
 
@@ -94,8 +96,9 @@ pub(super) async fn demotion(
 
 /// Whether another cluster has been promoted, and this one's data is from before that.
 ///
-/// A former primary's data is so until its position has left its own timeline, whatever the state says: the new primary's keys arrive
-/// before its changes, and version 0.2.0 resets the state at `update-primary`.
+/// A former primary's data is so until its position has left its own timeline, whatever the state
+/// says: the new primary's keys arrive before its changes, and version 0.2.0 resets the state at
+/// `update-primary`.
 pub(super) fn is_superseded(
     raft: &Raft,
     state: &ReplicationState,
@@ -164,15 +167,17 @@ pub(super) fn relate(theirs: Option<&Point>, head: &Point, fork: Option<&Positio
     }
 }
 
-/// Whether this cluster wrote its log at `point` after a secondary had reached that point. Storage that is reverted to an earlier copy,
-/// such as a disk snapshot, keeps its timeline and uses the same indexes again.
+/// Whether this cluster wrote its log at `point` after a secondary had reached that point. Storage
+/// that is reverted to an earlier copy, such as a disk snapshot, keeps its timeline and uses the
+/// same indexes again.
 pub(super) async fn is_rewritten(raft: &Raft, point: &Point) -> bool {
     for after in (point.index.saturating_sub(LOOK_BACK)..point.index).rev() {
         let Ok(entry) = raft.changes(after, 0).await else {
             return false;
         };
         if let Some(change) = entry.changes.first().filter(|change| change.time_ms > 0) {
-            // A time in the future is from a wrong clock, and would cause one full copy after another.
+            // A time in the future is from a wrong clock, and would cause one full copy after
+            // another.
             return change.time_ms > point.time_ms && change.time_ms <= clock::now_ms();
         }
     }

@@ -1,6 +1,8 @@
-//! The keys that a primary shares: barrier keys, the recovery key, and with them its epoch and addresses.
+//! The keys that a primary shares: barrier keys, the recovery key, and with them its epoch and
+//! addresses.
 //!
-//! Seal keys, the root key and the CAs never leave a cluster. Neither does an unseal key: a Shamir primary sends a digest of it.
+//! Seal keys, the root key and the CAs never leave a cluster. Neither does an unseal key: a Shamir
+//! primary sends a digest of it.
 
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_client::address::host_and_port;
@@ -164,8 +166,8 @@ impl PrimaryKeys {
         has_changed
     }
 
-    /// The core parameters that make the primary's shares this cluster's; none if they are, if the primary has none, or if its own
-    /// shares unseal it.
+    /// The core parameters that make the primary's shares this cluster's; none if they are, if the
+    /// primary has none, or if its own shares unseal it.
     pub(super) async fn recovery_rows(
         &self,
         key_store: &KeyStore,

@@ -1,4 +1,5 @@
-//! A promotion's requests to its primary. Each uses a new connection, because the stream may be interrupted or behind.
+//! A promotion's requests to its primary. Each uses a new connection, because the stream may be
+//! interrupted or behind.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -30,7 +31,8 @@ pub(super) enum Primary {
 }
 
 impl Operation {
-    /// Repeats a request until the primary has executed or refused it, for at most `limit`. Only the response to a probe has a demotion.
+    /// Repeats a request until the primary has executed or refused it, for at most `limit`. Only
+    /// the response to a probe has a demotion.
     pub(super) async fn ask(
         &self,
         state: &ReplicationState,

@@ -45,7 +45,8 @@ impl Operation {
         .await?;
         tracing::warn!("this cluster was promoted to the DR primary");
         if !point.is_final {
-            // More changes may have been stored before the promotion. A failed read must not suppress the warning.
+            // More changes may have been stored before the promotion. A failed read must not
+            // suppress the warning.
             let index = self
                 .position()
                 .await
@@ -100,7 +101,8 @@ impl Operation {
         Ok(Vec::new())
     }
 
-    /// Promotes a copy of the keyring, so that invalid input or an unavailable seal fails before the primary has stopped.
+    /// Promotes a copy of the keyring, so that invalid input or an unavailable seal fails before
+    /// the primary has stopped.
     async fn rehearse(&self, cluster_addr: &str) -> Result<(), ChangeError> {
         let _turn = self.dr.key_store.update_lock.lock().await;
         let (_, _, mut keyring) =
@@ -110,8 +112,9 @@ impl Operation {
             .map(drop)
     }
 
-    /// A demoted primary cannot connect to its secondaries, so it waits until each has sent something: an acknowledgment, or the report
-    /// of its promotion. Returns a warning about those that have not.
+    /// A demoted primary cannot connect to its secondaries, so it waits until each has sent
+    /// something: an acknowledgment, or the report of its promotion. Returns a warning about those
+    /// that have not.
     async fn wait_for_secondaries(&self) -> Option<String> {
         let (began_ms, until) = (clock::now_ms(), self.end_of_wait(PROBE_TIMEOUT));
         loop {

@@ -45,8 +45,8 @@ pub(super) fn reported(hello: &Hello) -> DrSealProtection {
 
 /// Checks a secondary without `allow_without_hsm`. `level` is the primary's feature level.
 ///
-/// A break-glass key is created only at initialization, so it is checked only at the activation: a secondary that version 0.2.0 has
-/// activated keeps replicating.
+/// A break-glass key is created only at initialization, so it is checked only at the activation: a
+/// secondary that version 0.2.0 has activated keeps replicating.
 pub(super) fn check(
     secondary: DrSealProtection,
     primary: DrSealProtection,
@@ -64,7 +64,8 @@ pub(super) fn check(
     }
 }
 
-/// Whether the secondary is known to have a seal that a new activation would need `allow_without_hsm` for.
+/// Whether the secondary is known to have a seal that a new activation would need
+/// `allow_without_hsm` for.
 pub(super) fn is_weaker(secondary: DrSealProtection, primary: DrSealProtection) -> bool {
     use DrSealProtection::{BreakGlass, Hsm, Software};
     matches!(

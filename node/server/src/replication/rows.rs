@@ -1,6 +1,8 @@
-//! Translates stored values between two seals: the primary removes its seal's layer, and the secondary adds the same kind of layer.
+//! Translates stored values between two seals: the primary removes its seal's layer, and the
+//! secondary adds the same kind of layer.
 //!
-//! Invariant: names and barrier ciphertext stay as they are, and no value gets a weaker layer than it had.
+//! Invariant: names and barrier ciphertext stay as they are, and no value gets a weaker layer than
+//! it had.
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};

@@ -1,10 +1,13 @@
 //! Produces what a primary sends to one secondary: its changes as they are applied, or a full copy.
 //!
 //! Invariants
-//! - The secondary's authorization and the cluster's mode are checked after data is read, and before it is sent.
-//! - Keys are sent before the values that need them. A value whose key is gone ends the changes; a full copy does not need it.
+//! - The secondary's authorization and the cluster's mode are checked after data is read, and
+//!   before it is sent.
+//! - Keys are sent before the values that need them. A value whose key is gone ends the changes; a
+//!   full copy does not need it.
 //! - A demoted primary sends nothing past its demotion.
-//! - A point's time is not before that of its last change; see [`is_rewritten`](super::position::is_rewritten).
+//! - A point's time is not before that of its last change; see
+//!   [`is_rewritten`](super::position::is_rewritten).
 
 use std::{
     sync::Arc,
@@ -123,7 +126,8 @@ impl<'s> Sender<'s> {
         }
     }
 
-    /// Checks that what has been read so far may be sent. Returns the cluster's demotion, if it has been demoted.
+    /// Checks that what has been read so far may be sent. Returns the cluster's demotion, if it has
+    /// been demoted.
     async fn check(&self) -> Result<Option<Position>, Stop> {
         let raft = &self.dr.cluster.raft;
         if !raft.role().is_ready_leader {

@@ -1,4 +1,5 @@
-//! The primary's side of a connection: authenticates the secondary, and carries what [`send`] produces.
+//! The primary's side of a connection: authenticates the secondary, and carries what [`send`]
+//! produces.
 
 use std::{
     sync::Arc,
@@ -32,8 +33,9 @@ use crate::keys::core_parameters::error_text;
 const STEP: Duration = Duration::from_secs(10);
 /// A secondary may take this long for one message: its HSM may be slow.
 const SILENCE: Duration = Duration::from_secs(120);
-/// How long a secondary that keeps acknowledging is given for the messages in the socket buffers, which may be megabytes. Closing
-/// earlier would reset the connection, and lose the end of a full copy.
+/// How long a secondary that keeps acknowledging is given for the messages in the socket buffers,
+/// which may be megabytes. Closing earlier would reset the connection, and lose the end of a full
+/// copy.
 const LINGER: Duration = Duration::from_secs(3600);
 /// Messages that wait for the connection.
 const QUEUE: usize = 2;
@@ -54,8 +56,8 @@ pub(super) async fn serve(dr: Arc<Replication>, stream: PeerStream) {
     let Ok(hello) = wire::receive::<Hello>(&mut connection, STEP).await else {
         return;
     };
-    // Any node takes the report of a promotion: the address that the promoted cluster has may not be the leader's.
-    // A probe must get its response during an election too.
+    // Any node takes the report of a promotion: the address that the promoted cluster has may not
+    // be the leader's. A probe must get its response during an election too.
     let for_any_node = [Purpose::Promoted, Purpose::Probe].map(i32::from);
     let last = if dr.cluster.raft.role().is_ready_leader || for_any_node.contains(&hello.purpose) {
         match Box::pin(respond(&dr, &certificate, &hello, &mut connection)).await {

@@ -65,8 +65,8 @@ pub(super) fn served(serving: &ServingHandle) -> Result<Arc<ActiveCore>, String>
     served.ok_or_else(|| "the data has just been replaced; try again".to_owned())
 }
 
-/// Has `decide` change the stored state and keyring, in one command with the operations that it returns. Only the leader can. When it
-/// returns, this node uses the new state.
+/// Has `decide` change the stored state and keyring, in one command with the operations that it
+/// returns. Only the leader can. When it returns, this node uses the new state.
 pub(super) async fn change(
     dr: &Replication,
     deadline: Instant,

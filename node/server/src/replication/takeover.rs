@@ -1,4 +1,5 @@
-//! Makes a former primary stop serving: the promoted cluster reports its epoch over the link that it had as a secondary.
+//! Makes a former primary stop serving: the promoted cluster reports its epoch over the link that
+//! it had as a secondary.
 
 use std::{
     sync::Arc,
@@ -25,7 +26,8 @@ use crate::{
 /// The name of the call between members.
 pub(crate) const CALL: &str = "dr-promoted";
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long the report of a promotion is retried: the former primary's site may be lost permanently.
+/// How long the report of a promotion is retried: the former primary's site may be lost
+/// permanently.
 pub(super) const RETRY_PERIOD_MS: u64 = 90 * 24 * 3600 * 1000;
 
 /// On the promoted cluster's leader; runs until the former primary has responded.

@@ -1,8 +1,10 @@
 //! Decides whether a promotion without `force` may proceed.
 //!
 //! Invariants
-//! - It proceeds only if this cluster has the primary's last change, or nothing more can be received.
-//! - A serving primary is asked to step aside only by a secondary that has stored every change from before the request.
+//! - It proceeds only if this cluster has the primary's last change, or nothing more can be
+//!   received.
+//! - A serving primary is asked to step aside only by a secondary that has stored every change from
+//!   before the request.
 
 use std::time::Duration;
 
@@ -86,7 +88,8 @@ impl Situation<'_> {
         match self.primary {
             Primary::Serving if self.has_caught_up() => Step::Displace,
             Primary::Serving => Step::Wait(Obstacle::Behind),
-            // A final position may be that of an earlier demotion, which the primary has undone since.
+            // A final position may be that of an earlier demotion, which the primary has undone
+            // since.
             Primary::Demoted(end) if (&end.timeline, end.index) == position => Step::Promote,
             Primary::Demoted(_) => Step::Wait(Obstacle::NotDrained),
             Primary::Refusing(why) => Step::Refuse(Obstacle::Rejected(why.clone())),
@@ -98,7 +101,8 @@ impl Situation<'_> {
         }
     }
 
-    /// Whether the stream works, and has passed the beginning of the request by the clocks of both clusters.
+    /// Whether the stream works, and has passed the beginning of the request by the clocks of both
+    /// clusters.
     fn has_caught_up(&self) -> bool {
         let link = self.link;
         let reached = link.reached.as_ref();

@@ -37,11 +37,13 @@ pub(super) enum Purpose {
     Replicate = 0,
     /// To redeem an activation token.
     Activate = 1,
-    /// To report its promotion. With a position, and at the primary's own epoch: to have the primary step aside before it.
+    /// To report its promotion. With a position, and at the primary's own epoch: to have the
+    /// primary step aside before it.
     Promoted = 2,
     /// To ask whether the primary is demoted. Version 0.2.0 sends no position with it.
     Probe = 3,
-    /// To have a primary that has stepped aside serve clients again, because the promotion has failed.
+    /// To have a primary that has stepped aside serve clients again, because the promotion has
+    /// failed.
     Resume = 4,
 }
 
@@ -52,7 +54,8 @@ pub(super) struct Point {
     pub(super) timeline: String,
     #[prost(uint64, tag = "2")]
     pub(super) index: u64,
-    /// The primary's clock when its data was last as at this point, milliseconds since the Unix epoch.
+    /// The primary's clock when its data was last as at this point, milliseconds since the Unix
+    /// epoch.
     #[prost(uint64, tag = "3")]
     pub(super) time_ms: u64,
     /// The primary was demoted at this point.
@@ -113,7 +116,8 @@ pub(super) struct Welcome {
     /// The secondary may have data that the primary lacks.
     #[prost(bool, tag = "3")]
     pub(super) has_diverged: bool,
-    /// The response to [`Purpose::Probe`]: where the primary's history ends. `None`: it serves clients.
+    /// The response to [`Purpose::Probe`]: where the primary's history ends. `None`: it serves
+    /// clients.
     #[prost(message, optional, tag = "4")]
     pub(super) demotion: Option<Point>,
 }
@@ -326,7 +330,8 @@ pub(super) async fn receive<M: Message + Default>(
     message_in(next.map_err(|_| silence(limit))?)
 }
 
-/// As [`receive`], but `limit` starts again as long as parts of the message arrive, so a slow link can carry the largest one.
+/// As [`receive`], but `limit` starts again as long as parts of the message arrive, so a slow link
+/// can carry the largest one.
 pub(super) async fn receive_large<M: Message + Default>(
     from: &mut Connection<impl AsyncRead + Unpin>,
     limit: Duration,

@@ -1,6 +1,7 @@
 //! The checks of a restore. They change no stored data, so `snapshot-verify` runs the same ones.
 //!
-//! `force` skips the authentication of the snapshot by its sealed (encrypted) checksums, and tolerates members that provide no [proof](super::key_proof).
+//! `force` skips the authentication of the snapshot by its sealed (encrypted) checksums, and
+//! tolerates members that provide no [proof](super::key_proof).
 
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_base::errors::format_chain;
@@ -35,14 +36,16 @@ pub(crate) struct CheckedRestore {
     pub(crate) hsm: Hsm,
     /// The snapshot's keyring with the cluster's CAs and DR replication state, wrapped.
     pub(crate) keyring: Vec<u8>,
-    /// Preconditions that hold while the cluster's seal configuration and its keyring, which the CA was copied from, are unchanged.
+    /// Preconditions that hold while the cluster's seal configuration and its keyring, which the CA
+    /// was copied from, are unchanged.
     pub(crate) conditions: Vec<Op>,
     /// Raft IDs of the members at the time of the proof.
     pub(crate) proven_members: Vec<u64>,
     pub(crate) report: SnapshotReport,
 }
 
-/// Requests from every member a proof that it can decrypt the snapshot as it would be committed now; [`member_proofs`] decides whether the results suffice. Runs only on the leader.
+/// Requests from every member a proof that it can decrypt the snapshot as it would be committed
+/// now; [`member_proofs`] decides whether the results suffice. Runs only on the leader.
 pub(crate) async fn check_in_cluster(
     context: &RestoreContext,
     candidate: &RestoreCandidate,
@@ -59,7 +62,8 @@ pub(crate) async fn check_in_cluster(
     let hsm = match key_proof::prove(&context.prover, &candidate.bundle, &wrappings).await {
         Ok(hsm) => hsm,
         Err(failures) => {
-            // Query the other members anyway, so that the operator learns of all failing nodes at once.
+            // Query the other members anyway, so that the operator learns of all failing nodes at
+            // once.
             let request = proof_request(&candidate.bundle, candidate)?;
             let mut members =
                 member_proofs::collect_proofs(&context.cluster, &request, &failures).await;
@@ -83,7 +87,8 @@ pub(crate) async fn check_in_cluster(
     };
 
     if !force {
-        // Only a key that this cluster has on record may authenticate the snapshot. The snapshot's own handle is used only if the checksums are sealed with such a key.
+        // Only a key that this cluster has on record may authenticate the snapshot. The snapshot's
+        // own handle is used only if the checksums are sealed with such a key.
         let is_cluster_key = context
             .key_store
             .hsm
@@ -141,7 +146,9 @@ fn check_replication(
     }
 }
 
-/// A DR secondary was authorized to receive only this cluster's data. If the snapshot comes from another cluster, removes all secondaries and activation tokens from `cluster_keyring`, and returns a warning.
+/// A DR secondary was authorized to receive only this cluster's data. If the snapshot comes from
+/// another cluster, removes all secondaries and activation tokens from `cluster_keyring`, and
+/// returns a warning.
 async fn revoke_foreign_secondaries(
     cluster_keyring: &mut Keyring,
     candidate: &RestoreCandidate,
@@ -172,7 +179,8 @@ async fn revoke_foreign_secondaries(
     )))
 }
 
-/// Requires a node that is in no cluster to prove that it can open the snapshot. Returns a handle that uses the snapshot's seal keys.
+/// Requires a node that is in no cluster to prove that it can open the snapshot. Returns a handle
+/// that uses the snapshot's seal keys.
 pub(crate) async fn check_on_uninitialized_node(
     prover: &KeyProver,
     candidate: &RestoreCandidate,
@@ -228,7 +236,8 @@ pub(crate) async fn check_on_uninitialized_node(
     ))
 }
 
-/// With multiple seals, warns about those that did not open their part of the snapshot's active key.
+/// With multiple seals, warns about those that did not open their part of the snapshot's active
+/// key.
 fn unavailable_seals_warning(hsm: &Hsm, config: &SealConfig) -> Option<String> {
     let seals = hsm.unavailable_seals(config).join(", ");
     if seals.is_empty() {
@@ -296,7 +305,8 @@ fn proof_request(
     })
 }
 
-/// Prefixes `rejection` with the words by which Vault's clients recognize a snapshot of another cluster, if that is the likely cause.
+/// Prefixes `rejection` with the words by which Vault's clients recognize a snapshot of another
+/// cluster, if that is the likely cause.
 fn add_other_seal_hint(
     host: &HostHandle,
     candidate: &RestoreCandidate,

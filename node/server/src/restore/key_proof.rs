@@ -1,10 +1,15 @@
-//! One node's *proof* that it could decrypt a snapshot after a restart: it opens the seal keys that the snapshot's values are wrapped with, without relying on keys in memory, and decrypts the root key and the keyring.
+//! One node's *proof* that it could decrypt a snapshot after a restart: it opens the seal keys that
+//! the snapshot's values are wrapped with, without relying on keys in memory, and decrypts the root
+//! key and the keyring.
 //!
-//! The leader sends the snapshot's seal bundle, and which seal keys its values need. The response names the keys that the node cannot open.
+//! The leader sends the snapshot's seal bundle, and which seal keys its values need. The response
+//! names the keys that the node cannot open.
 //!
 //! Invariants
 //! - The keys that the node serves with are not touched, and no request is blocked.
-//! - A response contains no decrypted data. Of the snapshot's values, only the root key and the keyring are decrypted, each bound to its own path, so the call cannot be used to decrypt any other value.
+//! - A response contains no decrypted data. Of the snapshot's values, only the root key and the
+//!   keyring are decrypted, each bound to its own path, so the call cannot be used to decrypt any
+//!   other value.
 
 use std::{sync::Arc, time::Duration};
 
@@ -44,16 +49,19 @@ const NEEDS_MANUAL_UNSEAL: &str = "it requires unseal keys or break-glass shares
 pub(crate) struct KeyProver {
     pub(crate) host: Arc<HostHandle>,
     pub(crate) restore_coordinator: Arc<RestoreCoordinator>,
-    /// Cancelled when the node is sealed; `None` if it is not unsealed. Only an unsealed node accepts a snapshot's unseal keys in addition to its own.
+    /// Cancelled when the node is sealed; `None` if it is not unsealed. Only an unsealed node
+    /// accepts a snapshot's unseal keys in addition to its own.
     pub(crate) seal_signal: Option<CancellationToken>,
 }
 
 /// The leader's request for a proof.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct KeyProofRequest {
-    /// The JSON of the [`SealBundle`] that would be committed. A string, so that a member can report one that it cannot read.
+    /// The JSON of the [`SealBundle`] that would be committed. A string, so that a member can
+    /// report one that it cannot read.
     pub(crate) bundle: String,
-    /// Each combination of seal keys that one of the snapshot's values is wrapped with. The member must be able to decrypt each.
+    /// Each combination of seal keys that one of the snapshot's values is wrapped with. The member
+    /// must be able to decrypt each.
     pub(crate) needs: Vec<Wrapping>,
 }
 
@@ -73,7 +81,8 @@ pub(crate) struct KeyProofFailure {
     pub(crate) is_transient: bool,
 }
 
-/// Whether a test has disabled the proof, which leaves only the leader's keyring check. Always `false` without debug assertions.
+/// Whether a test has disabled the proof, which leaves only the leader's keyring check. Always
+/// `false` without debug assertions.
 pub(crate) fn is_disabled() -> bool {
     is_safeguard_disabled("restore-proof")
 }
@@ -92,7 +101,8 @@ pub(crate) async fn respond(prover: &KeyProver, request: KeyProofRequest) -> Key
     }
 }
 
-/// Opens `bundle` and the keys of `wrappings` as after a restart. Returns a handle that uses the snapshot's seal keys.
+/// Opens `bundle` and the keys of `wrappings` as after a restart. Returns a handle that uses the
+/// snapshot's seal keys.
 pub(crate) async fn prove(
     prover: &KeyProver,
     bundle: &SealBundle,
@@ -124,7 +134,8 @@ pub(crate) async fn open_keys(
     opened.unwrap_or_else(|_| Err(vec![keyring_failure(&HsmError::Timeout.into())]))
 }
 
-/// Opens the seal keys of `wrappings` without using keys in memory. If unseal keys are missing, the node may start accepting them.
+/// Opens the seal keys of `wrappings` without using keys in memory. If unseal keys are missing, the
+/// node may start accepting them.
 async fn open_as_after_restart(
     prover: &KeyProver,
     config: &SealConfig,

@@ -1,4 +1,5 @@
-//! Requests a [proof](super::key_proof) from every member, and decides whether a restore may proceed.
+//! Requests a [proof](super::key_proof) from every member, and decides whether a restore may
+//! proceed.
 //!
 //! | A member | Without force | With force |
 //! |---|---|---|
@@ -83,7 +84,8 @@ impl MemberProof {
     }
 }
 
-/// Requests proofs from all other members, including learners, in parallel. `local_failures` is this node's own result.
+/// Requests proofs from all other members, including learners, in parallel. `local_failures` is
+/// this node's own result.
 pub(crate) async fn collect_proofs(
     cluster: &NodeClusterHandle,
     request: &KeyProofRequest,
@@ -188,7 +190,8 @@ pub(crate) fn rejection_error(members: &[MemberProof]) -> SnapshotError {
 mod tests {
     use super::*;
 
-    /// `v`: verified, `m`: a key is missing, `o`: the HSM has an outage, `u`: unreachable, `l`: an unreachable learner, `x`: 0.1.0.
+    /// `v`: verified, `m`: a key is missing, `o`: the HSM has an outage, `u`: unreachable, `l`: an
+    /// unreachable learner, `x`: 0.1.0.
     fn member(code: char) -> MemberProof {
         let failure = |is_transient| KeyProofFailure {
             message: "key `a`".to_owned(),

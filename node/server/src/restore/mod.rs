@@ -3,16 +3,21 @@
 //! Steps
 //! 1. The upload is spooled to an unlinked file.
 //! 2. The file is read to its end and verified.
-//! 3. The members prove that they can open the seal keys that the snapshot's values need ([`checks`]).
+//! 3. The members prove that they can open the seal keys that the snapshot's values need
+//!    ([`checks`]).
 //! 4. The data is staged: replicated through the log, without becoming visible.
 //! 5. Step 3 is repeated, because staging may take a long time.
 //! 6. One command replaces the data of every node with the staged data.
 //!
 //! Invariants
-//! - Before step 6, no change is visible, and an abort discards the staged data. If the outcome of step 6 is unknown, "nothing was changed" is reported only if an abort precedes it in the log.
-//! - A snapshot is never committed if a member reports that it cannot open one of its keys, even with force. [`member_proofs`] says when a member's proof may be missing.
-//! - No node is admitted between steps 5 and 6, and step 6 does nothing if the cluster's keyring or seal configuration has changed.
-//! - The cluster keeps its members, cluster ID, CA and DR replication state. Everything else comes from the snapshot: tokens, mounts, secrets, the seal configuration and the recovery key.
+//! - Before step 6, no change is visible, and an abort discards the staged data. If the outcome of
+//!   step 6 is unknown, "nothing was changed" is reported only if an abort precedes it in the log.
+//! - A snapshot is never committed if a member reports that it cannot open one of its keys, even
+//!   with force. [`member_proofs`] says when a member's proof may be missing.
+//! - No node is admitted between steps 5 and 6, and step 6 does nothing if the cluster's keyring or
+//!   seal configuration has changed.
+//! - The cluster keeps its members, cluster ID, CA and DR replication state. Everything else comes
+//!   from the snapshot: tokens, mounts, secrets, the seal configuration and the recovery key.
 //! - Memory use does not grow with the snapshot.
 
 pub(crate) mod checks;
@@ -59,7 +64,8 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(15);
 /// Attempts to commit while the cluster's keys change; a CA rotation has three steps.
 const MAX_COMMIT_ATTEMPTS: usize = 5;
 
-/// Executes a restore on the leader of a running cluster. The caller must run it to completion, even if the client disconnects.
+/// Executes a restore on the leader of a running cluster. The caller must run it to completion,
+/// even if the client disconnects.
 pub(crate) async fn restore(
     context: &RestoreContext,
     upload: BodyStream,
@@ -124,7 +130,8 @@ async fn check(
     Ok(checked.report)
 }
 
-/// Steps 5 and 6: repeats the checks and commits the staged data. Retries if the cluster's keys change in between.
+/// Steps 5 and 6: repeats the checks and commits the staged data. Retries if the cluster's keys
+/// change in between.
 async fn commit(
     context: &RestoreContext,
     id: RestoreId,
@@ -134,7 +141,8 @@ async fn commit(
     let raft = &context.cluster.raft;
     let term = raft.role().term;
     for _ in 0..MAX_COMMIT_ATTEMPTS {
-        // A `FeatureLevelAgreement` already holds the admission lock, which keeps nodes from joining.
+        // A `FeatureLevelAgreement` already holds the admission lock, which keeps nodes from
+        // joining.
         let agreement = require_feature_level_support(&context.cluster, candidate).await?;
         let _admission_guard = match &agreement {
             Some(_) => None,
@@ -183,7 +191,8 @@ pub(crate) fn retryable_error(reason: &str) -> SnapshotError {
     unavailable(format!("{reason}; nothing was changed, try again"))
 }
 
-/// A restore also restores the snapshot's feature level. If that is higher than the cluster's, every member must support it, as when an upgrade is finalized.
+/// A restore also restores the snapshot's feature level. If that is higher than the cluster's,
+/// every member must support it, as when an upgrade is finalized.
 async fn require_feature_level_support<'r>(
     cluster: &'r NodeClusterHandle,
     candidate: &RestoreCandidate,

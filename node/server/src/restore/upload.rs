@@ -1,8 +1,11 @@
-//! Turns an upload into a restore candidate. A snapshot only has its plaintext checksums verified here; a backup chain is also authenticated, decrypted and merged.
+//! Turns an upload into a restore candidate. A snapshot only has its plaintext checksums verified
+//! here; a backup chain is also authenticated, decrypted and merged.
 //!
 //! Invariants
-//! - Unless the restore is forced, a change file is not applied if only its own header lists the seal key that authenticates it; see [`TrustedSealKeys`].
-//! - The seal keys are opened once, as for a snapshot's proof: no key is created, and a failure aborts the restore.
+//! - Unless the restore is forced, a change file is not applied if only its own header lists the
+//!   seal key that authenticates it; see [`TrustedSealKeys`].
+//! - The seal keys are opened once, as for a snapshot's proof: no key is created, and a failure
+//!   aborts the restore.
 
 use std::{fs::File, io, os::unix::fs::FileExt as _};
 
@@ -28,7 +31,9 @@ use crate::cluster::{
 /// The result of [`receive`].
 pub(crate) enum ReceivedUpload {
     Ready(Box<RestoreCandidate>),
-    /// A node that is in no cluster needs unseal keys to decrypt the chain. Holds the base with the chain's seal configuration, only so that the node asks for those keys: it must not be restored.
+    /// A node that is in no cluster needs unseal keys to decrypt the chain. Holds the base with the
+    /// chain's seal configuration, only so that the node asks for those keys: it must not be
+    /// restored.
     NeedsUnsealKeys(Box<RestoreCandidate>),
 }
 
@@ -44,7 +49,8 @@ fn is_chain(file: &File) -> bool {
     file.read_exact_at(&mut magic, 0).is_ok() && magic == MAGIC
 }
 
-/// Whether the unseal keys of `old` open all seal keys of `new`, because at most a rekey (new shares) lies between them.
+/// Whether the unseal keys of `old` open all seal keys of `new`, because at most a rekey (new
+/// shares) lies between them.
 fn differs_only_by_rekey(old: &SealConfig, new: &SealConfig) -> bool {
     let is_shamir = old
         .active()
@@ -79,7 +85,8 @@ pub(crate) async fn receive(
     let is_locked = |config: &SealConfig| {
         options.creates_cluster && prover.host.hsm.health_for(Some(config)) == SealHealth::Locked
     };
-    // A point in time before a rekey needs the old unseal keys, and the node holds only one set at a time.
+    // A point in time before a rekey needs the old unseal keys, and the node holds only one set at
+    // a time.
     let old = &chain.base.bundle.config;
     if is_locked(&chain.seal) && differs_only_by_rekey(old, &chain.seal) && !is_locked(old) {
         chain.seal = old.clone();
@@ -112,7 +119,8 @@ async fn replay_chain(
     if !options.force {
         // The base's checksums, encrypted by its seal.
         let sealed = &chain.base.verified_archive.sealed;
-        // `trust` alone is not enough: in a running cluster, the base's own configuration must not vouch for the base.
+        // `trust` alone is not enough: in a running cluster, the base's own configuration must not
+        // vouch for the base.
         let verifier = match trust.cluster_hsm {
             Some(cluster_hsm) if !cluster_hsm.shares_keys_of(&hsm, sealed) => cluster_hsm,
             None if !trust.accepts(sealed) => return Err(SnapshotError::OtherSeal),
@@ -161,7 +169,8 @@ async fn replay_chain(
     run_blocking(move || chain.into_candidate().map(Box::new)).await
 }
 
-/// Returns a handle that can decrypt all change files and, unless the restore is forced, the base's checksums.
+/// Returns a handle that can decrypt all change files and, unless the restore is forced, the base's
+/// checksums.
 async fn open_keys(prover: &KeyProver, chain: &Chain, force: bool) -> Result<Hsm, SnapshotError> {
     let mut wrappings: Vec<Wrapping> = chain.wrappings.iter().copied().collect();
     if !force {
@@ -199,7 +208,8 @@ fn decrypt_error(subject: &str, error: &io::Error) -> SnapshotError {
     }
 }
 
-/// Decides which seal keys may authenticate a file. Anyone who can write to the backup's storage controls `config`.
+/// Decides which seal keys may authenticate a file. Anyone who can write to the backup's storage
+/// controls `config`.
 struct TrustedSealKeys<'a> {
     /// The running cluster's handle; `None` on an empty node.
     cluster_hsm: Option<&'a Hsm>,
@@ -219,7 +229,8 @@ impl TrustedSealKeys<'_> {
         }
     }
 
-    /// Whether `sealed`, a base's checksums or a change file's content, is wrapped by a key that may authenticate a file.
+    /// Whether `sealed`, a base's checksums or a change file's content, is wrapped by a key that
+    /// may authenticate a file.
     fn accepts(&self, sealed: &[u8]) -> bool {
         let version = wrapped_by(sealed);
         let mut keys = self.config.keys().iter();
@@ -234,10 +245,12 @@ impl TrustedSealKeys<'_> {
         if key.parts().all(is_trusted) {
             return true;
         }
-        // A seal key can be prepared and activated within the changes of one file. It then wraps that file, and no earlier header lists it.
+        // A seal key can be prepared and activated within the changes of one file. It then wraps
+        // that file, and no earlier header lists it.
         match self.cluster_hsm {
             Some(cluster_hsm) => cluster_hsm.shares_keys_of(self.hsm, sealed),
-            // As for a snapshot, the node's configured seal is trusted, except for RSA without an HMAC key: anyone with the public key can encrypt for that.
+            // As for a snapshot, the node's configured seal is trusted, except for RSA without an
+            // HMAC key: anyone with the public key can encrypt for that.
             None => key
                 .parts()
                 .all(|part| part.mechanism != Mechanism::RsaOaep || part.hmac_label.is_some()),
@@ -245,7 +258,8 @@ impl TrustedSealKeys<'_> {
     }
 }
 
-/// Whether both describe the same key. A rekey or a migration changes how a key outside an HSM is stored (`kept`), but not its fingerprint.
+/// Whether both describe the same key. A rekey or a migration changes how a key outside an HSM is
+/// stored (`kept`), but not its fingerprint.
 fn is_same_key(trusted: &SealKey, part: &SealKey) -> bool {
     let is_same_object = trusted.kept.is_none()
         && trusted.seal_name() == part.seal_name()

@@ -5,7 +5,8 @@
 //! 2. The new CA signs the nodes' certificates, and the old one is still trusted.
 //! 3. The old CA is removed.
 //!
-//! Invariant: every member trusts the certificate of every other member at all times. An unavailable member blocks the next step, but not the cluster.
+//! Invariant: every member trusts the certificate of every other member at all times. An
+//! unavailable member blocks the next step, but not the cluster.
 
 use std::{
     sync::Arc,
@@ -32,7 +33,8 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Where each member stores the digest of the CAs that it uses, under its Raft ID.
 const CA_DIGEST_FOLDER: &str = "sys/cluster-ca";
 
-/// Adds a new CA for every node to trust; [`run`] takes the remaining steps. See [`strongroom_core::ports::NodeKeyManagement::rotate_cluster_ca`].
+/// Adds a new CA for every node to trust; [`run`] takes the remaining steps. See
+/// [`strongroom_core::ports::NodeKeyManagement::rotate_cluster_ca`].
 pub(crate) async fn begin_rotation(
     cluster: &NodeClusterHandle,
     key_store: &KeyStore,
@@ -51,7 +53,8 @@ pub(crate) async fn begin_rotation(
     Ok(())
 }
 
-/// Takes part in CA rotations, and drives them while this node leads. Runs while the node is unsealed.
+/// Takes part in CA rotations, and drives them while this node leads. Runs while the node is
+/// unsealed.
 pub(crate) async fn run(
     cluster: Arc<NodeClusterHandle>,
     key_store: Arc<KeyStore>,
@@ -80,7 +83,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Confirms this node's CAs and, on the leader, takes the next step once all members have confirmed. Returns what the step is waiting for, or an empty string.
+/// Confirms this node's CAs and, on the leader, takes the next step once all members have
+/// confirmed. Returns what the step is waiting for, or an empty string.
 async fn advance(
     cluster: &NodeClusterHandle,
     key_store: &KeyStore,
@@ -99,7 +103,8 @@ async fn advance(
         let mut batch = Batch::default();
         let path = format!("{CA_DIGEST_FOLDER}/{}", cluster.raft_id);
         batch.put(path, digest.as_bytes().to_vec(), Layer::Barrier);
-        // A guarded storage sends its command to the leader, so any node can commit this. The empty read set adds no condition.
+        // A guarded storage sends its command to the leader, so any node can commit this. The empty
+        // read set adds no condition.
         let guarded_storage = storage.guarded(Arc::new(ReadSetGuard::new(Vec::new())));
         guarded_storage
             .commit(batch, &RequestId::random(), deadline)

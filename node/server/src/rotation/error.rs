@@ -10,7 +10,8 @@ use crate::{
     net::cluster_tls::ClusterTlsError,
 };
 
-/// Why a step failed. The rotation task shows it in the rotation's status, and at its next poll continues from what the log records.
+/// Why a step failed. The rotation task shows it in the rotation's status, and at its next poll
+/// continues from what the log records.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RotationStepError {
     #[error("a restore has replaced the data")]

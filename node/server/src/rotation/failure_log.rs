@@ -1,6 +1,7 @@
 //! Decides when a failure of a background task is logged.
 //!
-//! These tasks write through the leader, so every election fails one of their attempts. Such a failure needs no operator's attention.
+//! These tasks write through the leader, so every election fails one of their attempts. Such a
+//! failure needs no operator's attention.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,8 @@ pub(crate) struct FailureLog {
 }
 
 impl FailureLog {
-    /// Records the outcome of an attempt. Returns its failure once per cause, and only after attempts have failed for [`REPORT_DELAY`].
+    /// Records the outcome of an attempt. Returns its failure once per cause, and only after
+    /// attempts have failed for [`REPORT_DELAY`].
     pub(crate) fn failure_to_report(
         &mut self,
         failure: Option<String>,

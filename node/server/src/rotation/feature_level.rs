@@ -1,10 +1,13 @@
 //! Raises the cluster's feature level, on an operator's request.
 //!
-//! The level is a field of the seal configuration; each node [follows](crate::tasks::feature_level) it from there.
+//! The level is a field of the seal configuration; each node [follows](crate::tasks::feature_level)
+//! it from there.
 //!
 //! Invariants
-//! - The level rises only if every member, including learners, has just reported that it supports the new level.
-//! - No node is admitted between that report and the commit ([`NodeClusterHandle::admission_lock`]).
+//! - The level rises only if every member, including learners, has just reported that it supports
+//!   the new level.
+//! - No node is admitted between that report and the commit
+//!   ([`NodeClusterHandle::admission_lock`]).
 
 use std::time::{Duration, Instant};
 
@@ -47,7 +50,8 @@ async fn query_members(raft: &Raft, active: u32, members: Vec<RaftMemberStatus>)
     }
 }
 
-/// Evidence that every member has reported support for a level. No node is admitted by this leader while it exists.
+/// Evidence that every member has reported support for a level. No node is admitted by this leader
+/// while it exists.
 pub(crate) struct FeatureLevelAgreement<'r> {
     raft: &'r Raft,
     term: u64,
@@ -78,7 +82,8 @@ impl<'r> FeatureLevelAgreement<'r> {
         Ok(agreement)
     }
 
-    /// Fails if another node has led in the meantime, because it may have admitted a node of any version.
+    /// Fails if another node has led in the meantime, because it may have admitted a node of any
+    /// version.
     pub(crate) fn ensure_still_leader(&self) -> Result<(), ClusterError> {
         let role = self.raft.role();
         if !role.is_ready_leader || role.term != self.term {

@@ -1,11 +1,18 @@
-//! Decides for each *physical key* whether it may be destroyed. That is a key that an operator manages, such as an HSM object, a static key or a cloud KMS key, as opposed to the versions of the seal key that use it.
+//! Decides for each *physical key* whether it may be destroyed. That is a key that an operator
+//! manages, such as an HSM object, a static key or a cloud KMS key, as opposed to the versions of
+//! the seal key that use it.
 //!
-//! The decision rests on the seal configuration, the number of values under each version as counted by the last rewrap, and every member's [report](super::key_report). The result lists the keys, each with the reasons to keep it. A key is *retired* if it only decrypts.
+//! The decision rests on the seal configuration, the number of values under each version as counted
+//! by the last rewrap, and every member's [report](super::key_report). The result lists the keys,
+//! each with the reasons to keep it. A key is *retired* if it only decrypts.
 //!
 //! Invariants
 //! - Anything unknown is a reason to keep every key that it could concern.
-//! - The result holds for one state of the cluster: keys, restores and members are read again after the members have reported.
-//! - An old version of the seal key gains no values, because every write is conditional on the keyring. So a count of zero stays true through leader changes and writes in flight, until a restore.
+//! - The result holds for one state of the cluster: keys, restores and members are read again after
+//!   the members have reported.
+//! - An old version of the seal key gains no values, because every write is conditional on the
+//!   keyring. So a count of zero stays true through leader changes and writes in flight, until a
+//!   restore.
 
 use std::{path::Path, time::Instant};
 
@@ -163,7 +170,8 @@ impl PhysicalKeyInventory {
             inventory.add_member(view, counts, member);
         }
 
-        // Stanzas come last: a stanza protects every key with its label, whichever member reported that key.
+        // Stanzas come last: a stanza protects every key with its label, whichever member reported
+        // that key.
         for MemberKeyReport { name, report } in members {
             for stanza in report.iter().flat_map(|report| &report.configured) {
                 inventory.add_stanza(&view.config, name, stanza);
@@ -223,7 +231,8 @@ impl PhysicalKeyInventory {
                     if (state, Some(part.version)) > (entry.state, entry.version) {
                         entry.state = state;
                         entry.version = Some(part.version);
-                        // A key and its HMAC key may share a label and ID; the key comes first and names the entry.
+                        // A key and its HMAC key may share a label and ID; the key comes first and
+                        // names the entry.
                         entry.name = name.clone();
                     }
                 });
@@ -330,7 +339,8 @@ impl PhysicalKeyInventory {
         }
     }
 
-    /// Keeps every key if `node` is behind: it may restart with any keys between those in its file and the current ones.
+    /// Keeps every key if `node` is behind: it may restart with any keys between those in its file
+    /// and the current ones.
     fn add_seal_file_keys(&mut self, view: &ClusterKeyView, node: &str, report: &KeyReport) {
         let stored = report.stored.as_ref();
         for name in stored.iter().flat_map(|stored| &stored.keys) {
@@ -363,7 +373,8 @@ impl PhysicalKeyInventory {
         }
     }
 
-    /// Keeps the keys that `node`'s snapshots need. A snapshot at `settled_index` or later needs no keys beyond those of the stored values.
+    /// Keeps the keys that `node`'s snapshots need. A snapshot at `settled_index` or later needs no
+    /// keys beyond those of the stored values.
     fn add_snapshots(&mut self, node: &str, details: &KeyReportDetails, settled_index: u64) {
         if details
             .writing_since
@@ -401,7 +412,8 @@ impl PhysicalKeyInventory {
         }
     }
 
-    /// Keeps the keys that `node`'s backup chains need. Changes after `settled_index` need no keys beyond those of the stored values.
+    /// Keeps the keys that `node`'s backup chains need. Changes after `settled_index` need no keys
+    /// beyond those of the stored values.
     fn add_backups(&mut self, node: &str, details: &KeyReportDetails, settled_index: u64) {
         if details
             .backups_through
@@ -461,11 +473,13 @@ impl PhysicalKeyInventory {
         let active = config
             .active_parts()
             .find(|part| stanza.is_satisfied_by(part, config));
-        // After `sys/rotate/seal`, `key_label` is only the prefix of the generated key's label, so the stanza no longer refers to the key with that exact label.
+        // After `sys/rotate/seal`, `key_label` is only the prefix of the generated key's label, so
+        // the stanza no longer refers to the key with that exact label.
         if key.is_in_hsm() && active.is_some_and(|part| part.label != key.label) {
             return;
         }
-        // Earlier versions and former targets of an alias are not in use, although the stanza has their name.
+        // Earlier versions and former targets of an alias are not in use, although the stanza has
+        // their name.
         if key.is_in_cloud() && active.is_some() && !stanza.disabled {
             return;
         }

@@ -1,9 +1,13 @@
-//! The steps of a seal key change that depend on every member's configuration, and the cancellation of a change. [`seal_key`](super::seal_key) explains the *intent* and the *prepared* key.
+//! The steps of a seal key change that depend on every member's configuration, and the cancellation
+//! of a change. [`seal_key`](super::seal_key) explains the *intent* and the *prepared* key.
 //!
 //! Invariants
-//! - A static key replaces another only after every member is configured for it and has decrypted the seal key with it.
-//! - The cluster returns to an earlier key only when every member is configured for it, because nodes with old and new configurations take turns leading during a rollout.
-//! - A prepared key or an intent is abandoned only on request, or when every member has reported that it is configured for another key.
+//! - A static key replaces another only after every member is configured for it and has decrypted
+//!   the seal key with it.
+//! - The cluster returns to an earlier key only when every member is configured for it, because
+//!   nodes with old and new configurations take turns leading during a rollout.
+//! - A prepared key or an intent is abandoned only on request, or when every member has reported
+//!   that it is configured for another key.
 
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_core::{ports::ClusterError, request_id::RequestId};
@@ -59,7 +63,8 @@ pub(super) async fn plan_next_step(
         return Ok(None);
     }
 
-    // Every member must be configured for the new keys, and must open each rewrapped part: each whose encrypted key material (`kept`) has changed.
+    // Every member must be configured for the new keys, and must open each rewrapped part: each
+    // whose encrypted key material (`kept`) has changed.
     let rewrapped = hsm.rewrap_active_key(config).await?;
     let changed = rewrapped.iter().flat_map(SealConfig::active_parts);
     let is_changed = |part: &&SealKey| config.active_parts().all(|old| old.kept != part.kept);
@@ -116,7 +121,8 @@ pub(super) async fn is_configured_on_no_member(
     })
 }
 
-/// Returns the members that cannot open `next` now, although all have recorded finding it. For a member that does not respond, its record is trusted.
+/// Returns the members that cannot open `next` now, although all have recorded finding it. For a
+/// member that does not respond, its record is trusted.
 pub(super) async fn members_failing_proof(reporter: &KeyReporter, next: &SealKey) -> Vec<String> {
     let query = KeyReportQuery {
         prove: next.parts().cloned().collect(),
@@ -130,7 +136,8 @@ pub(super) async fn members_failing_proof(reporter: &KeyReporter, next: &SealKey
     failing.collect()
 }
 
-/// Drops the intent and the prepared key. The key stays on record, so that its version is not reused.
+/// Drops the intent and the prepared key. The key stays on record, so that its version is not
+/// reused.
 pub(super) async fn drop_pending_key(
     raft: &Raft,
     parameters: &CoreParameters,

@@ -1,4 +1,5 @@
-//! The keys outside an HSM, such as static and transit keys, that have protected the cluster's seal key. The seal configuration names only the first and the current one.
+//! The keys outside an HSM, such as static and transit keys, that have protected the cluster's seal
+//! key. The seal configuration names only the first and the current one.
 
 use std::time::Instant;
 
@@ -22,7 +23,8 @@ pub(super) async fn load(storage: &Storage) -> Result<Vec<PhysicalKeyName>, Stor
     serde_json::from_slice(&stored.value).map_err(|_| StorageError::Malformed(HISTORY_PATH))
 }
 
-/// Adds the active keys that `config` would no longer name after the next change. Works only on the leader.
+/// Adds the active keys that `config` would no longer name after the next change. Works only on the
+/// leader.
 pub(super) async fn record(storage: &Storage, config: &SealConfig) -> Result<(), StorageError> {
     let mut new_keys = config.active_keys();
     new_keys.retain(|key| !key.is_in_hsm() && config.parts().all(|part| part.label != key.label));

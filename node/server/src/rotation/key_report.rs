@@ -1,8 +1,10 @@
 //! A member's report on seal keys: those in its configuration, on its disk and in its snapshots.
 //!
 //! Invariants
-//! - A report is built after it was requested and is never written to storage, so none describes an earlier configuration of a node.
-//! - The collected reports have an entry for every member, with the reason if its report is missing.
+//! - A report is built after it was requested and is never written to storage, so none describes an
+//!   earlier configuration of a node.
+//! - The collected reports have an entry for every member, with the reason if its report is
+//!   missing.
 
 use std::{
     sync::Arc,
@@ -31,7 +33,8 @@ use crate::{
 
 /// The name of the call between members.
 pub(crate) const CALL_NAME: &str = "seal-keys";
-/// Timeout for a *basic* report: one with only the configured and stored keys, which needs neither the HSM nor snapshots.
+/// Timeout for a *basic* report: one with only the configured and stored keys, which needs neither
+/// the HSM nor snapshots.
 const BASIC_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a member may take to apply the requested index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -62,7 +65,8 @@ pub(crate) struct KeyReport {
     pub(super) details: Option<KeyReportDetails>,
 }
 
-/// The keys in `seal.json`. After a crash the state can be older than that file, so only the file is certain to be on the node.
+/// The keys in `seal.json`. After a crash the state can be older than that file, so only the file
+/// is certain to be on the node.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct SealFileKeys {
     /// The log index of the bundle in the file.
@@ -76,7 +80,8 @@ pub(super) struct SealFileKeys {
 /// The part of a report that is needed only to decide whether a key may be destroyed.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct KeyReportDetails {
-    /// Whether the member had applied the requested index. If not, its copy of the data may still need an old key.
+    /// Whether the member had applied the requested index. If not, its copy of the data may still
+    /// need an old key.
     pub(super) has_caught_up: bool,
     /// Why the member could not auto-unseal now.
     pub(super) unseal_error: Option<String>,
@@ -150,7 +155,8 @@ async fn request_report(
     }
 }
 
-/// Requires another member's seal to open `part` now. On success, returns the log index of the keys on that member's disk, or 0 if it is unknown.
+/// Requires another member's seal to open `part` now. On success, returns the log index of the keys
+/// on that member's disk, or 0 if it is unknown.
 pub(crate) async fn prove_on_member(
     cluster: &NodeClusterHandle,
     member: u64,
@@ -179,7 +185,8 @@ pub(crate) struct KeyReporter {
     pub(crate) basic_reports: BasicReportCache,
 }
 
-/// The last round of basic reports. Only one round runs at a time, because unauthenticated requests trigger them.
+/// The last round of basic reports. Only one round runs at a time, because unauthenticated requests
+/// trigger them.
 #[derive(Default)]
 pub(crate) struct BasicReportCache(Mutex<Option<BasicReportRound>>);
 

@@ -1,6 +1,8 @@
-//! Reports whether the cluster has finished changing its keys. `sys/sealwrap/rewrap` reports `fully_wrapped` only then, and only once all values are rewrapped.
+//! Reports whether the cluster has finished changing its keys. `sys/sealwrap/rewrap` reports
+//! `fully_wrapped` only then, and only once all values are rewrapped.
 //!
-//! Invariant: a change counts as finished only if every member has just confirmed its configuration and its disk.
+//! Invariant: a change counts as finished only if every member has just confirmed its configuration
+//! and its disk.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +27,8 @@ use crate::{
     net::member_call::MemberCallError,
 };
 
-/// How long the response with new unseal keys waits for the members to store the seal data that those keys open.
+/// How long the response with new unseal keys waits for the members to store the seal data that
+/// those keys open.
 const MEMBER_STORE_TIMEOUT: Duration = Duration::from_secs(5);
 const MIGRATION_PENDING: &str = "the new seal is not active yet; `strongroom status` on the \
     leader shows whether it needs key shares";
@@ -125,7 +128,8 @@ fn describe_unconfirmed_members(
     ))
 }
 
-/// Returns the members that have not recorded the active key and the current unseal keys. This also covers unreachable members.
+/// Returns the members that have not recorded the active key and the current unseal keys. This also
+/// covers unreachable members.
 async fn members_recorded_as_behind(
     key_store: &KeyStore,
     serving: &ServingHandle,
@@ -143,7 +147,8 @@ async fn members_recorded_as_behind(
     members_not_matching(key_store, &active_core, is_current).await
 }
 
-/// Returns the members that would still need earlier unseal keys at their next start. See [`strongroom_core::ports::NodeShares::nodes_with_old_unseal_keys`].
+/// Returns the members that would still need earlier unseal keys at their next start. See
+/// [`strongroom_core::ports::NodeShares::nodes_with_old_unseal_keys`].
 pub(crate) async fn nodes_with_old_unseal_keys(
     key_store: &KeyStore,
     serving: &ServingHandle,
@@ -159,7 +164,8 @@ pub(crate) async fn nodes_with_old_unseal_keys(
         }
         Ok::<(), StorageError>(())
     };
-    // The new keys must be returned in any case, so on failure report every node that is not known to have them.
+    // The new keys must be returned in any case, so on failure report every node that is not known
+    // to have them.
     if let Ok(Err(error)) = tokio::time::timeout(timeout, wait_for_members).await {
         tracing::warn!(
             error = %format_chain(&error),

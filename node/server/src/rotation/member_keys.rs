@@ -1,6 +1,7 @@
 //! Each member's replicated record of the seal keys that it has found and stored.
 //!
-//! Version 0.1.0 writes and reads the same records. Unlike a [report](super::key_report), a record can be read while its node is down.
+//! Version 0.1.0 writes and reads the same records. Unlike a [report](super::key_report), a record
+//! can be read while its node is down.
 
 use std::{
     sync::Arc,
@@ -23,7 +24,8 @@ use crate::{
     },
 };
 
-/// How often a key that is missing from this node's HSM is searched for again. Some PKCS#11 modules show a new key only after they are initialized again.
+/// How often a key that is missing from this node's HSM is searched for again. Some PKCS#11 modules
+/// show a new key only after they are initialized again.
 const KEY_SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 /// Where each member stores its [`MemberKeyRecord`], under its Raft ID.
 const MEMBER_KEYS_FOLDER: &str = "sys/seal-keys";
@@ -31,13 +33,16 @@ const MEMBER_KEYS_FOLDER: &str = "sys/seal-keys";
 /// The seal keys that a member has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MemberKeyRecord {
-    /// Version of the prepared (not yet active) seal key that the member has found in its HSM; 0 if none.
+    /// Version of the prepared (not yet active) seal key that the member has found in its HSM; 0 if
+    /// none.
     pub(super) prepared: u32,
     /// Version of the seal key that wraps the root key in the member's seal bundle.
     pub(super) active: u32,
-    /// The number of restores when the record was written. A record that came with a snapshot is from another time or another cluster.
+    /// The number of restores when the record was written. A record that came with a snapshot is
+    /// from another time or another cluster.
     restores: u64,
-    /// How often the unseal keys had been replaced, which identifies those that the member would require; see [`strongroom_seal::config::SealConfig::rekeys`].
+    /// How often the unseal keys had been replaced, which identifies those that the member would
+    /// require; see [`strongroom_seal::config::SealConfig::rekeys`].
     #[serde(default)]
     pub(super) rekeys: u32,
     /// The enabled seals in the member's configuration.
@@ -76,7 +81,8 @@ pub(super) async fn publish_key_record(
     }
 
     let prepared = config.prepared().map(|key| key.version);
-    // A key that is opened by operators' shares needs no PKCS#11 module, so it is not subject to the search interval.
+    // A key that is opened by operators' shares needs no PKCS#11 module, so it is not subject to
+    // the search interval.
     let is_manual_unseal = host.config.seal.needs_unseal_keys();
     if let Some(version) = prepared
         && !host.hsm.has_key(version)
@@ -106,7 +112,8 @@ pub(super) async fn publish_key_record(
     let json = serde_json::to_vec(&record)?;
     let mut batch = Batch::default();
     batch.put(path, json, Layer::Barrier);
-    // A guarded storage sends its command to the leader, so any node can commit this. The empty read set adds no condition.
+    // A guarded storage sends its command to the leader, so any node can commit this. The empty
+    // read set adds no condition.
     let guarded_storage = storage.guarded(Arc::new(ReadSetGuard::new(Vec::new())));
     let deadline = Instant::now() + COMMIT_TIMEOUT;
     guarded_storage
@@ -140,7 +147,9 @@ pub(super) async fn members_not_matching(
     Ok(not_matching)
 }
 
-/// If the configured seal needs unseal keys, loads the recovery key as the unseal key: operators already hold its shares, and an unsealed node can decrypt it. After a rekey of unseal keys only a digest is stored, so operators must provide the key to this node.
+/// If the configured seal needs unseal keys, loads the recovery key as the unseal key: operators
+/// already hold its shares, and an unsealed node can decrypt it. After a rekey of unseal keys only
+/// a digest is stored, so operators must provide the key to this node.
 pub(super) async fn load_recovery_key_as_unseal_key(
     raft: &Raft,
     host: &HostHandle,

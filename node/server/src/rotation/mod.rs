@@ -1,6 +1,9 @@
 //! Rotates the cluster's keys, on request and automatically.
 //!
-//! One command writes the new keyring, on the condition that the old one is unchanged. The log orders it among all other writes, which have the same condition. Each node then loads the keyring from the state ([`keys`](crate::keys)). Afterwards the leader *rewraps* (re-encrypts) the values under old keys in the background.
+//! One command writes the new keyring, on the condition that the old one is unchanged. The log
+//! orders it among all other writes, which have the same condition. Each node then loads the
+//! keyring from the state ([`keys`](crate::keys)). Afterwards the leader *rewraps* (re-encrypts)
+//! the values under old keys in the background.
 //!
 //! Invariants
 //! - Only the leader rotates, and a request rotates only once, however often it is retried.
@@ -50,11 +53,13 @@ use crate::{
     process::jittered,
 };
 
-/// How often the leader checks whether a rotation is due. At most a few hundred thousand values are encrypted in between.
+/// How often the leader checks whether a rotation is due. At most a few hundred thousand values are
+/// encrypted in between.
 const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the leader polls for values that old keys protect, while there are none.
 const REWRAP_IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// After a rewrap step, the task pauses for this multiple of the step's duration, within the bounds below.
+/// After a rewrap step, the task pauses for this multiple of the step's duration, within the bounds
+/// below.
 const REWRAP_PAUSE_FACTOR: u32 = 4;
 const MIN_REWRAP_PAUSE: Duration = Duration::from_millis(5);
 const MAX_REWRAP_PAUSE: Duration = Duration::from_secs(5);
@@ -77,7 +82,8 @@ enum RewrapBacklog {
     MorePending,
 }
 
-/// Adds a barrier key, which the whole cluster then encrypts with. See [`strongroom_core::ports::NodeKeyManagement::rotate_barrier_key`].
+/// Adds a barrier key, which the whole cluster then encrypts with. See
+/// [`strongroom_core::ports::NodeKeyManagement::rotate_barrier_key`].
 pub(crate) async fn rotate_barrier_key(
     key_store: &KeyStore,
     serving: &ServingHandle,
@@ -103,7 +109,8 @@ pub(crate) async fn rotate_barrier_key(
     Ok(())
 }
 
-/// Adds a barrier key, with the next key term, to `keyring`. Not for a DR secondary, which gets its barrier keys from its primary.
+/// Adds a barrier key, with the next key term, to `keyring`. Not for a DR secondary, which gets its
+/// barrier keys from its primary.
 pub(crate) fn add_barrier_key(
     active_core: &ActiveCore,
     keyring: &mut Keyring,
@@ -112,7 +119,8 @@ pub(crate) fn add_barrier_key(
     keyring.rotate(clock::now_ms(), puts).map_err(keyring_error)
 }
 
-/// Applies `change` to the keyring once per `request_id`, retrying after concurrent changes. On success, this node uses the new keyring.
+/// Applies `change` to the keyring once per `request_id`, retrying after concurrent changes. On
+/// success, this node uses the new keyring.
 pub(crate) async fn change_keyring_with_retry(
     key_store: &KeyStore,
     serving: &ServingHandle,
@@ -123,7 +131,8 @@ pub(crate) async fn change_keyring_with_retry(
     let mut id = request_id.clone();
     loop {
         match change_keyring(key_store, &id, deadline, &change).await {
-            // The keyring changed concurrently, or an earlier copy of this request already failed this check.
+            // The keyring changed concurrently, or an earlier copy of this request already failed
+            // this check.
             Err(StorageError::Store(StoreError::CheckFailed)) if Instant::now() < deadline => {
                 id = id.derive_retry();
             }
@@ -232,7 +241,8 @@ pub(crate) fn fatal_error(error: &(dyn std::error::Error + 'static)) -> StorageE
     StoreError::Fatal(format_chain(error)).into()
 }
 
-/// While this node leads, re-encrypts values under old keys and mounts whose seal wrap setting has changed, and retires keys that no value needs. Runs while the node is unsealed.
+/// While this node leads, re-encrypts values under old keys and mounts whose seal wrap setting has
+/// changed, and retires keys that no value needs. Runs while the node is unsealed.
 pub(crate) async fn run_rewrap(
     host: Arc<HostHandle>,
     key_store: Arc<KeyStore>,
@@ -264,7 +274,8 @@ pub(crate) async fn run_rewrap(
             )
             .await
         {
-            // Not a failure: another node leads, this one is stopping, or a restore has replaced the data.
+            // Not a failure: another node leads, this one is stopping, or a restore has replaced
+            // the data.
             Err(_) if serving.active_core().is_none() || !key_store.raft.role().is_ready_leader => {
                 Ok(RewrapBacklog::Drained)
             }
@@ -294,7 +305,8 @@ pub(crate) async fn run_rewrap(
     }
 }
 
-/// Rewraps one batch of values or, when none are left, retires old barrier keys: removes them from the keyring.
+/// Rewraps one batch of values or, when none are left, retires old barrier keys: removes them from
+/// the keyring.
 async fn rewrap_step(
     key_store: &KeyStore,
     active_core: &ActiveCore,
@@ -342,7 +354,8 @@ async fn rewrap_step(
     Ok(RewrapBacklog::Drained)
 }
 
-/// Rotates the barrier key whenever a rotation is due and this node leads. Runs while the node is unsealed.
+/// Rotates the barrier key whenever a rotation is due and this node leads. Runs while the node is
+/// unsealed.
 pub(crate) async fn run_auto_rotation(key_store: Arc<KeyStore>, serving: Arc<ServingHandle>) {
     let mut failure_log = FailureLog::default();
     loop {

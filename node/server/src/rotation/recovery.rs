@@ -1,8 +1,11 @@
 //! Verifies operators' shares of the recovery key, replaces that key, and rotates the root key.
 //!
 //! Invariants
-//! - A node does not keep the recovery key: it is decrypted for each check of shares, and the comparison takes constant time. Only a seal key rotation also decrypts it, to wrap it again or to use it as the unseal key.
-//! - The wrapped key and its share configuration are written by one command, on the condition that neither has changed. So either the old shares or the new ones are valid.
+//! - A node does not keep the recovery key: it is decrypted for each check of shares, and the
+//!   comparison takes constant time. Only a seal key rotation also decrypts it, to wrap it again or
+//!   to use it as the unseal key.
+//! - The wrapped key and its share configuration are written by one command, on the condition that
+//!   neither has changed. So either the old shares or the new ones are valid.
 
 use std::time::Instant;
 
@@ -51,7 +54,8 @@ pub(crate) async fn verify_shares(
     Ok(combined.is_ok_and(|combined| shared_key::matches(&record, &combined)))
 }
 
-/// Reads the current share configuration from the state. Just after a rekey, the one in a node's memory may be outdated.
+/// Reads the current share configuration from the state. Just after a rekey, the one in a node's
+/// memory may be outdated.
 pub(crate) async fn read_share_config(key_store: &KeyStore) -> Result<ShamirConfig, StorageError> {
     let (_, config) = read_seal_config(key_store).await?;
     let ShareConfig { shares, threshold } = config.recovery();
@@ -91,7 +95,8 @@ pub(crate) async fn recovery_key_replacement_batch(
     };
     let rekeyed_config = config.after_rekey(recovery);
 
-    // Take the version from the state: this node may not have loaded a newly activated seal key yet.
+    // Take the version from the state: this node may not have loaded a newly activated seal key
+    // yet.
     let version = rekeyed_config.active().map_or(0, |key| key.version);
     let record = shared_key::record(&rekeyed_config, key);
     // If operators unseal the cluster, the new key also becomes the unseal key.
@@ -174,7 +179,8 @@ pub(crate) async fn rotate_root_key(
 
         let applied = key_store.raft.propose_maintenance(command, deadline).await;
         match adapters::to_committed(applied.map_err(adapters::propose_error)?) {
-            // The keys changed concurrently, or an earlier copy of this request already failed this check.
+            // The keys changed concurrently, or an earlier copy of this request already failed this
+            // check.
             Err(StoreError::CheckFailed) if Instant::now() < deadline => id = id.derive_retry(),
             Err(error) => return Err(error.into()),
             Ok(_) => {

@@ -2,19 +2,28 @@
 //!
 //! Each step is recorded in the log, so that any later leader can continue:
 //! 1. The *intent* is committed: a record of which key will be created or adopted.
-//! 2. The key exists, is verified by its canary, and is recorded as *prepared*. It wraps nothing yet.
+//! 2. The key exists, is verified by its canary, and is recorded as *prepared*. It wraps nothing
+//!    yet.
 //! 3. Every member records that it has found the key in its HSM.
-//! 4. One command activates the key, which then wraps the root key, the recovery key and the keyring. The command also brings a new root key and barrier key, and starts a CA rotation, so that the old HSM key and an old disk together reveal nothing that is written later and, once that rotation has finished, cannot be used to impersonate a node.
-//! 5. Values that the old key wraps are rewrapped in the background ([`run_rewrap`](super::run_rewrap)).
+//! 4. One command activates the key, which then wraps the root key, the recovery key and the
+//!    keyring. The command also brings a new root key and barrier key, and starts a CA rotation, so
+//!    that the old HSM key and an old disk together reveal nothing that is written later and, once
+//!    that rotation has finished, cannot be used to impersonate a node.
+//! 5. Values that the old key wraps are rewrapped in the background
+//!    ([`run_rewrap`](super::run_rewrap)).
 //!
-//! Until step 4, an operator can cancel the change, and the leader abandons it if no member is configured for the key any more ([`key_change`](super::key_change)).
+//! Until step 4, an operator can cancel the change, and the leader abandons it if no member is
+//! configured for the key any more ([`key_change`](super::key_change)).
 //!
-//! Seals are added, removed and replaced by the same steps: the new key has a part in each seal that the cluster will use.
+//! Seals are added, removed and replaced by the same steps: the new key has a part in each seal
+//! that the cluster will use.
 //!
 //! Invariants
-//! - A seal is added or removed only when all members are configured alike, because nodes with old and new configurations take turns leading during a rollout.
+//! - A seal is added or removed only when all members are configured alike, because nodes with old
+//!   and new configurations take turns leading during a rollout.
 //! - Nothing is wrapped with a key until every member has recorded that its HSM has it.
-//! - Old keys stay on record and decrypt old values and snapshots for as long as the HSM has them. Keys in the HSM are never deleted.
+//! - Old keys stay on record and decrypt old values and snapshots for as long as the HSM has them.
+//!   Keys in the HSM are never deleted.
 
 use std::{
     sync::Arc,
@@ -70,7 +79,8 @@ const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(10);
 const NEEDS_UNSEAL_KEYS: &str = "the new seal key becomes active when every node has received the \
     current unseal keys (`operator unseal`, even if the node is unsealed)";
 
-/// Takes part in seal key rotations, and drives them while this node leads. Runs while the node is unsealed.
+/// Takes part in seal key rotations, and drives them while this node leads. Runs while the node is
+/// unsealed.
 pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
     let mut last_reason = String::new();
     let mut failure_log = FailureLog::default();
@@ -121,7 +131,8 @@ pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
     }
 }
 
-/// Takes the next step, if there is one. Returns what the rotation is waiting for, if anything. `prepared_key_may_be_inherited` is true until this process has prepared a key itself.
+/// Takes the next step, if there is one. Returns what the rotation is waiting for, if anything.
+/// `prepared_key_may_be_inherited` is true until this process has prepared a key itself.
 async fn advance(
     rotation: &SealKeyRotation,
     active_core: &ActiveCore,
@@ -233,7 +244,8 @@ async fn members_with_other_seals(
     .await
 }
 
-/// Returns why the cluster cannot change to this node's `seals` yet: its feature level is too low, or members are configured differently.
+/// Returns why the cluster cannot change to this node's `seals` yet: its feature level is too low,
+/// or members are configured differently.
 async fn seal_change_blocker(
     rotation: &SealKeyRotation,
     active_core: &ActiveCore,
@@ -276,7 +288,8 @@ async fn abandon(
     Ok(None)
 }
 
-/// Steps 3 and 4: activates the prepared `key` once every member has it. Returns what activation is waiting for, if anything.
+/// Steps 3 and 4: activates the prepared `key` once every member has it. Returns what activation is
+/// waiting for, if anything.
 async fn activate(
     rotation: &SealKeyRotation,
     active_core: &ActiveCore,
@@ -320,7 +333,8 @@ async fn activate(
         )));
     }
 
-    // Clear the reason first: a request that sees the commit before this returns must not mistake it for the cause of a failure.
+    // Clear the reason first: a request that sees the commit before this returns must not mistake
+    // it for the cause of a failure.
     rotation.blocked_reason.store(None);
     fail_point("seal-found");
     commit_activation(
@@ -334,7 +348,8 @@ async fn activate(
     Ok(None)
 }
 
-/// Wraps the keyring with all seals, if a restore or DR replication stored it while one was unavailable.
+/// Wraps the keyring with all seals, if a restore or DR replication stored it while one was
+/// unavailable.
 async fn wrap_keyring_with_all_seals(
     key_store: &KeyStore,
     parameters: &CoreParameters,
@@ -366,7 +381,8 @@ async fn record_intent(
     Ok(())
 }
 
-/// Step 2: creates or finds the intent's key, and records it as prepared. A permanent failure drops the intent.
+/// Step 2: creates or finds the intent's key, and records it as prepared. A permanent failure drops
+/// the intent.
 async fn prepare_key(
     raft: &Raft,
     hsm: &Hsm,
@@ -419,7 +435,8 @@ fn is_retryable(error: &HsmError) -> bool {
     )
 }
 
-/// Step 4: commits the activation of the prepared key, together with a new root key, barrier key and CA.
+/// Step 4: commits the activation of the prepared key, together with a new root key, barrier key
+/// and CA.
 async fn commit_activation(
     cluster: &NodeClusterHandle,
     key_store: &KeyStore,
@@ -436,7 +453,8 @@ async fn commit_activation(
     let hsm = &key_store.hsm;
     let change = {
         let _guard = key_store.update_lock.lock().await;
-        // After a restore, opening the keys in `parameters` would replace the restored ones in the seal's handle.
+        // After a restore, opening the keys in `parameters` would replace the restored ones in the
+        // seal's handle.
         if !active_core.matches_state(&cluster.raft.state()) {
             return Err(RotationStepError::Superseded);
         }
@@ -484,7 +502,9 @@ async fn commit_activation(
     Ok(())
 }
 
-/// Whether the stanza of an enabled HSM seal has the label of a key that the cluster has used before, but does not use now. A generated key's label would then be derived from that former key's.
+/// Whether the stanza of an enabled HSM seal has the label of a key that the cluster has used
+/// before, but does not use now. A generated key's label would then be derived from that former
+/// key's.
 fn is_configured_for_former_key(config: &SealConfig, configured: &[ConfiguredKey]) -> bool {
     let mut in_hsm = enabled(configured).filter(|stanza| stanza.key.is_in_hsm());
     in_hsm.any(|stanza| {
@@ -495,7 +515,9 @@ fn is_configured_for_former_key(config: &SealConfig, configured: &[ConfiguredKey
     })
 }
 
-/// Starts a seal key rotation and waits for the new key to become active. Returns what the rotation is still waiting for, if anything. Starts only one rotation per `request_id`, however often the request is retried.
+/// Starts a seal key rotation and waits for the new key to become active. Returns what the rotation
+/// is still waiting for, if anything. Starts only one rotation per `request_id`, however often the
+/// request is retried.
 pub(crate) async fn request_rotation(
     rotation: &SealKeyRotation,
     request_id: &RequestId,

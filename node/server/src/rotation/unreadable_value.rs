@@ -1,4 +1,5 @@
-//! Checks whether another member may still be able to read a value, before the leader deletes it as unreadable on an operator's request.
+//! Checks whether another member may still be able to read a value, before the leader deletes it as
+//! unreadable on an operator's request.
 
 use std::time::Instant;
 
@@ -15,7 +16,8 @@ use crate::{
 /// The name of the call between members.
 pub(crate) const CALL_NAME: &str = "stored-value";
 
-/// The SHA-256 of a node's copy of a value, and whether the node certainly lacks its seal key. Sent between members as a JSON array.
+/// The SHA-256 of a node's copy of a value, and whether the node certainly lacks its seal key. Sent
+/// between members as a JSON array.
 type StoredValueReport = (Vec<u8>, bool);
 
 /// Why a value is not confirmed as unreadable, and must be kept.
@@ -47,7 +49,9 @@ pub(crate) async fn local_report(
     Ok((Sha256::digest(&value).to_vec(), hsm.lacks_key_for(&value)))
 }
 
-/// Fails unless every other member has the same bytes under `key` and, if this node lacks the value's seal key, lacks it too. See [`strongroom_core::ports::NodeKeyManagement::confirm_unreadable`].
+/// Fails unless every other member has the same bytes under `key` and, if this node lacks the
+/// value's seal key, lacks it too. See
+/// [`strongroom_core::ports::NodeKeyManagement::confirm_unreadable`].
 pub(crate) async fn confirm_unreadable(
     hsm: &Hsm,
     cluster: &NodeClusterHandle,

@@ -1,6 +1,8 @@
-//! Retests the audit devices of a node that cannot audit, and transfers its leadership to a healthy node.
+//! Retests the audit devices of a node that cannot audit, and transfers its leadership to a healthy
+//! node.
 //!
-//! Such a node fails its health check. It then receives no request that would reveal its recovery, and a load balancer that looks for the active node would find none.
+//! Such a node fails its health check. It then receives no request that would reveal its recovery,
+//! and a load balancer that looks for the active node would find none.
 
 use std::{
     sync::Arc,
@@ -37,7 +39,8 @@ pub(crate) async fn run(cluster: Arc<NodeClusterHandle>, serving: Arc<ServingHan
     }
 }
 
-/// Transfers leadership only to a healthy node, so that leadership does not keep moving in a cluster where no node can audit.
+/// Transfers leadership only to a healthy node, so that leadership does not keep moving in a
+/// cluster where no node can audit.
 async fn fail_over(cluster: &NodeClusterHandle) {
     let check = |member| {
         transfer::is_healthy(

@@ -33,7 +33,8 @@ pub(crate) async fn step_down(
         .map_err(transfer_error)
 }
 
-/// Handles `sys/storage/raft/remove-peer`, `promote` and `demote`. If the change targets the leader, it transfers leadership and returns `NotLeader`.
+/// Handles `sys/storage/raft/remove-peer`, `promote` and `demote`. If the change targets the
+/// leader, it transfers leadership and returns `NotLeader`.
 pub(crate) async fn change_peer(
     raft: &Raft,
     change: PeerChange,
@@ -109,7 +110,8 @@ pub(crate) fn to_raft_settings(config: &AutopilotConfig) -> RaftAutopilotSetting
     }
 }
 
-/// Applies the stored autopilot configuration while this node leads. Once another node leads, cancels this node's attempts to rekey or to generate a root token, and zeroizes their shares.
+/// Applies the stored autopilot configuration while this node leads. Once another node leads,
+/// cancels this node's attempts to rekey or to generate a root token, and zeroizes their shares.
 pub(crate) async fn follow_leadership(
     cluster: Arc<NodeClusterHandle>,
     serving: Arc<ServingHandle>,

@@ -21,7 +21,8 @@ use crate::handles::{KeyStore, ServingHandle};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-// These crates do not depend on each other, so each declares the levels that it supports. They must agree.
+// These crates do not depend on each other, so each declares the levels that it supports. They must
+// agree.
 const _: () = {
     let raft = strongroom_raft::FEATURE_LEVELS;
     let seal = strongroom_seal::config::FEATURE_LEVELS;
@@ -57,7 +58,8 @@ pub(crate) async fn follow(
     let mut last_error = String::new();
     let mut scrubs = 0;
     loop {
-        // After each scrub (Raft's periodic verification of the stored data), rewrite `node.json` and `seal.json`, which have no checksums.
+        // After each scrub (Raft's periodic verification of the stored data), rewrite `node.json`
+        // and `seal.json`, which have no checksums.
         let previous_scrubs =
             std::mem::replace(&mut scrubs, key_store.raft.integrity_stats().scrubs);
         if previous_scrubs != scrubs

@@ -21,7 +21,8 @@ use crate::{
 /// How often the state is polled for new keys; [`NodeKeys::refresh_requested`] ends the wait early.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Why this node cannot switch to the keys in the state. It reports that in `sys/seal-status`, and retries.
+/// Why this node cannot switch to the keys in the state. It reports that in `sys/seal-status`, and
+/// retries.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LoadKeysError {
     #[error(transparent)]
@@ -34,7 +35,8 @@ pub(super) enum LoadKeysError {
     ClusterCas(#[from] ClusterTlsError),
 }
 
-/// Follows the keys in the state. Never returns: the caller drops it when a restore replaces the data.
+/// Follows the keys in the state. Never returns: the caller drops it when a restore replaces the
+/// data.
 pub(crate) async fn follow(
     host: &HostHandle,
     key_store: &KeyStore,

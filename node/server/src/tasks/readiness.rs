@@ -1,9 +1,12 @@
 //! Decides when a node that has just joined reports itself healthy.
 //!
-//! An orchestrator that replaces machines stops the next old node as soon as the new one passes its health check. So the check fails while losing a voter would cost the quorum and a pending promotion or demotion is about to change that. The node still serves requests in the meantime.
+//! An orchestrator that replaces machines stops the next old node as soon as the new one passes its
+//! health check. So the check fails while losing a voter would cost the quorum and a pending
+//! promotion or demotion is about to change that. The node still serves requests in the meantime.
 //!
 //! Invariants
-//! - Once a node has been found ready, it stays ready until it is sealed or restarted. A restarted node whose membership has not been read yet passes the check provisionally.
+//! - Once a node has been found ready, it stays ready until it is sealed or restarted. A restarted
+//!   node whose membership has not been read yet passes the check provisionally.
 //! - A voter that restarts is ready at once: it adds to the quorum by running.
 
 use std::{
@@ -20,9 +23,12 @@ const MIN_REDUNDANT_VOTERS: usize = 3;
 const EVALUATION_TIMEOUT: Duration = Duration::from_millis(1800);
 /// The delay between two background evaluations.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The release whose leader does not promote a node of a newer version, even when quorum depends on it.
+/// The release whose leader does not promote a node of a newer version, even when quorum depends on
+/// it.
 const NON_PROMOTING_VERSION: &str = "0.1.0";
-/// How long such a cluster must be without failure tolerance before a learner requests promotion. This is autopilot's default `last_contact_threshold`, so that a mere restart does not trigger it.
+/// How long such a cluster must be without failure tolerance before a learner requests promotion.
+/// This is autopilot's default `last_contact_threshold`, so that a mere restart does not trigger
+/// it.
 const PROMOTION_REQUEST_DELAY: Duration = Duration::from_secs(10);
 
 /// Tracks whether this node may report itself healthy after joining.
@@ -30,7 +36,8 @@ pub(crate) struct Readiness {
     /// Whether this process has joined the cluster, as opposed to having started as a member.
     has_joined: bool,
     is_ready: AtomicBool,
-    /// Held during an evaluation: health checks need no token, and must not multiply calls to other nodes.
+    /// Held during an evaluation: health checks need no token, and must not multiply calls to other
+    /// nodes.
     evaluation_lock: Mutex<()>,
 }
 
@@ -78,7 +85,8 @@ impl Readiness {
         is_ready()
     }
 
-    /// Evaluates until the node is ready, so that a much later first health check is not affected by an unrelated failure.
+    /// Evaluates until the node is ready, so that a much later first health check is not affected
+    /// by an unrelated failure.
     pub(crate) async fn wait_until_ready(&self, raft: &Raft) {
         while !self.is_ready.load(Ordering::Relaxed) {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -157,9 +165,12 @@ impl MemberAvailability {
     }
 }
 
-/// Gets this learner promoted by a leader of release 0.1.0 when quorum depends on it. Runs while the node is unsealed.
+/// Gets this learner promoted by a leader of release 0.1.0 when quorum depends on it. Runs while
+/// the node is unsealed.
 ///
-/// That leader promotes only learners of its own version. So this node announces the leader's version as its `upgrade_version` (`version_override`) until it is a voter. It then announces its own version again, leadership moves to it, and this build's autopilot takes over.
+/// That leader promotes only learners of its own version. So this node announces the leader's
+/// version as its `upgrade_version` (`version_override`) until it is a voter. It then announces its
+/// own version again, leadership moves to it, and this build's autopilot takes over.
 pub(crate) async fn request_promotion(
     raft: &Raft,
     version_override: &watch::Sender<Option<String>>,
@@ -173,7 +184,8 @@ pub(crate) async fn request_promotion(
             let Some(members) = MemberAvailability::query(raft).await else {
                 continue;
             };
-            // Only one learner requests promotion, because that leader adds voters without demoting the unresponsive one.
+            // Only one learner requests promotion, because that leader adds voters without demoting
+            // the unresponsive one.
             let is_first = members.awaiting_promotion().min() == Some(raft.status().raft_id);
             if is_first && !members.is_as_safe_as_possible() {
                 needed_version = Some(version);
@@ -202,7 +214,9 @@ pub(crate) async fn request_promotion(
     }
 }
 
-/// Returns the leader's upgrade version if this node is a learner and there are several voters, all of release 0.1.0. With a newer voter, leadership is about to move there; and that release's leader does promote a newer node to replace a single voter.
+/// Returns the leader's upgrade version if this node is a learner and there are several voters, all
+/// of release 0.1.0. With a newer voter, leadership is about to move there; and that release's
+/// leader does promote a newer node to replace a single voter.
 fn non_promoting_leader_version(raft: &Raft) -> Option<String> {
     let status = raft.status();
     let local_member = status
@@ -224,7 +238,8 @@ mod tests {
 
     use super::*;
 
-    /// A word for each member: `V` voter, `L` learner, `N` non-voter; lower case if unavailable; then its zone.
+    /// A word for each member: `V` voter, `L` learner, `N` non-voter; lower case if unavailable;
+    /// then its zone.
     fn members(text: &str) -> MemberAvailability {
         let member = |(word, raft_id): (&str, u64)| {
             let (role, zone) = word.split_at(1);

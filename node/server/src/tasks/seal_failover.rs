@@ -1,9 +1,12 @@
 //! Transfers leadership from a node that has lost its seal to a voter that has not.
 //!
-//! A seal counts as lost while its HSM is unreachable, it responds but does not decrypt with the cluster's key (a *failed proof*), or it does not decrypt the newest keys. A request that has failed for that reason starts a transfer at once, and waits for it.
+//! A seal counts as lost while its HSM is unreachable, it responds but does not decrypt with the
+//! cluster's key (a *failed proof*), or it does not decrypt the newest keys. A request that has
+//! failed for that reason starts a transfer at once, and waits for it.
 //!
 //! Invariants
-//! - The successor has just passed the checks that this node fails, so leadership does not keep moving when all nodes have lost their seals.
+//! - The successor has just passed the checks that this node fails, so leadership does not keep
+//!   moving when all nodes have lost their seals.
 //! - After an attempt has found no successor, requests do not wait for further attempts.
 //! - Members receive only requests that release 0.2.0 supports, and no check logs in to an HSM.
 
@@ -32,13 +35,16 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long the seal must be lost before a transfer starts without a request, since reconnecting may restore it. Also the delay between such attempts.
+/// How long the seal must be lost before a transfer starts without a request, since reconnecting
+/// may restore it. Also the delay between such attempts.
 const FAILOVER_DELAY: Duration = Duration::from_secs(1);
-/// How long a node may take to prove its seal key, that is, to show that its seal can use that key now.
+/// How long a node may take to prove its seal key, that is, to show that its seal can use that key
+/// now.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest time that a request waits for the outcome.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Returns 200 unless the node is sealed, stopping or damaged, or its seal key has failed its proof.
+/// Returns 200 unless the node is sealed, stopping or damaged, or its seal key has failed its
+/// proof.
 const HEALTH_PATH: &str = "/v1/sys/health?standbyok=true&drsecondarycode=200&haunhealthycode=200";
 
 /// The state that requests share with the failover task.
@@ -65,7 +71,8 @@ impl SealFailoverState {
         self.is_lost.load(Ordering::Relaxed)
     }
 
-    /// Requests a failover attempt and waits for its outcome. Concurrent requests share one attempt.
+    /// Requests a failover attempt and waits for its outcome. Concurrent requests share one
+    /// attempt.
     pub(crate) async fn request(&self, deadline: Instant) -> SealFailover {
         let mut outcome = self.last_outcome.subscribe();
         if self.has_no_successor.load(Ordering::Relaxed) {
@@ -81,7 +88,8 @@ impl SealFailoverState {
     }
 }
 
-/// Monitors the seal, and attempts a failover when it is lost or a request calls for one. Never returns.
+/// Monitors the seal, and attempts a failover when it is lost or a request calls for one. Never
+/// returns.
 pub(crate) async fn run(
     cluster: Arc<NodeClusterHandle>,
     key_store: Arc<KeyStore>,
@@ -173,11 +181,13 @@ async fn seal_works(key_store: &KeyStore) -> bool {
     }
     let bundle = key_store.bundle.load_full();
     let config = &bundle.config;
-    // A key outside an HSM (`kept`) is held in memory, and serves requests without its transit server or cloud KMS.
+    // A key outside an HSM (`kept`) is held in memory, and serves requests without its transit
+    // server or cloud KMS.
     if config.active_parts().any(|part| part.kept.is_some()) {
         return true;
     }
-    // An overloaded HSM counts as working, because the load would follow leadership to the next node.
+    // An overloaded HSM counts as working, because the load would follow leadership to the next
+    // node.
     let proof = timeout(PROBE_TIMEOUT, key_store.hsm.try_any_seal(config)).await;
     matches!(proof, Ok(Ok(()) | Err(HsmError::Overloaded)))
 }
@@ -189,7 +199,8 @@ async fn can_lead(cluster: &NodeClusterHandle, key_store: &KeyStore, member: u64
     let Ok(Some(newest)) = SealBundle::from_state(&cluster.raft.state()) else {
         return false;
     };
-    // A member may briefly lag behind a rotation. That matters only if this node's failure is that it cannot decrypt the rotated keys.
+    // A member may briefly lag behind a rotation. That matters only if this node's failure is that
+    // it cannot decrypt the rotated keys.
     let min_index = if keys_are_stale { newest.index } else { 0 };
     if !transfer::is_healthy(cluster, member, HEALTH_PATH, deadline).await {
         return false;

@@ -1,11 +1,16 @@
 //! Maintains a [`Core`] whose keys match the data in the state.
 //!
-//! The first core is built with the keys that the node was unsealed with. It is replaced whenever the data is: by a restore, which raises the state's restore count, or by the repair of a state that has diverged from the other members'.
+//! The first core is built with the keys that the node was unsealed with. It is replaced whenever
+//! the data is: by a restore, which raises the state's restore count, or by the repair of a state
+//! that has diverged from the other members'.
 //!
 //! Invariants
-//! - A core is used only with data of the restore count that it was built for; otherwise its writes are rejected when they are applied.
-//! - Once a restore's seal keys are open, no task opens those of the replaced data, whose version numbers may be the same.
-//! - While the HSM cannot open the new keys, the node retries with backoff and reports that in `sys/seal-status`.
+//! - A core is used only with data of the restore count that it was built for; otherwise its writes
+//!   are rejected when they are applied.
+//! - Once a restore's seal keys are open, no task opens those of the replaced data, whose version
+//!   numbers may be the same.
+//! - While the HSM cannot open the new keys, the node retries with backoff and reports that in
+//!   `sys/seal-status`.
 //! - `seal.json` follows the keys in the state.
 
 use std::{
@@ -64,7 +69,8 @@ pub(crate) struct CoreSupervisor {
     pub(crate) seal_key_wakeup: Arc<Notify>,
 }
 
-/// Serves with `keyring` as soon as the state has caught up, and with new keys after each restore. Runs while the node is unsealed.
+/// Serves with `keyring` as soon as the state has caught up, and with new keys after each restore.
+/// Runs while the node is unsealed.
 pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring) {
     let mut bundle = supervisor.key_store.bundle.load_full();
     let mut keyring = Some(keyring);
@@ -110,7 +116,8 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
             previous_core = Arc::downgrade(&active_core.core);
             let keys = Arc::clone(&active_core.keys);
 
-            // This must precede the first write: backups and DR replication rely on the timestamps of commands.
+            // This must precede the first write: backups and DR replication rely on the timestamps
+            // of commands.
             continuous::stamp_commands(&supervisor.cluster.raft, bundle.config.level());
             supervisor
                 .serving
@@ -136,7 +143,8 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
                     &keys,
                 ) => {}
                 () = wait_for_divergence_repair(&supervisor.cluster.raft, mismatches) => {
-                    // The core's caches may hold values of the replaced state under a current log index.
+                    // The core's caches may hold values of the replaced state under a current log
+                    // index.
                     supervisor.serving.rebuilding.store(true, Ordering::Release);
                     supervisor.serving.current.store(None);
                     continue;
@@ -156,7 +164,8 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
     }
 }
 
-/// Resolves when the state has diverged more than `known_mismatches` times and has been replaced. Until the repair, the state is *withheld*: every read fails.
+/// Resolves when the state has diverged more than `known_mismatches` times and has been replaced.
+/// Until the repair, the state is *withheld*: every read fails.
 async fn wait_for_divergence_repair(raft: &Raft, known_mismatches: u64) {
     while raft.integrity_stats().digest_mismatches == known_mismatches || raft.state().is_withheld()
     {
@@ -173,7 +182,8 @@ enum StateCatchUpOutcome {
     Superseded,
 }
 
-/// Waits until this node's state holds the data of restore count `restores`, including the cluster's first entries, which a node that has just joined lacks.
+/// Waits until this node's state holds the data of restore count `restores`, including the
+/// cluster's first entries, which a node that has just joined lacks.
 async fn wait_for_catch_up(serving: &ServingHandle, restores: u64) -> StateCatchUpOutcome {
     let state = serving.raft.state();
     let mut changes = serving.raft.watch();
@@ -246,7 +256,8 @@ async fn decrypt_newest_keys(supervisor: &CoreSupervisor) -> (Arc<SealBundle>, K
     }
 }
 
-/// Decrypts the keys that a restore has brought, and loads their CAs, because this node may have missed a step of a CA rotation before the restore.
+/// Decrypts the keys that a restore has brought, and loads their CAs, because this node may have
+/// missed a step of a CA rotation before the restore.
 async fn decrypt_restored_keys(
     key_store: &KeyStore,
     restore_coordinator: &RestoreCoordinator,
@@ -260,7 +271,8 @@ async fn decrypt_restored_keys(
     let keyring = bundle.open(&key_store.hsm).await?;
     key_store.tls_identity.reload_trusted_cas(&keyring)?;
     restore_coordinator.snapshot_unseal_keys.cancel();
-    // Store it while `update_lock` is held, because the next holder may open the keys in `key_store.bundle`.
+    // Store it while `update_lock` is held, because the next holder may open the keys in
+    // `key_store.bundle`.
     key_store.bundle.store(Arc::clone(&bundle));
     Ok((bundle, keyring))
 }

@@ -1,4 +1,5 @@
-//! Rewrites `node.json` and `seal.json` from memory. They have no checksums, so corruption would go unnoticed until the next startup.
+//! Rewrites `node.json` and `seal.json` from memory. They have no checksums, so corruption would go
+//! unnoticed until the next startup.
 
 use std::path::Path;
 
@@ -20,7 +21,8 @@ pub(crate) enum StartupFileError {
     Thread(#[from] tokio::task::JoinError),
 }
 
-/// Rewrites both files. Only the task that records the feature level may call this, because it is the other writer of `node.json`.
+/// Rewrites both files. Only the task that records the feature level may call this, because it is
+/// the other writer of `node.json`.
 pub(super) async fn rewrite(
     dir: &Path,
     identity: &RaftIdentity,

@@ -32,7 +32,9 @@ pub(super) fn candidates(cluster: &NodeClusterHandle) -> Vec<TransferCandidate> 
         .collect()
 }
 
-/// Transfers leadership to the first candidate that passes `check` and accepts it, and returns its name. Checks `concurrency` candidates at a time, and gives up when this node no longer leads. Calls `on_failure` for each transfer that fails.
+/// Transfers leadership to the first candidate that passes `check` and accepts it, and returns its
+/// name. Checks `concurrency` candidates at a time, and gives up when this node no longer leads.
+/// Calls `on_failure` for each transfer that fails.
 pub(super) async fn to_first_eligible<F: Future<Output = bool>>(
     raft: &Raft,
     candidates: Vec<TransferCandidate>,

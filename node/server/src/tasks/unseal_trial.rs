@@ -1,8 +1,13 @@
-//! Periodically runs an *unseal trial*: a test of whether this node could auto-unseal after a restart.
+//! Periodically runs an *unseal trial*: a test of whether this node could auto-unseal after a
+//! restart.
 //!
-//! A serving node rarely needs its HSM, so an outage can go unnoticed until the node restarts and stays sealed. Every node with auto-unseal therefore has the HSM decrypt the cluster's wrapped keys from time to time, as at startup, and reports the result. With multiple seals, each one is tested.
+//! A serving node rarely needs its HSM, so an outage can go unnoticed until the node restarts and
+//! stays sealed. Every node with auto-unseal therefore has the HSM decrypt the cluster's wrapped
+//! keys from time to time, as at startup, and reports the result. With multiple seals, each one is
+//! tested.
 //!
-//! A seal that responds but does not decrypt the keys has *failed a proof*: the node stops seal-wrapping values until a trial passes.
+//! A seal that responds but does not decrypt the keys has *failed a proof*: the node stops
+//! seal-wrapping values until a trial passes.
 //!
 //! The login is not covered: while a session stays open, the PIN is not tested again.
 
@@ -101,7 +106,8 @@ pub(crate) async fn run(
             }
         }
 
-        // After a failed proof, reinitialize the HSM, but rarely, because each time costs a login. A connection that the HSM's supervisor has dropped is already being reestablished.
+        // After a failed proof, reinitialize the HSM, but rarely, because each time costs a login.
+        // A connection that the HSM's supervisor has dropped is already being reestablished.
         let is_connected = host.hsm.health_for(Some(&bundle.config)) == SealHealth::Ok;
         let is_due =
             last_reinitialized.is_none_or(|instant| instant.elapsed() >= HEALTHY_TRIAL_INTERVAL);
@@ -112,7 +118,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Builds the result of a trial that failed for `reason`, or passed. With several seals, also tests each one.
+/// Builds the result of a trial that failed for `reason`, or passed. With several seals, also tests
+/// each one.
 async fn try_each_seal(
     hsm: &Hsm,
     bundle: &SealBundle,
@@ -146,7 +153,8 @@ async fn try_each_seal(
     }
 }
 
-/// Logs each result that differs from the previous trial's: such a result has held (`since_ms`) only since this trial (`tried_ms`).
+/// Logs each result that differs from the previous trial's: such a result has held (`since_ms`)
+/// only since this trial (`tried_ms`).
 fn log_changes(trial: &UnsealCheck, is_first: bool) {
     if trial.since_ms == trial.tried_ms {
         match &trial.why {

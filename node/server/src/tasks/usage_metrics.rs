@@ -1,4 +1,5 @@
-//! Background work for metrics: how long the node leads, what the cluster stores, and which mounts exist.
+//! Background work for metrics: how long the node leads, what the cluster stores, and which mounts
+//! exist.
 
 use std::{
     sync::Arc,
@@ -26,7 +27,8 @@ pub(super) static STEP_DOWN_TIMER: Timer = Timer::new(
 
 /// The shortest delay between two counts.
 const MIN_COUNT_INTERVAL: Duration = Duration::from_secs(10);
-/// The pause is at least this many times as long as the count took, so that a large cluster spends little time on it.
+/// The pause is at least this many times as long as the count took, so that a large cluster spends
+/// little time on it.
 const PAUSE_FACTOR: u32 = 50;
 /// The longest delay between two counts, because alerts depend on the result.
 const MAX_COUNT_INTERVAL: Duration = Duration::from_secs(60);
@@ -36,7 +38,8 @@ const MAX_COUNT_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct LeaderUsageCounts {
     /// The last count of leases and tokens.
     pub(crate) usage: ArcSwapOption<UsageCounts>,
-    /// The last collection of the more expensive usage gauges, which runs every `usage_gauge_period`.
+    /// The last collection of the more expensive usage gauges, which runs every
+    /// `usage_gauge_period`.
     pub(crate) detailed_usage: ArcSwapOption<DetailedUsageCounts>,
 }
 
@@ -54,7 +57,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Refreshes the mount table. A mount's request metrics are dropped with the mount, and a follower without requests would otherwise keep a deleted mount in memory. Never returns.
+/// Refreshes the mount table. A mount's request metrics are dropped with the mount, and a follower
+/// without requests would otherwise keep a deleted mount in memory. Never returns.
 async fn follow_mounts(serving: &ServingHandle) {
     loop {
         tokio::time::sleep(MIN_COUNT_INTERVAL).await;

@@ -1,4 +1,5 @@
-//! DR replication between two sites with different HSM tokens, without faults. Those are in `jepsen-tests/src/dr`.
+//! DR replication between two sites with different HSM tokens, without faults. Those are in
+//! `jepsen-tests/src/dr`.
 
 mod activation;
 mod incidents;

@@ -171,7 +171,8 @@ fn only_a_primary_revokes_leases_and_rotates_passwords() {
     let long = ok(root.get("database/creds/long"));
     sites.replicate();
 
-    // Both must become due after the demotion, when neither cluster is a primary. A late demotion is undone and repeated.
+    // Both must become due after the demotion, when neither cluster is a primary. A late demotion
+    // is undone and repeated.
     let role = json!({ "db_name": "db", "username": "reports", "rotation_period": "8s" });
     let kept = [text(&long["data"]["username"])];
     wait_for("a demotion before anything is due", TIMEOUT, || {

@@ -17,7 +17,8 @@ use super::{AUTOPILOT, assert_no_panics, ok, replaced, status};
 use crate::{BINARY, at_rest::inspect};
 
 const SCHEDULES: &str = "sys/storage/raft/snapshot-auto/config";
-/// The sizes of the values that arrive in the full copy and in the stream. No other record is that large.
+/// The sizes of the values that arrive in the full copy and in the stream. No other record is that
+/// large.
 const SIZES: [usize; 2] = [20_000, 30_000];
 
 fn configure(cluster: &Cluster, schedule: &str, max_trailing_logs: u64) {
@@ -132,7 +133,8 @@ fn restore(cluster: &Cluster, file: &Path) {
     let _ = cluster.strongroom(1, &command).ok();
 }
 
-/// Restores `file` into the emptied node, which must then have DR disabled, `expected` in `kv/a`, and accept writes.
+/// Restores `file` into the emptied node, which must then have DR disabled, `expected` in `kv/a`,
+/// and accept writes.
 #[track_caller]
 fn assert_restores(cluster: &mut Cluster, file: &Path, root: &Client, expected: &str) {
     cluster.kill9(1);

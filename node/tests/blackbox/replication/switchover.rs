@@ -1,4 +1,5 @@
-//! `strongroom operator dr status` and `switchover`. `jepsen-tests/src/dr` runs the switchover under load.
+//! `strongroom operator dr status` and `switchover`. `jepsen-tests/src/dr` runs the switchover
+//! under load.
 
 use std::mem;
 

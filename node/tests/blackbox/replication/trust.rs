@@ -122,7 +122,8 @@ fn restoring_the_snapshot_of_another_cluster_revokes_the_secondaries() {
         error.contains("revoked")
     });
 
-    // An administrator of the restored data can admit it again. Its operation token is from the keys of the replaced data.
+    // An administrator of the restored data can admit it again. Its operation token is from the
+    // keys of the replaced data.
     let body = json!({ "id": "admitted" });
     let issued = ok(call(&other_root, "primary/secondary-token", &body));
     let token = issued["wrap_info"]["token"].as_str().unwrap();

@@ -36,7 +36,8 @@ pub(super) fn to_io_error(error: OpenError) -> io::Error {
     io::Error::other(error)
 }
 
-/// Opens the database at `path` read-only. Its write-ahead log is replayed in memory. A column family that is not in `known_families` is an error.
+/// Opens the database at `path` read-only. Its write-ahead log is replayed in memory. A column
+/// family that is not in `known_families` is an error.
 pub(super) fn open(path: &Path, known_families: &[&str]) -> io::Result<DB> {
     manifest::check(path, ManifestAccess::ReadOnly).map_err(to_io_error)?;
 
@@ -65,7 +66,9 @@ pub(super) fn open(path: &Path, known_families: &[&str]) -> io::Result<DB> {
     DB::open_cf_for_read_only(&options, path, families, false).map_err(io::Error::other)
 }
 
-/// Rejects a write-ahead log that contains one of the record types (5 to 8, 11, 131) that RocksDB uses only when it recycles log files. Recycling was never enabled, so such a record is damage, and RocksDB would read it in an endless loop.
+/// Rejects a write-ahead log that contains one of the record types (5 to 8, 11, 131) that RocksDB
+/// uses only when it recycles log files. Recycling was never enabled, so such a record is damage,
+/// and RocksDB would read it in an endless loop.
 fn reject_recycled_record_types(path: &Path) -> io::Result<()> {
     let (file, mut block) = (File::open(path)?, Vec::with_capacity(WAL_BLOCK_BYTES));
     while (&file)
@@ -116,7 +119,9 @@ pub(super) fn read_log_id(db: &DB, key: &[u8]) -> io::Result<Option<LogId>> {
     })
 }
 
-/// Checks the value of the format key, `layout u32 BE | cluster id 16 | raft id u64 BE`: its layout must be one of `layouts`, and the rest must begin with `owner`, the expected cluster id with or without the Raft id.
+/// Checks the value of the format key, `layout u32 BE | cluster id 16 | raft id u64 BE`: its layout
+/// must be one of `layouts`, and the rest must begin with `owner`, the expected cluster id with or
+/// without the Raft id.
 pub(super) fn check_owner(db: &DB, layouts: &[u32], owner: &[u8]) -> io::Result<()> {
     let parse = |value: &[u8]| {
         let (layout, rest) = value.split_first_chunk()?;

@@ -1,4 +1,5 @@
-//! One data directory of format 0: its identity, its newest state on disk, and the log entries that follow that state.
+//! One data directory of format 0: its identity, its newest state on disk, and the log entries that
+//! follow that state.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -140,7 +141,9 @@ pub(crate) fn newest_snapshot(dir: &Path) -> io::Result<Option<(LogId, PathBuf)>
     Ok(newest)
 }
 
-/// Returns the entries after `applied`, or an error if log and state disagree. `log` must have been read starting at the index of `applied`. `installed` is the last entry of the snapshot that the state came from, if any.
+/// Returns the entries after `applied`, or an error if log and state disagree. `log` must have been
+/// read starting at the index of `applied`. `installed` is the last entry of the snapshot that the
+/// state came from, if any.
 fn select_unapplied_entries(
     log: Format0Log,
     applied: Option<LogId>,
@@ -161,7 +164,8 @@ fn select_unapplied_entries(
 
     match entries.first() {
         Some(first) if Some(first.log_id) == applied => Ok(entries.split_off(1)),
-        // The state is a snapshot that was just installed, and the log, which ends before it, was not purged yet.
+        // The state is a snapshot that was just installed, and the log, which ends before it, was
+        // not purged yet.
         None if installed == applied => Ok(entries),
         Some(_) | None => Err(invalid_data(format!(
             "the log does not contain entry {index}, which the state has applied"

@@ -1,6 +1,10 @@
-//! The log of format 0: column family `log` maps `index u64 BE` to `version u8 | crc32c u32 BE over index and body | body`.
+//! The log of format 0: column family `log` maps `index u64 BE` to
+//! `version u8 | crc32c u32 BE over index and body | body`.
 //!
-//! Invariant: a log that is found to have lost a synced write is refused. RocksDB skips damaged parts of its write-ahead log, so what it recovers is compared with the *witness*, a separate file that counts the synced write batches, and with the counters that the last batch stored in `meta`.
+//! Invariant: a log that is found to have lost a synced write is refused. RocksDB skips damaged
+//! parts of its write-ahead log, so what it recovers is compared with the *witness*, a separate
+//! file that counts the synced write batches, and with the counters that the last batch stored in
+//! `meta`.
 
 use std::{fs, io, path::Path};
 
@@ -32,7 +36,8 @@ pub(super) struct Format0Log {
     pub(super) entries: Vec<RaftEntry>,
 }
 
-/// Reads and checks the log of `owner` in `path`, starting at index `from` or at the first unpurged entry, whichever is later.
+/// Reads and checks the log of `owner` in `path`, starting at index `from` or at the first unpurged
+/// entry, whichever is later.
 pub(super) fn read(path: &Path, owner: &[u8], from: u64) -> io::Result<Format0Log> {
     if let Some(reason) = read_optional(&path.join(ROLLED_BACK_FILE))? {
         return Err(invalid_data(String::from_utf8_lossy(&reason)));
@@ -89,7 +94,8 @@ fn decode_entry(index: u64, record: &[u8]) -> Result<RaftEntry, &'static str> {
         .ok_or("is malformed")
 }
 
-/// The witness, `magic 8 | batches u64 BE | crc32c u32 BE | zero 4`, is never synced: a missing or torn one proves nothing.
+/// The witness, `magic 8 | batches u64 BE | crc32c u32 BE | zero 4`, is never synced: a missing or
+/// torn one proves nothing.
 fn check_witness(path: &Path, batches: u64) -> io::Result<()> {
     let witness = read_optional(&path.join(WITNESS_FILE))?.unwrap_or_default();
     let synced = witness.split_first_chunk::<16>().and_then(|(head, rest)| {
@@ -104,7 +110,9 @@ fn check_witness(path: &Path, batches: u64) -> io::Result<()> {
     }
 }
 
-/// Compares the log with the value of its `trailer` key, a summary that begins with four `u64 BE`: batch number, index after the last entry, first index, number of truncations. The earliest builds wrote no trailer, and one that is older than the last batch is ignored.
+/// Compares the log with the value of its `trailer` key, a summary that begins with four `u64 BE`:
+/// batch number, index after the last entry, first index, number of truncations. The earliest
+/// builds wrote no trailer, and one that is older than the last batch is ignored.
 fn check_trailer(db: &DB, batches: u64, LogIndex(first): LogIndex) -> io::Result<()> {
     let Some([trailer_batches, trailer_next, trailer_first, truncations]) =
         read_meta(db, b"trailer", parse_u64s)?
@@ -138,7 +146,9 @@ fn check_trailer(db: &DB, batches: u64, LogIndex(first): LogIndex) -> io::Result
     Ok(())
 }
 
-/// Checks that no truncation was lost. The value of `truncated`, `from u64 BE | up to u64 BE`, gives the range of truncations that must each have a key `truncation<number u64 BE>`. A range that does not end at the last truncation is ignored.
+/// Checks that no truncation was lost. The value of `truncated`, `from u64 BE | up to u64 BE`,
+/// gives the range of truncations that must each have a key `truncation<number u64 BE>`. A range
+/// that does not end at the last truncation is ignored.
 fn check_truncations(db: &DB) -> io::Result<()> {
     let count = read_counter(db, b"truncations")?;
     let range = read_meta(db, b"truncated", parse_u64s)?;

@@ -1,10 +1,14 @@
-//! Reads data directories of format 0, the earlier disk format whose log is a RocksDB database. Only the offline conversion reads them; a node refuses them. `disk/offline.rs` shares the replay and the search for snapshots.
+//! Reads data directories of format 0, the earlier disk format whose log is a RocksDB database.
+//! Only the offline conversion reads them; a node refuses them. `disk/offline.rs` shares the replay
+//! and the search for snapshots.
 //!
-//! In: the directories of stopped nodes of one cluster. Out: the opaque key-value pairs that the cluster would serve after its next election.
+//! In: the directories of stopped nodes of one cluster. Out: the opaque key-value pairs that the
+//! cluster would serve after its next election.
 //!
 //! Invariants
 //! - Nothing in a directory is created, changed or removed.
-//! - The newest log of a quorum holds every committed entry (Ongaro's dissertation §3.6.1), so that log is replayed to its end.
+//! - The newest log of a quorum holds every committed entry (Ongaro's dissertation §3.6.1), so that
+//!   log is replayed to its end.
 
 mod database;
 mod directory;
@@ -60,7 +64,8 @@ pub fn reject_if_format0(dir: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Formats 0 and 1 have the same format numbers on disk, so format 0 is recognized by RocksDB's files in the log directory.
+/// Formats 0 and 1 have the same format numbers on disk, so format 0 is recognized by RocksDB's
+/// files in the log directory.
 fn is_format0(dir: &Path) -> bool {
     dir.join(LOG_DIR).join("CURRENT").exists()
 }
@@ -126,7 +131,8 @@ impl Format0Cluster {
         nodes.map(|(_, info)| info.name.clone()).collect()
     }
 
-    /// Returns `None` if the opened directories form a quorum. Otherwise acknowledged writes may be missing, and this returns the names of the voters whose directories were not opened.
+    /// Returns `None` if the opened directories form a quorum. Otherwise acknowledged writes may be
+    /// missing, and this returns the names of the voters whose directories were not opened.
     #[must_use]
     pub fn missing_voters(&self) -> Option<Vec<String>> {
         let directories = self.others.iter().chain([&self.newest]);
@@ -143,7 +149,8 @@ impl Format0Cluster {
         Some(nodes.map(|info| info.name.clone()).collect())
     }
 
-    /// Calls `visit` with the key, the log index of the last write and the value of every key-value pair ("row"), in key order. Blocks.
+    /// Calls `visit` with the key, the log index of the last write and the value of every key-value
+    /// pair ("row"), in key order. Blocks.
     ///
     /// # Errors
     /// Errors from `visit`, or a damaged state.

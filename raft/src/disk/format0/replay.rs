@@ -1,6 +1,9 @@
 //! Applies the end of a log of format 0 to its state, in memory.
 //!
-//! Operations mean the same as in format 1, so the current apply code executes them. Only deduplication is decided here, because the idempotency window (how long a request id is remembered) differed. In format 0 it was a distance in the log. A special entry, the *window command*, enlarged that distance and added a time limit.
+//! Operations mean the same as in format 1, so the current apply code executes them. Only
+//! deduplication is decided here, because the idempotency window (how long a request id is
+//! remembered) differed. In format 0 it was a distance in the log. A special entry, the *window
+//! command*, enlarged that distance and added a time limit.
 //!
 //! Memory grows with the entries that the state had not flushed, not with the state.
 
@@ -57,7 +60,8 @@ struct Format0CommandHeader {
 #[derive(Clone, Copy)]
 struct RequestAppliedAt {
     index: u64,
-    /// The replicated clock: the latest proposal time among the commands so far. `None` before the window command.
+    /// The replicated clock: the latest proposal time among the commands so far. `None` before the
+    /// window command.
     clock_ms: Option<u64>,
 }
 
@@ -74,7 +78,8 @@ impl RequestAppliedAt {
     }
 }
 
-/// The changes that the unapplied log entries make to the state. Also used for the current format, by `disk/offline.rs`.
+/// The changes that the unapplied log entries make to the state. Also used for the current format,
+/// by `disk/offline.rs`.
 pub(crate) struct ReplayedChanges {
     /// The column family that is live after the replay.
     family: &'static str,
@@ -156,7 +161,8 @@ fn decode_command(
     Ok((header, command))
 }
 
-/// Finds when the state last applied each of `ids`. Its `meta` maps `i<index u64 BE>` to `request id 16 [| outcome 5 [| clock u64 BE]]`.
+/// Finds when the state last applied each of `ids`. Its `meta` maps `i<index u64 BE>` to
+/// `request id 16 [| outcome 5 [| clock u64 BE]]`.
 fn applied_requests(
     directory: &Format0Directory,
     ids: impl Iterator<Item = [u8; 16]>,

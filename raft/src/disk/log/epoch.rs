@@ -14,15 +14,17 @@ impl LogStore {
         Epoch::from_term(self.vote().map_or(0, |vote| vote.leader_id.term))
     }
 
-    /// Whether this node has voted in an epoch of which its log has no entry yet. Its membership is then one from before the
-    /// recovery, so it must neither campaign nor contact those members.
+    /// Whether this node has voted in an epoch of which its log has no entry yet. Its membership is
+    /// then one from before the recovery, so it must neither campaign nor contact those members.
     pub(crate) fn awaits_recovered_membership(&self) -> bool {
         let summary = lock(&self.0.writer).summary;
         let voted_epoch = Epoch::from_term(summary.vote.map_or(0, |vote| vote.leader_id.term));
         voted_epoch != Epoch::from_term(summary.last.map_or(0, |id| id.leader_id.term))
     }
 
-    /// Whether the log ends before entry `id`, or has a different entry at its index. If that index is purged, only epochs can be compared: `id` counts as missing if it is from a quorum recovery other than that of the last purged entry, because it may belong to another history.
+    /// Whether the log ends before entry `id`, or has a different entry at its index. If that index
+    /// is purged, only epochs can be compared: `id` counts as missing if it is from a quorum
+    /// recovery other than that of the last purged entry, because it may belong to another history.
     pub(crate) async fn lacks_entry(&self, id: LogId) -> io::Result<bool> {
         let entries = self.read(id.index, id.index.saturating_add(1), 0).await?;
         if let Some(entry) = entries.first() {

@@ -1,7 +1,10 @@
-//! Distinguishes a member's log from a new one, so that a node that has lost its log never votes under its old Raft id.
+//! Distinguishes a member's log from a new one, so that a node that has lost its log never votes
+//! under its old Raft id.
 //!
 //! Invariants
-//! - A joining node's log is created, with a vote in term 0, before its identity is saved. A cluster's first node votes before it saves `seal.json`, which completes its initialization. So a member's log always holds a vote, and one without was lost or replaced.
+//! - A joining node's log is created, with a vote in term 0, before its identity is saved. A
+//!   cluster's first node votes before it saves `seal.json`, which completes its initialization. So
+//!   a member's log always holds a vote, and one without was lost or replaced.
 //! - A refusal changes nothing in the log or the state.
 
 use std::{fs, io, path::Path};
@@ -37,7 +40,8 @@ pub(super) fn require_vote(path: &Path, last: Option<&LogRecordHeader>) -> Resul
     vote.map(drop).ok_or_else(|| missing_log_error(path))
 }
 
-/// Durably creates the log of a node that is joining a cluster, in data directory `dir`. Call it before [`RaftIdentity::save`]. Blocks.
+/// Durably creates the log of a node that is joining a cluster, in data directory `dir`. Call it
+/// before [`RaftIdentity::save`]. Blocks.
 ///
 /// # Errors
 /// `Foreign` if `dir` has another node's log; `Read` if it cannot be written.
@@ -62,8 +66,9 @@ pub fn create_log(dir: &Path, identity: &RaftIdentity) -> Result<(), OpenError> 
         .map_err(io_error)
 }
 
-/// Removes what [`create_log`] has left in `dir` when the join was interrupted. Returns `false`, and removes nothing, if `dir` holds
-/// a state or log entries. Call it only if `dir` has no identity. Blocks.
+/// Removes what [`create_log`] has left in `dir` when the join was interrupted. Returns `false`,
+/// and removes nothing, if `dir` holds a state or log entries. Call it only if `dir` has no
+/// identity. Blocks.
 ///
 /// # Errors
 /// When the log cannot be read or removed.
@@ -87,7 +92,9 @@ pub fn remove_unused_log(dir: &Path) -> Result<bool, OpenError> {
     Ok(true)
 }
 
-/// Removes the log's files but keeps the directory, which may be a mount point. The witness (`witness.rs`), whose name has no extension, is removed first: without the segment it would report lost writes.
+/// Removes the log's files but keeps the directory, which may be a mount point. The witness
+/// (`witness.rs`), whose name has no extension, is removed first: without the segment it would
+/// report lost writes.
 fn remove_files(path: &Path) -> io::Result<()> {
     let mut files = Vec::new();
     for entry in fs::read_dir(path)? {

@@ -1,13 +1,21 @@
-//! Writes and syncs the log: group commit without a timer, on the only thread that waits for the disk.
+//! Writes and syncs the log: group commit without a timer, on the only thread that waits for the
+//! disk.
 //!
-//! In: numbered changes (appends, votes, truncations, purges), and callbacks that wait for them. Out: *rounds*: all queued changes written as one record, one sync, then the callbacks. Changes that arrive meanwhile wait for the next round.
+//! In: numbered changes (appends, votes, truncations, purges), and callbacks that wait for them.
+//! Out: *rounds*: all queued changes written as one record, one sync, then the callbacks. Changes
+//! that arrive meanwhile wait for the next round.
 //!
 //! Invariants
-//! - Changes are written in the order of their numbers, and a crash preserves all up to some number and none after it.
-//! - A record is written only after the previous one is synced. So a power failure can tear only the last record, and a record after a damaged one proves that the damaged one was synced (`recover.rs`).
+//! - Changes are written in the order of their numbers, and a crash preserves all up to some number
+//!   and none after it.
+//! - A record is written only after the previous one is synced. So a power failure can tear only
+//!   the last record, and a record after a damaged one proves that the damaged one was synced
+//!   (`recover.rs`).
 //! - A callback succeeds only after its change and all earlier ones are synced.
-//! - A change that no caller waits for is written with the next round, which begins at most [`IDLE_FLUSH_INTERVAL`] after the thread becomes idle.
-//! - A failed write or sync is never retried: the kernel may have dropped the dirty pages, so a later success proves nothing. All waiters and all later changes fail, and the node must stop.
+//! - A change that no caller waits for is written with the next round, which begins at most
+//!   [`IDLE_FLUSH_INTERVAL`] after the thread becomes idle.
+//! - A failed write or sync is never retried: the kernel may have dropped the dirty pages, so a
+//!   later success proves nothing. All waiters and all later changes fail, and the node must stop.
 
 #[cfg_attr(feature = "simulation", path = "flusher/simulated.rs")]
 mod driver;
@@ -61,7 +69,8 @@ pub(crate) struct FlushProgress {
     pub(crate) failure: Option<String>,
 }
 
-/// A caller that waits for its change to be durable: openraft after an append, or any other through a channel.
+/// A caller that waits for its change to be durable: openraft after an append, or any other through
+/// a channel.
 pub(super) enum FlushWaiter {
     Append(IOFlushed<TypeConfig>),
     Sync(oneshot::Sender<io::Result<()>>),
@@ -88,7 +97,8 @@ struct FlushQueue {
 }
 
 impl FlushQueue {
-    /// Takes everything that is queued; `None` if there is no waiter and no change after `durable_change`.
+    /// Takes everything that is queued; `None` if there is no waiter and no change after
+    /// `durable_change`.
     fn take_round(&mut self, durable_change: u64) -> Option<FlushRound> {
         if self.waiters.is_empty() && self.summary.change_number == durable_change {
             return None;
@@ -170,7 +180,8 @@ impl Flusher {
         })
     }
 
-    /// Queues one change, which appends `entries` and results in `summary`. If `summary` is unchanged, only `waiter` is queued.
+    /// Queues one change, which appends `entries` and results in `summary`. If `summary` is
+    /// unchanged, only `waiter` is queued.
     ///
     /// # Errors
     /// When the flusher has stopped or failed. `waiter` is then dropped without being completed.
@@ -206,7 +217,8 @@ impl Flusher {
         to_io_result(self.shared.progress.borrow().failure.as_deref())
     }
 
-    /// Waits until `is_reached` returns `true`; it is evaluated again after every round. Fails like [`Flusher::check_not_failed`].
+    /// Waits until `is_reached` returns `true`; it is evaluated again after every round. Fails like
+    /// [`Flusher::check_not_failed`].
     pub(super) async fn wait_until(
         &self,
         is_reached: impl Fn(&FlushProgress) -> bool,
@@ -234,7 +246,8 @@ impl Flusher {
         self.shared.progress.subscribe()
     }
 
-    /// Writes and syncs the queued changes and joins the thread. Blocks; calling it again does nothing.
+    /// Writes and syncs the queued changes and joins the thread. Blocks; calling it again does
+    /// nothing.
     pub(crate) fn stop(&self) {
         lock(&self.shared.queue).is_stopped = true;
         self.shared.wake.notify_one();
@@ -266,7 +279,8 @@ struct FlushWorker {
 }
 
 impl FlushWorker {
-    /// Makes `round` durable and completes its waiters. Returns `false` if the log has failed. Blocks.
+    /// Makes `round` durable and completes its waiters. Returns `false` if the log has failed.
+    /// Blocks.
     fn flush(&mut self, round: FlushRound, started_at: Instant) -> bool {
         let shared = &self.shared;
         let FlushRound {

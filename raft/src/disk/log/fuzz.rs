@@ -1,6 +1,8 @@
 //! Fuzz targets for segment files: recovery at start-up, then reading the entries.
 //!
-//! An input is a list of records without their padding, from which the target writes the files. One target computes lengths, offsets and checksums, so that arbitrary headers and entries reach the reader. The other uses its input to damage a valid log.
+//! An input is a list of records without their padding, from which the target writes the files. One
+//! target computes lengths, offsets and checksums, so that arbitrary headers and entries reach the
+//! reader. The other uses its input to damage a valid log.
 #![allow(clippy::unwrap_used, reason = "a panic is how a target reports")]
 
 use std::fs;
@@ -89,7 +91,8 @@ fn encode_segments(log: FuzzedLog) -> [Vec<u8>; 3] {
     files
 }
 
-/// Returns the entries up to the first error, and whether all were read. Asserts that they are contiguous.
+/// Returns the entries up to the first error, and whether all were read. Asserts that they are
+/// contiguous.
 fn read_entries(files: &[Vec<u8>]) -> (Vec<RaftEntry>, bool) {
     let dir = tempfile::tempdir().unwrap();
     for (number, file) in (1..).zip(files).filter(|(_, file)| !file.is_empty()) {
@@ -115,7 +118,8 @@ fn fuzz_arbitrary_records(input: &[u8]) -> bool {
     is_complete && !entries.is_empty()
 }
 
-/// Input: `file | offset u16 BE | bits to flip`, repeated; a file number with its high bit set truncates instead. Asserts that the recovered entries are a prefix of the written ones.
+/// Input: `file | offset u16 BE | bits to flip`, repeated; a file number with its high bit set
+/// truncates instead. Asserts that the recovered entries are a prefix of the written ones.
 fn fuzz_damaged_log(input: &[u8]) -> bool {
     let mut files = encode_segments(valid_log());
     for &[file, high, low, bits] in input.as_chunks().0 {

@@ -1,14 +1,21 @@
 //! The Raft log, stored in a sequence of files (*segments*).
 //!
-//! In: entries, votes and truncations from openraft, in order. Out: entries that are readable immediately, and a callback when they are durable.
+//! In: entries, votes and truncations from openraft, in order. Out: entries that are readable
+//! immediately, and a callback when they are durable.
 //!
 //! Invariants
-//! - Every change has a sequence number. Changes reach the disk in that order, so vote and entries are never reordered, and a crash preserves all changes up to some number.
-//! - `append` returns when the entries can be read, before they are written. The flusher writes and syncs them on its own thread and then completes the callback. No thread that serves requests waits for the disk here.
-//! - The *tail*, the newest entries in memory, keeps every entry that may not be written yet. From the tail's first entry on, the content of the files is ignored.
-//! - Nothing more is written after a failed write or sync, or after a leader has shown that acknowledged entries are gone.
+//! - Every change has a sequence number. Changes reach the disk in that order, so vote and entries
+//!   are never reordered, and a crash preserves all changes up to some number.
+//! - `append` returns when the entries can be read, before they are written. The flusher writes and
+//!   syncs them on its own thread and then completes the callback. No thread that serves requests
+//!   waits for the disk here.
+//! - The *tail*, the newest entries in memory, keeps every entry that may not be written yet. From
+//!   the tail's first entry on, the content of the files is ignored.
+//! - Nothing more is written after a failed write or sync, or after a leader has shown that
+//!   acknowledged entries are gone.
 //!
-//! Source: openraft `docs/protocol/io_ordering`; Ongaro's dissertation §10.2.1 (the leader writes in parallel).
+//! Source: openraft `docs/protocol/io_ordering`; Ongaro's dissertation §10.2.1 (the leader writes
+//! in parallel).
 
 mod epoch;
 pub(crate) mod existence;
@@ -88,7 +95,8 @@ struct PendingAppend {
 /// The in-memory state of the log, which every write updates.
 struct LogWriter {
     summary: LogSummary,
-    /// Index of the first entry, present or future. openraft's log starts at 0; its storage test suite starts elsewhere.
+    /// Index of the first entry, present or future. openraft's log starts at 0; its storage test
+    /// suite starts elsewhere.
     first_index: u64,
     /// Number of truncations and purges since the log was opened.
     removal_count: u64,
@@ -118,7 +126,8 @@ impl LogWriter {
         }
     }
 
-    /// Queues one change, which appends `entries` and results in `new_summary`. `waiter` is completed when it is durable.
+    /// Queues one change, which appends `entries` and results in `new_summary`. `waiter` is
+    /// completed when it is durable.
     fn write(
         &mut self,
         flusher: &Flusher,
@@ -133,7 +142,8 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Retires the appends up to `durable_change`, and evicts durable entries from the tail until it fits in `tail_bytes`.
+    /// Retires the appends up to `durable_change`, and evicts durable entries from the tail until
+    /// it fits in `tail_bytes`.
     fn advance_durable(&mut self, durable_change: u64, tail_bytes: usize) {
         while let Some(append) = self.pending_appends.front()
             && append.change_number <= durable_change
@@ -226,7 +236,8 @@ impl LogStore {
         if is_new {
             appender.write(&[], &summary).map_err(io_error)?;
         }
-        // Sync the recovered records before relying on them: the last run may have died before its sync.
+        // Sync the recovered records before relying on them: the last run may have died before its
+        // sync.
         appender.sync().map_err(io_error)?;
         // Delete the files that are kept for reuse: the state may need their disk space to open.
         segments.remove_spares(0).map_err(io_error)?;
@@ -256,7 +267,9 @@ impl LogStore {
         &self.0.segments.dir
     }
 
-    /// Records that the leader has shown entry `index` to be missing, although this node had acknowledged it. Nothing more is written, the node exits, and it refuses to start on this data again: its vote would count for entries that it has lost.
+    /// Records that the leader has shown entry `index` to be missing, although this node had
+    /// acknowledged it. Nothing more is written, the node exits, and it refuses to start on this
+    /// data again: its vote would count for entries that it has lost.
     pub(crate) fn mark_rolled_back(&self, index: u64) {
         if self.0.flusher.check_not_failed().is_err() {
             return;
@@ -265,7 +278,8 @@ impl LogStore {
             "this node acknowledged entry {index} to the leader but no longer has it: its disk was \
              rolled back to an older state, or loses synced writes"
         );
-        // Without the marker file, the next start detects the loss again only while the same leader is in office.
+        // Without the marker file, the next start detects the loss again only while the same leader
+        // is in office.
         if let Err(error) = write_atomically(&self.path().join(ROLLED_BACK_FILE), reason.as_bytes())
         {
             tracing::error!(%error, "failed to mark the log as rolled back");
@@ -313,7 +327,8 @@ impl LogStore {
         Ok(entries.first().map(|entry| entry.log_id))
     }
 
-    /// Id of the last entry of each leader, from entry `first` to entry `last`, by bisection. Blocks.
+    /// Id of the last entry of each leader, from entry `first` to entry `last`, by bisection.
+    /// Blocks.
     fn last_log_id_of_each_leader(&self, first: LogId, last: LogId) -> io::Result<Vec<LogId>> {
         let mut last_ids = Vec::new();
         let mut spans = vec![(first, last)];
@@ -340,12 +355,14 @@ impl LogStore {
         writer.summary.last.is_none() && writer.summary.vote.is_none()
     }
 
-    /// The newest vote, durable or about to be. No other node learns of a vote before it is recorded here.
+    /// The newest vote, durable or about to be. No other node learns of a vote before it is
+    /// recorded here.
     pub(crate) fn vote(&self) -> Option<Vote> {
         lock(&self.0.writer).summary.vote
     }
 
-    /// Locks the writer. Fails if a write or a sync has failed, because anything written after that would be misleading.
+    /// Locks the writer. Fails if a write or a sync has failed, because anything written after that
+    /// would be misleading.
     fn writer(&self) -> io::Result<MutexGuard<'_, LogWriter>> {
         self.0.flusher.check_not_failed()?;
         Ok(lock(&self.0.writer))
@@ -367,7 +384,8 @@ impl LogStore {
         entries: Vec<RaftEntry>,
         callback: IOFlushed<crate::types::TypeConfig>,
     ) -> io::Result<()> {
-        // Headers and padding are charged to the next entry, so that the size index reflects disk usage.
+        // Headers and padding are charged to the next entry, so that the size index reflects disk
+        // usage.
         let mut overhead = std::mem::take(&mut lock(&self.0.segments.files).overhead_bytes);
         let durable_change = self.0.flusher.progress().borrow().durable_change;
 
@@ -401,7 +419,8 @@ impl LogStore {
         Ok(())
     }
 
-    /// Shrinks the in-memory tail until more entries are appended. Evicted entries are read from the disk.
+    /// Shrinks the in-memory tail until more entries are appended. Evicted entries are read from
+    /// the disk.
     pub(crate) fn release_memory(&self) {
         let durable_change = self.0.flusher.progress().borrow().durable_change;
         lock(&self.0.writer).advance_durable(durable_change, QUIET_TAIL_BYTES);
@@ -450,7 +469,8 @@ impl LogStore {
         Ok(())
     }
 
-    /// Removes the entries up to and including `upto`, which a snapshot covers. Their files are freed once this change is durable.
+    /// Removes the entries up to and including `upto`, which a snapshot covers. Their files are
+    /// freed once this change is durable.
     pub(crate) fn purge(&self, upto: LogId) -> io::Result<()> {
         let mut writer = self.writer()?;
         if upto.index < writer.summary.indexes().start {
@@ -469,7 +489,8 @@ impl LogStore {
         Ok(())
     }
 
-    /// Removes the files of purged entries. With `has_free_space`, some recent ones are kept to be reused as new segments.
+    /// Removes the files of purged entries. With `has_free_space`, some recent ones are kept to be
+    /// reused as new segments.
     pub(crate) async fn remove_purged_files(&self, has_free_space: bool) -> io::Result<()> {
         let segments = Arc::clone(&self.0.segments);
         spawn_blocking(move || {
@@ -494,7 +515,8 @@ impl LogStore {
         lock(&self.0.writer).sizes.purge_index_for_size(bytes)
     }
 
-    /// Reads the entries in `start..end` that the log has: as many as fit in `max_bytes` and come from one source, memory or disk, but at least one.
+    /// Reads the entries in `start..end` that the log has: as many as fit in `max_bytes` and come
+    /// from one source, memory or disk, but at least one.
     ///
     /// # Errors
     /// A hole or a damaged record between the log's bounds.

@@ -9,7 +9,8 @@ use crate::{
 };
 
 impl ReadOnlyLog {
-    /// Opens the log of `identity` in `path` to read the entries after `applied`, the state's last applied entry.
+    /// Opens the log of `identity` in `path` to read the entries after `applied`, the state's last
+    /// applied entry.
     pub(crate) fn open_after(
         path: &Path,
         identity: &RaftIdentity,
@@ -38,7 +39,8 @@ impl ReadOnlyLog {
             return Err(damaged("the log begins after the end of the state"));
         }
 
-        // A log may end before the state if a snapshot was just installed. `check_complete` detects lost writes.
+        // A log may end before the state if a snapshot was just installed. `check_complete` detects
+        // lost writes.
         if let Some(applied) = applied.filter(|id| log_indexes.contains(&id.index)) {
             let logged = segments.read(applied.index..next, 0).unwrap_or_default();
             if logged.first().is_some_and(|entry| entry.log_id != applied) {

@@ -1,7 +1,9 @@
-//! Reads one segment. There is no index: records are page-aligned and identify themselves, so an entry is found by bisection.
+//! Reads one segment. There is no index: records are page-aligned and identify themselves, so an
+//! entry is found by bisection.
 //!
 //! Invariants
-//! - Nothing after the given end is read, not even by the kernel's read-ahead: those pages may be being written with direct I/O, and a cached copy of them would be stale.
+//! - Nothing after the given end is read, not even by the kernel's read-ahead: those pages may be
+//!   being written with direct I/O, and a cached copy of them would be stale.
 
 use std::{
     fs::File,

@@ -7,8 +7,10 @@
 //! ```
 //!
 //! Invariants
-//! - A record is page-aligned and shares no page with another: no write touches a page that was synced.
-//! - A header names its own segment and offset, so the old content of a recycled file is not mistaken for a record.
+//! - A record is page-aligned and shares no page with another: no write touches a page that was
+//!   synced.
+//! - A header names its own segment and offset, so the old content of a recycled file is not
+//!   mistaken for a record.
 //! - A header holds the whole [`LogSummary`]: votes, truncations and purges need no replay.
 
 use std::io;
@@ -52,7 +54,8 @@ impl LogSummary {
 /// A record's position, extent and checksum, and the log's summary after it.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct LogRecordHeader {
-    /// Layout version, cluster id and Raft id, as in [`format_value`](crate::disk::keys::format_value).
+    /// Layout version, cluster id and Raft id, as in
+    /// [`format_value`](crate::disk::keys::format_value).
     #[prost(bytes = "vec", tag = "1")]
     pub(super) owner: Vec<u8>,
     #[prost(uint64, tag = "2")]
@@ -92,7 +95,8 @@ impl LogRecordHeader {
         }
     }
 
-    /// Decodes the header at the start of `bytes`, if it is intact and was written to this `segment` and `offset`.
+    /// Decodes the header at the start of `bytes`, if it is intact and was written to this
+    /// `segment` and `offset`.
     pub(super) fn decode_at(bytes: &[u8], segment: u64, offset: u64) -> Option<Self> {
         let (checksum, rest) = bytes
             .get(..HEADER_BYTES)?
@@ -171,7 +175,8 @@ impl LogRecord {
         Ok(Self { header, entries })
     }
 
-    /// Encodes the record into `buffer`, at an address that is a multiple of [`PAGE_BYTES`], and returns that slice.
+    /// Encodes the record into `buffer`, at an address that is a multiple of [`PAGE_BYTES`], and
+    /// returns that slice.
     pub(super) fn encode<'a>(&mut self, buffer: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
         let size = self.header.size();
         if buffer.len() < size + PAGE_BYTES {

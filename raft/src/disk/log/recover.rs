@@ -1,9 +1,13 @@
 //! Start-up: finds the end of the log, or refuses a log that has lost synced data.
 //!
-//! In: the log's directory, which is not changed. Out: its segments and its last intact record. Only the segment with that record, and any after it, is read completely. Of older ones only the first header is checked; other damage in them is found by a read or by `scrub.rs`.
+//! In: the log's directory, which is not changed. Out: its segments and its last intact record.
+//! Only the segment with that record, and any after it, is read completely. Of older ones only the
+//! first header is checked; other damage in them is found by a read or by `scrub.rs`.
 //!
 //! Invariants
-//! - A record is written only after the previous one is synced. So only the last one can be torn, whatever the order in which its pages reached the disk, and it was never acknowledged. A broken record that is followed by another is damage.
+//! - A record is written only after the previous one is synced. So only the last one can be torn,
+//!   whatever the order in which its pages reached the disk, and it was never acknowledged. A
+//!   broken record that is followed by another is damage.
 //! - No segment is missing from the first entry on.
 
 use std::{fs, io, path::Path, sync::Mutex};
@@ -69,7 +73,8 @@ fn scan(dir: &Path) -> io::Result<RecoveredLog> {
             Some(previous.ok_or_else(|| damaged_error(unused - 1, "the file contains no record"))?);
     }
 
-    // Walk back to the segment that holds the first entry. Older files are fully purged, and are kept for reuse.
+    // Walk back to the segment that holds the first entry. Older files are fully purged, and are
+    // kept for reuse.
     let mut files = SegmentFiles::default();
     if let Some(last) = &last {
         let indexes = last.summary().indexes();
@@ -112,7 +117,8 @@ fn scan(dir: &Path) -> io::Result<RecoveredLog> {
     })
 }
 
-/// Finds the last intact record of a segment. A damaged record that is followed by another is an error.
+/// Finds the last intact record of a segment. A damaged record that is followed by another is an
+/// error.
 fn last_record(mut reader: SegmentReader) -> io::Result<Option<LogRecordHeader>> {
     let mut last = None;
     let mut offset = 0;

@@ -1,6 +1,8 @@
-//! The log's *scrub*: verifies the checksums of all records, and remembers damage until its segment is purged.
+//! The log's *scrub*: verifies the checksums of all records, and remembers damage until its segment
+//! is purged.
 //!
-//! Invariant: once the newest segment is known to be damaged, the next record begins a new one, so that a purge can free the damaged one.
+//! Invariant: once the newest segment is known to be damaged, the next record begins a new one, so
+//! that a purge can free the damaged one.
 
 use std::{fs::File, io};
 
@@ -57,7 +59,8 @@ impl LogStore {
             });
 
             if let Err(error) = verified {
-                // A segment that was purged meanwhile may have been recycled, and so may all older ones.
+                // A segment that was purged meanwhile may have been recycled, and so may all older
+                // ones.
                 let oldest = lock(&segments.files)
                     .live
                     .first()
@@ -73,7 +76,8 @@ impl LogStore {
         Ok(())
     }
 
-    /// Marks the log as damaged if `error`, from a read at entry `index`, indicates damage. Returns whether it does.
+    /// Marks the log as damaged if `error`, from a read at entry `index`, indicates damage. Returns
+    /// whether it does.
     pub(crate) fn record_damage_at(&self, index: u64, error: &io::Error) -> bool {
         let index = index.max(lock(&self.0.writer).first_index);
         let live = lock(&self.0.segments.files).live.clone();
@@ -100,7 +104,8 @@ impl LogStore {
         true
     }
 
-    /// The newest membership in the entries from `start` on. Call it only before Raft starts. Blocks.
+    /// The newest membership in the entries from `start` on. Call it only before Raft starts.
+    /// Blocks.
     pub(crate) fn last_membership(&self, start: u64) -> io::Result<Option<Membership>> {
         let mut rest = lock(&self.0.writer).summary.indexes();
         rest.start = rest.start.max(start);
@@ -139,7 +144,8 @@ fn verify_segment(
     let mut offset = 0;
     let mut next_index = segment.first_index;
     while let Some(header) = reader.read_header(offset)? {
-        // This may be a write that a crash has torn. Then nothing follows it, and no entry is missing.
+        // This may be a write that a crash has torn. Then nothing follows it, and no entry is
+        // missing.
         if reader.read_body(&header)?.is_none() {
             break;
         }

@@ -1,8 +1,12 @@
-//! The log's files: which one holds an entry, how the newest is appended to, and how fully purged ones (*spares*) are reused.
+//! The log's files: which one holds an entry, how the newest is appended to, and how fully purged
+//! ones (*spares*) are reused.
 //!
 //! Invariants
-//! - Segments have consecutive numbers. The entries in one are contiguous: after a truncation or a snapshot the next entry begins a new one. So an entry is in the newest segment that begins at or before it, and no intact record of a segment in use is ever overwritten.
-//! - A segment's name is durable before anything is written to it: no other file holds a record with its number.
+//! - Segments have consecutive numbers. The entries in one are contiguous: after a truncation or a
+//!   snapshot the next entry begins a new one. So an entry is in the newest segment that begins at
+//!   or before it, and no intact record of a segment in use is ever overwritten.
+//! - A segment's name is durable before anything is written to it: no other file holds a record
+//!   with its number.
 //! - A segment becomes a spare only when the purge that frees it is durable.
 
 use std::{
@@ -31,7 +35,8 @@ use crate::{
     types::RaftEntry,
 };
 
-/// Size of a segment, unless a single record is longer. Start-up reads the newest one completely. Tests and the simulation use small ones to get many segments.
+/// Size of a segment, unless a single record is longer. Start-up reads the newest one completely.
+/// Tests and the simulation use small ones to get many segments.
 pub(super) const SEGMENT_BYTES: u64 = if cfg!(test) || IS_SIMULATED {
     128 << 10
 } else {
@@ -87,7 +92,8 @@ pub(super) struct SegmentFiles {
     pub(super) live: Vec<Segment>,
     /// Oldest first.
     pub(super) spare: VecDeque<SpareSegment>,
-    /// Bytes used by headers, padding and unused segment ends since the last append reset this counter.
+    /// Bytes used by headers, padding and unused segment ends since the last append reset this
+    /// counter.
     pub(super) overhead_bytes: u64,
     /// The newest segment that was found damaged.
     pub(super) damaged: Option<DamagedSegment>,
@@ -106,7 +112,8 @@ impl Segments {
         self.dir.join(keys::segment_file(number))
     }
 
-    /// Reads a prefix of the durable entries `indexes`: as many as fit in `max_bytes` and lie in one segment, but at least one. Blocks.
+    /// Reads a prefix of the durable entries `indexes`: as many as fit in `max_bytes` and lie in
+    /// one segment, but at least one. Blocks.
     pub(super) fn read(
         &self,
         mut indexes: Range<u64>,
@@ -188,7 +195,8 @@ impl Segments {
         Ok(file)
     }
 
-    /// Creates segment `number`, recycling a spare if there is one: overwriting changes no metadata, which a sync would have to wait for.
+    /// Creates segment `number`, recycling a spare if there is one: overwriting changes no
+    /// metadata, which a sync would have to wait for.
     fn create(&self, number: u64) -> io::Result<File> {
         let spare = lock(&self.files).spare.pop_front();
         if let Some(spare) = spare {
@@ -212,7 +220,8 @@ pub(super) struct Appender {
 }
 
 impl Appender {
-    /// Continues the log after `last`, which is the last intact record or [`LogRecordHeader::before_first_record`].
+    /// Continues the log after `last`, which is the last intact record or
+    /// [`LogRecordHeader::before_first_record`].
     pub(super) fn open(segments: Arc<Segments>, last: LogRecordHeader) -> io::Result<Self> {
         let file = if last.segment > 0 {
             Some(segments.open(last.segment)?)
@@ -227,13 +236,15 @@ impl Appender {
         })
     }
 
-    /// Writes one record without syncing it. `entries` must be contiguous; `summary` describes the log after them.
+    /// Writes one record without syncing it. `entries` must be contiguous; `summary` describes the
+    /// log after them.
     pub(super) fn write(&mut self, entries: &[RaftEntry], summary: &LogSummary) -> io::Result<()> {
         let mut record = LogRecord::new(&self.last_header, entries, summary)?;
         let header = &mut record.header;
         let mut overhead = header.size() as u64 - u64::from(header.length);
 
-        // Start a new segment if the current one is full or damaged, or the entries do not continue it.
+        // Start a new segment if the current one is full or damaged, or the entries do not continue
+        // it.
         let damaged = lock(&self.segments.files)
             .damaged
             .as_ref()
@@ -252,7 +263,8 @@ impl Appender {
 
         let bytes = record.encode(&mut self.buffer)?;
         match file.write_all_at(bytes, record.header.offset) {
-            // On this disk direct I/O requires larger units than pages, so fall back to buffered I/O.
+            // On this disk direct I/O requires larger units than pages, so fall back to buffered
+            // I/O.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 rustix::fs::fcntl_setfl(&file, OFlags::empty())?;
                 file.write_all_at(bytes, record.header.offset)?;

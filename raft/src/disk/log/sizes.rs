@@ -1,6 +1,8 @@
-//! Estimates how many bytes of log lie between two entries, to decide when to take a snapshot and how much log to keep.
+//! Estimates how many bytes of log lie between two entries, to decide when to take a snapshot and
+//! how much log to keep.
 //!
-//! In: the size of every appended entry. Out: sums, accurate to about [`MARK_INTERVAL_BYTES`]. The bytes that existed at start-up are spread evenly over their entries.
+//! In: the size of every appended entry. Out: sums, accurate to about [`MARK_INTERVAL_BYTES`]. The
+//! bytes that existed at start-up are spread evenly over their entries.
 
 use std::{collections::VecDeque, ops::RangeInclusive};
 
@@ -122,7 +124,8 @@ impl LogSizeIndex {
         self.total_bytes.saturating_sub(self.total_at(index))
     }
 
-    /// The lowest index after which there are at most `bytes`, interpolated between marks and rounded up.
+    /// The lowest index after which there are at most `bytes`, interpolated between marks and
+    /// rounded up.
     pub(super) fn purge_index_for_size(&self, bytes: u64) -> u64 {
         let from = self.total_bytes.saturating_sub(bytes);
         let after = self.marks.partition_point(|mark| mark.total_bytes < from);

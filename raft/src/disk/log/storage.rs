@@ -60,7 +60,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(self.vote())
     }
 
-    /// Reads entries for replication. Damage yields no entries, because an error would stop the node: openraft then sends a heartbeat and retries, until the damaged segment is purged or another node leads.
+    /// Reads entries for replication. Damage yields no entries, because an error would stop the
+    /// node: openraft then sends a heartbeat and retries, until the damaged segment is purged or
+    /// another node leads.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
@@ -72,7 +74,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
         }
     }
 
-    /// Returns the log ids at which the leader changes; called at start-up. openraft's default search would hand each of a hundred reads to another thread, and wait to be scheduled each time.
+    /// Returns the log ids at which the leader changes; called at start-up. openraft's default
+    /// search would hand each of a hundred reads to another thread, and wait to be scheduled each
+    /// time.
     async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
         let log = self.clone();
         let (first, last) = range.into_inner();

@@ -21,7 +21,8 @@ const BUCKET_COUNT: usize = 32;
 pub(crate) struct SyncTimes {
     start: Instant,
     counts: [AtomicU32; BUCKET_COUNT],
-    /// Microseconds from `start` to the beginning of the sync in flight, plus one; 0: there is none.
+    /// Microseconds from `start` to the beginning of the sync in flight, plus one; 0: there is
+    /// none.
     in_flight_since_us: AtomicU64,
 }
 
@@ -81,7 +82,8 @@ impl SyncTimes {
 pub(crate) struct SyncHistogramWindow(VecDeque<[u32; BUCKET_COUNT]>);
 
 impl SyncHistogramWindow {
-    /// Advances the window by one second. Returns the median in microseconds, as a power of two, if there are enough samples.
+    /// Advances the window by one second. Returns the median in microseconds, as a power of two, if
+    /// there are enough samples.
     pub(crate) fn advance_and_median_us(&mut self, times: &SyncTimes) -> Option<u64> {
         self.0.push_back(times.take_counts());
         while self.0.len() > WINDOW_SECONDS {

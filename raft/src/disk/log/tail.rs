@@ -41,7 +41,8 @@ impl LogTail {
         self.entries.make_contiguous()
     }
 
-    /// Evicts the oldest entries until at most `bytes` remain. The last entry and those after `durable` always stay.
+    /// Evicts the oldest entries until at most `bytes` remain. The last entry and those after
+    /// `durable` always stay.
     pub(super) fn shrink(&mut self, bytes: usize, durable: Option<u64>) {
         while self.bytes > bytes
             && self.entries.len() > 1
@@ -76,7 +77,8 @@ impl LogTail {
         }
     }
 
-    /// Entries `start..end`, as many as fit in `max_bytes`; `None` if the tail does not reach back to `start`.
+    /// Entries `start..end`, as many as fit in `max_bytes`; `None` if the tail does not reach back
+    /// to `start`.
     pub(super) fn read(&self, start: u64, end: u64, max_bytes: usize) -> Option<Vec<RaftEntry>> {
         let first = self.first_index()?;
         let skip = usize::try_from(start.checked_sub(first)?).ok()?;

@@ -374,7 +374,8 @@ fn changed(dir: &Path, file: &Path, bytes: Option<&[u8]>) -> tempfile::TempDir {
     copy
 }
 
-/// Whether the log is refused or cannot be read. If neither, all that [`filled`] wrote must be there.
+/// Whether the log is refused or cannot be read. If neither, all that [`filled`] wrote must be
+/// there.
 async fn is_noticed(dir: &Path, count: u64, what: &str) -> bool {
     let mut log = match open(dir) {
         Err(OpenError::Damaged { .. }) => return true,
@@ -442,7 +443,8 @@ async fn a_damaged_write_with_others_behind_it_is_refused() {
     }
 }
 
-/// Pages reach the disk in any order: of what was not synced, later ones may be there and earlier ones not.
+/// Pages reach the disk in any order: of what was not synced, later ones may be there and earlier
+/// ones not.
 #[tokio::test]
 async fn a_power_failure_may_tear_the_last_write_anywhere() {
     // Inside a segment, and as the first record of a new one.

@@ -1,8 +1,13 @@
-//! The *witness*: a small file with a second, independent lower bound of what the log had made durable.
+//! The *witness*: a small file with a second, independent lower bound of what the log had made
+//! durable.
 //!
-//! In: the number of the last change, after every sync. Out: the same number at the next start, to compare with the recovered log: if that has fewer changes, acknowledged data is gone.
+//! In: the number of the last change, after every sync. Out: the same number at the next start, to
+//! compare with the recovered log: if that has fewer changes, acknowledged data is gone.
 //!
-//! The log alone cannot distinguish a torn tail (never acknowledged, safe to discard) from a damaged tail: a zeroed last record looks like no record. The witness is written *after* the sync and never synced itself, so after a power failure it may be older than the log, but never newer. It is only a lower bound.
+//! The log alone cannot distinguish a torn tail (never acknowledged, safe to discard) from a
+//! damaged tail: a zeroed last record looks like no record. The witness is written *after* the sync
+//! and never synced itself, so after a power failure it may be older than the log, but never newer.
+//! It is only a lower bound.
 //!
 //! Layout, 24 bytes: `magic 8 | changes u64 BE | crc32c u32 BE over the first 16 | zero 4`.
 
@@ -24,7 +29,8 @@ const WITNESS_BYTES: usize = 24;
 pub(super) struct Witness(File);
 
 impl Witness {
-    /// Opens the witness of the log in `dir`. `recovered` is the number of changes found in that log.
+    /// Opens the witness of the log in `dir`. `recovered` is the number of changes found in that
+    /// log.
     ///
     /// # Errors
     /// `Damaged` if more changes than that were synced.
@@ -61,7 +67,8 @@ impl Witness {
     }
 }
 
-/// Checks like [`Witness::open`], without creating or changing the file. An unreadable witness proves nothing.
+/// Checks like [`Witness::open`], without creating or changing the file. An unreadable witness
+/// proves nothing.
 pub(super) fn check(dir: &Path, recovered: u64) -> Result<(), OpenError> {
     let mut bytes = Vec::with_capacity(WITNESS_BYTES);
     let file = File::open(dir.join(WITNESS_FILE));
@@ -88,7 +95,8 @@ fn encode(changes: u64) -> Vec<u8> {
     bytes
 }
 
-/// Returns the lower bound of durable changes: 0 if the file is new, `None` if it is damaged, which proves nothing about the log.
+/// Returns the lower bound of durable changes: 0 if the file is new, `None` if it is damaged, which
+/// proves nothing about the log.
 fn decode(bytes: &[u8]) -> Option<u64> {
     if bytes.is_empty() {
         return Some(0);

@@ -1,16 +1,23 @@
 //! Applies committed commands: a pure function of the state and the command.
 //!
-//! In: entries in log order and a read-only view of the state before them. Out: the changes to make.
+//! In: entries in log order and a read-only view of the state before them. Out: the changes to
+//! make.
 //!
 //! Invariants
-//! - Same state and same entry give the same changes and the same outcome on every node: no clock, no randomness.
+//! - Same state and same entry give the same changes and the same outcome on every node: no clock,
+//!   no randomness.
 //! - Within one batch a command sees what the commands before it changed.
-//! - No request id is applied twice; the all-zero id opts out of this. A duplicate changes no data and gets the original outcome and response. If the record of an earlier copy may have expired, the command is refused. Both depend on log indexes alone, so one node can delete expired records (`idempotency.rs`) later than another without any difference.
+//! - No request id is applied twice; the all-zero id opts out of this. A duplicate changes no data
+//!   and gets the original outcome and response. If the record of an earlier copy may have expired,
+//!   the command is refused. Both depend on log indexes alone, so one node can delete expired
+//!   records (`idempotency.rs`) later than another without any difference.
 //! - A command that was built for data which a restore has since replaced changes no data.
 //!
-//! A *family* is one of the two RocksDB column families for data. One is live; a restore uploads (*stages*) its data to the other, and then swaps them.
+//! A *family* is one of the two RocksDB column families for data. One is live; a restore uploads
+//! (*stages*) its data to the other, and then swaps them.
 //!
-//! Source: Ongaro's dissertation §3.6.3 (state machine safety), §6.3 (linearizable semantics by request ids).
+//! Source: Ongaro's dissertation §3.6.3 (state machine safety), §6.3 (linearizable semantics by
+//! request ids).
 
 use std::io;
 
@@ -26,7 +33,8 @@ use crate::{
     },
 };
 
-/// A command's idempotency record expires when this many log entries have followed it. This is replicated behavior: it must expire at the same index on every node.
+/// A command's idempotency record expires when this many log entries have followed it. This is
+/// replicated behavior: it must expire at the same index on every node.
 pub(crate) const IDEMPOTENCY_WINDOW_ENTRIES: u64 = 900_000;
 
 /// Never iterated over, so its seed makes no difference between nodes.
@@ -40,7 +48,8 @@ pub(crate) trait ApplyView {
     fn restore_count(&self) -> u64;
     /// The restore in progress.
     fn staging(&self) -> io::Result<Option<StagedRestore>>;
-    /// The result to return for a duplicate of the last command with this request id. The record may already have expired.
+    /// The result to return for a duplicate of the last command with this request id. The record
+    /// may already have expired.
     fn idempotency_record(&self, request_id: &[u8; 16]) -> io::Result<Option<Applied>>;
 }
 
@@ -83,7 +92,8 @@ pub(crate) struct BatchChanges {
     pub(crate) applied: Option<LogId>,
     /// The last membership in the batch.
     pub(crate) membership: Option<StoredMembership>,
-    /// What the batch adds to the [put count](crate::RaftState::put_count): its puts, its stored responses, and the [`Command::lost_puts`] of its commands.
+    /// What the batch adds to the [put count](crate::RaftState::put_count): its puts, its stored
+    /// responses, and the [`Command::lost_puts`] of its commands.
     pub(crate) puts: u64,
     /// Lower bound of the put count after the batch, set by a restore.
     pub(crate) min_put_count: u64,
@@ -105,7 +115,8 @@ struct FamilyOverlay {
 }
 
 impl BatchChanges {
-    /// Reserves space for the typical changes of `entries` entries in family `live`, because a growing table rehashes its long keys.
+    /// Reserves space for the typical changes of `entries` entries in family `live`, because a
+    /// growing table rehashes its long keys.
     pub(crate) fn with_capacity(entries: usize, live: &'static str) -> Self {
         let mut changes = Self::default();
         changes.list.reserve(4 * entries);
@@ -135,7 +146,8 @@ impl BatchChanges {
             if let Some(original) = self.idempotency_record(view, index, &request_id)? {
                 return Ok(original);
             }
-            // All copies of the request are logged after the index `seen_at`. If that is outside the window, a copy may have been applied and its record expired.
+            // All copies of the request are logged after the index `seen_at`. If that is outside
+            // the window, a copy may have been applied and its record expired.
             if is_outside_idempotency_window(command.seen_at, index) {
                 return Ok(non_duplicate_result(index, ApplyOutcome::Expired));
             }
@@ -143,7 +155,8 @@ impl BatchChanges {
 
         let restores = self.restore_count(view);
         if command.restores != restores && command.restore_step().is_none() {
-            // No idempotency record: the same request may be proposed again, built for the new data.
+            // No idempotency record: the same request may be proposed again, built for the new
+            // data.
             return Ok(non_duplicate_result(index, ApplyOutcome::Superseded));
         }
 
@@ -173,7 +186,8 @@ impl BatchChanges {
         Ok(applied)
     }
 
-    /// Adds `count` to the put count, and to the lower bound if a restore in this batch has set one.
+    /// Adds `count` to the put count, and to the lower bound if a restore in this batch has set
+    /// one.
     fn count_puts(&mut self, count: u64) {
         self.puts = self.puts.saturating_add(count);
         if self.min_put_count > 0 {

@@ -1,6 +1,8 @@
 //! Background threads that close or compact databases.
 //!
-//! Invariant: closing or dropping a state joins these threads, for at most [`JOIN_TIMEOUT`], and none starts afterwards. A process that exits normally while a thread is inside RocksDB dies with SIGABRT, because RocksDB's static objects are destroyed first.
+//! Invariant: closing or dropping a state joins these threads, for at most [`JOIN_TIMEOUT`], and
+//! none starts afterwards. A process that exits normally while a thread is inside RocksDB dies with
+//! SIGABRT, because RocksDB's static objects are destroyed first.
 
 use std::{
     io,
@@ -30,7 +32,8 @@ impl Default for BackgroundThreads {
 }
 
 impl BackgroundThreads {
-    /// Runs `work` on a thread called `name`. Runs it inline if the state is closed, or in the simulation.
+    /// Runs `work` on a thread called `name`. Runs it inline if the state is closed, or in the
+    /// simulation.
     ///
     /// # Errors
     /// When the thread cannot be spawned.

@@ -1,9 +1,14 @@
-//! The change stream: the puts and deletes of committed commands, read from the log without the commands that had no effect.
+//! The change stream: the puts and deletes of committed commands, read from the log without the
+//! commands that had no effect.
 //!
-//! The log does not show a command's outcome. So each apply batch stores a *marker* in the state for each command without effect and for each restore, and [`META_TRACKED`]: the range of indexes for which the markers are complete.
+//! The log does not show a command's outcome. So each apply batch stores a *marker* in the state
+//! for each command without effect and for each restore, and [`META_TRACKED`]: the range of indexes
+//! for which the markers are complete.
 //!
 //! Invariants
-//! - The range is valid only if it ends at the applied index. Version 0.1.0 applies entries without extending it, so it restarts after that version has run, here or on the node that sent a snapshot.
+//! - The range is valid only if it ends at the applied index. Version 0.1.0 applies entries without
+//!   extending it, so it restarts after that version has run, here or on the node that sent a
+//!   snapshot.
 //! - Markers are removed in the batch that moves the range's start past them.
 //! - Entries are used only from a log that holds the applied entry, so all of them are committed.
 
@@ -40,7 +45,8 @@ use crate::{
 /// Bytes charged for each entry in addition to its command.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
 
-/// Adds the markers and their range to `batch`, which moves the state from `old` to `new`. `purged` is the log's last purged index.
+/// Adds the markers and their range to `batch`, which moves the state from `old` to `new`. `purged`
+/// is the log's last purged index.
 pub(super) fn write_tracking_rows(
     db: &DB,
     batch: &mut WriteBatch,
@@ -131,7 +137,8 @@ fn read_markers(db: &DB, after: u64, through: u64) -> io::Result<Option<ChangeSt
 }
 
 impl RaftState {
-    /// Identifies the history that this state belongs to. Each restore and each recovery from lost quorum starts a new one.
+    /// Identifies the history that this state belongs to. Each restore and each recovery from lost
+    /// quorum starts a new one.
     #[must_use]
     pub fn timeline(&self) -> [u8; 16] {
         self.position.borrow().timeline(&self.identity.cluster_id)
@@ -156,7 +163,8 @@ impl RaftState {
             None if after == 0 => (0, Vec::new()),
             Some(applied) if after == applied.index => (applied.leader_id.term, Vec::new()),
             Some(applied) if after < applied.index => {
-                // While a snapshot is installed, the log may still hold entries that were never committed.
+                // While a snapshot is installed, the log may still hold entries that were never
+                // committed.
                 if log_id_at(log, applied.index).await? != applied {
                     return Err(ChangesError::Unavailable);
                 }
@@ -176,7 +184,8 @@ impl RaftState {
         changes.await.map_err(to_changes_error)?
     }
 
-    /// Converts `entries` to changes. They follow the entry at `after`, whose term is `term`. Blocks.
+    /// Converts `entries` to changes. They follow the entry at `after`, whose term is `term`.
+    /// Blocks.
     fn changes_from_entries(
         &self,
         LogIndex(after): LogIndex,

@@ -1,6 +1,7 @@
 //! A temporary checkpoint: the state as of one index, readable while the live state advances.
 //!
-//! Files are hard-linked, not copied, so creating one costs a flush whatever the size of the data. It uses additional disk space only as far as the live state changes while it exists.
+//! Files are hard-linked, not copied, so creating one costs a flush whatever the size of the data.
+//! It uses additional disk space only as far as the live state changes while it exists.
 
 use std::{
     fs, io,
@@ -71,7 +72,8 @@ impl Checkpoint {
         self.position.put_count
     }
 
-    /// The members at the checkpoint, each with whether it is a voter, and the log index of that membership.
+    /// The members at the checkpoint, each with whether it is a voter, and the log index of that
+    /// membership.
     #[must_use]
     pub fn members(&self) -> (Vec<(PeerInfo, bool)>, u64) {
         let membership = &self.position.membership;
@@ -114,7 +116,8 @@ impl CheckpointDir {
         fs::create_dir_all(&root)?;
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let dir = root.join(format!("{CHECKPOINT_DIR_PREFIX}{number}"));
-        // Log size 0 forces a flush first. The WAL is off, so a checkpoint holds only what is in table files.
+        // Log size 0 forces a flush first. The WAL is off, so a checkpoint holds only what is in
+        // table files.
         checkpoint::Checkpoint::new(db)
             .and_then(|checkpoint| checkpoint.create_checkpoint_with_log_size(&dir, 0))
             .map_err(io::Error::other)?;
@@ -138,7 +141,8 @@ impl Drop for CheckpointDir {
 }
 
 impl RaftState {
-    /// Creates a checkpoint of the current state, which can be read for as long as needed. Blocks for a flush.
+    /// Creates a checkpoint of the current state, which can be read for as long as needed. Blocks
+    /// for a flush.
     ///
     /// # Errors
     /// `Closed` during shutdown; `Read` when the disk or the data fails.

@@ -1,6 +1,7 @@
 //! The database side of an apply batch: the view that it reads, and the write of its changes.
 //!
-//! Invariant: one RocksDB write batch holds all changes of an apply batch, and the [`StatePosition`] after it.
+//! Invariant: one RocksDB write batch holds all changes of an apply batch, and the
+//! [`StatePosition`] after it.
 
 use std::{
     io,
@@ -39,7 +40,8 @@ use crate::{
     },
 };
 
-/// After this many applied entries the state is flushed in the background: bounds the replay after a crash.
+/// After this many applied entries the state is flushed in the background: bounds the replay after
+/// a crash.
 const FLUSH_INTERVAL_ENTRIES: u64 = 30_000;
 
 impl RaftState {
@@ -54,7 +56,10 @@ impl RaftState {
         let staging_family = keys::staging_family_after(old.last_restore.0);
         let is_staged = |change: &StateChange| matches!(change, StateChange::Put { family, .. } if *family == staging_family);
         let has_staged_data = changes.list.iter().any(is_staged);
-        // The family that is not live may hold data that a restore has replaced or abandoned. Clearing it is safe for readers: one that still took that family for the live one retries. It is skipped if this batch stages a restore's data there, because its files could be deleted with the others.
+        // The family that is not live may hold data that a restore has replaced or abandoned.
+        // Clearing it is safe for readers: one that still took that family for the live one
+        // retries. It is skipped if this batch stages a restore's data there, because its files
+        // could be deleted with the others.
         let clears_obsolete_data = old.staging.is_none()
             && !has_staged_data
             && !changes.has_restore()
@@ -82,7 +87,8 @@ impl RaftState {
             .value_cache
             .begin_write(&changes.list, live, restored);
         self.readable_index.fetch_max(after, Ordering::SeqCst);
-        // After a failure nothing more is written. The keys in the batch, and uncached keys in the same cache shards, continue to be read from the database.
+        // After a failure nothing more is written. The keys in the batch, and uncached keys in the
+        // same cache shards, continue to be read from the database.
         db.write_opt(batch, &without_wal()).map_err(|error| {
             let advice = crate::types::error::disk_full_advice(&error);
             io::Error::other(format!("writing the state failed: {error}{advice}"))
@@ -138,7 +144,8 @@ impl ApplyView for DbView {
     }
 }
 
-/// Builds the write batch for `changes` and advances `position`. `family_to_clear` is emptied first.
+/// Builds the write batch for `changes` and advances `position`. `family_to_clear` is emptied
+/// first.
 fn build_write_batch(
     db: &DB,
     changes: &BatchChanges,
@@ -146,7 +153,8 @@ fn build_write_batch(
     family_to_clear: Option<&'static str>,
 ) -> io::Result<WriteBatch> {
     let meta = cf(db, CF_META)?;
-    // A growing batch is copied on each reallocation. Keys and bookkeeping usually take less than 256 bytes.
+    // A growing batch is copied on each reallocation. Keys and bookkeeping usually take less than
+    // 256 bytes.
     let estimated_size = |change: &StateChange| {
         256 + if let StateChange::Put { value, .. } = change {
             value.len()
@@ -259,7 +267,8 @@ fn clear_family(
     Ok(())
 }
 
-/// Frees the disk space of an emptied family. The deletion must be durable before its files are removed.
+/// Frees the disk space of an emptied family. The deletion must be durable before its files are
+/// removed.
 fn reclaim_space(
     db: &Arc<DB>,
     family: &'static str,
@@ -269,7 +278,8 @@ fn reclaim_space(
     // The bounds only have to enclose every key.
     db.delete_file_in_range_cf(cf(db, family)?, &[][..], &[0xff; 64][..])
         .map_err(io::Error::other)?;
-    // Flushed files that were never compacted are removed only by a compaction, and no writes to this family would trigger one.
+    // Flushed files that were never compacted are removed only by a compaction, and no writes to
+    // this family would trigger one.
     let thread_db = Arc::clone(db);
     if let Err(error) = threads.spawn("raft-free-space", move || {
         compact_family(&thread_db, family)
@@ -288,7 +298,8 @@ fn compact_family(db: &DB, family: &'static str) {
     let Ok(family) = cf(db, family) else { return };
     let mut options = CompactOptions::default();
     options.set_exclusive_manual_compaction(false);
-    // Otherwise files are only moved to the last level, next to the tombstones that delete their keys.
+    // Otherwise files are only moved to the last level, next to the tombstones that delete their
+    // keys.
     options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
     db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &options);
 }

@@ -1,10 +1,14 @@
 //! A digest of the state at one log index, which is the same on every node whose copy is intact.
 //!
-//! In: the request id of a command that is yet to be proposed. Out: SHA-256 of the live key-value pairs directly after that command.
+//! In: the request id of a command that is yet to be proposed. Out: SHA-256 of the live key-value
+//! pairs directly after that command.
 //!
 //! Invariants
-//! - Apply waits only until another thread has taken a RocksDB snapshot, and at most [`SNAPSHOT_TIMEOUT`]; that thread reads the data.
-//! - Only the live column family and the restore count are hashed. Idempotency records are grouped and removed differently on each node, and each node empties the other column family at its own time.
+//! - Apply waits only until another thread has taken a RocksDB snapshot, and at most
+//!   [`SNAPSHOT_TIMEOUT`]; that thread reads the data.
+//! - Only the live column family and the restore count are hashed. Idempotency records are grouped
+//!   and removed differently on each node, and each node empties the other column family at its own
+//!   time.
 
 use std::{
     io,
@@ -33,14 +37,16 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(250);
 pub(crate) struct DigestRequests(Mutex<Vec<([u8; 16], mpsc::Sender<DigestPoint>)>>);
 
 impl DigestRequests {
-    /// Requests a digest. The receiver gets the state directly after the command with this request id.
+    /// Requests a digest. The receiver gets the state directly after the command with this request
+    /// id.
     pub(crate) fn register(&self, request_id: [u8; 16]) -> mpsc::Receiver<DigestPoint> {
         let (sender, receiver) = mpsc::channel();
         lock(&self.0).push((request_id, sender));
         receiver
     }
 
-    /// Removes the request for `request_id` and returns its sender; `None` if there is none, or apply has already taken it.
+    /// Removes the request for `request_id` and returns its sender; `None` if there is none, or
+    /// apply has already taken it.
     pub(crate) fn remove(&self, request_id: &[u8; 16]) -> Option<mpsc::Sender<DigestPoint>> {
         let mut waiting = lock(&self.0);
         let position = waiting.iter().position(|(id, _)| id == request_id)?;
@@ -52,7 +58,8 @@ impl DigestRequests {
     }
 }
 
-/// The state at one index. Apply is paused until `resume` is used or dropped, for at most [`SNAPSHOT_TIMEOUT`].
+/// The state at one index. Apply is paused until `resume` is used or dropped, for at most
+/// [`SNAPSHOT_TIMEOUT`].
 pub(crate) struct DigestPoint {
     generation: Arc<StateGeneration>,
     index: u64,
@@ -64,12 +71,14 @@ pub(crate) struct DigestPoint {
 pub(crate) struct StateDigest {
     pub(crate) index: u64,
     pub(crate) sha256: [u8; 32],
-    /// The damage record of the generation (database) that was read, which may have been replaced since.
+    /// The damage record of the generation (database) that was read, which may have been replaced
+    /// since.
     pub(crate) condition: Arc<GenerationHealth>,
 }
 
 impl RaftState {
-    /// Hands the current state to the digest thread and waits for it to take a snapshot. Called by apply between two batches.
+    /// Hands the current state to the digest thread and waits for it to take a snapshot. Called by
+    /// apply between two batches.
     pub(super) async fn pause_for_digest(&self, sender: mpsc::Sender<DigestPoint>) {
         let Ok(generation) = self.generation() else {
             return;

@@ -1,6 +1,8 @@
-//! The directories of the state's generations. A *generation* is one RocksDB database with the whole state; installing a snapshot creates the next.
+//! The directories of the state's generations. A *generation* is one RocksDB database with the
+//! whole state; installing a snapshot creates the next.
 //!
-//! Invariant: `CURRENT` names the live generation, and is replaced atomically. Any other generation found at start-up is a leftover, and is removed.
+//! Invariant: `CURRENT` names the live generation, and is replaced atomically. Any other generation
+//! found at start-up is a leftover, and is removed.
 
 use std::{
     io,
@@ -46,7 +48,8 @@ pub(super) fn list_generations(dir: &Path) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// Makes generation `number` the live one on disk. This is the commit point of a change of generation.
+/// Makes generation `number` the live one on disk. This is the commit point of a change of
+/// generation.
 pub(super) fn set_current(dir: &Path, number: u64) -> io::Result<()> {
     write_atomically(
         &dir.join(CURRENT_FILE),

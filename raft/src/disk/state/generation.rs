@@ -31,7 +31,8 @@ pub(super) struct StateGeneration {
     pub(super) db: Arc<DB>,
     /// The restore count of [`StatePosition::last_restore`], as an atomic for readers.
     pub(super) restores: AtomicU64,
-    /// The column family that is not live holds data that a restore has replaced or abandoned, and that is yet to be deleted.
+    /// The column family that is not live holds data that a restore has replaced or abandoned, and
+    /// that is yet to be deleted.
     pub(super) has_obsolete_data: AtomicBool,
     idempotency_index: Mutex<IdempotencyIndex>,
     pub(super) value_cache: ValueCache,
@@ -57,7 +58,8 @@ impl StateGeneration {
         })
     }
 
-    /// Runs `read` unless the generation is withheld from readers because its data may be wrong, and records any damage that it encounters.
+    /// Runs `read` unless the generation is withheld from readers because its data may be wrong,
+    /// and records any damage that it encounters.
     pub(super) fn read_recording_damage<T>(
         &self,
         read: impl FnOnce() -> io::Result<T>,
@@ -77,7 +79,8 @@ impl StateGeneration {
         Ok(())
     }
 
-    /// The result to return for a duplicate of the request; the record may already have expired. No lock is held while the disk is read.
+    /// The result to return for a duplicate of the request; the record may already have expired. No
+    /// lock is held while the disk is read.
     pub(super) fn idempotency_record(&self, request_id: &[u8; 16]) -> io::Result<Option<Applied>> {
         let candidates = lock(&self.idempotency_index).candidates(request_id)?;
         idempotency::read_record(&self.db, request_id, &candidates)
@@ -107,7 +110,8 @@ impl StateGeneration {
         }
     }
 
-    /// Reads a value from the database, and caches it if `ticket` allows. No lock is held during the read, because the disk may hang.
+    /// Reads a value from the database, and caches it if `ticket` allows. No lock is held during
+    /// the read, because the disk may hang.
     fn read_through<T>(
         &self,
         family: &'static str,

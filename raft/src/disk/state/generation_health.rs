@@ -1,9 +1,13 @@
 //! Tracks the known damage of one generation (one RocksDB database) of the state.
 //!
 //! Invariants
-//! - Damage belongs to a generation: it ends when the generation is replaced. A read error is also cleared if the generation later passes a *scrub*, a verification of all its checksums.
-//! - It is recorded in the generation's own directory, so the record and the data are replaced in one step.
-//! - A state that may hold wrong data, because it did not open or has *diverged* from the majority's, is *withheld*: it is neither read nor written. A failed checksum cannot yield a wrong value, so such a state serves what it can read.
+//! - Damage belongs to a generation: it ends when the generation is replaced. A read error is also
+//!   cleared if the generation later passes a *scrub*, a verification of all its checksums.
+//! - It is recorded in the generation's own directory, so the record and the data are replaced in
+//!   one step.
+//! - A state that may hold wrong data, because it did not open or has *diverged* from the
+//!   majority's, is *withheld*: it is neither read nor written. A failed checksum cannot yield a
+//!   wrong value, so such a state serves what it can read.
 
 use std::{
     fs, io,
@@ -75,7 +79,8 @@ impl GenerationHealth {
     /// Stops applying log entries to the generation.
     pub(super) fn halt_apply(&self) {
         self.apply_halted.store(true, Ordering::SeqCst);
-        // The damage may have been cleared since it was observed, and only a damaged state is repaired.
+        // The damage may have been cleared since it was observed, and only a damaged state is
+        // repaired.
         self.mark_damaged("a log entry could not be applied".to_owned());
     }
 
@@ -123,7 +128,8 @@ impl RaftState {
         self.with_health(|health| health.apply_halted.load(Ordering::SeqCst)) == Some(true)
     }
 
-    /// Whether a new snapshot may replace the local one. For a damaged state only if the snapshot is damaged too: an intact snapshot and the log after it are a second copy of the state.
+    /// Whether a new snapshot may replace the local one. For a damaged state only if the snapshot
+    /// is damaged too: an intact snapshot and the log after it are a second copy of the state.
     pub(crate) fn may_snapshot(&self) -> bool {
         let is_intact = self
             .with_health(GenerationHealth::damage)
@@ -135,7 +141,8 @@ impl RaftState {
                 && snapshot.is_some_and(|snapshot| snapshot.damage().is_some()))
     }
 
-    /// Checks whether a flush or a compaction has encountered damage. RocksDB reports that only to the next write. Blocks.
+    /// Checks whether a flush or a compaction has encountered damage. RocksDB reports that only to
+    /// the next write. Blocks.
     pub(crate) fn check_background_errors(&self) {
         let Ok(generation) = self.generation() else {
             return;
@@ -152,7 +159,8 @@ impl RaftState {
         }
     }
 
-    /// Stops compaction of a damaged live generation, and records the damage on disk for the next start. Blocks.
+    /// Stops compaction of a damaged live generation, and records the damage on disk for the next
+    /// start. Blocks.
     pub(crate) fn record_damage(&self) -> io::Result<()> {
         let generation = self.generation().map_err(io::Error::other)?;
         let Some(damage) = generation.health.damage() else {
@@ -178,7 +186,8 @@ impl RaftState {
         live.health.damage().map(|_| live.number)
     }
 
-    /// Undoes [`RaftState::record_damage`] for generation `number`, which has passed a scrub. Blocks.
+    /// Undoes [`RaftState::record_damage`] for generation `number`, which has passed a scrub.
+    /// Blocks.
     pub(crate) fn clear_damage(&self, number: u64) -> io::Result<AfterDamageCleared> {
         let generation = self.generation().map_err(io::Error::other)?;
         if self.damaged_generation() != Some(number) {

@@ -1,12 +1,21 @@
-//! Idempotency records: the outcomes and responses of recent commands by request id, on disk with an index in memory.
+//! Idempotency records: the outcomes and responses of recent commands by request id, on disk with
+//! an index in memory.
 //!
-//! Commands that are applied together, with consecutive log indexes, form a *run*. On disk there is one key per run, made from its last index: keys are written in ascending order and deleted in ranges, which is cheapest for the database. Every command is looked up by its id before it is applied, so an in-memory index gives the candidate positions (`idempotency/request_index.rs`); only a duplicate or a false positive costs a read. The responses of a run have their own key, so that start-up, which reads all runs, does not read responses.
+//! Commands that are applied together, with consecutive log indexes, form a *run*. On disk there is
+//! one key per run, made from its last index: keys are written in ascending order and deleted in
+//! ranges, which is cheapest for the database. Every command is looked up by its id before it is
+//! applied, so an in-memory index gives the candidate positions (`idempotency/request_index.rs`);
+//! only a duplicate or a false positive costs a read. The responses of a run have their own key, so
+//! that start-up, which reads all runs, does not read responses.
 //!
 //! Invariants
-//! - The caller decides whether a record is still valid (`apply.rs`): expired records may still be stored.
+//! - The caller decides whether a record is still valid (`apply.rs`): expired records may still be
+//!   stored.
 //! - Runs differ between nodes; the record found for a request does not.
-//! - Only runs that have expired for all later entries are removed, in a batch that leaves the state past them.
-//! - Opening a state does not wait for the index to load; the first command does. If loading fails, so does every lookup: continuing without the index would apply a request twice.
+//! - Only runs that have expired for all later entries are removed, in a batch that leaves the
+//!   state past them.
+//! - Opening a state does not wait for the index to load; the first command does. If loading fails,
+//!   so does every lookup: continuing without the index would apply a request twice.
 
 mod request_index;
 
@@ -27,12 +36,14 @@ const SWEEP_INTERVAL_ENTRIES: u64 = 1 << 14;
 const REQUEST_ID_BYTES: usize = 16;
 /// Bytes of one command's record in a stored run; see [`encode_record`].
 const RECORD_BYTES: usize = REQUEST_ID_BYTES + 5;
-/// Maximum commands in a run. It is limited because a duplicate reads the responses of the whole run.
+/// Maximum commands in a run. It is limited because a duplicate reads the responses of the whole
+/// run.
 const MAX_RUN_COMMANDS: usize = 64;
 
 const _: () = assert!(IDEMPOTENCY_WINDOW_ENTRIES <= MAX_WINDOW);
 
-/// The in-memory index from request ids to the log indexes of their records, loaded in the background.
+/// The in-memory index from request ids to the log indexes of their records, loaded in the
+/// background.
 pub(crate) struct IdempotencyIndex {
     /// Reads the runs that were stored when the state was opened.
     loader: Option<JoinHandle<io::Result<RequestIndex>>>,
@@ -45,7 +56,8 @@ fn window_start(applied: u64) -> u64 {
     (applied + 1).saturating_sub(IDEMPOTENCY_WINDOW_ENTRIES)
 }
 
-/// Joins the loader, because RocksDB must not be in use when the process exits. Its result no longer matters.
+/// Joins the loader, because RocksDB must not be in use when the process exits. Its result no
+/// longer matters.
 impl Drop for IdempotencyIndex {
     fn drop(&mut self) {
         if let Some(loader) = self.loader.take()
@@ -79,7 +91,8 @@ impl IdempotencyIndex {
         index.map_err(|error| io::Error::new(error.kind(), error.to_string()))
     }
 
-    /// Log indexes of the commands that may have this id, newest first, for [`read_record`]. Usually empty.
+    /// Log indexes of the commands that may have this id, newest first, for [`read_record`].
+    /// Usually empty.
     pub(crate) fn candidates(
         &mut self,
         request_id: &[u8; REQUEST_ID_BYTES],
@@ -99,7 +112,8 @@ impl IdempotencyIndex {
     }
 }
 
-/// Adds the deletion of expired runs to `batch`, once every [`SWEEP_INTERVAL_ENTRIES`] entries. The batch moves the state from entry `before` to entry `after`.
+/// Adds the deletion of expired runs to `batch`, once every [`SWEEP_INTERVAL_ENTRIES`] entries. The
+/// batch moves the state from entry `before` to entry `after`.
 pub(super) fn delete_expired(
     db: &DB,
     batch: &mut WriteBatch,
@@ -157,7 +171,9 @@ pub(super) fn write_records<'a>(
     Ok(())
 }
 
-/// Reads a request's record from the first of the log indexes `candidates` that has it. The record may have expired. A caller that runs concurrently with apply must check for expiry afterwards, because the response may have been deleted meanwhile.
+/// Reads a request's record from the first of the log indexes `candidates` that has it. The record
+/// may have expired. A caller that runs concurrently with apply must check for expiry afterwards,
+/// because the response may have been deleted meanwhile.
 pub(crate) fn read_record(
     db: &DB,
     request_id: &[u8; REQUEST_ID_BYTES],
@@ -215,7 +231,8 @@ fn read_record_at(
     }))
 }
 
-/// The log indexes and responses of up to `limit` commands after `index`, including expired ones that are not deleted yet.
+/// The log indexes and responses of up to `limit` commands after `index`, including expired ones
+/// that are not deleted yet.
 pub(super) fn responses_after(db: &DB, index: u64, limit: usize) -> io::Result<Vec<(u64, Bytes)>> {
     let meta = cf(db, CF_META)?;
     let read_value = |key| db.get_pinned_cf(meta, key).map_err(io::Error::other);
@@ -252,7 +269,8 @@ pub(super) fn responses_after(db: &DB, index: u64, limit: usize) -> io::Result<V
     Ok(results)
 }
 
-/// Returns the response at `position`. `responses` is `length u32 BE | response` for each command of a run.
+/// Returns the response at `position`. `responses` is `length u32 BE | response` for each command
+/// of a run.
 fn nth_response(mut responses: &[u8], position: usize) -> Option<&[u8]> {
     let mut items = std::iter::from_fn(|| {
         let (len, rest) = responses.split_first_chunk()?;
@@ -317,7 +335,8 @@ fn loader_panicked_error() -> io::Error {
     io::Error::other("reading the stored request IDs panicked")
 }
 
-/// Appends the record of a command to its run's value, `row`: `request id 16 | outcome u8 | op u32 BE`, where `op` is the position of the failed check.
+/// Appends the record of a command to its run's value, `row`:
+/// `request id 16 | outcome u8 | op u32 BE`, where `op` is the position of the failed check.
 fn encode_record(request_id: &[u8; REQUEST_ID_BYTES], outcome: ApplyOutcome, row: &mut Vec<u8>) {
     let (kind, op) = match outcome {
         ApplyOutcome::Applied => (0u8, 0),

@@ -1,10 +1,15 @@
 //! openraft's state machine trait on [`RaftState`].
 //!
 //! Invariants
-//! - An entry is applied only once it is durable in the local log, although openraft may learn earlier that other nodes have committed it. Otherwise a flushed state could be ahead of the log after a crash, and the node would have to be refused or, worse, would serve older data than it had served before.
+//! - An entry is applied only once it is durable in the local log, although openraft may learn
+//!   earlier that other nodes have committed it. Otherwise a flushed state could be ahead of the
+//!   log after a crash, and the node would have to be refused or, worse, would serve older data
+//!   than it had served before.
 //! - A command's outcome is sent only after its batch is visible to readers.
-//! - Nothing follows a restore's commit in its batch: the next entries may empty the column family that was live, and readers learn of the restore only after the batch is written.
-//! - A state that waits for a repair is *detached* (`replace.rs`): entries are reported to openraft as applied but stay in the log, and their proposers get no outcome.
+//! - Nothing follows a restore's commit in its batch: the next entries may empty the column family
+//!   that was live, and readers learn of the restore only after the batch is written.
+//! - A state that waits for a repair is *detached* (`replace.rs`): entries are reported to openraft
+//!   as applied but stay in the log, and their proposers get no outcome.
 
 use std::{
     io,
@@ -42,7 +47,8 @@ use crate::{
     },
 };
 
-/// Maximum entries and bytes applied in one batch; bounds how long the first proposer waits for its outcome.
+/// Maximum entries and bytes applied in one batch; bounds how long the first proposer waits for its
+/// outcome.
 const MAX_BATCH_ENTRIES: usize = 512;
 const MAX_BATCH_BYTES: usize = 2 << 20;
 
@@ -56,11 +62,13 @@ enum ApplyBatchProgress {
     Halted,
 }
 
-/// The only code that applies log entries to the state. openraft owns one; a repair uses another for [`StateMachine::catch_up`].
+/// The only code that applies log entries to the state. openraft owns one; a repair uses another
+/// for [`StateMachine::catch_up`].
 pub(crate) struct StateMachine {
     state: Arc<RaftState>,
     log: LogStore,
-    /// Damage halts applying until a repair, instead of failing the call, which would stop the node.
+    /// Damage halts applying until a repair, instead of failing the call, which would stop the
+    /// node.
     tolerates_damage: bool,
     /// Dropping it signals that openraft no longer uses the stores.
     _in_use: Option<TaskTrackerToken>,
@@ -82,13 +90,15 @@ impl StateMachine {
         self
     }
 
-    /// Makes damage halt the state instead of stopping the node. For a node that can repair its state.
+    /// Makes damage halt the state instead of stopping the node. For a node that can repair its
+    /// state.
     pub(crate) fn tolerating_damage(mut self) -> Self {
         self.tolerates_damage = true;
         self
     }
 
-    /// Applies the entries that a detached state lacks, and attaches it again. Does nothing while it is paused or halted.
+    /// Applies the entries that a detached state lacks, and attaches it again. Does nothing while
+    /// it is paused or halted.
     pub(crate) async fn catch_up(&self) -> io::Result<()> {
         loop {
             let mut detached = self.state.apply_gate.detached_through.lock().await;
@@ -126,7 +136,8 @@ impl StateMachine {
         }
     }
 
-    /// Halts the state if `error` indicates damage and damage is tolerated. Otherwise returns the error.
+    /// Halts the state if `error` indicates damage and damage is tolerated. Otherwise returns the
+    /// error.
     fn halt_on_damage(&self, error: io::Error) -> io::Result<()> {
         let generation = self.state.generation().map_err(io::Error::other)?;
         if !self.tolerates_damage || !generation.health.mark_if_damage(&error) {
@@ -200,7 +211,8 @@ impl StateMachine {
         self.state.digest_requests.remove(&request_id)
     }
 
-    /// Applies `entries` atomically, up to a restore's commit or an entry after which a hash of the state (`digest.rs`) is requested. Returns that request.
+    /// Applies `entries` atomically, up to a restore's commit or an entry after which a hash of the
+    /// state (`digest.rs`) is requested. Returns that request.
     fn apply_until_restore_or_digest(
         &self,
         entries: &mut impl ExactSizeIterator<Item = EntryResponder<TypeConfig>>,
@@ -289,7 +301,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok((position.applied, position.membership.clone()))
     }
 
-    /// Converts a panic to an error, which stops the node. Otherwise openraft would notice that its worker has died only at the next entry.
+    /// Converts a panic to an error, which stops the node. Otherwise openraft would notice that its
+    /// worker has died only at the next entry.
     async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
@@ -300,7 +313,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .unwrap_or_else(|_panic| Err(io::Error::other("applying log entries panicked")))
     }
 
-    /// openraft sets `force` when it starts without a snapshot. Otherwise the snapshot was built before openraft was triggered, and is only returned here: a failure while building (a full disk) must not reach openraft, which would stop the node.
+    /// openraft sets `force` when it starts without a snapshot. Otherwise the snapshot was built
+    /// before openraft was triggered, and is only returned here: a failure while building (a full
+    /// disk) must not reach openraft, which would stop the node.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<StateSnapshotBuilder> {
         if force {
             return Some(self.get_snapshot_builder().await);
@@ -326,7 +341,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    /// Never returns a snapshot that ends before the log's purge point: its receiver could not catch up from the log afterwards.
+    /// Never returns a snapshot that ends before the log's purge point: its receiver could not
+    /// catch up from the log afterwards.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<OpenraftSnapshot>> {
         let newest = self.state.snapshots.newest();
         let purged = self.log.last_purged();

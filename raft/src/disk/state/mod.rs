@@ -1,12 +1,16 @@
 //! The replicated state on a RocksDB instance of its own.
 //!
-//! In: batches of committed entries ([`StateMachine`]). Out: reads of opaque keys, at any time, without going through Raft.
+//! In: batches of committed entries ([`StateMachine`]). Out: reads of opaque keys, at any time,
+//! without going through Raft.
 //!
 //! Invariants
-//! - One write batch holds an apply batch's changes, its last log id, membership and counters: a crash keeps all of it
-//!   or nothing. The WAL is off; what was not flushed is replayed from the log.
+//! - One write batch holds an apply batch's changes, its last log id, membership and counters: a
+//!   crash keeps all of it or nothing. The WAL is off; what was not flushed is replayed from the
+//!   log.
 //! - Every visible change was first durable in the local log, or in an installed snapshot.
-//! - A restore replaces the whole key space at once: there are two column families, and the restore count determines which one is live. A read that overlaps a restore is retried or fails as `Superseded`, so that it sees the old data or the new, never a mix.
+//! - A restore replaces the whole key space at once: there are two column families, and the restore
+//!   count determines which one is live. A read that overlaps a restore is retried or fails as
+//!   `Superseded`, so that it sees the old data or the new, never a mix.
 
 pub(super) mod apply;
 mod background_threads;
@@ -80,7 +84,8 @@ use crate::{
     },
 };
 
-/// The local copy of the replicated state. Reads are local; see [`crate::Raft::read_index`] for linearizable ones.
+/// The local copy of the replicated state. Reads are local; see [`crate::Raft::read_index`] for
+/// linearizable ones.
 pub struct RaftState {
     /// Holds `CURRENT` and the generations.
     dir: PathBuf,
@@ -123,7 +128,8 @@ impl<T> From<ValueCacheLookup<T>> for CachedRead<T> {
 }
 
 impl RaftState {
-    /// Opens the state of `identity` in `data_dir`, creating it when there is none, and removes the snapshots and generations that a crash has left unfinished.
+    /// Opens the state of `identity` in `data_dir`, creating it when there is none, and removes the
+    /// snapshots and generations that a crash has left unfinished.
     pub(crate) fn open(data_dir: &Path, identity: &RaftIdentity) -> Result<Self, OpenError> {
         let io_error = |path: &Path| {
             let path = path.to_owned();
@@ -221,14 +227,16 @@ impl RaftState {
         self.read_live_family(None, |live, _| Ok(live.value_cache.mod_index(key).into()))
     }
 
-    /// Evicts the value under `key` from the cache, because the caller caches it itself. Until it is read or written again, only its `mod_index` is cached.
+    /// Evicts the value under `key` from the cache, because the caller caches it itself. Until it
+    /// is read or written again, only its `mod_index` is cached.
     pub fn release(&self, key: &[u8]) {
         if let Some(generation) = self.live.load().as_ref() {
             generation.value_cache.evict_value(key);
         }
     }
 
-    /// The outcome and response of the last command with this request id, as a duplicate would get them; `None` if this node has applied no such command, or its record has expired.
+    /// The outcome and response of the last command with this request id, as a duplicate would get
+    /// them; `None` if this node has applied no such command, or its record has expired.
     ///
     /// # Errors
     /// `Closed` during shutdown; `Read` when the disk or the data fails.
@@ -237,12 +245,14 @@ impl RaftState {
         let generation = live.as_ref().ok_or(StateError::Closed)?;
         let record =
             generation.read_recording_damage(|| generation.idempotency_record(request_id))?;
-        // Check expiry after the read: a record that was deleted during the read has expired by then.
+        // Check expiry after the read: a record that was deleted during the read has expired by
+        // then.
         let next = self.readable_index() + 1;
         Ok(record.filter(|original| !apply::is_outside_idempotency_window(original.index, next)))
     }
 
-    /// The log indexes and [responses](crate::Command::answer) of up to `limit` commands after `index` whose outcomes are stored.
+    /// The log indexes and [responses](crate::Command::answer) of up to `limit` commands after
+    /// `index` whose outcomes are stored.
     pub(crate) fn responses_after(
         &self,
         index: u64,
@@ -318,9 +328,12 @@ impl RaftState {
         })
     }
 
-    /// Calls `visit` with the keys that start with `prefix`, in byte order and from one consistent view, for a reader that expects the restore count to be `restores`. The view's data stays on disk until the walk ends.
+    /// Calls `visit` with the keys that start with `prefix`, in byte order and from one consistent
+    /// view, for a reader that expects the restore count to be `restores`. The view's data stays on
+    /// disk until the walk ends.
     ///
-    /// `visit` returns `Continue(None)` for the next key, `Continue(Some(bytes))` to skip to the first key after `bytes`, or `Break` to stop.
+    /// `visit` returns `Continue(None)` for the next key, `Continue(Some(bytes))` to skip to the
+    /// first key after `bytes`, or `Break` to stop.
     ///
     /// # Errors
     /// Those of [`RaftState::get_at`]. The keys visited so far must then be discarded.
@@ -345,7 +358,8 @@ impl RaftState {
         })
     }
 
-    /// Reads the live family. Retries if a restore was committed during the read, because the family may have been half emptied.
+    /// Reads the live family. Retries if a restore was committed during the read, because the
+    /// family may have been half emptied.
     fn read_live_family<T>(
         &self,
         expected_restores: Option<u64>,
@@ -388,7 +402,8 @@ impl RaftState {
         self.position.borrow().staging
     }
 
-    /// Waits until [`RaftState::restores`] differs from `known_restores`, and returns the new count. Cancel-safe.
+    /// Waits until [`RaftState::restores`] differs from `known_restores`, and returns the new
+    /// count. Cancel-safe.
     pub async fn wait_for_restore(&self, known_restores: u64) -> u64 {
         let mut position = self.position.subscribe();
         loop {
@@ -415,12 +430,17 @@ impl RaftState {
         applied.map_or(0, |id| id.leader_id.term)
     }
 
-    /// Log index up to which applied batches may be visible to readers. It is ahead of [`RaftState::applied`] while a batch is written, and behind it from the installation of a leader's snapshot until the next batch.
+    /// Log index up to which applied batches may be visible to readers. It is ahead of
+    /// [`RaftState::applied`] while a batch is written, and behind it from the installation of a
+    /// leader's snapshot until the next batch.
     pub(crate) fn readable_index(&self) -> u64 {
         self.readable_index.load(Ordering::SeqCst)
     }
 
-    /// Number of `Put` operations ever applied, plus the stored [responses](crate::Command::answer) and the reported [`lost_puts`](crate::Command::lost_puts); a restore raises it to at least its snapshot's. The caller uses it to count encryptions under its key. It is the same on every node at the same index.
+    /// Number of `Put` operations ever applied, plus the stored [responses](crate::Command::answer)
+    /// and the reported [`lost_puts`](crate::Command::lost_puts); a restore raises it to at least
+    /// its snapshot's. The caller uses it to count encryptions under its key. It is the same on
+    /// every node at the same index.
     #[must_use]
     pub fn put_count(&self) -> u64 {
         self.position.borrow().put_count
@@ -432,7 +452,8 @@ impl RaftState {
             .map_or_else(|_| Default::default(), |db| rocks::database_size(&db))
     }
 
-    /// Starts a background flush of the memtables. Blocks while RocksDB has too many files to compact.
+    /// Starts a background flush of the memtables. Blocks while RocksDB has too many files to
+    /// compact.
     pub(crate) fn begin_flush(&self) -> io::Result<()> {
         let db = self.db().map_err(io::Error::other)?;
         flush(&db, FlushMode::Background)
@@ -481,7 +502,8 @@ impl RaftState {
         live.into_iter().chain(snapshot_dirs).collect()
     }
 
-    /// Completes an installation that a crash has interrupted: installs the newest snapshot if the state is behind it. Blocks.
+    /// Completes an installation that a crash has interrupted: installs the newest snapshot if the
+    /// state is behind it. Blocks.
     pub(crate) fn finish_snapshot_install(&self) -> io::Result<()> {
         match self.snapshots.newest() {
             Some(newest) if newest.meta.last_log_id > self.position.borrow().applied => {
@@ -492,10 +514,12 @@ impl RaftState {
         }
     }
 
-    /// Flushes and closes the database; later calls fail. Blocks up to a few seconds for readers to finish.
+    /// Flushes and closes the database; later calls fail. Blocks up to a few seconds for readers to
+    /// finish.
     pub(crate) fn close(&self) {
         let live = {
-            // Without the lock, a repair that is replacing the generation would open the state again.
+            // Without the lock, a repair that is replacing the generation would open the state
+            // again.
             let _building = lock(&self.snapshot_build_lock);
             self.live.swap(None)
         };
@@ -517,7 +541,8 @@ impl RaftState {
     }
 }
 
-/// Without [`RaftState::close`], unflushed changes may be lost; the next start replays them from the log.
+/// Without [`RaftState::close`], unflushed changes may be lost; the next start replays them from
+/// the log.
 impl Drop for RaftState {
     fn drop(&mut self) {
         if let Some(generation) = self.live.load().as_ref() {
@@ -539,7 +564,8 @@ fn seek_past(iterator: &mut DBRawIterator<'_>, past: &[u8]) {
     iterator.seek([past, &[0]].concat());
 }
 
-/// Removes the leftovers of a crash: generations other than the live one, and a partly received snapshot.
+/// Removes the leftovers of a crash: generations other than the live one, and a partly received
+/// snapshot.
 fn remove_unfinished_directories(data_dir: &Path, dir: &Path, live: u64) -> io::Result<()> {
     for number in list_generations(dir)? {
         if number != live {

@@ -1,11 +1,17 @@
-//! Replaces a damaged state by an intact copy, without openraft, which only installs snapshots that are ahead of its commit index.
+//! Replaces a damaged state by an intact copy, without openraft, which only installs snapshots that
+//! are ahead of its commit index.
 //!
-//! While the state cannot follow the log it is *detached*: [`StateMachine`](super::StateMachine) reports committed entries as applied and leaves them in the log. So the node continues to vote and to acknowledge entries. Afterwards they are applied from the log.
+//! While the state cannot follow the log it is *detached*: [`StateMachine`](super::StateMachine)
+//! reports committed entries as applied and leaves them in the log. So the node continues to vote
+//! and to acknowledge entries. Afterwards they are applied from the log.
 //!
 //! Invariants
-//! - The log is purged only up to a snapshot of the state, so it holds every entry that a detached state lacks.
-//! - While Raft runs, the replacement is neither behind what readers have seen nor ahead of what is committed and durable here.
-//! - The damaged database (*generation*) is removed only after its replacement is live: a verified snapshot, or an empty state if the log was never purged.
+//! - The log is purged only up to a snapshot of the state, so it holds every entry that a detached
+//!   state lacks.
+//! - While Raft runs, the replacement is neither behind what readers have seen nor ahead of what is
+//!   committed and durable here.
+//! - The damaged database (*generation*) is removed only after its replacement is live: a verified
+//!   snapshot, or an empty state if the log was never purged.
 
 use std::{
     io,
@@ -42,18 +48,21 @@ use crate::{
     },
 };
 
-/// Number of the empty generation that stands in for one that did not open. `CURRENT` never names it.
+/// Number of the empty generation that stands in for one that did not open. `CURRENT` never names
+/// it.
 const PLACEHOLDER_GENERATION: u64 = 0;
 
 /// Controls whether the entries that openraft has committed are applied to the state.
 #[derive(Debug, Default)]
 pub(super) struct ApplyGate {
-    /// Locked while the state is changed. `Some`: the state is detached, and this is the last entry that was reported as applied.
+    /// Locked while the state is changed. `Some`: the state is detached, and this is the last entry
+    /// that was reported as applied.
     pub(super) detached_through: Arc<Mutex<Option<u64>>>,
     paused: AtomicBool,
 }
 
-/// No entry is applied until this is dropped and [`StateMachine::catch_up`](super::StateMachine::catch_up) has run.
+/// No entry is applied until this is dropped and
+/// [`StateMachine::catch_up`](super::StateMachine::catch_up) has run.
 pub(crate) struct ApplyPauseGuard(Arc<RaftState>);
 
 impl Drop for ApplyPauseGuard {
@@ -89,7 +98,8 @@ impl RaftState {
             .lock_owned()
             .await;
         let state = Arc::clone(self);
-        // The lock moves into the closure, which runs to completion even if the caller is cancelled.
+        // The lock moves into the closure, which runs to completion even if the caller is
+        // cancelled.
         run_blocking_io(move || {
             let _building = lock(&state.snapshot_build_lock);
             let index = meta.last_log_id.map_or(0, |id| id.index);
@@ -111,7 +121,9 @@ impl RaftState {
         .await
     }
 
-    /// Opens an empty state that refuses all reads, in place of one that did not open, whose files are left unchanged. It reports the position of the local snapshot, after which the log is complete.
+    /// Opens an empty state that refuses all reads, in place of one that did not open, whose files
+    /// are left unchanged. It reports the position of the local snapshot, after which the log is
+    /// complete.
     pub(crate) fn open_placeholder(
         data_dir: &Path,
         identity: &RaftIdentity,
@@ -145,7 +157,9 @@ impl RaftState {
         Ok(Self::new(dir, identity, generation, position, snapshots))
     }
 
-    /// Resets the state to the local snapshot, or to an empty state if the log was never `purged`; Raft applies the log from there. Call it only before Raft starts, and only with an intact log. Blocks.
+    /// Resets the state to the local snapshot, or to an empty state if the log was never `purged`;
+    /// Raft applies the log from there. Call it only before Raft starts, and only with an intact
+    /// log. Blocks.
     pub(crate) fn rebuild(&self, purged: Option<LogId>) -> io::Result<()> {
         let old_generation = self.generation().map_err(io::Error::other)?.number;
         let local_snapshot = self.snapshots.newest();
@@ -170,7 +184,8 @@ impl RaftState {
         Ok(())
     }
 
-    /// Call after `old_generation` was replaced. If it was the placeholder, removes the generation that it stood in for.
+    /// Call after `old_generation` was replaced. If it was the placeholder, removes the generation
+    /// that it stood in for.
     fn remove_unopened_generation(&self, old_generation: u64) {
         let (PLACEHOLDER_GENERATION, Ok(live)) = (old_generation, self.generation()) else {
             return;

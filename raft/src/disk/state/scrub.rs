@@ -1,6 +1,8 @@
-//! The state's *scrub*: verifies every block checksum of the state or a snapshot, reading from the disk and not from a cache.
+//! The state's *scrub*: verifies every block checksum of the state or a snapshot, reading from the
+//! disk and not from a cache.
 //!
-//! In: a database directory that is not being written. Out: its last applied entry and bookkeeping, or the error of the first bad block.
+//! In: a database directory that is not being written. Out: its last applied entry and bookkeeping,
+//! or the error of the first bad block.
 
 use std::{io, path::Path};
 
@@ -22,7 +24,8 @@ impl RaftState {
         let checkpoint_dir = CheckpointDir::create(self, &generation.db);
         drop(generation);
         let verified = checkpoint_dir.and_then(|checkpoint_dir| {
-            // RocksDB treats a damaged last record of the manifest as torn, and opens the state from before it.
+            // RocksDB treats a damaged last record of the manifest as torn, and opens the state
+            // from before it.
             if verify_database(checkpoint_dir.path(), throttle)?.applied < applied {
                 return Err(damaged_error("the manifest"));
             }

@@ -1,4 +1,5 @@
-//! Reads values and bookkeeping from a state's database. Also writes the node's identity into the database, and flushes it.
+//! Reads values and bookkeeping from a state's database. Also writes the node's identity into the
+//! database, and flushes it.
 //!
 //! Invariant: bytes that do not parse are an error that names them, never a default.
 
@@ -34,7 +35,8 @@ pub(crate) struct StatePosition {
     pub(crate) last_restore: (u64, [u8; 16]),
     /// Id of the restore in progress.
     pub(crate) staging: Option<[u8; 16]>,
-    /// The change stream's markers (`change_stream.rs`) are complete after this index; `None`: the last entry was applied without them.
+    /// The change stream's markers (`change_stream.rs`) are complete after this index; `None`: the
+    /// last entry was applied without them.
     pub(crate) tracked_since: Option<u64>,
 }
 

@@ -1,11 +1,18 @@
-//! A cache of recently read values of the live column family, so that most reads need neither the disk nor another thread.
+//! A cache of recently read values of the live column family, so that most reads need neither the
+//! disk nor another thread.
 //!
-//! It caches single values, not RocksDB's file blocks: stored names are encrypted, so frequently read keys are scattered among keys that are never read.
+//! It caches single values, not RocksDB's file blocks: stored names are encrypted, so frequently
+//! read keys are scattered among keys that are never read.
 //!
 //! Invariants
-//! - The cache is never behind or ahead of the database: while a batch is written, its keys are read from the database. Otherwise a value cached under its log index could be taken for the newest when a newer one is already readable, and a result assembled from several keys under one such index could be inconsistent.
-//! - A value read from the database is cached only if no batch that touches its shard began or ended since the cache miss. Otherwise it could be stale.
-//! - After a failed write, the shards of its keys accept no new values, because the content of the database is unknown.
+//! - The cache is never behind or ahead of the database: while a batch is written, its keys are
+//!   read from the database. Otherwise a value cached under its log index could be taken for the
+//!   newest when a newer one is already readable, and a result assembled from several keys under
+//!   one such index could be inconsistent.
+//! - A value read from the database is cached only if no batch that touches its shard began or
+//!   ended since the cache miss. Otherwise it could be stale.
+//! - After a failed write, the shards of its keys accept no new values, because the content of the
+//!   database is unknown.
 //! - The estimated size is at most the limit from [`set_cache_size`].
 
 use std::{
@@ -25,11 +32,15 @@ use super::apply::StateChange;
 /// A key's `mod_index` and value; `None`: the key does not exist.
 pub(super) type ModIndexAndValue = Option<(u64, Bytes)>;
 
-/// Enough for 130,000 values of 256 bytes. If many small values are followed by large ones, usage can be 50 % higher, because the hash tables do not shrink.
+/// Enough for 130,000 values of 256 bytes. If many small values are followed by large ones, usage
+/// can be 50 % higher, because the hash tables do not shrink.
 const DEFAULT_CAPACITY_BYTES: u64 = 64 << 20;
-/// For a larger value only its `mod_index` is cached: it would displace hundreds of others, and the switch to a blocking thread is the smallest part of the cost of reading it.
+/// For a larger value only its `mod_index` is cached: it would displace hundreds of others, and the
+/// switch to a blocking thread is the smallest part of the cost of reading it.
 const MAX_CACHED_VALUE_BYTES: usize = 64 << 10;
-/// A larger value is cached only when it is read, not when it is written or its `mod_index` is queried. Copies made during a burst of writes are scattered among the request buffers, whose memory the allocator then cannot release.
+/// A larger value is cached only when it is read, not when it is written or its `mod_index` is
+/// queried. Copies made during a burst of writes are scattered among the request buffers, whose
+/// memory the allocator then cannot release.
 const MAX_UNREAD_VALUE_BYTES: usize = 4 << 10;
 /// Approximate memory of a cache entry in addition to key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 192;
@@ -52,7 +63,8 @@ pub(super) struct ValueCache {
 
 struct ValueCacheShard {
     entries: unsync::Cache<Box<[u8]>, ValueCacheEntry, ValueCacheWeighter>,
-    /// Incremented at the beginning and the end of each batch that touches this shard, so it is odd while one is being written.
+    /// Incremented at the beginning and the end of each batch that touches this shard, so it is odd
+    /// while one is being written.
     write_sequence: u64,
 }
 
@@ -67,7 +79,8 @@ enum ValueCacheEntry {
 }
 
 impl ValueCacheEntry {
-    /// Copies the value if it has at most `max_value_bytes`. It is not shared, because it is a slice of a block or of a log entry of megabytes.
+    /// Copies the value if it has at most `max_value_bytes`. It is not shared, because it is a
+    /// slice of a block or of a log entry of megabytes.
     fn from_value(versioned: Option<(u64, &[u8])>, max_value_bytes: usize) -> Self {
         match versioned {
             Some((index, value)) if value.len() > max_value_bytes => Self::IndexOnly(index),
@@ -98,14 +111,16 @@ impl Weighter<Box<[u8]>, ValueCacheEntry> for ValueCacheWeighter {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ValueCacheLookup<T> {
     Hit(T),
-    /// The database must be read. The ticket allows the result to be cached with [`ValueCache::fill`].
+    /// The database must be read. The ticket allows the result to be cached with
+    /// [`ValueCache::fill`].
     Miss(CacheFillTicket),
 }
 
 /// The conditions under which a value read after a cache miss may be cached.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct CacheFillTicket {
-    /// [`ValueCacheShard::write_sequence`] at the time of the miss; `None`: the value must not be cached.
+    /// [`ValueCacheShard::write_sequence`] at the time of the miss; `None`: the value must not be
+    /// cached.
     write_sequence: Option<u64>,
     /// For a larger value only the `mod_index` is cached.
     max_value_bytes: usize,
@@ -152,7 +167,8 @@ impl ValueCache {
         (shard_index, &self.shards[shard_index])
     }
 
-    /// Looks up `key`. `extract` returns `None` if the cache entry lacks what the caller needs. For `max_value_bytes` see [`CacheFillTicket`].
+    /// Looks up `key`. `extract` returns `None` if the cache entry lacks what the caller needs. For
+    /// `max_value_bytes` see [`CacheFillTicket`].
     fn lookup<T>(
         &self,
         key: &[u8],
@@ -194,7 +210,9 @@ impl ValueCache {
         })
     }
 
-    /// Caches a value that was read from the database, if `ticket` is still valid. `is_live` reports whether the family that was read is still the live one; it is called under the shard's lock, when no batch can begin or end.
+    /// Caches a value that was read from the database, if `ticket` is still valid. `is_live`
+    /// reports whether the family that was read is still the live one; it is called under the
+    /// shard's lock, when no batch can begin or end.
     pub(super) fn fill(
         &self,
         key: &[u8],
@@ -223,7 +241,8 @@ impl ValueCache {
         }
     }
 
-    /// Call before `changes` are written. `live` is the current live family; `restored` means that the changes make the other one live.
+    /// Call before `changes` are written. `live` is the current live family; `restored` means that
+    /// the changes make the other one live.
     pub(super) fn begin_write(
         &self,
         changes: &[StateChange],
@@ -263,7 +282,8 @@ impl ValueCache {
         batch
     }
 
-    /// Call after `changes` are written and the new live family is published. `live` is the same as for [`ValueCache::begin_write`].
+    /// Call after `changes` are written and the new live family is published. `live` is the same as
+    /// for [`ValueCache::begin_write`].
     pub(super) fn end_write(&self, changes: &[StateChange], live: &str, batch: InFlightBatch) {
         // In reverse order: an earlier value for the same key in this batch must never be visible.
         for change_index in batch.cached_changes.into_iter().rev() {
@@ -279,7 +299,9 @@ impl ValueCache {
             let (_, shard) = self.shard(key);
             let mut shard = lock_for_write(shard);
             if shard.entries.peek(&key[..]) == Some(&ValueCacheEntry::BeingWritten) {
-                // Unlike `peek_mut`, `replace` evicts other entries if this one has grown, possibly entries of this batch. A write does not count as a use. An entry that is too large, including its key, is dropped.
+                // Unlike `peek_mut`, `replace` evicts other entries if this one has grown, possibly
+                // entries of this batch. A write does not count as a use. An entry that is too
+                // large, including its key, is dropped.
                 drop(shard.entries.replace(key[..].into(), cached, true));
             }
         }

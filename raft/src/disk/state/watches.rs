@@ -1,8 +1,13 @@
-//! Reports which keys under a prefix have changed, so that a reader can keep a listing current without walking the keys again.
+//! Reports which keys under a prefix have changed, so that a reader can keep a listing current
+//! without walking the keys again.
 //!
 //! Invariants
-//! - A batch is recorded after it is written and before its index is published as applied. So a reader that starts a watch and then walks the keys misses nothing, and one that has waited for an index gets all changes up to it.
-//! - A watch is complete or *lost*, in which case the reader must walk the keys again. It is lost when too many changes are pending in it, and when a snapshot replaces the state's database (its *generation*).
+//! - A batch is recorded after it is written and before its index is published as applied. So a
+//!   reader that starts a watch and then walks the keys misses nothing, and one that has waited for
+//!   an index gets all changes up to it.
+//! - A watch is complete or *lost*, in which case the reader must walk the keys again. It is lost
+//!   when too many changes are pending in it, and when a snapshot replaces the state's database
+//!   (its *generation*).
 //! - Without a watch, a batch costs one uncontended lock.
 
 use std::{
@@ -86,7 +91,8 @@ impl WatchedPrefix {
 }
 
 impl RaftState {
-    /// Starts recording which keys that start with `prefix` are written or deleted, for a reader that expects the restore count to be `restores`.
+    /// Starts recording which keys that start with `prefix` are written or deleted, for a reader
+    /// that expects the restore count to be `restores`.
     ///
     /// # Errors
     /// Those of [`RaftState::get_at`].

@@ -1,7 +1,8 @@
-//! Damage at random places of a data directory, hundreds of times: the stores refuse it, or everything that was
-//! acknowledged is there. Never less, never something else.
+//! Damage at random places of a data directory, hundreds of times: the stores refuse it, or
+//! everything that was acknowledged is there. Never less, never something else.
 //!
-//! Every case prints its seed when it fails: `STRONGROOM_TEST_SEED=N cargo nextest run -p strongroom-raft damage`.
+//! Every case prints its seed when it fails:
+//! `STRONGROOM_TEST_SEED=N cargo nextest run -p strongroom-raft damage`.
 
 use std::{
     collections::BTreeMap,

@@ -1,25 +1,39 @@
 //! Autopilot's decisions: a pure function of the leader's view of the cluster.
 //!
-//! In: the membership, each node's progress and health, the operator's settings. Out: at most one action.
+//! In: the membership, each node's progress and health, the operator's settings. Out: at most one
+//! action.
 //!
-//! A member is *responsive* if it has responded to the leader within the last election timeout, and *silent* otherwise. Demotion and removal need a longer silence, which the operator's settings define.
+//! A member is *responsive* if it has responded to the leader within the last election timeout, and
+//! *silent* otherwise. Demotion and removal need a longer silence, which the operator's settings
+//! define.
 //!
 //! Rules, in order
-//! 1. A joint configuration (the first of the two steps of a membership change) is completed, such as one that a former leader left behind.
-//! 2. If several nodes have the same name, the highest Raft ID is the current one: an older learner with that name is dropped.
+//! 1. A joint configuration (the first of the two steps of a membership change) is completed, such
+//!    as one that a former leader left behind.
+//! 2. If several nodes have the same name, the highest Raft ID is the current one: an older learner
+//!    with that name is dropped.
 //! 3. A voter that is marked as a non-voter is demoted.
-//! 4. Nodes of a new version replace voters of an old one when there are enough of them ([`upgrade`]).
-//! 5. A learner that may vote, has caught up and has been healthy for the stabilization time is promoted. One that has the name of an older voter replaces it as soon as it has caught up, even if it is a non-voter. Each redundancy zone has one voter ([`zones`]). While one of three or more voters is silent, a learner takes over its vote instead of adding one.
-//! 6. Dead nodes are removed, if the operator has enabled that. If the number of voters is even and above the minimum, a silent one is demoted.
+//! 4. Nodes of a new version replace voters of an old one when there are enough of them
+//!    ([`upgrade`]).
+//! 5. A learner that may vote, has caught up and has been healthy for the stabilization time is
+//!    promoted. One that has the name of an older voter replaces it as soon as it has caught up,
+//!    even if it is a non-voter. Each redundancy zone has one voter ([`zones`]). While one of three
+//!    or more voters is silent, a learner takes over its vote instead of adding one.
+//! 6. Dead nodes are removed, if the operator has enabled that. If the number of voters is even and
+//!    above the minimum, a silent one is demoted.
 //! 7. Leadership is transferred to a preferred node, if there is one ([`transfer_target`]).
 //!
 //! Invariants (property-tested)
-//! - The same view gives the same action, and executing the actions ends in a state that needs no further action.
-//! - The leader is never removed, though an upgrade migration demotes it. After every action a majority of the voters is responsive, if it was before.
+//! - The same view gives the same action, and executing the actions ends in a state that needs no
+//!   further action.
+//! - The leader is never removed, though an upgrade migration demotes it. After every action a
+//!   majority of the voters is responsive, if it was before.
 //! - A voter is removed as dead only if at least `min_quorum` voters remain.
-//! - A node that never responded to this leader is dead only after the leader has observed it for `dead_server_last_contact_threshold`.
+//! - A node that never responded to this leader is dead only after the leader has observed it for
+//!   `dead_server_last_contact_threshold`.
 //!
-//! Source: the structure, and the rule that a recently elected leader does not wait for stability, are from hashicorp/raft-autopilot.
+//! Source: the structure, and the rule that a recently elected leader does not wait for stability,
+//! are from hashicorp/raft-autopilot.
 
 #[cfg(test)]
 mod tests;
@@ -41,7 +55,8 @@ use crate::types::{Membership, PeerInfo, error::MembershipError};
 
 /// A learner this many entries behind, or fewer, has caught up.
 pub(crate) const MAX_CAUGHT_UP_LAG_ENTRIES: u64 = 100;
-/// Below this many voters the cluster tolerates no failure, so adding a voter takes precedence over other goals.
+/// Below this many voters the cluster tolerates no failure, so adding a voter takes precedence over
+/// other goals.
 const MIN_REDUNDANT_VOTERS: usize = 3;
 
 /// The operator's autopilot configuration; names and defaults are Vault's.
@@ -103,9 +118,12 @@ pub(crate) struct AutopilotView {
     pub(crate) time_as_leader: Duration,
     /// The settings that apply until `operator_settings` is set.
     pub(crate) default_settings: RaftAutopilotSettings,
-    /// `None` until the server has read them from storage. Meanwhile no upgrade migration is planned, no dead node is removed, and a silent voter is replaced only within its redundancy zone.
+    /// `None` until the server has read them from storage. Meanwhile no upgrade migration is
+    /// planned, no dead node is removed, and a silent voter is replaced only within its redundancy
+    /// zone.
     pub(crate) operator_settings: Option<RaftAutopilotSettings>,
-    /// Whether autopilot may transfer leadership now. False shortly after an election or a transfer attempt.
+    /// Whether autopilot may transfer leadership now. False shortly after an election or a transfer
+    /// attempt.
     pub(crate) may_transfer: bool,
     /// An operator recently chose this node as the leader.
     pub(crate) is_chosen_by_operator: bool,
@@ -175,7 +193,9 @@ impl AutopilotView {
         id == self.leader || age.is_some_and(|age| age <= self.max_ack_age)
     }
 
-    /// Time since `id` last responded. For a node that never has, the time for which it has been observed: a node that has just joined is not dead, however long the leader has been in office.
+    /// Time since `id` last responded. For a node that never has, the time for which it has been
+    /// observed: a node that has just joined is not dead, however long the leader has been in
+    /// office.
     pub(crate) fn time_since_contact(&self, id: u64) -> Duration {
         if id == self.leader {
             return Duration::ZERO;
@@ -213,7 +233,8 @@ impl AutopilotView {
                 .is_some_and(|age| age >= duration)
     }
 
-    /// Whether `id` is healthy enough to be promoted. The stabilization time is waived if the leader is too new to have observed it, or the cluster has fewer than three voters.
+    /// Whether `id` is healthy enough to be promoted. The stabilization time is waived if the
+    /// leader is too new to have observed it, or the cluster has fewer than three voters.
     fn is_stable(&self, id: u64) -> bool {
         let stabilization_time = self.settings().server_stabilization_time;
         self.has_caught_up(id)
@@ -254,7 +275,8 @@ impl AutopilotView {
     }
 
     fn plan_promotion(&self) -> Option<AutopilotAction> {
-        // Newest version first: after its promotion, a learner of an older version may no longer be needed.
+        // Newest version first: after its promotion, a learner of an older version may no longer be
+        // needed.
         let mut learners: Vec<u64> = self.learners().collect();
         learners.sort_by(|a, b| {
             let version = |id: &u64| self.peer_info(*id).map(upgrade::effective_version);
@@ -305,8 +327,8 @@ impl AutopilotView {
             return Some(promotion);
         }
 
-        // A fourth voter beside a dead one would raise the quorum from two to three, and the next node to be replaced would take the
-        // cluster down.
+        // A fourth voter beside a dead one would raise the quorum from two to three, and the next
+        // node to be replaced would take the cluster down.
         let voters = self.voters();
         let has_silent_voter = voters.len() >= MIN_REDUNDANT_VOTERS
             && !voters.iter().all(|id| self.is_responsive(*id));
@@ -316,7 +338,9 @@ impl AutopilotView {
         Some(promotion)
     }
 
-    /// An even number of voters tolerates no more failures than one voter less, and a silent voter uses up that tolerance. This state arises when a new node was promoted before the old one stopped. An odd number is the operator's choice, so this rule leaves it alone.
+    /// An even number of voters tolerates no more failures than one voter less, and a silent voter
+    /// uses up that tolerance. This state arises when a new node was promoted before the old one
+    /// stopped. An odd number is the operator's choice, so this rule leaves it alone.
     fn demote_extra_silent_voter(&self) -> Option<AutopilotAction> {
         let count = self.voters().len();
         let has_extra = count.is_multiple_of(2) && count > self.min_voters();
@@ -326,13 +350,15 @@ impl AutopilotView {
         self.demote_silent_voter(Vec::new())
     }
 
-    /// The number of voters that the cluster should have at least: `min_quorum`, but no fewer than three.
+    /// The number of voters that the cluster should have at least: `min_quorum`, but no fewer than
+    /// three.
     fn min_voters(&self) -> usize {
         let min_quorum = usize::try_from(self.settings().min_quorum).unwrap_or(usize::MAX);
         min_quorum.max(MIN_REDUNDANT_VOTERS)
     }
 
-    /// Demotes the voter that has been silent longest, if for more than `last_contact_threshold`, and promotes `promote` in the same change. The demoted node remains as a learner.
+    /// Demotes the voter that has been silent longest, if for more than `last_contact_threshold`,
+    /// and promotes `promote` in the same change. The demoted node remains as a learner.
     fn demote_silent_voter(&self, promote: Vec<u64>) -> Option<AutopilotAction> {
         let threshold = self.operator_settings.as_ref()?.last_contact_threshold;
         let voters = self.voters();

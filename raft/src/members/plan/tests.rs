@@ -259,7 +259,8 @@ fn a_fourth_node_must_be_stable_first() {
     assert_eq!(planned(&[&[1, 2]], &two), promote(3, &[]));
 }
 
-/// Under a leader that is older than the time after which a node is dead, and has not heard of it yet.
+/// Under a leader that is older than the time after which a node is dead, and has not heard of it
+/// yet.
 #[test]
 fn a_node_that_has_just_joined_is_not_dead() {
     let nodes = [
@@ -716,7 +717,8 @@ fn what_would_lose_the_quorum_is_refused() {
     );
 }
 
-// ---- properties ---------------------------------------------------------------------------------------------------
+// ----
+// properties ---------------------------------------------------------------------------------------------------
 
 fn any_node() -> impl Strategy<Value = Node> {
     let age = prop_oneof![

@@ -1,7 +1,8 @@
 //! Chooses the target of a leadership transfer, whether requested or autopilot's own.
 //!
 //! Invariants
-//! - A node that is marked `leader_ineligible` is chosen only for [`TransferTarget::AnyVoter`], which a stopping leader requests, and only if there is no eligible candidate.
+//! - A node that is marked `leader_ineligible` is chosen only for [`TransferTarget::AnyVoter`],
+//!   which a stopping leader requests, and only if there is no eligible candidate.
 //! - Unless an operator names the node, the candidate with the newest version is chosen.
 
 use super::{AutopilotView, has_newer_version, upgrade::effective_version};
@@ -25,7 +26,8 @@ enum IneligibleVoters {
     Include,
 }
 
-/// Fails if a node was named and another one, `leader`, was elected: the voters are free to elect another node than `target`.
+/// Fails if a node was named and another one, `leader`, was elected: the voters are free to elect
+/// another node than `target`.
 pub(crate) fn check_transfer_result(
     view: &AutopilotView,
     requested: &TransferTarget,
@@ -45,7 +47,8 @@ pub(crate) fn check_transfer_result(
     }
 }
 
-/// Chooses the voter to transfer leadership to. Unless a node is named, those in `tried` are skipped.
+/// Chooses the voter to transfer leadership to. Unless a node is named, those in `tried` are
+/// skipped.
 pub(crate) fn choose_transfer_target(
     view: &AutopilotView,
     requested: &TransferTarget,
@@ -119,7 +122,8 @@ fn caught_up_voters(view: &AutopilotView) -> impl Iterator<Item = (u64, &PeerInf
         .filter_map(|id| Some((id, view.peer_info(id)?)))
 }
 
-/// A voter that should be the leader instead of this node: because this node is not a voter or is marked ineligible, or because that voter has a newer version.
+/// A voter that should be the leader instead of this node: because this node is not a voter or is
+/// marked ineligible, or because that voter has a newer version.
 pub(super) fn preferred_leader(view: &AutopilotView) -> Option<u64> {
     if !view.may_transfer {
         return None;

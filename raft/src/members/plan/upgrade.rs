@@ -1,8 +1,13 @@
 //! Upgrade migration: moves the cluster to a new version by replacing nodes.
 //!
-//! Added nodes of a new version remain learners until there are as many of them as voters of older versions. Then one change promotes them and demotes the old ones, including the leader, which then transfers leadership. A cluster that is upgraded in place adds no nodes, so it has no migration. If old nodes fall silent earlier, a new node takes over the vote of each: quorum takes precedence over a uniform version.
+//! Added nodes of a new version remain learners until there are as many of them as voters of older
+//! versions. Then one change promotes them and demotes the old ones, including the leader, which
+//! then transfers leadership. A cluster that is upgraded in place adds no nodes, so it has no
+//! migration. If old nodes fall silent earlier, a new node takes over the vote of each: quorum
+//! takes precedence over a uniform version.
 //!
-//! Source: Vault Enterprise's automated upgrades; the order (leader last) and the minimum number of voters are ours.
+//! Source: Vault Enterprise's automated upgrades; the order (leader last) and the minimum number of
+//! voters are ours.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +16,8 @@ use semver::Version;
 use super::{AutopilotAction, AutopilotView, MIN_REDUNDANT_VOTERS, voters_without};
 use crate::types::PeerInfo;
 
-/// A node's configured `upgrade_version` or, without one, its software version. A version that does not parse is `None`, which sorts lowest.
+/// A node's configured `upgrade_version` or, without one, its software version. A version that does
+/// not parse is `None`, which sorts lowest.
 pub(crate) fn effective_version(info: &PeerInfo) -> Option<Version> {
     let version = if info.upgrade_version.is_empty() {
         &info.version
@@ -29,7 +35,8 @@ pub(crate) fn has_newer_version(a: &PeerInfo, b: &PeerInfo) -> bool {
 /// The state of an upgrade migration. The lists hold Raft IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AutopilotUpgradeStatus {
-    /// One of Vault's values: `idle`, `await-new-voters`, `promoting`, `leader-transfer`, `await-server-removal`, `disabled`.
+    /// One of Vault's values: `idle`, `await-new-voters`, `promoting`, `leader-transfer`,
+    /// `await-server-removal`, `disabled`.
     pub status: &'static str,
     /// The newest version in the cluster.
     pub target_version: String,
@@ -89,7 +96,8 @@ pub(crate) fn upgrade_status(view: &AutopilotView) -> AutopilotUpgradeStatus {
     upgrade
 }
 
-/// Whether an otherwise promotable learner must wait because its version differs from the voters': a newer version waits for the migration, and an older one is being replaced.
+/// Whether an otherwise promotable learner must wait because its version differs from the voters':
+/// a newer version waits for the migration, and an older one is being replaced.
 pub(super) fn must_defer_promotion(view: &AutopilotView, id: u64) -> bool {
     if view.settings().disable_upgrade_migration {
         return false;
@@ -107,7 +115,8 @@ pub(super) fn must_defer_promotion(view: &AutopilotView, id: u64) -> bool {
     let is_newer = voter_versions().any(|version| version < learner_version);
     let is_older = voter_versions().any(|version| version > learner_version);
     let has_enough_voters = voters.len() >= view.min_voters();
-    // A single voter is replaced by `plan_upgrade_migration`: with two voters, neither could be stopped.
+    // A single voter is replaced by `plan_upgrade_migration`: with two voters, neither could be
+    // stopped.
     (is_newer && (has_enough_voters || voters.len() == 1)) || (is_older && has_enough_voters)
 }
 
@@ -151,7 +160,8 @@ pub(super) fn plan_upgrade_migration(view: &AutopilotView) -> Option<AutopilotAc
     })
 }
 
-/// Selects the candidates in `ready`: all that have no redundancy zone, and the first of each zone that has no node in `upgraded_voters`.
+/// Selects the candidates in `ready`: all that have no redundancy zone, and the first of each zone
+/// that has no node in `upgraded_voters`.
 fn one_per_zone(
     view: &AutopilotView,
     upgraded_voters: &BTreeSet<u64>,

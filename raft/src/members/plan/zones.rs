@@ -1,6 +1,8 @@
 //! Redundancy zones: one node of each zone votes, and the others stand by to replace it.
 //!
-//! Departure from Vault: while there are fewer than three voters, a second node of a zone is promoted too, and no demotion leaves fewer than three. A cluster with one zone would otherwise depend on a single node.
+//! Departure from Vault: while there are fewer than three voters, a second node of a zone is
+//! promoted too, and no demotion leaves fewer than three. A cluster with one zone would otherwise
+//! depend on a single node.
 //!
 //! Source: Vault Enterprise's redundancy zones.
 
@@ -25,7 +27,9 @@ fn voters_in_same_zone(view: &AutopilotView, id: u64) -> Vec<u64> {
         .collect()
 }
 
-/// Promotes a learner in place of the voters of its zone, if all of them have been silent for longer than `last_contact_threshold`. If one has not, the learner is promoted only while the cluster has fewer than three voters.
+/// Promotes a learner in place of the voters of its zone, if all of them have been silent for
+/// longer than `last_contact_threshold`. If one has not, the learner is promoted only while the
+/// cluster has fewer than three voters.
 pub(super) fn plan_promotion(view: &AutopilotView, id: u64) -> Option<AutopilotAction> {
     let plain_promotion = AutopilotAction::Promote {
         id,
@@ -54,7 +58,8 @@ pub(super) fn plan_promotion(view: &AutopilotView, id: u64) -> Option<AutopilotA
     })
 }
 
-/// Demotes a voter whose zone has another, responsive voter, unless that would leave fewer than three voters.
+/// Demotes a voter whose zone has another, responsive voter, unless that would leave fewer than
+/// three voters.
 pub(super) fn demote_surplus_voter(view: &AutopilotView) -> Option<AutopilotAction> {
     let voters = view.voters();
     if voters.len() <= MIN_REDUNDANT_VOTERS {

@@ -39,7 +39,8 @@ pub(in crate::net) fn seed_frames() -> [Frame; 3] {
     ]
 }
 
-/// Checks that an accepted offer survives an encoding round trip, and names no file outside its directory.
+/// Checks that an accepted offer survives an encoding round trip, and names no file outside its
+/// directory.
 pub(in crate::net) fn check_message(frame: Frame) -> Option<()> {
     if frame.kind == FrameKind::SnapshotReply {
         return decode_reply(frame).ok().map(drop);

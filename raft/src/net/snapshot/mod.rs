@@ -1,4 +1,5 @@
-//! Snapshot transfer to a member. It uses a connection of its own, so that neither heartbeats nor log entries wait for it.
+//! Snapshot transfer to a member. It uses a connection of its own, so that neither heartbeats nor
+//! log entries wait for it.
 //!
 //! ```text
 //! sender                                    receiver
@@ -9,14 +10,19 @@
 //! Done ───────────────────────────────────►  verified, opened as a database, installed
 //!                                  ◄─────── Vote: its vote
 //! ```
-//! Either side sends `Working`, a keepalive, while the other waits for it. The receiver may end the transfer with `Refused` or `Busy` at any time.
+//! Either side sends `Working`, a keepalive, while the other waits for it. The receiver may end the
+//! transfer with `Refused` or `Busy` at any time.
 //!
 //! Invariants
-//! - A file name from a peer is used in a path only if it is a name that RocksDB itself gives to files.
-//! - There is an idle timeout but no overall one: the transfer may take any time while it makes progress.
+//! - A file name from a peer is used in a path only if it is a name that RocksDB itself gives to
+//!   files.
+//! - There is an idle timeout but no overall one: the transfer may take any time while it makes
+//!   progress.
 //! - File contents in memory are bounded by a few chunks, whatever the size of the snapshot.
-//! - Both sides verify every RocksDB block checksum: the sender before `Take`, since a receiver of an older version does not, and the receiver before it installs.
-//! - A name does not identify content: different table files of two nodes have the same names. A file is reused only if its SHA-256 matches the sender's.
+//! - Both sides verify every RocksDB block checksum: the sender before `Take`, since a receiver of
+//!   an older version does not, and the receiver before it installs.
+//! - A name does not identify content: different table files of two nodes have the same names. A
+//!   file is reused only if its SHA-256 matches the sender's.
 
 #[cfg(any(test, feature = "fuzz"))]
 pub(super) mod fuzz;
@@ -179,7 +185,8 @@ impl TryFrom<SnapshotOfferProto> for SnapshotOffer {
     }
 }
 
-/// Whether `name` is one that RocksDB gives to files. Such a name is ASCII, with no path separator and at most one dot.
+/// Whether `name` is one that RocksDB gives to files. Such a name is ASCII, with no path separator
+/// and at most one dot.
 fn is_database_file(name: &str) -> bool {
     let is_number =
         |text: &str| (1..=20).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_digit());
@@ -333,7 +340,8 @@ impl SnapshotConnection {
         timeout(IDLE_TIMEOUT, peer::send_frame(&mut self.0, frame)).await?
     }
 
-    /// Sends `frame` while reading from the peer. Returns early with any reply other than a keepalive.
+    /// Sends `frame` while reading from the peer. Returns early with any reply other than a
+    /// keepalive.
     async fn send_or_receive_reply(&mut self, frame: Frame) -> io::Result<Option<SnapshotReply>> {
         let mut frame = Some(frame);
         loop {
@@ -364,7 +372,8 @@ impl SnapshotConnection {
         }
     }
 
-    /// Awaits `work`, sending keepalives meanwhile. The peer may send nothing but keepalives during that time.
+    /// Awaits `work`, sending keepalives meanwhile. The peer may send nothing but keepalives during
+    /// that time.
     async fn with_keepalive<T>(
         &mut self,
         keepalive: impl Fn() -> Frame,

@@ -1,9 +1,12 @@
 //! Receives a snapshot from the leader.
 //!
 //! Invariants
-//! - One snapshot is received at a time. An offer from the same leader or a newer one cancels the transfer in flight.
-//! - Files that were received completely before a connection broke are kept for this process's next attempt.
-//! - Until all files are received, verified and synced, the new ones exist only in the receive directory ([`RECEIVE_DIR`]), which the next start removes.
+//! - One snapshot is received at a time. An offer from the same leader or a newer one cancels the
+//!   transfer in flight.
+//! - Files that were received completely before a connection broke are kept for this process's next
+//!   attempt.
+//! - Until all files are received, verified and synced, the new ones exist only in the receive
+//!   directory ([`RECEIVE_DIR`]), which the next start removes.
 
 use std::{
     collections::HashMap,
@@ -69,7 +72,9 @@ impl Default for IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
-    /// Acquires the exclusive permit to receive, and a token that cancels the transfer. Returns `None` while a newer leader's snapshot is being received, or if the previous transfer does not release the permit in time.
+    /// Acquires the exclusive permit to receive, and a token that cancels the transfer. Returns
+    /// `None` while a newer leader's snapshot is being received, or if the previous transfer does
+    /// not release the permit in time.
     pub(super) async fn acquire(
         &self,
         vote: Vote,
@@ -127,7 +132,8 @@ fn local_error(error: io::Error) -> SnapshotReceiveError {
     SnapshotReceiveError::Local(SnapshotInstallError::Io(error))
 }
 
-/// Receives and installs snapshots. It also sends one to a damaged member that requests it (`repair.rs`).
+/// Receives and installs snapshots. It also sends one to a damaged member that requests it
+/// (`repair.rs`).
 #[derive(Clone)]
 pub(crate) struct SnapshotReceiver {
     pub(crate) cluster: ClusterHandle,
@@ -192,7 +198,8 @@ impl SnapshotReceiver {
         };
 
         stream.send(reply_frame(reply)).await?;
-        // Drain the connection first: closing it while data is still arriving would discard the response.
+        // Drain the connection first: closing it while data is still arriving would discard the
+        // response.
         drop(
             timeout(KEEPALIVE_INTERVAL, async {
                 while let Ok(frame) = stream.next_frame().await {
@@ -204,7 +211,8 @@ impl SnapshotReceiver {
         Ok(())
     }
 
-    /// The vote to respond with if no transfer is needed, because the offer is from an older leader or the state is already up to date.
+    /// The vote to respond with if no transfer is needed, because the offer is from an older leader
+    /// or the state is already up to date.
     fn vote_if_not_needed(&self, offer: &SnapshotOffer) -> Option<Vote> {
         let own_vote = self.cluster.metrics(|metrics| metrics.vote);
         if own_vote > offer.vote {
@@ -235,7 +243,8 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Receives and verifies the files of `offer`, and opens them as a database that is ready to replace the live state.
+    /// Receives and verifies the files of `offer`, and opens them as a database that is ready to
+    /// replace the live state.
     pub(super) async fn fetch_and_prepare(
         &self,
         stream: &mut SnapshotConnection,
@@ -271,7 +280,8 @@ impl SnapshotReceiver {
         })
     }
 
-    /// Agrees with the sender which local files are reused, and removes all others from `dir`. Returns the positions of the reused files in the offer.
+    /// Agrees with the sender which local files are reused, and removes all others from `dir`.
+    /// Returns the positions of the reused files in the offer.
     async fn negotiate_files(
         &self,
         stream: &mut SnapshotConnection,
@@ -389,7 +399,8 @@ enum ChunkDelivery {
     WriterStopped,
 }
 
-/// Queues `chunk` for the writer task. While the queue is full nothing is read from the connection, and the waiting sender gets keepalives.
+/// Queues `chunk` for the writer task. While the queue is full nothing is read from the connection,
+/// and the waiting sender gets keepalives.
 async fn forward_chunk(
     stream: &mut SnapshotConnection,
     chunks: &mpsc::Sender<ReceivedFileChunk>,
@@ -407,7 +418,8 @@ async fn forward_chunk(
     }
 }
 
-/// Finds the offered files that exist on this disk with the same name and size, links them into `dir`, and returns their digests. Everything else in `dir` is removed. Blocks.
+/// Finds the offered files that exist on this disk with the same name and size, links them into
+/// `dir`, and returns their digests. Everything else in `dir` is removed. Blocks.
 fn find_reusable_files(
     state: &RaftState,
     complete_files: &Mutex<HashMap<String, u64>>,
@@ -453,9 +465,11 @@ fn find_reusable_files(
     Ok(existing)
 }
 
-/// Hard-links a file from this node's own state or snapshots, where it may be deleted at any moment. Returns whether it was linked.
+/// Hard-links a file from this node's own state or snapshots, where it may be deleted at any
+/// moment. Returns whether it was linked.
 fn link_local_file(state: &RaftState, file: &OfferedFile, to: &Path) -> bool {
-    // A damaged state supplies no files: one may be bad on the disk and still intact in the page cache, from which its digest is read.
+    // A damaged state supplies no files: one may be bad on the disk and still intact in the page
+    // cache, from which its digest is read.
     if state.damage().is_some() {
         return false;
     }
@@ -513,7 +527,8 @@ enum ReceivedFileChunk {
     End(u32),
 }
 
-/// Spawns a task that writes the chunks into `files` in order, and syncs each file. It fails unless all files are complete.
+/// Spawns a task that writes the chunks into `files` in order, and syncs each file. It fails unless
+/// all files are complete.
 fn write_files(
     dir: PathBuf,
     files: Vec<OfferedFile>,

@@ -1,7 +1,8 @@
 //! A snapshot that a damaged node requests from any healthy member.
 //!
-//! The damaged node dials and names the lowest index that it can use. The member takes a snapshot at or after it, and from its offer on
-//! the transfer is the same as a leader's. A member that cannot supply one closes the connection.
+//! The damaged node dials and names the lowest index that it can use. The member takes a snapshot
+//! at or after it, and from its offer on the transfer is the same as a leader's. A member that
+//! cannot supply one closes the connection.
 
 use std::{io, sync::Arc};
 
@@ -26,7 +27,8 @@ use crate::{
     types::{Vote, error::error_chain},
 };
 
-/// The wait for this node's committed log to reach the snapshot's index, in multiples of [`IDLE_TIMEOUT`].
+/// The wait for this node's committed log to reach the snapshot's index, in multiples of
+/// [`IDLE_TIMEOUT`].
 const LOG_WAIT_IDLE_TIMEOUTS: u32 = 6;
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -36,13 +38,15 @@ struct RepairRequest {
     index: u64,
 }
 
-/// A placeholder for a leader's vote. It is the lowest, so a leader's snapshot takes precedence over a repair.
+/// A placeholder for a leader's vote. It is the lowest, so a leader's snapshot takes precedence
+/// over a repair.
 fn repair_vote() -> Vote {
     Vote::new(0, 0)
 }
 
 impl SnapshotReceiver {
-    /// Replaces this node's state with that of member `source`. Entries are not applied meanwhile, and must be caught up afterwards.
+    /// Replaces this node's state with that of member `source`. Entries are not applied meanwhile,
+    /// and must be caught up afterwards.
     pub(crate) async fn repair_from(&self, source: u64) -> io::Result<()> {
         let links = self.cluster.links.as_ref();
         let links = links.ok_or_else(|| io::Error::other("this node has no cluster network"))?;
@@ -72,7 +76,8 @@ impl SnapshotReceiver {
                     return Err(io::Error::other(error));
                 }
             };
-            // Any vote means success. The source only logs the outcome, so a failure to send it is ignored.
+            // Any vote means success. The source only logs the outcome, so a failure to send it is
+            // ignored.
             let reply = SnapshotReply::Vote((&offer.vote).into());
             drop(stream.send(reply_frame(reply)).await);
             Box::pin(self.replace_state(offer.meta, received)).await
@@ -83,7 +88,8 @@ impl SnapshotReceiver {
     }
 
     async fn request_snapshot(&self, stream: &mut SnapshotConnection) -> io::Result<SnapshotOffer> {
-        // Request an index past the local snapshot, which may be damaged too and is only replaced by a newer one.
+        // Request an index past the local snapshot, which may be damaged too and is only replaced
+        // by a newer one.
         let local_snapshot = self.state.snapshots.newest();
         let min_index = local_snapshot.map_or(0, |local_snapshot| local_snapshot.index() + 1);
         let index = self.state.durable_committed_index().await.max(min_index);
@@ -104,7 +110,8 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Waits until this node's log is committed up to the snapshot's last entry, checks that the two agree on that entry, and installs the snapshot.
+    /// Waits until this node's log is committed up to the snapshot's last entry, checks that the
+    /// two agree on that entry, and installs the snapshot.
     async fn replace_state(
         &self,
         meta: RaftSnapshotMeta,

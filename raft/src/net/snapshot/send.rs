@@ -46,7 +46,8 @@ pub(crate) enum SnapshotSendObstacle {
     Busy,
 }
 
-/// Sends `snapshot` to member `id` on behalf of the leader with `vote`, and returns the vote that the member responds with.
+/// Sends `snapshot` to member `id` on behalf of the leader with `vote`, and returns the vote that
+/// the member responds with.
 pub(crate) async fn send(
     dialer: &Dialer,
     id: u64,

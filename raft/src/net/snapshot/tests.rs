@@ -185,7 +185,8 @@ fn version_one_is_what_it_was() {
 }
 
 proptest! {
-    /// Whatever a peer sends is an offer that makes sense, or an error; never a panic, never a path outside.
+    /// Whatever a peer sends is an offer that makes sense, or an error; never a panic, never a path
+    /// outside.
     #[test]
     fn arbitrary_bytes_never_become_a_path(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         if let Ok(proto) = SnapshotOfferProto::decode(&bytes[..])

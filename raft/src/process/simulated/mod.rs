@@ -1,6 +1,8 @@
-//! The simulated counterpart of `runtime.rs`: all nodes on one thread, with virtual time and one seed.
+//! The simulated counterpart of `runtime.rs`: all nodes on one thread, with virtual time and one
+//! seed.
 //!
-//! In: a seed and a scenario, which starts nodes as [`Process`]es and injects faults. Out: a fingerprint of the run.
+//! In: a seed and a scenario, which starts nodes as [`Process`]es and injects faults. Out: a
+//! fingerprint of the run.
 //!
 //! Invariants
 //! - The same build, seed and scenario give the same run.
@@ -63,7 +65,8 @@ tokio::task_local! {
     static PROCESS: Process;
 }
 
-/// Runs `scenario`, and returns a hash of the time of every random choice and of all that was [`record`]ed.
+/// Runs `scenario`, and returns a hash of the time of every random choice and of all that was
+/// [`record`]ed.
 ///
 /// # Errors
 /// If tokio cannot create a runtime.
@@ -133,7 +136,8 @@ pub(crate) fn spawn_file_io<T: Send + 'static>(
 pub struct Process {
     /// The address of its cluster port.
     pub address: SocketAddr,
-    /// Once cancelled, the process sends nothing more: its connections close, and its port refuses new ones.
+    /// Once cancelled, the process sends nothing more: its connections close, and its port refuses
+    /// new ones.
     pub killed: CancellationToken,
     /// Upper bound on the duration of a log sync in milliseconds; `None` means that the disk hangs.
     pub sync_ms: watch::Sender<Option<u64>>,

@@ -1,7 +1,8 @@
 //! TCP in memory, with latency, partitions and resets.
 //!
 //! Invariants
-//! - Bytes arrive in order, or the connection closes. A partition delays both bytes and the close until it heals.
+//! - Bytes arrive in order, or the connection closes. A partition delays both bytes and the close
+//!   until it heals.
 //! - Timing does not depend on the number of bytes, which TLS and RocksDB vary from run to run.
 
 use std::{

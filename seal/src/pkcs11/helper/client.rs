@@ -1,6 +1,8 @@
-//! The client of a module that runs in a helper process. Blobs are encoded and validated here; only the key operations are sent to the helper.
+//! The client of a module that runs in a helper process. Blobs are encoded and validated here; only
+//! the key operations are sent to the helper.
 //!
-//! Invariant: the limits are the same as for a module in this process: the numbers of running and queued calls are bounded, and each call has a deadline.
+//! Invariant: the limits are the same as for a module in this process: the numbers of running and
+//! queued calls are bounded, and each call has a deadline.
 
 use std::{
     sync::Arc,
@@ -35,7 +37,8 @@ use crate::{
 /// Slightly longer than the helper waits for its module to shut down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A PKCS#11 module in a helper process, which exits when this is dropped. Its methods are the remote equivalents of those of `InProcessModule`.
+/// A PKCS#11 module in a helper process, which exits when this is dropped. Its methods are the
+/// remote equivalents of those of `InProcessModule`.
 pub(crate) struct IsolatedModule {
     link: Arc<HelperLink>,
     /// Bounds the calls that wait for a call permit.
@@ -216,7 +219,8 @@ impl IsolatedModule {
     pub(crate) async fn shutdown(&self) {
         self.queue_permits.close();
         self.link.stop();
-        // A helper that does not exit in time stops sending heartbeats, and the supervisor then kills it.
+        // A helper that does not exit in time stops sending heartbeats, and the supervisor then
+        // kills it.
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.supervisor_alive.closed()).await;
     }
 
@@ -231,7 +235,8 @@ impl IsolatedModule {
         pending.await.map(|(response, _)| response)
     }
 
-    /// Runs `work` on a blocking thread, with a deadline of `deadline_factor` times the configured one.
+    /// Runs `work` on a blocking thread, with a deadline of `deadline_factor` times the configured
+    /// one.
     async fn call<T, F>(&self, deadline_factor: u32, work: F) -> Result<T, HsmError>
     where
         T: Send + 'static,
@@ -278,7 +283,8 @@ struct HelperCipher<'a> {
     link: &'a HelperLink,
     key: SealKeyDescriptor,
     key_use: SealKeyUse,
-    /// The records with which the helper finds and proves the key for each call, or `None` if it is pinned, that is, already open on the helper's connection.
+    /// The records with which the helper finds and proves the key for each call, or `None` if it is
+    /// pinned, that is, already open on the helper's connection.
     unpinned_records: Option<ModuleKeyRecords>,
     deadline: Instant,
 }

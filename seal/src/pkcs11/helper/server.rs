@@ -1,6 +1,8 @@
-//! The helper process: supervises the module as a node would in-process, and reports its status to the node.
+//! The helper process: supervises the module as a node would in-process, and reports its status to
+//! the node.
 //!
-//! Invariant: the node receives a change of health or keys before the response to the request that caused it.
+//! Invariant: the node receives a change of health or keys before the response to the request that
+//! caused it.
 
 use std::{
     fs,
@@ -23,10 +25,13 @@ use crate::{
 };
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// The helper is replaced if its module was connected and has then been down for this many call deadlines: it may have exhausted a resource that C_Finalize does not release.
+/// The helper is replaced if its module was connected and has then been down for this many call
+/// deadlines: it may have exhausted a resource that C_Finalize does not release.
 const MAX_OUTAGE_DEADLINE_FACTOR: u32 = 30;
 
-/// Serves the node whose socket is standard input, until the node closes it. The process should then exit without running the module's exit handlers, because a call may still be running in the module.
+/// Serves the node whose socket is standard input, until the node closes it. The process should
+/// then exit without running the module's exit handlers, because a call may still be running in the
+/// module.
 ///
 /// # Errors
 /// If standard input is not a node's socket, or a thread cannot be started.
@@ -90,7 +95,8 @@ pub fn serve() -> io::Result<()> {
 struct NodeSocket(Mutex<UnixStream>);
 
 impl NodeSocket {
-    /// Builds the message while it holds the lock, so that an older status cannot overtake a newer one.
+    /// Builds the message while it holds the lock, so that an older status cannot overtake a newer
+    /// one.
     fn send(&self, build_message: impl FnOnce() -> HelperMessage, secret: &[u8]) {
         let mut socket = lock(&self.0);
         let frame = wire::encode(&build_message(), secret);
@@ -176,7 +182,8 @@ async fn handle_request(
     Ok((response, None))
 }
 
-/// Runs `work` with a key of the `unpinned` records or, for `None`, with one that is pinned (open on the connection).
+/// Runs `work` with a key of the `unpinned` records or, for `None`, with one that is pinned (open
+/// on the connection).
 async fn with_key<T, F>(
     module: &InProcessModule,
     unpinned: Option<ModuleKeyRecords>,
@@ -211,7 +218,8 @@ async fn heartbeat(module: InProcessModule, node: Arc<NodeSocket>, max_memory_by
     }
 }
 
-/// Returns why this helper must be replaced, or `None` if it can keep running or a login is pending.
+/// Returns why this helper must be replaced, or `None` if it can keep running or a login is
+/// pending.
 fn restart_reason(
     module: &InProcessModule,
     was_connected: bool,

@@ -1,8 +1,11 @@
-//! The node's thread that starts a helper process, reads its messages, and replaces it when it exits, reports a fault or stops responding.
+//! The node's thread that starts a helper process, reads its messages, and replaces it when it
+//! exits, reports a fault or stops responding.
 //!
 //! Invariants
-//! - When a helper is lost, the health becomes `Down`, which rejects new calls, before the callers in flight get their errors.
-//! - Callers never write to the socket. A helper that does not read blocks only the writer thread, until it is killed.
+//! - When a helper is lost, the health becomes `Down`, which rejects new calls, before the callers
+//!   in flight get their errors.
+//! - Callers never write to the socket. A helper that does not read blocks only the writer thread,
+//!   until it is killed.
 
 use std::{
     collections::HashMap,
@@ -60,9 +63,11 @@ struct HelperLinkState {
     last_request_id: u64,
     /// The keys in the helper's last status.
     keys: Vec<SealKeyDescriptor>,
-    /// The records of the keys that were last opened, which a replacement helper must find and prove.
+    /// The records of the keys that were last opened, which a replacement helper must find and
+    /// prove.
     pinned_records: Option<ModuleKeyRecords>,
-    /// Whether the HSM responded with a key that is missing or not the cluster's, and has not been healthy since.
+    /// Whether the HSM responded with a key that is missing or not the cluster's, and has not been
+    /// healthy since.
     has_failed_proof: bool,
     is_stopping: bool,
 }
@@ -102,7 +107,8 @@ impl HelperLink {
             let mut state = lock(&self.state);
             state.last_request_id += 1;
             let id = state.last_request_id;
-            // A request that exceeds the frame limit counts as invalid input: no genuine value or ciphertext is that long.
+            // A request that exceeds the frame limit counts as invalid input: no genuine value or
+            // ciphertext is that long.
             let frame = wire::encode(&(id, request), secret).map_err(|_| HsmError::Rejected)?;
             match state
                 .frame_sender
@@ -201,7 +207,8 @@ impl HelperLink {
         let reason = self.read_messages(&socket);
         self.mark_helper_lost(&reason);
         child.kill()?;
-        // If a driver blocks the helper in the kernel, wait for it: further helpers would only pile up. Calls are rejected meanwhile.
+        // If a driver blocks the helper in the kernel, wait for it: further helpers would only pile
+        // up. Calls are rejected meanwhile.
         let status = child.wait()?;
         // Unblocks the writer even if a child of the helper still holds the other end.
         socket.shutdown(Shutdown::Both)?;
@@ -227,7 +234,8 @@ impl HelperLink {
                     if let Some(keys) = keys {
                         lock(&self.state).keys = keys;
                     }
-                    // Callers wait only for the first connection. After a loss, their calls are rejected immediately.
+                    // Callers wait only for the first connection. After a loss, their calls are
+                    // rejected immediately.
                     if health != SealHealth::Connecting {
                         self.set_health(health);
                     }
@@ -277,7 +285,8 @@ impl HelperLink {
     }
 }
 
-/// Starts a thread that writes `first_frame` and then each frame sent to the returned channel. When the sender is dropped, the thread shuts down the write half of the socket.
+/// Starts a thread that writes `first_frame` and then each frame sent to the returned channel. When
+/// the sender is dropped, the thread shuts down the write half of the socket.
 fn spawn_writer(
     mut socket: UnixStream,
     first_frame: SecretBytes,

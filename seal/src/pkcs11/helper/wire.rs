@@ -1,6 +1,8 @@
 //! Messages between node and helper.
 //!
-//! A frame is `u32 BE | JSON | u32 BE | secret`. PINs and plaintext travel in the last part, so that the JSON parser makes no unwiped copies of them. Both ends run the same program, so the protocol has no version.
+//! A frame is `u32 BE | JSON | u32 BE | secret`. PINs and plaintext travel in the last part, so
+//! that the JSON parser makes no unwiped copies of them. Both ends run the same program, so the
+//! protocol has no version.
 
 use std::io::{self, Read};
 
@@ -25,7 +27,8 @@ const MAX_FRAME_PART_BYTES: usize = 4 << 20;
 #[derive(Serialize, Deserialize)]
 pub(super) struct HelperStartup<Config> {
     pub(super) config: Config,
-    /// The keys that the previous helper had open. This one must find them and check their canaries before it serves requests.
+    /// The keys that the previous helper had open. This one must find them and check their canaries
+    /// before it serves requests.
     pub(super) pinned: Option<ModuleKeyRecords>,
     /// See [`HsmHelperConfig::max_memory`](super::HsmHelperConfig::max_memory).
     pub(super) max_memory: u64,
@@ -52,7 +55,8 @@ pub(super) enum HelperRequest {
     Plan(SealKeySpec),
     /// Uses a managed key. The frame's secret is the input.
     Managed(ManagedKeyOperation),
-    /// Generates or adopts a planned key; see [`Hsm::establish_key`](crate::hsm::Hsm::establish_key).
+    /// Generates or adopts a planned key; see
+    /// [`Hsm::establish_key`](crate::hsm::Hsm::establish_key).
     Establish(Box<SealKey>),
     /// Finds the keys, checks their canaries, and *pins* them: every later connection repeats that.
     Open {
@@ -108,7 +112,8 @@ pub(super) enum HelperMessage {
     Status {
         health: SealHealth,
         keys: Option<Vec<SealKeyDescriptor>>,
-        /// Whether the HSM responded with a key that is missing or not the cluster's, and has not been connected since.
+        /// Whether the HSM responded with a key that is missing or not the cluster's, and has not
+        /// been connected since.
         failed_proof: bool,
     },
     /// The response to the request with this ID.

@@ -1,6 +1,7 @@
 //! Reads the attributes of a seal key, for the seal report.
 //!
-//! Invariant: an error makes an attribute unknown and is not a fault, so an attribute that the module does not support causes no reconnect or login.
+//! Invariant: an error makes an attribute unknown and is not a fault, so an attribute that the
+//! module does not support causes no reconnect or login.
 
 use cryptoki::{
     object::{Attribute, AttributeType, ObjectHandle},
@@ -19,7 +20,8 @@ pub(crate) fn read(session: &Session, key: &KeyHandles) -> SealKeyAttributes {
 }
 
 fn read_object_attributes(session: &Session, object: ObjectHandle) -> KeyObjectAttributes {
-    // Read one attribute at a time: some modules fail a whole template if they do not know one of its attributes.
+    // Read one attribute at a time: some modules fail a whole template if they do not know one of
+    // its attributes.
     let read_flag = |attribute_type| {
         let attributes = session.get_attributes(object, &[attribute_type]).ok()?;
         let (Attribute::Sensitive(value)

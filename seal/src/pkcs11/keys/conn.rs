@@ -1,4 +1,5 @@
-//! A logged-in PKCS#11 context (the library's state from C_Initialize to C_Finalize) with the cluster's keys.
+//! A logged-in PKCS#11 context (the library's state from C_Initialize to C_Finalize) with the
+//! cluster's keys.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -23,7 +24,8 @@ pub(crate) struct HsmConnection {
     /// Whether sessions must be closed after each call.
     pub(crate) has_few_sessions: bool,
     pub(crate) keys: Vec<ResolvedSealKey>,
-    /// Held while a key's [encryption method is detected](super::trial), which uses the one session that no worker has.
+    /// Held while a key's [encryption method is detected](super::trial), which uses the one session
+    /// that no worker has.
     pub(crate) method_detection_lock: Mutex<()>,
 }
 
@@ -37,7 +39,9 @@ pub(crate) enum SessionAccess {
 }
 
 impl HsmConnection {
-    /// Opens a session that closes itself when dropped. The context must not be finalized meanwhile, so only the connector thread and workers with a permit from the `ModuleCallGate` may call this.
+    /// Opens a session that closes itself when dropped. The context must not be finalized
+    /// meanwhile, so only the connector thread and workers with a permit from the `ModuleCallGate`
+    /// may call this.
     pub(crate) fn open_session(&self, access: SessionAccess) -> Result<Session, Pkcs11Error> {
         if access == SessionAccess::ReadWrite || self.force_rw_session {
             self.pkcs11.open_rw_session(self.slot)
@@ -46,7 +50,8 @@ impl HsmConnection {
         }
     }
 
-    /// Opens a session that must be closed explicitly, so that it can be discarded after its context is finalized.
+    /// Opens a session that must be closed explicitly, so that it can be discarded after its
+    /// context is finalized.
     pub(crate) fn open_worker_session(&self) -> Result<Session, Pkcs11Error> {
         if self.force_rw_session {
             self.pkcs11.open_rw_session_no_drop(self.slot)

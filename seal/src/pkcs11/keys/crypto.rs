@@ -3,9 +3,12 @@
 //! In: a session, a key's handles, bytes. Out: [`SealCiphertext`] parts or plaintext.
 //!
 //! Invariants
-//! - AES-GCM uses a 16-byte tag and a nonzero IV of 12 bytes (or 16, if the HSM generates such IVs). SoftHSM would accept IVs and tags of any length, including empty ones.
-//! - A CBC ciphertext is verified (C_Verify) before it is decrypted, because opencryptoki returns garbage and `CKR_OK` for damaged padding.
-//! - OAEP alone authenticates nothing: anyone with the public key can encrypt. With an HMAC key, only ciphertext that the HSM itself authenticated for the same header is decrypted.
+//! - AES-GCM uses a 16-byte tag and a nonzero IV of 12 bytes (or 16, if the HSM generates such
+//!   IVs). SoftHSM would accept IVs and tags of any length, including empty ones.
+//! - A CBC ciphertext is verified (C_Verify) before it is decrypted, because opencryptoki returns
+//!   garbage and `CKR_OK` for damaged padding.
+//! - OAEP alone authenticates nothing: anyone with the public key can encrypt. With an HMAC key,
+//!   only ciphertext that the HSM itself authenticated for the same header is decrypted.
 
 use std::sync::OnceLock;
 
@@ -34,7 +37,8 @@ use crate::{
 };
 
 const TAG_BITS: u64 = 128;
-/// Keys the IV generator in place of the seal key, which never leaves the HSM. It need not be secret: the random input makes an IV unpredictable.
+/// Keys the IV generator in place of the seal key, which never leaves the HSM. It need not be
+/// secret: the random input makes an IV unpredictable.
 const IV_GENERATOR_KEY: &[u8] = b"strongroom-hsm-iv/1";
 
 /// Handles of one seal key, and how it is used. They are valid until C_Finalize.
@@ -53,7 +57,8 @@ pub(crate) struct KeyHandles {
     pub(crate) method: OnceLock<EncryptMethod>,
 }
 
-/// The calling convention with which a module encrypts. Decryption is the same for all of them, so the method is not stored.
+/// The calling convention with which a module encrypts. Decryption is the same for all of them, so
+/// the method is not stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum EncryptMethod {
     /// C_Encrypt, with our IV if one is needed. The module may replace the IV.
@@ -235,7 +240,8 @@ fn decrypt(
     Ok(plaintext.into())
 }
 
-/// Encrypts with AES-GCM. The result has our IV, unless the module wrote its own into the buffer or appended it to the ciphertext.
+/// Encrypts with AES-GCM. The result has our IV, unless the module wrote its own into the buffer or
+/// appended it to the ciphertext.
 fn encrypt_gcm(
     session: &Session,
     key: &KeyHandles,

@@ -1,8 +1,10 @@
 //! Finds and identifies the cluster's keys in the HSM.
 //!
 //! Invariants
-//! - A label that matches more than one key is an error, unless a configured ID selects one, or the others are recorded as other versions of the seal key.
-//! - A label match alone is never trusted: the key must be *proved*, that is, decrypt the recorded canary.
+//! - A label that matches more than one key is an error, unless a configured ID selects one, or the
+//!   others are recorded as other versions of the seal key.
+//! - A label match alone is never trusted: the key must be *proved*, that is, decrypt the recorded
+//!   canary.
 
 use std::sync::OnceLock;
 
@@ -56,7 +58,8 @@ impl KeyObjectKind {
     fn template(self, label: &str) -> Vec<Attribute> {
         let (class, key_type) = match self {
             Self::Aes => (ObjectClass::SECRET_KEY, Some(KeyType::AES)),
-            // The type is CKK_GENERIC_SECRET or CKK_SHA256_HMAC, depending on how the key was created.
+            // The type is CKK_GENERIC_SECRET or CKK_SHA256_HMAC, depending on how the key was
+            // created.
             Self::Hmac => (ObjectClass::SECRET_KEY, None),
             Self::RsaPublic => (ObjectClass::PUBLIC_KEY, Some(KeyType::RSA)),
             Self::RsaPrivate => (ObjectClass::PRIVATE_KEY, Some(KeyType::RSA)),
@@ -155,7 +158,8 @@ pub(crate) enum KeySearchResult {
     },
 }
 
-/// Whether a search is restricted to the recorded IDs, because the operator selects keys by label *and* ID.
+/// Whether a search is restricted to the recorded IDs, because the operator selects keys by label
+/// *and* ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SearchById {
     pub(crate) key: bool,
@@ -171,7 +175,8 @@ impl SearchById {
     }
 }
 
-/// Finds the objects of `key` by label. Unless `by_id` restricts the search, IDs serve only to skip the objects of `siblings`, the cluster's other seal keys, which may share the label.
+/// Finds the objects of `key` by label. Unless `by_id` restricts the search, IDs serve only to skip
+/// the objects of `siblings`, the cluster's other seal keys, which may share the label.
 pub(crate) fn locate(
     session: &Session,
     key: &SealKey,
@@ -235,7 +240,8 @@ fn locate_hmac(
     })
 }
 
-/// Returns the only object that is not a known sibling, even if its ID differs from `id`: anyone with the PIN can change IDs, and the canary identifies the object.
+/// Returns the only object that is not a known sibling, even if its ID differs from `id`: anyone
+/// with the PIN can change IDs, and the canary identifies the object.
 fn select_non_sibling(
     objects: Vec<KeyObject>,
     label: &str,
@@ -249,7 +255,9 @@ fn select_non_sibling(
     at_most_one(candidates, label)
 }
 
-/// Finds the keys of `config` and proves each by its canary. An inactive key that is missing or fails its proof is left out: an old one may have been destroyed once nothing needed it, and a new one is absent until the operator distributes it.
+/// Finds the keys of `config` and proves each by its canary. An inactive key that is missing or
+/// fails its proof is left out: an old one may have been destroyed once nothing needed it, and a
+/// new one is absent until the operator distributes it.
 pub(crate) fn resolve_keys(
     conn: &HsmConnection,
     config: &SealConfig,
@@ -320,7 +328,9 @@ pub(crate) fn resolve_key(
 
 /// Rejects a seal configuration that downgrades the protection to an RSA key without an HMAC key.
 ///
-/// The seal configuration is stored in plaintext, and without an HMAC the canary of an RSA key proves nothing, because anyone with the public key can create one. So the operator's configuration and the contents of the HSM decide whether such a key is accepted.
+/// The seal configuration is stored in plaintext, and without an HMAC the canary of an RSA key
+/// proves nothing, because anyone with the public key can create one. So the operator's
+/// configuration and the contents of the HSM decide whether such a key is accepted.
 fn reject_forgeable_rsa_key(
     session: &Session,
     key: &SealKey,
@@ -350,7 +360,8 @@ fn reject_forgeable_rsa_key(
     )))
 }
 
-/// Proves that `key` is the cluster's key by decrypting its canary. If that fails, a self-test distinguishes a different key from an unhealthy HSM.
+/// Proves that `key` is the cluster's key by decrypting its canary. If that fails, a self-test
+/// distinguishes a different key from an unhealthy HSM.
 fn prove_by_canary(
     conn: &HsmConnection,
     session: Session,

@@ -1,4 +1,5 @@
-//! Key operations on a logged-in token: finding, generating, testing and using keys. Every call here may block.
+//! Key operations on a logged-in token: finding, generating, testing and using keys. Every call
+//! here may block.
 
 pub(crate) mod attributes;
 pub(crate) mod conn;

@@ -1,8 +1,12 @@
-//! Proofs that a handle still refers to the cluster's key, and the health check of a connection. A key is proved by decrypting its canary.
+//! Proofs that a handle still refers to the cluster's key, and the health check of a connection. A
+//! key is proved by decrypting its canary.
 //!
-//! A module may fail over to another device without notifying its caller, so a handle that was proved when connecting can refer to a different key in the next call.
+//! A module may fail over to another device without notifying its caller, so a handle that was
+//! proved when connecting can refer to a different key in the next call.
 //!
-//! Invariant: a proof that fails during an encryption or decryption is a [`HsmFault::Module`], not a final error. So the worker checks the canary in a new session, and retries the operation if it decrypts.
+//! Invariant: a proof that fails during an encryption or decryption is a [`HsmFault::Module`], not
+//! a final error. So the worker checks the canary in a new session, and retries the operation if it
+//! decrypts.
 
 use cryptoki::{context::Function, error::Error as Pkcs11Error, session::Session};
 
@@ -21,10 +25,12 @@ use crate::{
     secret::SecretBytes,
 };
 
-/// A session cipher that returns a ciphertext only after it has decrypted first the canary and then that ciphertext.
+/// A session cipher that returns a ciphertext only after it has decrypted first the canary and then
+/// that ciphertext.
 ///
-/// In this order the proof fails whenever the key changes once: the canary does not decrypt after a change to another key, and the
-/// ciphertext does not after a change back. The second step also covers the public half of an RSA key, which the canary does not use.
+/// In this order the proof fails whenever the key changes once: the canary does not decrypt after a
+/// change to another key, and the ciphertext does not after a change back. The second step also
+/// covers the public half of an RSA key, which the canary does not use.
 pub(crate) struct ProvingCipher<'a> {
     key: SessionCipher<'a>,
     record: &'a SealKey,
@@ -78,7 +84,8 @@ impl SealCipher for ProvingCipher<'_> {
         encrypted: SealCiphertextRef<'_>,
     ) -> Result<SecretBytes, HsmFault> {
         let plaintext = self.key.decrypt(aad, encrypted)?;
-        // A valid HMAC does not prove the AES key, and CBC under a different key may return garbage without an error.
+        // A valid HMAC does not prove the AES key, and CBC under a different key may return garbage
+        // without an error.
         if self.record.mechanism == Mechanism::AesCbcPadHmac {
             self.require_canary()?;
         }
@@ -86,7 +93,8 @@ impl SealCipher for ProvingCipher<'_> {
     }
 }
 
-/// Checks that the HSM is healthy: the active key decrypts its canary or, before any key is known, the token responds in a new session.
+/// Checks that the HSM is healthy: the active key decrypts its canary or, before any key is known,
+/// the token responds in a new session.
 pub(crate) fn check_connection(conn: &HsmConnection) -> Result<(), HsmFault> {
     check_key(
         conn,
@@ -119,13 +127,15 @@ pub(crate) fn check_key(
     }
 }
 
-/// Encrypts and decrypts a random value in a new session. This checks that the key works, not that it is the cluster's.
+/// Encrypts and decrypts a random value in a new session. This checks that the key works, not that
+/// it is the cluster's.
 pub(crate) fn self_test(conn: &HsmConnection, key: &KeyHandles) -> Result<(), HsmFault> {
     trial::detect_encrypt_method(conn, key)?;
     blob::self_test(&key.in_session(&conn.open_session(SessionAccess::ReadOnly)?))
 }
 
-/// Whether a decryption or its authentication has failed, although the session and the login are valid.
+/// Whether a decryption or its authentication has failed, although the session and the login are
+/// valid.
 pub(crate) fn is_failed_decryption(error: &Pkcs11Error) -> bool {
     use Function::{Decrypt, DecryptInit, Verify, VerifyInit};
     let is_decrypt_call = matches!(
@@ -139,7 +149,8 @@ pub(crate) fn is_failed_decryption(error: &Pkcs11Error) -> bool {
         )
 }
 
-/// Whether `fault`, from finding and proving a key after a fresh C_Initialize, means that the HSM responds but lacks a usable key. Anything else is an outage.
+/// Whether `fault`, from finding and proving a key after a fresh C_Initialize, means that the HSM
+/// responds but lacks a usable key. Anything else is an outage.
 pub(crate) fn is_failed_proof(fault: &HsmFault) -> bool {
     match fault {
         HsmFault::Final(error) => {
@@ -149,7 +160,8 @@ pub(crate) fn is_failed_proof(fault: &HsmFault) -> bool {
                     HsmError::KeyDuplicate { .. } | HsmError::Misconfigured { .. }
                 )
         }
-        // After the canary's failure, the self-test decrypts only what the device has just encrypted.
+        // After the canary's failure, the self-test decrypts only what the device has just
+        // encrypted.
         HsmFault::Module(error) => {
             is_failed_decryption(error)
                 || matches!(

@@ -1,11 +1,16 @@
 //! Selects and generates a seal key, at initialization and at rotation.
 //!
-//! In: the configuration, or an *intent*: the record of a chosen key that may not exist yet, which the caller has committed. Out: an intent, or an active key with its canary.
+//! In: the configuration, or an *intent*: the record of a chosen key that may not exist yet, which
+//! the caller has committed. Out: an intent, or an active key with its canary.
 //!
 //! Invariants
-//! - Generation is idempotent: the label and ID are chosen (and committed by the caller) before the HSM is modified. An HMAC key for a fallback mechanism, or a first key that is planned again, has no committed ID; the next attempt finds it by its label.
-//! - Until there is a canary, an object with the label belongs to the intent only if it has the intent's ID.
-//! - An automatically selected mechanism is given up for the next one only if it fails twice on a healthy HSM. A fallback is skipped if the token does not offer it, or its HMAC key is missing.
+//! - Generation is idempotent: the label and ID are chosen (and committed by the caller) before the
+//!   HSM is modified. An HMAC key for a fallback mechanism, or a first key that is planned again,
+//!   has no committed ID; the next attempt finds it by its label.
+//! - Until there is a canary, an object with the label belongs to the intent only if it has the
+//!   intent's ID.
+//! - An automatically selected mechanism is given up for the next one only if it fails twice on a
+//!   healthy HSM. A fallback is skipped if the token does not offer it, or its HMAC key is missing.
 //! - Keys are never deleted.
 
 use cryptoki::{
@@ -61,7 +66,9 @@ impl SealKeySpec {
         }
     }
 
-    /// Returns a key that is yet to be generated. It gets its own label, because a node that starts during the generation does not know about it, and must find exactly one key with the old label.
+    /// Returns a key that is yet to be generated. It gets its own label, because a node that starts
+    /// during the generation does not know about it, and must find exactly one key with the old
+    /// label.
     pub(crate) fn successor(config: &HsmConfig, version: u32) -> Self {
         Self::with_label(format!("{}-{version}", config.key_label), version)
     }
@@ -161,7 +168,8 @@ fn plan_hmac_for_mechanism(
     })
 }
 
-/// Returns the label and ID of the HMAC key, or `None` if there is none and generating keys is not allowed.
+/// Returns the label and ID of the HMAC key, or `None` if there is none and generating keys is not
+/// allowed.
 fn plan_hmac(
     session: &Session,
     config: &HsmConfig,
@@ -221,7 +229,8 @@ fn choose_mechanism(
     ))
 }
 
-/// Queries each mechanism separately, because the full list may contain types that cryptoki does not know and complains about.
+/// Queries each mechanism separately, because the full list may contain types that cryptoki does
+/// not know and complains about.
 fn supports_mechanisms(
     conn: &HsmConnection,
     mechanisms: &[MechanismType],
@@ -293,7 +302,8 @@ fn candidate_mechanisms(config: &HsmConfig, intent: &SealKey) -> Vec<Mechanism> 
     std::iter::once(intent.mechanism).chain(others).collect()
 }
 
-/// Returns `intent` adapted to `mechanism`, with the same label and ID, or `None` if the token does not offer the mechanism.
+/// Returns `intent` adapted to `mechanism`, with the same label and ID, or `None` if the token does
+/// not offer the mechanism.
 fn adapt_intent_to_mechanism(
     session: &Session,
     conn: &HsmConnection,
@@ -447,16 +457,19 @@ fn without_hmac(intent: &SealKey) -> SealKey {
     }
 }
 
-/// Returns the intent of an earlier attempt, or a new one if the operator has since changed the configuration or the HSM.
+/// Returns the intent of an earlier attempt, or a new one if the operator has since changed the
+/// configuration or the HSM.
 ///
-/// Planning again loses nothing, because a first key has not wrapped anything yet. A key that is generated without a recorded intent is adopted by the next attempt, which also plans again.
+/// Planning again loses nothing, because a first key has not wrapped anything yet. A key that is
+/// generated without a recorded intent is adopted by the next attempt, which also plans again.
 fn refresh_intent(
     session: &Session,
     conn: &HsmConnection,
     config: &HsmConfig,
     intent: &SealKey,
 ) -> Result<SealKey, HsmFault> {
-    // Only a first key is planned again. A later one was chosen by the leader at the time, whose configuration may be newer.
+    // Only a first key is planned again. A later one was chosen by the leader at the time, whose
+    // configuration may be newer.
     if intent.version == FIRST_KEY_VERSION && !is_intent_current(session, config, intent)? {
         tracing::info!(
             label = intent.label,
@@ -475,7 +488,8 @@ fn refresh_intent(
     })
 }
 
-/// Rejects an object that has the intent's label but not its ID. Until there is a canary, only the ID identifies the key.
+/// Rejects an object that has the intent's label but not its ID. Until there is a canary, only the
+/// ID identifies the key.
 fn reject_foreign_keys(
     session: &Session,
     intent: &SealKey,
@@ -607,7 +621,8 @@ fn generate_hmac(session: &Session, intent: &SealKey) -> Result<(), HsmFault> {
     )
 }
 
-/// Generates a key with `denied` added to the template, and retries without it if the module rejects that.
+/// Generates a key with `denied` added to the template, and retries without it if the module
+/// rejects that.
 fn generate_with_denied_uses(
     session: &Session,
     mechanism: &Pkcs11Mechanism<'_>,
@@ -658,7 +673,8 @@ fn generate_pair(session: &Session, label: Vec<u8>, id: Vec<u8>) -> Result<(), H
     }
 }
 
-/// Checks that the key can decrypt, and that a generated key is not exportable. An adopted key may be exportable, because an operator may want to back it up.
+/// Checks that the key can decrypt, and that a generated key is not exportable. An adopted key may
+/// be exportable, because an operator may want to back it up.
 fn check_attributes(
     session: &Session,
     key: &SealKey,
@@ -702,7 +718,8 @@ fn check_attributes(
     }
 }
 
-/// Checks that the HMAC key can sign and verify. Modules report this only as "key type inconsistent", without naming the key.
+/// Checks that the HMAC key can sign and verify. Modules report this only as "key type
+/// inconsistent", without naming the key.
 fn check_hmac_attributes(
     session: &Session,
     key: &SealKey,
@@ -721,5 +738,6 @@ fn check_hmac_attributes(
     Ok(())
 }
 
-/// The deadline for key generation, as a multiple of the call deadline. Some HSMs are slow to find primes.
+/// The deadline for key generation, as a multiple of the call deadline. Some HSMs are slow to find
+/// primes.
 pub(crate) const KEYGEN_DEADLINE_FACTOR: u32 = 6;

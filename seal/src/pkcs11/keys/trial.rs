@@ -1,11 +1,16 @@
-//! Tests what a module actually supports for a key by trial encryptions, because its mechanism list can claim more than it implements. Unrelated to the server's periodic unseal trial.
+//! Tests what a module actually supports for a key by trial encryptions, because its mechanism list
+//! can claim more than it implements. Unrelated to the server's periodic unseal trial.
 //!
-//! In: a key's handles. Out: the [`EncryptMethod`] that works for it, and whether it qualifies as a seal key.
+//! In: a key's handles. Out: the [`EncryptMethod`] that works for it, and whether it qualifies as a
+//! seal key.
 //!
 //! Invariants
-//! - Only random values are encrypted here, and no result is stored, so an attempt with an all-zero IV leaks nothing.
-//! - Each attempt has its own session, one at a time: an error may leave a session unusable, and some tokens have few.
-//! - Decrypting a stored value needs none of these tests, so a key that may no longer encrypt can still unseal.
+//! - Only random values are encrypted here, and no result is stored, so an attempt with an all-zero
+//!   IV leaks nothing.
+//! - Each attempt has its own session, one at a time: an error may leave a session unusable, and
+//!   some tokens have few.
+//! - Decrypting a stored value needs none of these tests, so a key that may no longer encrypt can
+//!   still unseal.
 
 use std::sync::PoisonError;
 
@@ -34,7 +39,8 @@ const AAD: &[u8] = b"strongroom-trial/1";
 /// The length of a data key.
 const SHORT_VALUE_BYTES: usize = 32;
 
-/// Describes `fault` if it may mean that the attempted method is unsupported. Returns `None` if the HSM or the connection is failing.
+/// Describes `fault` if it may mean that the attempted method is unsupported. Returns `None` if the
+/// HSM or the connection is failing.
 pub(crate) fn unsupported_reason(fault: &HsmFault) -> Option<String> {
     match fault {
         HsmFault::Final(HsmError::Misconfigured { why: reason }) => Some(reason.clone()),
@@ -98,7 +104,8 @@ pub(crate) fn detect_encrypt_method(
     Ok(())
 }
 
-/// Tries the message API first, because FIPS 140-3 IG C.H requires an IV that is generated in the HSM.
+/// Tries the message API first, because FIPS 140-3 IG C.H requires an IV that is generated in the
+/// HSM.
 fn detect_gcm_method(conn: &HsmConnection, key: &KeyHandles) -> Result<EncryptMethod, HsmFault> {
     let attempt = |method| try_method(conn, key, method);
     let info = conn
@@ -120,7 +127,9 @@ fn detect_gcm_method(conn: &HsmConnection, key: &KeyHandles) -> Result<EncryptMe
     fall_back_if_unsupported(result, || attempt(EncryptMethod::NoIv))
 }
 
-/// Tries `second` if `first` is unsupported. If both fail, returns the first error, because modules reject the unusual methods with arbitrary codes (NSS returns `CKR_HOST_MEMORY` for a missing IV).
+/// Tries `second` if `first` is unsupported. If both fail, returns the first error, because modules
+/// reject the unusual methods with arbitrary codes (NSS returns `CKR_HOST_MEMORY` for a missing
+/// IV).
 fn fall_back_if_unsupported(
     first: Result<EncryptMethod, HsmFault>,
     second: impl FnOnce() -> Result<EncryptMethod, HsmFault>,
@@ -131,7 +140,8 @@ fn fall_back_if_unsupported(
     }
 }
 
-/// Returns `method` if `key` decrypts what it encrypts that way and, with AES-GCM, two encryptions get different IVs.
+/// Returns `method` if `key` decrypts what it encrypts that way and, with AES-GCM, two encryptions
+/// get different IVs.
 fn try_method(
     conn: &HsmConnection,
     key: &KeyHandles,
@@ -142,7 +152,8 @@ fn try_method(
         ..key.clone()
     };
     let first = round_trip(conn, &key, SHORT_VALUE_BYTES)?;
-    // Each round trip has its own session, which also detects an IV counter that restarts in every session.
+    // Each round trip has its own session, which also detects an IV counter that restarts in every
+    // session.
     if key.mechanism == Mechanism::AesGcm
         && round_trip(conn, &key, SHORT_VALUE_BYTES)?.iv == first.iv
     {
@@ -199,7 +210,8 @@ fn local_public_key_method(
     })
 }
 
-/// Checks a key before a cluster depends on it: it must handle the longest value that it will ever get, and reject one with other associated data.
+/// Checks a key before a cluster depends on it: it must handle the longest value that it will ever
+/// get, and reject one with other associated data.
 pub(crate) fn check_suitable_as_seal_key(
     conn: &HsmConnection,
     key: &KeyHandles,

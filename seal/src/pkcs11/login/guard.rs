@@ -1,6 +1,8 @@
-//! The PIN guard: decides whether a PIN may be tried, and records the outcome on disk so that it survives restarts.
+//! The PIN guard: decides whether a PIN may be tried, and records the outcome on disk so that it
+//! survives restarts.
 //!
-//! A token locks itself after a few wrong PINs, sometimes after one, and only its security officer can unlock it. So each login is recorded on disk before it begins:
+//! A token locks itself after a few wrong PINs, sometimes after one, and only its security officer
+//! can unlock it. So each login is recorded on disk before it begins:
 //!
 //! ```text
 //! begin: history and token flags allow it ─► attempt is durable ─► C_Login ─► record_outcome
@@ -8,10 +10,17 @@
 //!
 //! Invariants
 //! - If the attempt cannot be recorded, no login is tried.
-//! - A rejected PIN is not tried again until a [`reset`], or a successful login with another PIN. A login with an unknown outcome (the process died, or the HSM returned a vendor-specific code) is retried at most once, and only if the token reports no wrong PIN. After that, an operator must [`reset`] the guard.
-//! - A rejected PIN is not tried under another guard of this node either: the guards share a record for each token (`rejected`).
-//! - Logins that fail for any other reason are retried with increasing backoff, because some modules report a wrong PIN like an outage. A missing token or session adds no delay.
-//! - The file may have become unwritable, so this process also keeps the outcomes in memory. Other processes can add rejections through the file, but only a reset makes this one discard what it failed to write.
+//! - A rejected PIN is not tried again until a [`reset`], or a successful login with another PIN. A
+//!   login with an unknown outcome (the process died, or the HSM returned a vendor-specific code)
+//!   is retried at most once, and only if the token reports no wrong PIN. After that, an operator
+//!   must [`reset`] the guard.
+//! - A rejected PIN is not tried under another guard of this node either: the guards share a record
+//!   for each token (`rejected`).
+//! - Logins that fail for any other reason are retried with increasing backoff, because some
+//!   modules report a wrong PIN like an outage. A missing token or session adds no delay.
+//! - The file may have become unwritable, so this process also keeps the outcomes in memory. Other
+//!   processes can add rejections through the file, but only a reset makes this one discard what it
+//!   failed to write.
 
 use std::{
     fs, io,
@@ -39,16 +48,20 @@ use crate::{
 
 /// Maximum number of consecutive logins with an unknown outcome.
 const MAX_UNKNOWN_OUTCOMES: u8 = 2;
-/// The delay before the single retry after an unknown outcome, long enough for most HSMs to restart.
+/// The delay before the single retry after an unknown outcome, long enough for most HSMs to
+/// restart.
 ///
-/// Also the delay before a login checks whether a token without PIN flags is still locked. That delay doubles each time, because the HSM may log every attempt.
+/// Also the delay before a login checks whether a token without PIN flags is still locked. That
+/// delay doubles each time, because the HSM may log every attempt.
 pub(crate) const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 const MAX_LOGIN_RETRY_DELAY: Duration = Duration::from_secs(60 * 60);
-/// The delays after consecutive logins that failed without showing whether the PIN is right. The last one repeats.
+/// The delays after consecutive logins that failed without showing whether the PIN is right. The
+/// last one repeats.
 const BACKOFF_SECONDS: [u64; 6] = [0, 5, 60, 120, 300, 900];
 /// The minimum index into [`BACKOFF_SECONDS`] after an [`HsmLoginOutcome::Suspect`].
 const SUSPECT_BACKOFF_INDEX: usize = 2;
-/// How long a reset, or a write to another process's guard, waits for the lock. A node takes that lock at its connection attempts, even if they are then blocked.
+/// How long a reset, or a write to another process's guard, waits for the lock. A node takes that
+/// lock at its connection attempts, even if they are then blocked.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of the user PIN, as the token's flags report it.
@@ -99,11 +112,14 @@ enum PinHistory {
 enum LoginBlockReason {
     /// The token reports that its user PIN is locked. Its security officer must unlock it.
     Locked,
-    /// The token has counted a wrong PIN that this guard did not try. Cleared by a successful login with another tool, or by a reset.
+    /// The token has counted a wrong PIN that this guard did not try. Cleared by a successful login
+    /// with another tool, or by a reset.
     UnexplainedWrongPin,
-    /// One more wrong PIN would lock the token. Cleared by a successful login with another tool, but not by a reset.
+    /// One more wrong PIN would lock the token. Cleared by a successful login with another tool,
+    /// but not by a reset.
     FinalTry,
-    /// Two logins had an unknown outcome, or one did and the token has counted a wrong PIN. Cleared by a reset.
+    /// Two logins had an unknown outcome, or one did and the token has counted a wrong PIN. Cleared
+    /// by a reset.
     UnknownOutcome,
     /// The token has rejected this PIN. Cleared by configuring another PIN, or by a reset.
     PinRejected,
@@ -137,7 +153,8 @@ pub(super) enum HsmLoginOutcome {
     Locked,
     /// The HSM or the session failed, and the PIN was not checked.
     NotJudged,
-    /// `CKR_USER_TYPE_INVALID`, which NetHSM's module returns both for a wrong PIN and when it cannot reach the HSM.
+    /// `CKR_USER_TYPE_INVALID`, which NetHSM's module returns both for a wrong PIN and when it
+    /// cannot reach the HSM.
     Suspect,
     /// A vendor-specific or unknown code.
     Unknown,
@@ -165,9 +182,12 @@ pub(super) fn classify_login(result: &Result<(), Pkcs11Error>) -> HsmLoginOutcom
     }
 }
 
-/// Allows one more attempt with the configured PIN. Implements `strongroom operator seal-reset-pin-guard`.
+/// Allows one more attempt with the configured PIN. Implements
+/// `strongroom operator seal-reset-pin-guard`.
 ///
-/// `path` is the guard file. Returns `false` if its directory does not exist, in which case no PIN can have been rejected. The new file gets the directory's owner, because the command is often run as root.
+/// `path` is the guard file. Returns `false` if its directory does not exist, in which case no PIN
+/// can have been rejected. The new file gets the directory's owner, because the command is often
+/// run as root.
 ///
 /// # Errors
 /// When the file cannot be replaced, or a login does not finish within five seconds.
@@ -178,7 +198,8 @@ pub fn reset(path: &Path) -> io::Result<bool> {
 
     let _lock = acquire_login_lock(path, LOCK_TIMEOUT)?;
     rejected::clear(parent_dir(path))?;
-    // Overwrite the file without reading it, so that an operator can also recover from an unparsable one.
+    // Overwrite the file without reading it, so that an operator can also recover from an
+    // unparsable one.
     let mut file = PinGuardFile::new()?;
     file.retry = true;
     file.save(path)?;
@@ -190,7 +211,8 @@ pub fn reset(path: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Checks that a seal's guard at `path`, which belongs to another process, would allow a login. For a managed key that has the seal's token and PIN.
+/// Checks that a seal's guard at `path`, which belongs to another process, would allow a login. For
+/// a managed key that has the seal's token and PIN.
 pub(crate) fn check_seal_guard(
     path: &Path,
     token: &str,
@@ -205,7 +227,8 @@ pub(crate) fn check_seal_guard(
     check_login_allowed(history, flags).map_err(|reason| guard.blocked_error(reason))
 }
 
-/// If `result` is a PIN rejection, records it in a seal's guard at `path`, which belongs to another process.
+/// If `result` is a PIN rejection, records it in a seal's guard at `path`, which belongs to another
+/// process.
 pub(crate) fn record_in_seal_guard(
     path: &Path,
     token: &str,
@@ -248,7 +271,8 @@ pub(crate) struct PinGuard {
     path: PathBuf,
     /// The contents that the file has, or would have if the last write had succeeded.
     cached: Option<PinGuardFile>,
-    /// Whether `cached` was written, in which case a difference in the file comes from another process.
+    /// Whether `cached` was written, in which case a difference in the file comes from another
+    /// process.
     is_saved: bool,
     /// Whether a login of this process has succeeded.
     pub(super) has_logged_in: bool,
@@ -256,7 +280,8 @@ pub(crate) struct PinGuard {
     blocked_until: Option<(Instant, HsmError)>,
     /// Number of consecutive logins that found the token locked.
     locked_logins: u32,
-    /// Index into [`BACKOFF_SECONDS`] for the next login that fails without showing whether the PIN is right.
+    /// Index into [`BACKOFF_SECONDS`] for the next login that fails without showing whether the PIN
+    /// is right.
     backoff_index: usize,
     /// The HSM's return code for the last failed login, in parentheses, for messages.
     last_error_code: String,
@@ -264,7 +289,8 @@ pub(crate) struct PinGuard {
     client_pin_is_new: Option<bool>,
 }
 
-/// A login whose start is recorded on disk, and whose [outcome](HsmLoginAttempt::record_outcome) is not.
+/// A login whose start is recorded on disk, and whose [outcome](HsmLoginAttempt::record_outcome) is
+/// not.
 #[must_use]
 pub(crate) struct HsmLoginAttempt<'a> {
     guard: &'a mut PinGuard,
@@ -290,7 +316,8 @@ impl PinGuard {
         }
     }
 
-    /// Takes the lock that excludes other logins. Waits up to `timeout` for one in progress, such as that of another seal of this node.
+    /// Takes the lock that excludes other logins. Waits up to `timeout` for one in progress, such
+    /// as that of another seal of this node.
     ///
     /// # Errors
     /// If the wait times out, or the guard's directory cannot be used.
@@ -306,13 +333,15 @@ impl PinGuard {
         }
     }
 
-    /// Returns the error for a PIN that the token has already rejected under any guard. `is_client` is set for the PIN of a registered managed key.
+    /// Returns the error for a PIN that the token has already rejected under any guard. `is_client`
+    /// is set for the PIN of a registered managed key.
     pub(super) fn already_rejected_error(&mut self, is_client: bool) -> HsmError {
         self.client_pin_is_new = is_client.then_some(false);
         self.blocked_error(LoginBlockReason::PinRejected)
     }
 
-    /// Durably records the start of a login, if `pin` may be tried on `token` (its serial number and label).
+    /// Durably records the start of a login, if `pin` may be tried on `token` (its serial number
+    /// and label).
     ///
     /// # Errors
     /// The reason why no login is allowed now.
@@ -355,7 +384,8 @@ impl PinGuard {
         })
     }
 
-    /// Like [`PinGuard::begin`], for the PIN of a managed key. `is_new` is set if no token has accepted it yet.
+    /// Like [`PinGuard::begin`], for the PIN of a managed key. `is_new` is set if no token has
+    /// accepted it yet.
     pub(crate) fn begin_for_managed_key<'a>(
         &'a mut self,
         lock: LoginLock,
@@ -368,12 +398,14 @@ impl PinGuard {
         self.begin(lock, token, pin, flags)
     }
 
-    /// Merges the file with the in-memory state. If the guard was reset, discards the in-memory state instead.
+    /// Merges the file with the in-memory state. If the guard was reset, discards the in-memory
+    /// state instead.
     fn load_latest(&mut self) -> io::Result<PinGuardFile> {
         let stored = PinGuardFile::load(&self.path)?;
         let was_reset = |stored: &PinGuardFile| {
             let cached = self.cached.as_ref();
-            // Detect a reset by the new salt, not by `retry`, which another process may have consumed.
+            // Detect a reset by the new salt, not by `retry`, which another process may have
+            // consumed.
             cached.is_some_and(|cached| stored.salt != cached.salt)
         };
         if stored.as_ref().is_some_and(was_reset) {
@@ -386,7 +418,8 @@ impl PinGuard {
 
         match (&self.cached, stored) {
             (Some(cached), stored) => {
-                // Meanwhile, another process of this node may have had a PIN rejected, or died during a login.
+                // Meanwhile, another process of this node may have had a PIN rejected, or died
+                // during a login.
                 let mut cached = cached.clone();
                 if let Some(stored) = stored {
                     if self.is_saved {
@@ -464,7 +497,8 @@ impl PinGuard {
         HsmError::PinRefused { why: message }
     }
 
-    /// Blocks logins for `delay`, unless the node is restarted or the guard is reset. Returns `error`.
+    /// Blocks logins for `delay`, unless the node is restarted or the guard is reset. Returns
+    /// `error`.
     fn block_for(&mut self, delay: Duration, error: HsmError) -> HsmError {
         self.blocked_until = Some((Instant::now() + delay, error.clone()));
         error
@@ -492,7 +526,8 @@ impl PinGuard {
     }
 }
 
-/// Whether the token or the session has disappeared. No module reports a wrong PIN that way, so recovery from an outage need not wait.
+/// Whether the token or the session has disappeared. No module reports a wrong PIN that way, so
+/// recovery from an outage need not wait.
 fn is_token_or_session_gone(error: &Pkcs11Error) -> bool {
     use RvError::{
         CryptokiNotInitialized, DeviceRemoved, SessionClosed, SessionHandleInvalid, SlotIdInvalid,
@@ -520,13 +555,15 @@ fn pin_locked_error() -> HsmError {
 }
 
 impl HsmLoginAttempt<'_> {
-    /// Records the outcome of the login. If the write fails, this process keeps the outcome in memory, and a later process finds a login with an unknown outcome.
+    /// Records the outcome of the login. If the write fails, this process keeps the outcome in
+    /// memory, and a later process finds a login with an unknown outcome.
     ///
     /// # Errors
     /// If the login did not succeed.
     pub(crate) fn record_outcome(self, result: Result<(), Pkcs11Error>) -> Result<(), HsmError> {
         let mut outcome = classify_login(&result);
-        // Each new PIN of a managed key gets its own `PinGuard`, so only the file can keep a client from trying more PINs.
+        // Each new PIN of a managed key gets its own `PinGuard`, so only the file can keep a client
+        // from trying more PINs.
         if outcome == HsmLoginOutcome::Suspect && self.guard.client_pin_is_new == Some(true) {
             outcome = HsmLoginOutcome::Unknown;
         }
@@ -727,7 +764,8 @@ mod tests {
         }
     }
 
-    /// The history that this process and a later one see after each login result, whether or not the file could be written.
+    /// The history that this process and a later one see after each login result, whether or not
+    /// the file could be written.
     #[test]
     fn what_follows_an_answer() {
         let refused = [PinHistory::Rejected; 3];

@@ -1,6 +1,10 @@
 //! The file of a [PIN guard](super::guard), and the lock on its directory.
 //!
-//! The file is JSON, mode 0600: `{format, salt, refused: [tag…], unsettled, retry}`. A rejected PIN is often a typo of the right one, so only a *tag* is stored: Argon2id over token and PIN, truncated to 3 bytes. It shows that a PIN is *probably* the same. One in 2^24 guesses matches, so a tag does not identify a long PIN; a short one can be found by exhaustive search, which Argon2id only slows down. A login in flight leaves no tag, because its PIN is most likely right.
+//! The file is JSON, mode 0600: `{format, salt, refused: [tag…], unsettled, retry}`. A rejected PIN
+//! is often a typo of the right one, so only a *tag* is stored: Argon2id over token and PIN,
+//! truncated to 3 bytes. It shows that a PIN is *probably* the same. One in 2^24 guesses matches,
+//! so a tag does not identify a long PIN; a short one can be found by exhaustive search, which
+//! Argon2id only slows down. A login in flight leaves no tag, because its PIN is most likely right.
 
 use std::{
     fs,
@@ -34,7 +38,8 @@ pub(super) struct PinGuardFile {
     /// Number of consecutive logins that began and whose outcome is unknown.
     #[serde(default)]
     pub(super) unsettled: u8,
-    /// Set by [`reset`](super::guard::reset): one attempt is allowed even if the token reports a wrong PIN.
+    /// Set by [`reset`](super::guard::reset): one attempt is allowed even if the token reports a
+    /// wrong PIN.
     pub(super) retry: bool,
 }
 
@@ -123,7 +128,8 @@ impl PinGuardFile {
 /// Excludes other logins while it is held.
 pub(crate) struct LoginLock {
     pub(super) file: fs::File,
-    /// Whether another login held the lock first, in which case PIN flags that were read earlier may be stale.
+    /// Whether another login held the lock first, in which case PIN flags that were read earlier
+    /// may be stale.
     pub(crate) has_waited: bool,
 }
 
@@ -134,7 +140,8 @@ pub(super) fn parent_dir(path: &Path) -> &Path {
     }
 }
 
-/// Locks the directory of `path`, which blocks logins and resets by other processes until the result is dropped.
+/// Locks the directory of `path`, which blocks logins and resets by other processes until the
+/// result is dropped.
 fn try_lock_dir(path: &Path) -> io::Result<fs::File> {
     let folder = fs::File::open(parent_dir(path))?;
     folder.try_lock().map_err(|error| match error {

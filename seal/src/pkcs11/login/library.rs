@@ -1,6 +1,7 @@
 //! Loads and initializes the PKCS#11 library.
 //!
-//! Invariant: the library is loaded once and never unloaded, because dropping its last handle would unload code that may still be running.
+//! Invariant: the library is loaded once and never unloaded, because dropping its last handle would
+//! unload code that may still be running.
 
 use std::{
     fs,
@@ -53,7 +54,8 @@ pub(crate) fn load(path: &Path) -> Result<Pkcs11, HsmError> {
     })
 }
 
-/// Resolves the module's path. A library runs with this process's privileges, so it must be a regular file that is not world-writable.
+/// Resolves the module's path. A library runs with this process's privileges, so it must be a
+/// regular file that is not world-writable.
 pub(crate) fn checked_path(lib: &Path) -> Result<PathBuf, HsmError> {
     if !lib.as_os_str().as_encoded_bytes().contains(&b'/') {
         return Err(misconfigured(format!(
@@ -96,7 +98,8 @@ pub(crate) fn initialize(
     }
 }
 
-/// Adds advice to the uninformative codes of C_Initialize. These cases were observed on NSS and opencryptoki.
+/// Adds advice to the uninformative codes of C_Initialize. These cases were observed on NSS and
+/// opencryptoki.
 fn initialization_error(error: &Pkcs11Error) -> HsmError {
     let code = describe_pkcs11_error(error);
     if matches!(error, Pkcs11Error::Pkcs11(RvError::ArgumentsBad, _)) {

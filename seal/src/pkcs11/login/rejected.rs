@@ -1,6 +1,8 @@
-//! The PINs that a token has rejected, shared by all logins of a node: seals, managed keys and their helper processes.
+//! The PINs that a token has rejected, shared by all logins of a node: seals, managed keys and
+//! their helper processes.
 //!
-//! Each token has a subdirectory in the data directory. Its files have the format of the [guard](super::guard_file) and hold only tags (truncated hashes of PINs):
+//! Each token has a subdirectory in the data directory. Its files have the format of the
+//! [guard](super::guard_file) and hold only tags (truncated hashes of PINs):
 //!
 //! | File | Holds | Until |
 //! |---|---|---|
@@ -8,7 +10,8 @@
 //! | `lasting` | all others | a reset |
 //!
 //! Invariants
-//! - One login at a time for each token. The lock is `flock` on its directory, so it is released when its process exits. Other tokens never wait for it.
+//! - One login at a time for each token. The lock is `flock` on its directory, so it is released
+//!   when its process exits. Other tokens never wait for it.
 //! - This lock is taken before a guard's lock.
 
 use std::{
@@ -26,7 +29,8 @@ use crate::secret::SecretString;
 const REJECTED_PINS_DIR: &str = "hsm-rejected-pins";
 const PERMANENT_FILE: &str = "lasting";
 
-/// The rejected PINs of one token. No other login to that token starts on this node while this is held.
+/// The rejected PINs of one token. No other login to that token starts on this node while this is
+/// held.
 pub(super) struct RejectedPins<'a> {
     token: &'a str,
     permanent_file: PathBuf,
@@ -36,7 +40,8 @@ pub(super) struct RejectedPins<'a> {
 }
 
 impl<'a> RejectedPins<'a> {
-    /// Waits up to `timeout` for another login to `token`. `seal_guard` is the guard file of the seal that logs in, or `None` for managed keys.
+    /// Waits up to `timeout` for another login to `token`. `seal_guard` is the guard file of the
+    /// seal that logs in, or `None` for managed keys.
     pub(super) fn lock(
         data_dir: &Path,
         token: &'a str,
@@ -57,7 +62,8 @@ impl<'a> RejectedPins<'a> {
         })
     }
 
-    /// Whether the token has rejected `pin`. A rejection found in another seal's file is made permanent, because this caller still uses the PIN.
+    /// Whether the token has rejected `pin`. A rejection found in another seal's file is made
+    /// permanent, because this caller still uses the PIN.
     pub(super) fn contains(&self, pin: &SecretString) -> io::Result<bool> {
         if self.file_contains(&self.permanent_file, pin)? {
             return Ok(true);
@@ -95,7 +101,8 @@ impl<'a> RejectedPins<'a> {
     }
 }
 
-/// Deletes the rejected PINs of all tokens. The directories remain, because they serve as the locks.
+/// Deletes the rejected PINs of all tokens. The directories remain, because they serve as the
+/// locks.
 pub(crate) fn clear(data_dir: &Path) -> io::Result<()> {
     let tokens = match fs::read_dir(data_dir.join(REJECTED_PINS_DIR)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

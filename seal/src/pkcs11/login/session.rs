@@ -1,8 +1,10 @@
 //! Opens the session that holds the login.
 //!
 //! Invariants
-//! - The login session stays open until C_Finalize. C_Logout is never called, because it logs out every session.
-//! - A PIN reaches the module in one place, [`log_in`], and only if the [guard] allows it and the token has not [rejected](RejectedPins) it.
+//! - The login session stays open until C_Finalize. C_Logout is never called, because it logs out
+//!   every session.
+//! - A PIN reaches the module in one place, [`log_in`], and only if the [guard] allows it and the
+//!   token has not [rejected](RejectedPins) it.
 
 use std::time::Duration;
 
@@ -33,7 +35,8 @@ fn token_name(info: &TokenInfo) -> String {
 /// How long a login waits for another one on this node, whose seals all connect at the same time.
 const LOGIN_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Opens the session that holds the login and logs in, if `guard` allows it. Calls `before_login` just before C_Login.
+/// Opens the session that holds the login and logs in, if `guard` allows it. Calls `before_login`
+/// just before C_Login.
 pub(crate) fn log_in(
     pkcs11: &Pkcs11,
     slot: Slot,
@@ -64,7 +67,8 @@ pub(crate) fn log_in(
     let rejected = rejected.map_err(|error| guard.map_lock_error(&error))?;
     let was_rejected = rejected.contains(pin);
     let was_rejected = was_rejected.map_err(|error| guard.map_lock_error(&error))?;
-    // A new PIN of a managed key is not rejected here but counted as an attempt below, so that a client cannot test for free whether it is a former PIN.
+    // A new PIN of a managed key is not rejected here but counted as an attempt below, so that a
+    // client cannot test for free whether it is a former PIN.
     if was_rejected && client_pin.is_none_or(|client_pin| !client_pin.is_new) {
         return Err(guard.already_rejected_error(client_pin.is_some()));
     }
@@ -81,7 +85,8 @@ pub(crate) fn log_in(
     let auth_pin = AuthPin::from(pin.expose().to_owned());
 
     let seal = client_pin.and_then(|client_pin| client_pin.seal_for_token(slot, info));
-    // Skip this for a new PIN: an error would reveal that it is the seal's PIN, without counting as an attempt.
+    // Skip this for a new PIN: an error would reveal that it is the seal's PIN, without counting as
+    // an attempt.
     if let Some(seal) = seal
         && client_pin.is_some_and(|client_pin| !client_pin.is_new)
     {
@@ -105,7 +110,8 @@ pub(crate) fn log_in(
     let result = if was_rejected
         || client_pin.is_some_and(|client_pin| client_pin.is_wrong_for(slot, info))
     {
-        // Count the attempt in the guard, so that the seal's PIN cannot be guessed, but do not send it to the token.
+        // Count the attempt in the guard, so that the seal's PIN cannot be guessed, but do not send
+        // it to the token.
         Err(Pkcs11Error::Pkcs11(RvError::PinIncorrect, Function::Login))
     } else {
         let result = session.login(UserType::User, Some(&auth_pin));

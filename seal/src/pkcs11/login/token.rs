@@ -1,8 +1,10 @@
 //! Selects the configured token among those of a module.
 //!
 //! Invariants
-//! - Every configured selector must match, and only one token may match them, because the PIN must not reach another token.
-//! - A token whose information cannot be read is never selected, even by its slot, because the PIN guard identifies a token by its serial number and label.
+//! - Every configured selector must match, and only one token may match them, because the PIN must
+//!   not reach another token.
+//! - A token whose information cannot be read is never selected, even by its slot, because the PIN
+//!   guard identifies a token by its serial number and label.
 
 use std::path::Path;
 
@@ -17,7 +19,8 @@ use crate::{
     pkcs11::config::{HsmConfig, trim_padding},
 };
 
-/// Returns the slot and the information of the configured token. `lib` is the path that the module was loaded from.
+/// Returns the slot and the information of the configured token. `lib` is the path that the module
+/// was loaded from.
 pub(crate) fn find(
     pkcs11: &Pkcs11,
     lib: &Path,
@@ -26,7 +29,8 @@ pub(crate) fn find(
     let slots = pkcs11.get_slots_with_token();
     let slots = slots.map_err(|error| into_hsm_error(error.into()))?;
     if slots.is_empty() {
-        // A network HSM's client reports this while its server is unavailable, so it is not a configuration error.
+        // A network HSM's client reports this while its server is unavailable, so it is not a
+        // configuration error.
         return Err(unavailable(
             "the module reports no slot with a token; check that the HSM is running, and check the \
              module's own configuration",

@@ -1,6 +1,10 @@
 //! The connector: the only thread that establishes and reestablishes the connection to the HSM.
 //!
-//! Recovery has three levels: a worker opens a new session (A); the connector logs in again in the same *context*, the library's state since C_Initialize (B); the connector calls C_Finalize and C_Initialize and starts over (C), with backoff, until it succeeds. Once keys are open, recovery succeeds only when the active key is *proved*, that is, decrypts its canary, because on a dead device some modules fail only the cryptographic operations.
+//! Recovery has three levels: a worker opens a new session (A); the connector logs in again in the
+//! same *context*, the library's state since C_Initialize (B); the connector calls C_Finalize and
+//! C_Initialize and starts over (C), with backoff, until it succeeds. Once keys are open, recovery
+//! succeeds only when the active key is *proved*, that is, decrypts its canary, because on a dead
+//! device some modules fail only the cryptographic operations.
 //!
 //! Invariants
 //! - C_Finalize runs only when no thread is inside the module.
@@ -50,7 +54,8 @@ use crate::{
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
-/// Retry quickly at the start of an outage, because SoftHSM hides a token while another process logs in.
+/// Retry quickly at the start of an outage, because SoftHSM hides a token while another process
+/// logs in.
 const FAST_RETRY_WINDOW: Duration = Duration::from_secs(10);
 const MAX_FAST_BACKOFF: Duration = Duration::from_millis(500);
 /// How often to search for missing inactive keys.
@@ -58,7 +63,8 @@ const KEY_SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// How often to request a new seed from an HSM that supplies entropy.
 const RESEED_INTERVAL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// After more lost logins than this within [`LOST_LOGIN_WINDOW`], the next login is delayed, because an HSM that drops logins may count them.
+/// After more lost logins than this within [`LOST_LOGIN_WINDOW`], the next login is delayed,
+/// because an HSM that drops logins may count them.
 const MAX_LOST_LOGINS: usize = 3;
 const LOST_LOGIN_WINDOW: Duration = Duration::from_secs(60);
 /// How many times to search for a missing key. Each retry uses a new context.
@@ -68,17 +74,20 @@ pub(crate) struct HsmConnector {
     shared: Arc<SupervisorState>,
     job_sender: async_channel::WeakSender<HsmJob>,
     module: Option<Pkcs11>,
-    /// The resolved path that the module was loaded from. The configured path may be a symlink whose target has since changed.
+    /// The resolved path that the module was loaded from. The configured path may be a symlink
+    /// whose target has since changed.
     lib: PathBuf,
     initialized: bool,
     /// The session that holds the context's login.
     login_session: Option<Session>,
-    /// The keys that every new connection searches for. It must find and prove the active one. `None` until keys are opened.
+    /// The keys that every new connection searches for. It must find and prove the active one.
+    /// `None` until keys are opened.
     pinned_config: Option<SealConfig>,
     generation: u64,
     context_id: u64,
     locking: ModuleLocking,
-    /// See [`HsmConnection::call_lock`]. Shared by all connections, because calls on an old one may still be running.
+    /// See [`HsmConnection::call_lock`]. Shared by all connections, because calls on an old one may
+    /// still be running.
     call_lock: Arc<Mutex<()>>,
     lost_logins: VecDeque<Instant>,
     pin_guard: PinGuard,
@@ -263,7 +272,8 @@ impl HsmConnector {
         }
     }
 
-    /// Recovery level B. The old login session is discarded without closing it, because closing it could end the login.
+    /// Recovery level B. The old login session is discarded without closing it, because closing it
+    /// could end the login.
     fn log_in_again(&mut self) -> Result<(), HsmError> {
         self.restart_hang_timer();
         let module = self
@@ -404,7 +414,8 @@ impl HsmConnector {
         Ok(())
     }
 
-    /// Whether the token allows fewer sessions than one for each worker, one for the login and one for a check.
+    /// Whether the token allows fewer sessions than one for each worker, one for the login and one
+    /// for a check.
     fn has_few_sessions(&self, info: &TokenInfo) -> bool {
         let required = self.shared.config.worker_count() as u64 + 2;
         matches!(info.max_session_count(), Limit::Max(limit) if limit < required)
@@ -447,7 +458,8 @@ impl HsmConnector {
         self.shared.set_connector_in_module(true);
     }
 
-    /// Executes `commands`. Returns the outcome of the last reconnect, if a command lost the connection.
+    /// Executes `commands`. Returns the outcome of the last reconnect, if a command lost the
+    /// connection.
     fn handle_commands(&mut self, commands: Vec<ConnectorCommand>) -> Option<WaitOutcome> {
         let mut wait_outcome = None;
         for ConnectorCommand::Open {
@@ -485,7 +497,8 @@ impl HsmConnector {
             return Ok(());
         }
 
-        // Check a generated first key in a new context: if it does not outlive its context, the cluster would be lost at the first restart.
+        // Check a generated first key in a new context: if it does not outlive its context, the
+        // cluster would be lost at the first restart.
         let is_stale = self
             .shared
             .needs_reinitialization
@@ -516,7 +529,8 @@ impl HsmConnector {
 
             searches += 1;
             match &error {
-                // A key that another process created may never become visible in this context, and a token may fail briefly while another process logs in.
+                // A key that another process created may never become visible in this context, and
+                // a token may fail briefly while another process logs in.
                 HsmError::KeyMissing { .. }
                 | HsmError::KeyForeign { .. }
                 | HsmError::Unavailable { .. }
@@ -582,7 +596,8 @@ impl HsmConnector {
             .set_health(health_for_error(error, Instant::now()));
     }
 
-    /// Queues a probe (a decryption of the canary) for an idle or stuck HSM. Busy workers run due probes themselves.
+    /// Queues a probe (a decryption of the canary) for an idle or stuck HSM. Busy workers run due
+    /// probes themselves.
     fn queue_probe_if_idle(&self) {
         let is_idle =
             self.shared.gate.current_connection().is_some() && self.shared.jobs.is_empty();
@@ -591,7 +606,8 @@ impl HsmConnector {
         }
     }
 
-    /// Resumes using an inactive key that was missing or wrong at the last connection, and has reappeared.
+    /// Resumes using an inactive key that was missing or wrong at the last connection, and has
+    /// reappeared.
     fn find_missing_keys(&mut self) {
         if self.last_searched.elapsed() < KEY_SEARCH_INTERVAL
             || self.shared.health() != SealHealth::Ok

@@ -1,6 +1,8 @@
 //! Tracks the calls in flight in the PKCS#11 module.
 //!
-//! Workers enter with the current connection and leave when their call has returned. The connector closes the gate and waits until it is empty before it calls C_Finalize, which must never run concurrently with another call.
+//! Workers enter with the current connection and leave when their call has returned. The connector
+//! closes the gate and waits until it is empty before it calls C_Finalize, which must never run
+//! concurrently with another call.
 
 use std::{
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
@@ -13,7 +15,8 @@ use crate::pkcs11::keys::conn::HsmConnection;
 struct CallGateState {
     conn: Option<Arc<HsmConnection>>,
     in_flight: usize,
-    /// Whether workers should wait for the next connection, because it is being reestablished deliberately and will be ready soon.
+    /// Whether workers should wait for the next connection, because it is being reestablished
+    /// deliberately and will be ready soon.
     is_reconnecting: bool,
 }
 
@@ -52,7 +55,8 @@ impl ModuleCallGate {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Enters the gate, or returns `None` if there is no connection. During a deliberate reconnect, waits until `deadline` for the new one.
+    /// Enters the gate, or returns `None` if there is no connection. During a deliberate reconnect,
+    /// waits until `deadline` for the new one.
     pub(crate) fn enter(&self, deadline: Instant) -> Option<ModuleCallPermit<'_>> {
         let mut state = self.lock();
         loop {
@@ -88,7 +92,8 @@ impl ModuleCallGate {
         self.changed.notify_all();
     }
 
-    /// Returns the current connection without entering the gate. The result does not keep its context from being finalized.
+    /// Returns the current connection without entering the gate. The result does not keep its
+    /// context from being finalized.
     pub(crate) fn current_connection(&self) -> Option<Arc<HsmConnection>> {
         self.lock().conn.clone()
     }

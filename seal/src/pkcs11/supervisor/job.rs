@@ -26,7 +26,8 @@ pub(crate) struct HsmJob {
     pub(crate) deadline: Instant,
     /// How long the call itself may take before its thread is abandoned.
     pub(crate) hang_timeout: Duration,
-    /// The seal key that the job uses, and the operation. `None` unless it encrypts or decrypts with one of the connection's open keys.
+    /// The seal key that the job uses, and the operation. `None` unless it encrypts or decrypts
+    /// with one of the connection's open keys.
     pub(crate) key_use: Option<SealKeyUse>,
     pub(crate) task: Box<dyn HsmTask>,
 }
@@ -43,7 +44,8 @@ impl HsmJob {
     }
 }
 
-/// Decrypts the active key's canary or, if no key is open, queries the session. A failure is only logged here; the worker's fault handling updates the health.
+/// Decrypts the active key's canary or, if no key is open, queries the session. A failure is only
+/// logged here; the worker's fault handling updates the health.
 pub(crate) struct ProbeTask;
 
 impl HsmTask for ProbeTask {

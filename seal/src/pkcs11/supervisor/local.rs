@@ -1,4 +1,5 @@
-//! The client of a PKCS#11 module loaded in this process. A call joins the queue and waits for its result until its deadline.
+//! The client of a PKCS#11 module loaded in this process. A call joins the queue and waits for its
+//! result until its deadline.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -47,7 +48,8 @@ pub(crate) struct InProcessModule {
 }
 
 impl InProcessModule {
-    /// Starts the worker, watcher and connector threads. `pinned` holds keys that are already open: the active one must decrypt its canary before any call is admitted.
+    /// Starts the worker, watcher and connector threads. `pinned` holds keys that are already open:
+    /// the active one must decrypt its canary before any call is admitted.
     pub(crate) fn start(
         config: Arc<HsmConfig>,
         pin: SecretString,
@@ -206,7 +208,8 @@ impl InProcessModule {
             .call_deadline
             .saturating_mul(2)
             .min(Duration::from_secs(3));
-        // If the connector does not exit in time, it is hung inside the module and dies with the process.
+        // If the connector does not exit in time, it is hung inside the module and dies with the
+        // process.
         let _ = tokio::time::timeout(timeout, stopped).await;
     }
 
@@ -263,7 +266,10 @@ impl InProcessModule {
 }
 
 impl InProcessModule {
-    /// Runs `work` on a worker with one of the keys of `config`, which need not be pinned. Every call locates its key and checks the canary again, so the connection's pinned keys are neither used nor changed. Unlike [`InProcessModule::open`], it does not reinitialize the module and log in again if a key is missing.
+    /// Runs `work` on a worker with one of the keys of `config`, which need not be pinned. Every
+    /// call locates its key and checks the canary again, so the connection's pinned keys are
+    /// neither used nor changed. Unlike [`InProcessModule::open`], it does not reinitialize the
+    /// module and log in again if a key is missing.
     pub(crate) async fn with_unpinned_key<T, F>(
         &self,
         config: SealConfig,
@@ -286,7 +292,8 @@ impl InProcessModule {
             }
 
             match work(&ProvingCipher::new(&key, session)) {
-                // Check this key's own canary. The connection may have none, and would then be dropped because of a damaged blob.
+                // Check this key's own canary. The connection may have none, and would then be
+                // dropped because of a damaged blob.
                 Err(HsmFault::Module(error))
                     if is_decrypt
                         && matches!(

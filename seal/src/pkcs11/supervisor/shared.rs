@@ -1,7 +1,11 @@
-//! The state shared by workers, connector, watcher and callers: health, the gate, the queue, and the start times of calls in flight.
+//! The state shared by workers, connector, watcher and callers: health, the gate, the queue, and
+//! the start times of calls in flight.
 //!
 //! Invariants
-//! - Health is the circuit breaker: calls wait while it is `Connecting`, and are rejected immediately in any other state but `Ok`. Only the connector sets it to `Ok` (after its own check, never because of a user's request), except that a stuck module counts as healthy once it responds again.
+//! - Health is the circuit breaker: calls wait while it is `Connecting`, and are rejected
+//!   immediately in any other state but `Ok`. Only the connector sets it to `Ok` (after its own
+//!   check, never because of a user's request), except that a stuck module counts as healthy once
+//!   it responds again.
 //! - A report about an older connection than the current one changes nothing.
 
 use std::{
@@ -31,9 +35,11 @@ use crate::{
     sync::lock,
 };
 
-/// If more calls than this hang, the HSM counts as stuck. Each abandoned call holds a thread until it returns.
+/// If more calls than this hang, the HSM counts as stuck. Each abandoned call holds a thread until
+/// it returns.
 const MAX_ABANDONED_WORKERS: usize = 4;
-/// How often the active key must decrypt its canary (a *probe*), however busy the HSM is. The manual states this interval.
+/// How often the active key must decrypt its canary (a *probe*), however busy the HSM is. The
+/// manual states this interval.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A request to the connector.
@@ -65,7 +71,8 @@ pub(crate) struct ConnectionFailure {
     pub(crate) can_keep_context: bool,
     /// Whether the HSM has dropped the login.
     pub(crate) is_login_lost: bool,
-    /// Whether the HSM has responded, and the key has failed to decrypt its canary or its own output.
+    /// Whether the HSM has responded, and the key has failed to decrypt its canary or its own
+    /// output.
     pub(crate) failed_proof: bool,
 }
 
@@ -114,11 +121,14 @@ pub(crate) struct SupervisorState {
     workers: Mutex<BTreeMap<u64, HsmWorkerState>>,
     next_worker_id: AtomicU64,
     pub(crate) stopping: AtomicBool,
-    /// A cluster's first key was generated, and the module has not been reinitialized since to check that the key persists.
+    /// A cluster's first key was generated, and the module has not been reinitialized since to
+    /// check that the key persists.
     pub(crate) first_key_generated: AtomicBool,
-    /// The next `Open` must reinitialize the module: another process has seen a key that this one does not show, or an unseal trial has failed.
+    /// The next `Open` must reinitialize the module: another process has seen a key that this one
+    /// does not show, or an unseal trial has failed.
     pub(crate) needs_reinitialization: AtomicBool,
-    /// The HSM responded with a key that is missing or not the cluster's, and no connection has been installed since.
+    /// The HSM responded with a key that is missing or not the cluster's, and no connection has
+    /// been installed since.
     pub(crate) failed_proof: AtomicBool,
     /// When the last probe started, or the last connection was installed.
     pub(crate) last_probe: Mutex<Instant>,
@@ -198,7 +208,8 @@ impl SupervisorState {
         })
     }
 
-    /// Handles a worker's report of a broken connection: rejects further calls and makes the connector reconnect.
+    /// Handles a worker's report of a broken connection: rejects further calls and makes the
+    /// connector reconnect.
     pub(crate) fn report_failure(&self, failure: ConnectionFailure, reason: &str) {
         let mut inbox = lock(&self.inbox);
         let current = self.gate.current_connection().map(|conn| conn.generation);
@@ -312,7 +323,8 @@ impl SupervisorState {
         }
     }
 
-    /// Abandons workers whose call does not return, and sets the health to `Stuck` if the module as a whole hangs. Returns the number of replacement workers to start.
+    /// Abandons workers whose call does not return, and sets the health to `Stuck` if the module as
+    /// a whole hangs. Returns the number of replacement workers to start.
     pub(crate) fn abandon_hung_workers(&self) -> usize {
         let mut workers = lock(&self.workers);
         let mut abandoned = workers
@@ -320,7 +332,8 @@ impl SupervisorState {
             .filter(|worker| worker.is_abandoned)
             .count();
 
-        // If a caller has timed out (at half the hang timeout) and no call has succeeded meanwhile, the HSM is stuck, and later callers need not wait as long.
+        // If a caller has timed out (at half the hang timeout) and no call has succeeded meanwhile,
+        // the HSM is stuck, and later callers need not wait as long.
         let mut calls = workers.values().filter_map(|worker| worker.current_call);
         let mut is_stuck = self.health() == SealHealth::Ok
             && calls.any(|call| {
@@ -352,7 +365,8 @@ impl SupervisorState {
         self.config.worker_count().saturating_sub(serving)
     }
 
-    /// Whether a call has exceeded its hang timeout. Only the oldest call counts, because the others may be waiting behind it.
+    /// Whether a call has exceeded its hang timeout. Only the oldest call counts, because the
+    /// others may be waiting behind it.
     pub(crate) fn has_hung_call(&self) -> bool {
         let hang_timeout = self.config.call_deadline.saturating_mul(2);
         let connector = lock(&self.connector_call_started).map(|started| CallInFlight {
@@ -372,7 +386,8 @@ impl SupervisorState {
         *lock(&self.login_started) = pending.then(Instant::now);
     }
 
-    /// Whether exiting this process would interrupt a login, or shorten the PIN guard's delay after one.
+    /// Whether exiting this process would interrupt a login, or shorten the PIN guard's delay after
+    /// one.
     pub(crate) fn is_login_pending(&self) -> bool {
         lock(&self.login_started)
             .is_some_and(|started| started.elapsed() < guard::LOGIN_RETRY_DELAY)
@@ -384,7 +399,8 @@ impl SupervisorState {
     }
 }
 
-/// Waits for the first connection attempt to finish. Fails immediately in any other state except `Ok`.
+/// Waits for the first connection attempt to finish. Fails immediately in any other state except
+/// `Ok`.
 pub(crate) async fn wait_until_connected(
     mut health: watch::Receiver<SealHealth>,
     deadline: Instant,

@@ -1,10 +1,15 @@
 //! Worker threads. Each takes jobs from the queue and executes them in its own session.
 //!
 //! Invariants
-//! - A job whose deadline has passed, or whose caller no longer waits, is not started. Otherwise a flood of obsolete work would follow an outage.
-//! - A session that has returned an error is not reused, because some modules keep the failed operation active.
-//! - If the module fails to decrypt a blob with one of the connection's keys, the blob is reported as damaged only after a retry, and only if the canary of its key still decrypts. Whatever the return code, the cause could also be a different key or a broken HSM.
-//! - A probe (the periodic decryption of the canary) that is due runs before queued jobs, so that load cannot delay it.
+//! - A job whose deadline has passed, or whose caller no longer waits, is not started. Otherwise a
+//!   flood of obsolete work would follow an outage.
+//! - A session that has returned an error is not reused, because some modules keep the failed
+//!   operation active.
+//! - If the module fails to decrypt a blob with one of the connection's keys, the blob is reported
+//!   as damaged only after a retry, and only if the canary of its key still decrypts. Whatever the
+//!   return code, the cause could also be a different key or a broken HSM.
+//! - A probe (the periodic decryption of the canary) that is due runs before queued jobs, so that
+//!   load cannot delay it.
 
 use std::{
     io,
@@ -33,7 +38,9 @@ use crate::{
     },
 };
 
-/// How long a worker encrypts chunks for direct seal wrap before it proves the key in its own session again. In between, only the proof after each value's last chunk (`SealBackend::prove_shared`) checks the key. The manual states this interval.
+/// How long a worker encrypts chunks for direct seal wrap before it proves the key in its own
+/// session again. In between, only the proof after each value's last chunk
+/// (`SealBackend::prove_shared`) checks the key. The manual states this interval.
 const SESSION_PROOF_TTL: Duration = Duration::from_secs(1);
 
 /// Starts one more worker.
@@ -172,7 +179,9 @@ impl HsmWorker {
         job.task.run(conn, self.session(conn)?)
     }
 
-    /// Proves the key in this worker's session, unless that was done recently: it must decrypt its canary and its own output. The proof after a value's last chunk runs in an arbitrary session, and a module may connect each session to a different device.
+    /// Proves the key in this worker's session, unless that was done recently: it must decrypt its
+    /// canary and its own output. The proof after a value's last chunk runs in an arbitrary
+    /// session, and a module may connect each session to a different device.
     fn prove_session(&mut self, conn: &HsmConnection, version: u32) -> Result<(), HsmFault> {
         let is_proved = self.last_proof.is_some_and(|proof| {
             (proof.generation, proof.version) == (conn.generation, version)
@@ -226,14 +235,16 @@ impl HsmWorker {
         }
     }
 
-    /// Uses the canary to distinguish a failure of the HSM from a failure of only this operation. Runs in the session of the next attempt.
+    /// Uses the canary to distinguish a failure of the HSM from a failure of only this operation.
+    /// Runs in the session of the next attempt.
     fn check_canary(
         &mut self,
         conn: &HsmConnection,
         job: &HsmJob,
         error: &Pkcs11Error,
     ) -> Result<(), HsmFault> {
-        // Use the job's own key only for errors that could mark a blob as damaged. An old key's other errors say nothing about the connection.
+        // Use the job's own key only for errors that could mark a blob as damaged. An old key's
+        // other errors say nothing about the connection.
         let may_be_damaged_blob = matches!(
             classify(error),
             Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous
@@ -338,7 +349,8 @@ impl HsmWorker {
         }
     }
 
-    /// Closes the session. Call it only while inside the gate, so that the session's context still exists.
+    /// Closes the session. Call it only while inside the gate, so that the session's context still
+    /// exists.
     fn close_session(&mut self) {
         if let Some(cached) = self.cached_session.take()
             && let Err(error) = cached.session.close()

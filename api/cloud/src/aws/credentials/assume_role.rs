@@ -12,7 +12,8 @@ use crate::{
 };
 
 impl AwsCredentials {
-    /// Requests credentials for the role `arn`, valid for 15 minutes, from STS in `region`. `now` is Unix time in seconds.
+    /// Requests credentials for the role `arn`, valid for 15 minutes, from STS in `region`. `now`
+    /// is Unix time in seconds.
     ///
     /// # Errors
     /// STS rejects the request or is unavailable.

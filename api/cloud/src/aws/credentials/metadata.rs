@@ -1,4 +1,5 @@
-//! The container credentials endpoint of ECS and EKS Pod Identity, and EC2's instance metadata (IMDSv2). Neither is called through a proxy.
+//! The container credentials endpoint of ECS and EKS Pod Identity, and EC2's instance metadata
+//! (IMDSv2). Neither is called through a proxy.
 
 use strongroom_kit::{
     ZeroizingVec,

@@ -1,10 +1,15 @@
-//! Finds the AWS credentials of the machine, for `auth/aws`, `auto_join`, backup buckets and the `awskms` seal.
+//! Finds the AWS credentials of the machine, for `auth/aws`, `auto_join`, backup buckets and the
+//! `awskms` seal.
 //!
-//! Sources, in order: environment variables, profile files, web identity, container credentials, IMDSv2. Callers with a configured key do not use these sources.
+//! Sources, in order: environment variables, profile files, web identity, container credentials,
+//! IMDSv2. Callers with a configured key do not use these sources.
 //!
 //! Invariants
-//! - Files and endpoints come only from the environment of the process, never from a mount's settings.
-//! - If a configured source fails, that is an error: the next source would be a different identity. As in the SDKs, an access key with only one of its two variables, and an unreadable file of the default profile, count as not configured.
+//! - Files and endpoints come only from the environment of the process, never from a mount's
+//!   settings.
+//! - If a configured source fails, that is an error: the next source would be a different identity.
+//!   As in the SDKs, an access key with only one of its two variables, and an unreadable file of
+//!   the default profile, count as not configured.
 //! - Nothing is cached: token files are replaced while the server runs.
 //! - No error holds a key or a token.
 

@@ -33,7 +33,8 @@ async fn load_profile(environment: Environment<'_>) -> (String, Option<BTreeMap<
     ] {
         let path =
             environment(variable).or_else(|| Some(format!("{}/.aws/{file}", environment("HOME")?)));
-        // As in the SDKs, a file that cannot be read is skipped: service managers hide home directories.
+        // As in the SDKs, a file that cannot be read is skipped: service managers hide home
+        // directories.
         if let Some(path) = path
             && let Ok(text) = read_file(&path).await
         {
@@ -43,7 +44,8 @@ async fn load_profile(environment: Environment<'_>) -> (String, Option<BTreeMap<
     (name.to_owned(), profile)
 }
 
-/// Loads the credentials of the selected profile. Returns `None` if it has none, or if it is the default profile and does not exist.
+/// Loads the credentials of the selected profile. Returns `None` if it has none, or if it is the
+/// default profile and does not exist.
 pub(super) async fn load_credentials(
     environment: Environment<'_>,
 ) -> Result<Option<AwsCredentials>, CredentialsError> {
@@ -95,7 +97,8 @@ pub(super) async fn load_credentials(
     }
 }
 
-/// Adds the settings of `[name]` or `[profile name]`. `profile` stays `None` if there is no such section.
+/// Adds the settings of `[name]` or `[profile name]`. `profile` stays `None` if there is no such
+/// section.
 fn merge_profile_section(text: &str, name: &str, profile: &mut Option<BTreeMap<String, Secret>>) {
     let mut is_in_section = false;
     for line in text

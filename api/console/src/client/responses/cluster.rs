@@ -1,4 +1,5 @@
-//! The status of nodes, of Raft and of an upgrade, and the cluster's audit devices, leases and quotas.
+//! The status of nodes, of Raft and of an upgrade, and the cluster's audit devices, leases and
+//! quotas.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,8 @@ pub(crate) struct NodesHealth {
     pub(crate) nodes: BTreeMap<String, NodeVitals>,
 }
 
-/// A node's own health report. That of an unreachable node has only `error`. Counts and latencies cover the last minute.
+/// A node's own health report. That of an unreachable node has only `error`. Counts and latencies
+/// cover the last minute.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct NodeVitals {
@@ -153,7 +155,8 @@ pub(crate) struct IrrevocableLease {
     pub(crate) error: String,
 }
 
-/// `sys/quotas/rate-limit/{name}`, or `sys/quotas/lease-count/{name}`, which alone has `max_leases`.
+/// `sys/quotas/rate-limit/{name}`, or `sys/quotas/lease-count/{name}`, which alone has
+/// `max_leases`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Quota {

@@ -17,7 +17,8 @@ pub(crate) struct SealStatus {
     pub(crate) version: String,
     pub(crate) migration: bool,
     pub(crate) cluster_name: String,
-    /// Whether the node unseals automatically, so that operators hold recovery keys and not unseal keys.
+    /// Whether the node unseals automatically, so that operators hold recovery keys and not unseal
+    /// keys.
     pub(crate) recovery_seal: Option<bool>,
     pub(crate) opens_without_hsm: bool,
 }

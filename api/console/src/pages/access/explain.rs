@@ -96,7 +96,8 @@ fn render_page(
     user.render_page("Capabilities", NavigationArea::Access, &content)
 }
 
-/// Renders each capability at `path` with the rules that decide it. Links to lines of `current_policy` stay on the page.
+/// Renders each capability at `path` with the rules that decide it. Links to lines of
+/// `current_policy` stay on the page.
 pub(super) async fn render_capabilities(
     user: &ConsoleUser,
     subject: &CapabilitySubject<'_>,
@@ -138,7 +139,8 @@ async fn request_explanation(
             json!({ "paths": paths, "operation": operation, "policies": policies })
         }
         CapabilitySubject::Token(text) => {
-            // The dot is only a hint: a custom token ID has none, and an accessor that was imported from a Vault namespace has one.
+            // The dot is only a hint: a custom token ID has none, and an accessor that was imported
+            // from a Vault namespace has one.
             let (likely_field, other_field) = match text.contains('.') {
                 true => ("token", "accessor"),
                 false => ("accessor", "token"),

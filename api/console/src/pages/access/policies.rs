@@ -1,4 +1,5 @@
-//! The list of policies, and an editor that marks an invalid line and tests a policy before it is saved.
+//! The list of policies, and an editor that marks an invalid line and tests a policy before it is
+//! saved.
 
 use axum::{
     extract::Path,
@@ -286,7 +287,8 @@ pub(crate) async fn submit_policy(
     .await
 }
 
-/// Writes the policy, unless someone else has created, changed or deleted it while the editor was open.
+/// Writes the policy, unless someone else has created, changed or deleted it while the editor was
+/// open.
 async fn save_policy(
     user: &ConsoleUser,
     path: &str,

@@ -8,7 +8,8 @@ use crate::{
 };
 
 pub(super) const PATH: &str = "sys/storage/raft/backup/status";
-/// An age above this many seconds is highlighted. It is the threshold of the alert `StrongroomBackupBehind`.
+/// An age above this many seconds is highlighted. It is the threshold of the alert
+/// `StrongroomBackupBehind`.
 const FAR_BEHIND: u64 = 300;
 
 /// Renders the section of the disaster recovery page for the response from [`PATH`].

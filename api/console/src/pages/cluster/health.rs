@@ -27,7 +27,8 @@ use crate::{
 const LOW_DISK_SPACE_PERCENT: u64 = 15;
 /// A node that lags by more log entries than this is highlighted.
 const HIGH_LAG_ENTRIES: u64 = 1_000;
-/// Limits queries that need the leader. It may have just failed, which is when the page is needed most.
+/// Limits queries that need the leader. It may have just failed, which is when the page is needed
+/// most.
 const LEADER_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A node's status, as reported by the node itself and by the leader.
@@ -38,12 +39,14 @@ pub(super) struct NodeHealthView {
     vitals: NodeVitals,
     /// Why the node did not respond.
     error: String,
-    /// The leader's autopilot state of the node; empty if there is no leader, or the user may not read it.
+    /// The leader's autopilot state of the node; empty if there is no leader, or the user may not
+    /// read it.
     autopilot_server: AutopilotServer,
 }
 
 impl NodeHealthView {
-    /// Whether the request for the node's report failed. If the user may not read that report, the leader's autopilot state decides.
+    /// Whether the request for the node's report failed. If the user may not read that report, the
+    /// leader's autopilot state decides.
     fn is_unreachable(&self) -> bool {
         let request_failed = !self.error.is_empty() && !self.error.ends_with("403");
         !self.has_responded && (request_failed || !self.autopilot_server.healthy)
@@ -170,7 +173,8 @@ impl ClusterHealthView {
             .copied()
     }
 
-    /// Whether `node` is unsealed, but could not auto-unseal after a restart. False with a Shamir seal, which never auto-unseals.
+    /// Whether `node` is unsealed, but could not auto-unseal after a restart. False with a Shamir
+    /// seal, which never auto-unseals.
     fn would_stay_sealed(&self, node: &NodeHealthView) -> bool {
         self.seal_type != "shamir" && node.vitals.unsealed && !node.vitals.hsm.available
     }

@@ -20,7 +20,8 @@ fn leases_url(prefix: &str) -> String {
     with_query("/ui/cluster/leases", &[("at", prefix)])
 }
 
-/// `/ui/cluster/leases?at=database/creds/`: the leases below a prefix, or one lease if `at` does not end with a slash.
+/// `/ui/cluster/leases?at=database/creds/`: the leases below a prefix, or one lease if `at` does
+/// not end with a slash.
 pub(crate) async fn list_leases(user: ConsoleUser, QueryParams(query): QueryParams) -> PageResult {
     let prefix = query.get("at").trim_start_matches('/');
     if !prefix.is_empty() && !prefix.ends_with('/') {

@@ -1,8 +1,11 @@
-//! Streams the live region of a cluster page as server-sent events. Each event replaces the whole region.
+//! Streams the live region of a cluster page as server-sent events. Each event replaces the whole
+//! region.
 //!
 //! Invariants
-//! - Each event is rendered from requests with the user's token, so a stream ends when the token or the session does.
-//! - Streams are limited in number and duration, and end when the node is about to stop, so that they do not delay its shutdown.
+//! - Each event is rendered from requests with the user's token, so a stream ends when the token or
+//!   the session does.
+//! - Streams are limited in number and duration, and end when the node is about to stop, so that
+//!   they do not delay its shutdown.
 
 use std::{
     convert::Infallible,

@@ -1,4 +1,5 @@
-//! Pages for operators: health and roles of the nodes, keys, snapshots, audit devices, leases, quotas, upgrades and DR replication.
+//! Pages for operators: health and roles of the nodes, keys, snapshots, audit devices, leases,
+//! quotas, upgrades and DR replication.
 
 mod audit;
 mod backup;
@@ -35,7 +36,8 @@ use crate::{
     },
 };
 
-/// The name and URL of each page, and its API paths. The tab is shown to a user with a capability at one of them.
+/// The name and URL of each page, and its API paths. The tab is shown to a user with a capability
+/// at one of them.
 #[rustfmt::skip]
 const TABS: [(&str, &str, &[&str]); 9] = [
     ("Health",       "/ui/cluster",           &["sys/nodes", "sys/storage/raft/autopilot/state"]),

@@ -1,4 +1,5 @@
-//! The page of one node: its role in the cluster, and actions that change it. Each button describes its effect.
+//! The page of one node: its role in the cluster, and actions that change it. Each button describes
+//! its effect.
 
 use axum::{
     extract::Path,

@@ -124,7 +124,8 @@ fn render_schedule_row(
     }
 }
 
-/// Streams a snapshot. It is a POST, so that a link on another site cannot put all data into a user's downloads.
+/// Streams a snapshot. It is a POST, so that a link on another site cannot put all data into a
+/// user's downloads.
 pub(crate) async fn download_snapshot(user: ConsoleUser) -> PageResult {
     let request = ApiCall {
         namespace: "",

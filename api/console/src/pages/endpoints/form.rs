@@ -1,9 +1,11 @@
 //! Forms generated from an endpoint's fields.
 //!
 //! Invariants
-//! - A form that creates first checks that the name is free ([`existence`](crate::request::existence)). A user who may not check that must confirm the write.
-//! - A form that edits sends the fields that the user changed, unless someone else has changed them too. An endpoint that resets omitted
-//!   fields also gets their current values.
+//! - A form that creates first checks that the name is free
+//!   ([`existence`](crate::request::existence)). A user who may not check that must confirm the
+//!   write.
+//! - A form that edits sends the fields that the user changed, unless someone else has changed them
+//!   too. An endpoint that resets omitted fields also gets their current values.
 //! - A form that edits reads the entry back, and names the fields that kept their values.
 
 use axum::response::{IntoResponse as _, Redirect};
@@ -80,7 +82,8 @@ pub(crate) fn form_url(mount: &str, pattern: &str, action: &str) -> String {
     )
 }
 
-/// The path that a form addresses, and whether the form needs inputs for its parameters. It is the pattern in `at`, or the path of `location` with the suffix in `below`, or that path itself.
+/// The path that a form addresses, and whether the form needs inputs for its parameters. It is the
+/// pattern in `at`, or the path of `location` with the suffix in `below`, or that path itself.
 fn resolve_path<'s>(
     location: &ExplorerLocation,
     spec: &'s EngineSpec,
@@ -132,7 +135,8 @@ pub(super) struct FormRejection {
     reason: Markup,
     /// Name and label of the checkbox that overrides the check.
     override_checkbox: Option<(&'static str, &'static str)>,
-    /// Goes inside the form: after a conflict, the newer values and the checkbox that replaces them.
+    /// Goes inside the form: after a conflict, the newer values and the checkbox that replaces
+    /// them.
     details: Markup,
 }
 
@@ -163,7 +167,8 @@ impl From<FormSaveError> for FormRejection {
     }
 }
 
-/// Shows the form of an endpoint: empty, with the stored values, or after a `rejection` with the submitted ones.
+/// Shows the form of an endpoint: empty, with the stored values, or after a `rejection` with the
+/// submitted ones.
 pub(super) async fn show_form(
     user: &ConsoleUser,
     location: &ExplorerLocation,
@@ -197,7 +202,8 @@ pub(super) async fn show_form(
         return Ok(Redirect::to(&with_query(&editor_url, &[("do", "post")])).into_response());
     }
 
-    // Only submitted values are filled in again: a link could hide a value among the collapsed fields.
+    // Only submitted values are filled in again: a link could hide a value among the collapsed
+    // fields.
     let empty = FormParams::default();
     let submitted = if rejection.is_some() { params } else { &empty };
     let is_new =
@@ -462,7 +468,8 @@ pub(super) async fn submit_form(
 }
 
 impl ExplorerSubmission<'_> {
-    /// Sends the request. Returns the response, and the labels of the edited fields that kept their values.
+    /// Sends the request. Returns the response, and the labels of the edited fields that kept their
+    /// values.
     async fn execute(
         &self,
         method: ApiMethod,
@@ -514,7 +521,8 @@ impl ExplorerSubmission<'_> {
         ))
     }
 
-    /// The entry that is edited; `None` if the form does not edit, or its entry is still to be created.
+    /// The entry that is edited; `None` if the form does not edit, or its entry is still to be
+    /// created.
     async fn read_stored(&self) -> Option<StoredFormValues> {
         if self.purpose != FormPurpose::Edit {
             return None;
@@ -569,7 +577,8 @@ impl ExplorerSubmission<'_> {
         Ok(edited)
     }
 
-    /// Builds the request body that writes `edited`, and runs the checks that the user has not overridden.
+    /// Builds the request body that writes `edited`, and runs the checks that the user has not
+    /// overridden.
     async fn build_and_check_body(
         &self,
         edited: &[&FieldSpec],
@@ -596,7 +605,8 @@ impl ExplorerSubmission<'_> {
 
         let empty = Map::new();
         let before = stored.map_or(&empty, |stored| &stored.values);
-        // An endpoint that reports `token_reviewer_jwt_set` instead of the value also drops the value if a write omits it.
+        // An endpoint that reports `token_reviewer_jwt_set` instead of the value also drops the
+        // value if a write omits it.
         let is_set = |name: &str| before.get(&format!("{name}_set")) == Some(&Value::Bool(true));
         let lost_secret = fields
             .iter()

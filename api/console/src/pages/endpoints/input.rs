@@ -1,4 +1,5 @@
-//! The inputs of a generated form, and the request body built from them. An empty input is sent only if the user has cleared a stored value.
+//! The inputs of a generated form, and the request body built from them. An empty input is sent
+//! only if the user has cleared a stored value.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use crate::{
     request::{params::FormParams, user::ConsoleUser},
 };
 
-/// Prefixes of input names: a path parameter, a field of the body, and a checkbox that adds an item to a list field.
+/// Prefixes of input names: a path parameter, a field of the body, and a checkbox that adds an item
+/// to a list field.
 pub(super) const PARAMETER_PREFIX: &str = "in-path.";
 const FIELD_PREFIX: &str = "field.";
 const CHECKBOX_PREFIX: &str = "pick.";
@@ -21,7 +23,8 @@ pub(super) const HAD_VALUE_INPUT: &str = "had";
 const MAX_SUGGESTIONS: usize = 200;
 const SUGGESTED_DURATIONS: [&str; 7] = ["30s", "5m", "1h", "24h", "168h", "720h", "8760h"];
 
-/// Existing names that the fields of a form refer to, by field. A field is missing if the user may not list them.
+/// Existing names that the fields of a form refer to, by field. A field is missing if the user may
+/// not list them.
 pub(super) struct NameSuggestions(BTreeMap<String, Vec<String>>);
 
 impl NameSuggestions {
@@ -135,7 +138,8 @@ pub(super) fn render_parameter(
     }
 }
 
-/// A current value that the endpoint does not declare is offered too, so that saving the form keeps it.
+/// A current value that the endpoint does not declare is offered too, so that saving the form keeps
+/// it.
 fn render_options(choices: &[String], current: &str) -> Markup {
     let is_undeclared = !current.is_empty() && !choices.iter().any(|choice| choice == current);
     let all = choices.iter().map(String::as_str);
@@ -162,7 +166,8 @@ pub(super) fn render_field(
         |value| field.kind.format_value(value),
     );
 
-    // A field that had a value can be cleared. An empty list counts as one if omitting it would select a default.
+    // A field that had a value can be cleared. An empty list counts as one if omitting it would
+    // select a default.
     let overrides_default = stored.is_some_and(Value::is_array) && !field.default.is_empty();
     let had_value = overrides_default
         || (stored.is_some() && !text.is_empty())

@@ -1,7 +1,9 @@
-//! The API explorer: a page for every endpoint, generated from each engine's OpenAPI document. `/ui/at/transit/keys/app` is the API's
-//! `transit/keys/app`.
+//! The API explorer: a page for every endpoint, generated from each engine's OpenAPI document.
+//! `/ui/at/transit/keys/app` is the API's `transit/keys/app`.
 //!
-//! Invariant: a link reads only listings, and the paths that [`PathSpec::is_safe_to_read`] takes for settings. Any other read needs a form, because it may generate or return a secret. Secrets among the settings are masked.
+//! Invariant: a link reads only listings, and the paths that [`PathSpec::is_safe_to_read`] takes
+//! for settings. Any other read needs a form, because it may generate or return a secret. Secrets
+//! among the settings are masked.
 
 pub(crate) mod form;
 mod input;
@@ -60,7 +62,8 @@ pub(crate) struct ExplorerLocation {
 
 impl ExplorerLocation {
     fn resolve(user: &ConsoleUser, path: &str) -> Result<Self, EarlyResponse> {
-        // KV mounts and snapshots have their own pages, which reveal values only on request and stream files.
+        // KV mounts and snapshots have their own pages, which reveal values only on request and
+        // stream files.
         let is_kv = |kv_mount: &&VisibleMount| {
             is_kv_mount(kv_mount) && format!("{path}/").starts_with(&kv_mount.path)
         };
@@ -284,7 +287,8 @@ pub(crate) async fn submit_endpoint(
     form::submit_form(&user, &location, &spec, &params).await
 }
 
-/// Keeps the `paths` that the user may use, and those for which that depends on a parameter. `full_path` returns the API path of one.
+/// Keeps the `paths` that the user may use, and those for which that depends on a parameter.
+/// `full_path` returns the API path of one.
 async fn filter_permitted<'s>(
     user: &ConsoleUser,
     mut paths: Vec<&'s PathSpec>,
@@ -520,7 +524,8 @@ async fn show_listing(
     location.render_page(user, &content)
 }
 
-/// The endpoint that creates the entries that `path` lists. It is usually the same path, followed by a name.
+/// The endpoint that creates the entries that `path` lists. It is usually the same path, followed
+/// by a name.
 fn find_create_path<'s>(
     location: &ExplorerLocation,
     spec: &'s EngineSpec,

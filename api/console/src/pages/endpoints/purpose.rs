@@ -1,4 +1,5 @@
-//! What a generated form is for. The API uses POST to create, to update and to act, and OpenAPI does not say which.
+//! What a generated form is for. The API uses POST to create, to update and to act, and OpenAPI
+//! does not say which.
 
 use serde_json::json;
 
@@ -52,7 +53,8 @@ pub(super) enum FormPurpose {
 }
 
 impl FormPurpose {
-    /// `needs_parameters`: the form has inputs for the path's parameters. `is_new`: nothing was stored when the form was rendered.
+    /// `needs_parameters`: the form has inputs for the path's parameters. `is_new`: nothing was
+    /// stored when the form was rendered.
     pub(super) fn classify(
         location: &ExplorerLocation,
         path: &PathSpec,
@@ -137,7 +139,8 @@ pub(super) fn is_identity_collection(location: &ExplorerLocation, path: &PathSpe
     location.mount == "identity/" && IDENTITY_COLLECTIONS.contains(&path.pattern.as_str())
 }
 
-/// Whether the mount's entries must not be edited: a write to an existing TOTP key replaces its seed.
+/// Whether the mount's entries must not be edited: a write to an existing TOTP key replaces its
+/// seed.
 pub(super) fn has_immutable_entries(location: &ExplorerLocation) -> bool {
     location.mount_type == "totp"
 }
@@ -194,7 +197,8 @@ pub(super) async fn check_existence(
     existence_from_response(response, is_present)
 }
 
-/// Checks by name alone. Unlike [`existence::check_path`], it infers nothing from capabilities, because the write goes to another path than the read.
+/// Checks by name alone. Unlike [`existence::check_path`], it infers nothing from capabilities,
+/// because the write goes to another path than the read.
 async fn existence_by_name(
     user: &ConsoleUser,
     collection: &str,

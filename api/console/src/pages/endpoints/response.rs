@@ -90,7 +90,8 @@ pub(crate) fn render_response(user: &ConsoleUser, response: &ApiResponse) -> Mar
     render_response_for_path(user, response, "")
 }
 
-/// The response to a request for `path`. A field that holds the session's own token is left out, because the token may outlive the session.
+/// The response to a request for `path`. A field that holds the session's own token is left out,
+/// because the token may outlive the session.
 pub(super) fn render_response_for_path(
     user: &ConsoleUser,
     response: &ApiResponse,

@@ -26,7 +26,8 @@ pub(super) struct EngineSpec {
     pub(super) paths: Vec<PathSpec>,
 }
 
-/// A path pattern below the mount, such as `role/{name}`. A pattern that ends with a slash is a list endpoint.
+/// A path pattern below the mount, such as `role/{name}`. A pattern that ends with a slash is a
+/// list endpoint.
 #[derive(Debug)]
 pub(super) struct PathSpec {
     pub(super) pattern: String,
@@ -75,7 +76,8 @@ pub(super) enum ExplorerFieldKind {
 }
 
 impl EngineSpec {
-    /// Loads the endpoints of `mount`. They are cached by mount type: all mounts of a type have the same ones, and any token may see them.
+    /// Loads the endpoints of `mount`. They are cached by mount type: all mounts of a type have the
+    /// same ones, and any token may see them.
     pub(super) async fn load(
         user: &ConsoleUser,
         mount_type: &str,
@@ -139,7 +141,8 @@ impl EngineSpec {
             .map(|(_, path)| path)
     }
 
-    /// The operations at other paths that take an entry's name, such as `issue/{role}` for `roles/{name}`.
+    /// The operations at other paths that take an entry's name, such as `issue/{role}` for
+    /// `roles/{name}`.
     pub(super) fn related_operations(
         &self,
         path: &PathSpec,
@@ -158,7 +161,8 @@ impl EngineSpec {
         operations.filter(move |(folder, _)| folders.contains(folder))
     }
 
-    /// The suffix of the endpoint that edits an entry, if a write to the entry's own path only creates it.
+    /// The suffix of the endpoint that edits an entry, if a write to the entry's own path only
+    /// creates it.
     pub(super) fn update_endpoint_suffix(&self, path: &PathSpec) -> Option<&'static str> {
         let exists = |suffix: &&str| {
             let pattern = format!("{}{suffix}", path.pattern);
@@ -179,7 +183,8 @@ impl EngineSpec {
     }
 }
 
-/// Scores how well `path` matches `pattern`: first by more literal segments, then by fewer extra segments in the last parameter. `None` if it does not match.
+/// Scores how well `path` matches `pattern`: first by more literal segments, then by fewer extra
+/// segments in the last parameter. `None` if it does not match.
 fn match_score(pattern: &str, path: &str) -> Option<(usize, std::cmp::Reverse<usize>)> {
     if pattern.ends_with('/') != path.ends_with('/') {
         return None;
@@ -229,7 +234,8 @@ impl PathSpec {
         (!name.contains('/')).then_some(folder)
     }
 
-    /// Whether following a link may read this path. Some reads create a user or return a key; a path that can also be written is usually a setting.
+    /// Whether following a link may read this path. Some reads create a user or return a key; a
+    /// path that can also be written is usually a setting.
     pub(super) fn is_safe_to_read(&self) -> bool {
         let is_setting = self.operation(ApiMethod::Post).is_some()
             || self.operation(ApiMethod::Delete).is_some();
@@ -388,7 +394,8 @@ impl FieldSpec {
         }
     }
 
-    /// The canonical text: the same for all ways to type a value, so that [`baseline`](crate::request::baseline) can compare values. Empty for no value.
+    /// The canonical text: the same for all ways to type a value, so that
+    /// [`baseline`](crate::request::baseline) can compare values. Empty for no value.
     pub(super) fn canonical_text(&self, text: &str) -> String {
         let Some(mut value) = self.kind.parse_value(text) else {
             return text.trim().to_owned();

@@ -1,4 +1,5 @@
-//! The stored values behind a generated form: how they are read, and which of them a write must repeat.
+//! The stored values behind a generated form: how they are read, and which of them a write must
+//! repeat.
 
 use serde_json::{Map, Value};
 
@@ -8,7 +9,8 @@ use super::{
 };
 use crate::{client::api::ApiResponse, request::user::ConsoleUser};
 
-/// Mount types, and the path prefixes at which a write keeps the fields that it omits. Any other write is assumed to reset them.
+/// Mount types, and the path prefixes at which a write keeps the fields that it omits. Any other
+/// write is assumed to reset them.
 #[rustfmt::skip]
 const PARTIAL_WRITE_PREFIXES: [(&str, &[&str]); 17] = [
     ("approle", &["role/"]),
@@ -51,7 +53,8 @@ impl StoredFormValues {
         };
         let response = user.get_with_query(api_path, query).await;
         let mut values = response.data().cloned().unwrap_or_default();
-        // Some endpoints return a field at another place, or under another name, than they accept it.
+        // Some endpoints return a field at another place, or under another name, than they accept
+        // it.
         let nested = match path.pattern.as_str() {
             "config/auditing/request-headers/{header}" => values.values().next(),
             _ => values.get("connection_details"),

@@ -30,7 +30,8 @@ pub(crate) enum LoginStep {
     NeedsAnotherStep(Response),
 }
 
-/// Responds to a login attempt. On success, it sets the session cookie and redirects to the parameter `to`.
+/// Responds to a login attempt. On success, it sets the session cookie and redirects to the
+/// parameter `to`.
 pub(crate) async fn complete_login(
     api: &dyn ConsoleApi,
     headers: &HeaderMap,
@@ -146,7 +147,8 @@ fn new_session(
     }
 }
 
-/// Creates a session that a logout closes without revoking `token`, which the user may also use elsewhere.
+/// Creates a session that a logout closes without revoking `token`, which the user may also use
+/// elsewhere.
 pub(super) async fn session_for_user_supplied_token(
     api: &dyn ConsoleApi,
     token: &str,

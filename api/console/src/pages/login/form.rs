@@ -16,7 +16,8 @@ use crate::{
     request::{namespace, params::FormParams},
 };
 
-/// Renders the login page, with the `error` of a failed attempt. A sealed or uninitialized node shows its own form instead.
+/// Renders the login page, with the `error` of a failed attempt. A sealed or uninitialized node
+/// shows its own form instead.
 pub(crate) async fn render_login_page(
     api: &dyn ConsoleApi,
     params: &FormParams,
@@ -219,7 +220,8 @@ const LOGIN_METHODS: [LoginMethodForm; 9] = [
     },
 ];
 
-/// Renders the forms of all auth methods. By default, the first one that is listed for unauthenticated clients is expanded.
+/// Renders the forms of all auth methods. By default, the first one that is listed for
+/// unauthenticated clients is expanded.
 async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Markup {
     let mounts =
         calls::send_without_body(api, None, ApiMethod::Get, "sys/internal/ui/mounts").await;
@@ -269,7 +271,8 @@ async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Mark
                                     |custom_path| method.method_type == selected_type
                                         && *custom_path != path,
                                 );
-                            // Expanded if a link sets it, so that the link cannot send a password to another mount unnoticed.
+                            // Expanded if a link sets it, so that the link cannot send a password
+                            // to another mount unnoticed.
                             details.field open[custom_path.is_some()] {
                                 summary.small { "Custom mount path" }
                                 label for={ (method.method_type) "-path" } { "Mount path" }

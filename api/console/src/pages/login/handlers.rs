@@ -47,7 +47,8 @@ pub(crate) async fn show_login(QueryParams(query): QueryParams, request: Request
     Ok(render_login_page(&*api, &query, None).await.into_response())
 }
 
-/// Handles the login form of any auth method. `way` is the method's type, or `factor` for the MFA step.
+/// Handles the login form of any auth method. `way` is the method's type, or `factor` for the MFA
+/// step.
 pub(crate) async fn log_in(parts: Parts, FormBody(params): FormBody) -> PageResult {
     let root_api = root_namespace_api(&parts)?;
     redirect_on_secondary(&*root_api).await?;

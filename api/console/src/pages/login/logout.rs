@@ -16,7 +16,8 @@ use crate::{
 
 pub(super) const REVOKE_SELF_PATH: &str = "auth/token/revoke-self";
 
-/// Closes the session for every copy of its cookie. If that fails, this browser is still logged out, and the page says how long a copy works.
+/// Closes the session for every copy of its cookie. If that fails, this browser is still logged
+/// out, and the page says how long a copy works.
 pub(crate) async fn log_out(parts: Parts) -> PageResult {
     let api = namespace::root_namespace_api(&parts)?;
     let mut unclosed_kinds = Vec::new();
@@ -44,7 +45,8 @@ pub(crate) async fn log_out(parts: Parts) -> PageResult {
     Ok((AppendHeaders(cookie), page).into_response())
 }
 
-/// Closes the session, and revokes a token that was issued for it. Returns whether either succeeded.
+/// Closes the session, and revokes a token that was issued for it. Returns whether either
+/// succeeded.
 async fn end_session(api: &dyn ConsoleApi, session: &ConsoleSession) -> bool {
     let is_closed = session_lifecycle::close(api, session).await;
     let token = Some(session.token.as_str());
@@ -54,7 +56,8 @@ async fn end_session(api: &dyn ConsoleApi, session: &ConsoleSession) -> bool {
         | SessionKind::UserSuppliedTokenWithoutMarker
         | SessionKind::StoredUserSuppliedToken => is_closed,
         SessionKind::StoredDedicatedToken => revoke().await.is_ok() || is_closed,
-        // An error may mean that the token was already revoked, or that a policy denies the request.
+        // An error may mean that the token was already revoked, or that a policy denies the
+        // request.
         SessionKind::DedicatedToken => {
             revoke().await.is_ok() || {
                 let validation =

@@ -12,7 +12,8 @@ use crate::{
     request::{namespace, params::FormParams},
 };
 
-/// Renders the prompt for an MFA requirement. Any one method satisfies a constraint, so the first that uses a passcode is chosen. `None` if a constraint has no such method.
+/// Renders the prompt for an MFA requirement. Any one method satisfies a constraint, so the first
+/// that uses a passcode is chosen. `None` if a constraint has no such method.
 pub(crate) fn render_mfa_prompt(
     api: &dyn ConsoleApi,
     requirement: &MfaRequirement<'_>,

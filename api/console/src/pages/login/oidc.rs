@@ -1,11 +1,16 @@
-//! OpenID Connect: login through an external identity provider, and this server as the provider for other applications.
+//! OpenID Connect: login through an external identity provider, and this server as the provider for
+//! other applications.
 //!
-//! - Login: the browser is sent to the identity provider, and returns to a URL that ends with the auth method's `oidc/callback`.
-//! - Provider: applications send browsers to `…/oidc/provider/<name>/authorize`, and get them back with a code.
+//! - Login: the browser is sent to the identity provider, and returns to a URL that ends with the
+//!   auth method's `oidc/callback`.
+//! - Provider: applications send browsers to `…/oidc/provider/<name>/authorize`, and get them back
+//!   with a code.
 //!
 //! Invariants
-//! - Only the browser that started a login can complete it. It has an encrypted cookie, whose salt is the login's `client_nonce`. Over HTTPS, no other site can set that cookie.
-//! - The callback URL is that of Vault's UI, so roles written for Vault work: `<server>/ui/vault/auth/<path>/oidc/callback`.
+//! - Only the browser that started a login can complete it. It has an encrypted cookie, whose salt
+//!   is the login's `client_nonce`. Over HTTPS, no other site can set that cookie.
+//! - The callback URL is that of Vault's UI, so roles written for Vault work:
+//!   `<server>/ui/vault/auth/<path>/oidc/callback`.
 
 use axum::{
     extract::{FromRequestParts as _, Path},
@@ -109,7 +114,8 @@ pub(crate) async fn start_login(
     ))
 }
 
-/// A page that navigates to `url` by itself. An HTTP redirect would not work: browsers apply the page's content security policy to a form's redirects.
+/// A page that navigates to `url` by itself. An HTTP redirect would not work: browsers apply the
+/// page's content security policy to a form's redirects.
 fn render_redirect_page(url: &str, refresh: HeaderValue, title: &str) -> Response {
     let content = html! {
         div.narrow {
@@ -124,7 +130,8 @@ fn render_redirect_page(url: &str, refresh: HeaderValue, title: &str) -> Respons
         .into_response()
 }
 
-/// Handles a URL of Vault's UI: a provider's authorization endpoint, or a bookmark, which leads to the home page.
+/// Handles a URL of Vault's UI: a provider's authorization endpoint, or a bookmark, which leads to
+/// the home page.
 pub(crate) async fn handle_vault_ui_url(
     QueryParams(query): QueryParams,
     mut parts: Parts,
@@ -181,7 +188,8 @@ async fn authorize(user: ConsoleUser, name: &str, query: &FormParams) -> PageRes
 
     let response = user.require_success(response)?;
     let OidcAuthorization { code, .. } = response.parse_body()?;
-    // Only a code proves that the redirect URI was checked: a request with `help=1` succeeds without one.
+    // Only a code proves that the redirect URI was checked: a request with `help=1` succeeds
+    // without one.
     if code.is_empty() {
         return Err(user.error_page(&ApiResponse::error(
             400,
@@ -220,7 +228,8 @@ pub(crate) async fn handle_callback(
         return Ok(Redirect::temporary("/ui/").into_response());
     }
 
-    // A plain HTTP cookie, which another host of the same domain can set, never leads to an HTTPS session.
+    // A plain HTTP cookie, which another host of the same domain can set, never leads to an HTTPS
+    // session.
     let pending_login = [
         (HTTPS_COOKIE_NAME, "https://"),
         (HTTP_COOKIE_NAME, "http://"),
@@ -272,7 +281,8 @@ pub(crate) async fn handle_callback(
         }
     };
 
-    // The origin at the start of the login determines whether the session gets the HTTP or the HTTPS cookie.
+    // The origin at the start of the login determines whether the session gets the HTTP or the
+    // HTTPS cookie.
     let mut headers = parts.headers;
     headers.remove(ORIGIN);
     if let Ok(origin) = HeaderValue::from_str(origin) {

@@ -1,9 +1,14 @@
-//! Guided initialization of a cluster: distributes the key shares one at a time, then creates the first administrator.
+//! Guided initialization of a cluster: distributes the key shares one at a time, then creates the
+//! first administrator.
 //!
 //! Invariants
-//! - The API returns the shares and the root token once. Between steps they are in a hidden input of the page, encrypted like a cookie, and the console stores them on no server.
-//! - A share is shown until its holder has typed its last characters from a copy, and never again. The number of confirmed shares is stored in the root token's cubbyhole, so that submitting an earlier page again reveals nothing.
-//! - If the new cluster is not usable within [`CLUSTER_READY_TIMEOUT`], all shares and the root token are shown at once instead, so that they are not lost.
+//! - The API returns the shares and the root token once. Between steps they are in a hidden input
+//!   of the page, encrypted like a cookie, and the console stores them on no server.
+//! - A share is shown until its holder has typed its last characters from a copy, and never again.
+//!   The number of confirmed shares is stored in the root token's cubbyhole, so that submitting an
+//!   earlier page again reveals nothing.
+//! - If the new cluster is not usable within [`CLUSTER_READY_TIMEOUT`], all shares and the root
+//!   token are shown at once instead, so that they are not lost.
 
 use std::time::Duration;
 
@@ -72,7 +77,8 @@ pub(crate) async fn show_setup(parts: Parts) -> PageResult {
     Ok(render_init_page(&*api, None).await.into_response())
 }
 
-/// Renders the page of an uninitialized node. `error` is the reason and the form of a failed attempt.
+/// Renders the page of an uninitialized node. `error` is the reason and the form of a failed
+/// attempt.
 pub(crate) async fn render_init_page(
     api: &dyn ConsoleApi,
     error: Option<(&str, &FormParams)>,
@@ -313,7 +319,8 @@ fn render_all_keys(shares: &[&str], root_token: &str) -> Markup {
 }
 
 impl SetupProgress {
-    /// The value of the hidden input. In its JSON, `keepers` are the key holders, `done` is the number of confirmed shares, and `by_hand` means manual unseal.
+    /// The value of the hidden input. In its JSON, `keepers` are the key holders, `done` is the
+    /// number of confirmed shares, and `by_hand` means manual unseal.
     fn encrypt(&self, api: &dyn ConsoleApi) -> Option<String> {
         let shares: Vec<&str> = self.shares.iter().map(|share| share.as_str()).collect();
         let plaintext = json!({

@@ -1,4 +1,5 @@
-//! Unsealing with operators' keys, one at a time. A key is sent to this node's `sys/unseal`, and the console does not store it.
+//! Unsealing with operators' keys, one at a time. A key is sent to this node's `sys/unseal`, and
+//! the console does not store it.
 
 use axum::response::{IntoResponse as _, Redirect};
 use http::{StatusCode, request::Parts};

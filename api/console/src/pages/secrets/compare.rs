@@ -1,4 +1,5 @@
-//! Compares two versions side by side. The page says which keys differ; values are shown only on request.
+//! Compares two versions side by side. The page says which keys differ; values are shown only on
+//! request.
 
 use std::collections::BTreeSet;
 

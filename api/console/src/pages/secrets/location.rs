@@ -32,7 +32,8 @@ impl<'u> SecretLocation<'u> {
         })
     }
 
-    /// The API path of this location at `endpoint`, such as `data` or `metadata`. A mount without versions ignores `endpoint`.
+    /// The API path of this location at `endpoint`, such as `data` or `metadata`. A mount without
+    /// versions ignores `endpoint`.
     pub(super) fn api_path(&self, endpoint: &str) -> String {
         let Self {
             mount,

@@ -1,6 +1,7 @@
 //! The form for the custom metadata and settings of a KV version 2 secret.
 //!
-//! Invariant: a write changes only the settings and metadata keys that the user edited. It uses check-and-set against the read that checked them for conflicts.
+//! Invariant: a write changes only the settings and metadata keys that the user edited. It uses
+//! check-and-set against the read that checked them for conflicts.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +59,8 @@ impl SecretMetadataForm {
         }
     }
 
-    /// Each value as a text that [`baseline`] can compare. A metadata value is quoted, because an empty one differs from none.
+    /// Each value as a text that [`baseline`] can compare. A metadata value is quoted, because an
+    /// empty one differs from none.
     fn canonical_texts(&self) -> BTreeMap<String, String> {
         let settings = [
             self.max_versions.clone(),

@@ -1,4 +1,6 @@
-//! The pages of KV mounts, folders and secrets. A URL is the API path without its endpoint segment: `/ui/secrets/payments/prod/stripe` is `payments/data/prod/stripe`. A folder's URL ends with a slash.
+//! The pages of KV mounts, folders and secrets. A URL is the API path without its endpoint segment:
+//! `/ui/secrets/payments/prod/stripe` is `payments/data/prod/stripe`. A folder's URL ends with a
+//! slash.
 
 mod browse;
 mod compare;

@@ -86,7 +86,8 @@ impl SecretVersionHistory {
     }
 }
 
-/// The parameter in which a form or a link has the `created_time` of its version. The number alone is ambiguous: numbers start again at 1 when a secret's metadata is deleted.
+/// The parameter in which a form or a link has the `created_time` of its version. The number alone
+/// is ambiguous: numbers start again at 1 when a secret's metadata is deleted.
 pub(super) const CREATED_TIME_INPUT: &str = "created";
 
 /// The hidden input for [`CREATED_TIME_INPUT`], if the time is known.
@@ -98,7 +99,8 @@ pub(super) fn render_created_time_input(created_time: &str) -> Markup {
     }
 }
 
-/// A version's `created_time` in a response from `metadata/` or, for the version that was read, `data/`. Empty if there is none.
+/// A version's `created_time` in a response from `metadata/` or, for the version that was read,
+/// `data/`. Empty if there is none.
 pub(super) fn created_time(response: &ApiResponse, version: u64) -> &str {
     let pointer = format!("/data/versions/{version}/created_time");
     let time = response.body.pointer(&pointer);
@@ -106,7 +108,9 @@ pub(super) fn created_time(response: &ApiResponse, version: u64) -> &str {
     time.and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The version that a write must name for check-and-set, and its `created_time`. They come from the metadata, or else from the secret itself. `None` if the user may read neither, or the mount has no versions.
+/// The version that a write must name for check-and-set, and its `created_time`. They come from the
+/// metadata, or else from the secret itself. `None` if the user may read neither, or the mount has
+/// no versions.
 pub(super) async fn read_current_version(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,

@@ -1,4 +1,5 @@
-//! The handlers of the forms of a KV secret, and the confirmation pages of sharing and of irreversible actions.
+//! The handlers of the forms of a KV secret, and the confirmation pages of sharing and of
+//! irreversible actions.
 
 use axum::response::{IntoResponse as _, Redirect};
 use http::HeaderMap;
@@ -26,7 +27,8 @@ use crate::{
 /// The API's error when another version was written in the meantime.
 const CAS_MISMATCH_MESSAGE: &str = "check-and-set parameter did not match the current version";
 
-/// Executes the action in `do`. `more` and `more-new` add an empty row to the edit or create form, `about` saves the metadata, and `remove` deletes the secret with all its versions.
+/// Executes the action in `do`. `more` and `more-new` add an empty row to the edit or create form,
+/// `about` saves the metadata, and `remove` deletes the secret with all its versions.
 pub(super) async fn dispatch_action(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -103,7 +105,8 @@ pub(super) async fn dispatch_action(
     Ok(location.redirect_with_notice(notice))
 }
 
-/// Fails if `version` no longer has this `created_time`. Checks nothing if that is empty, as it is for a user who may not read the metadata.
+/// Fails if `version` no longer has this `created_time`. Checks nothing if that is empty, as it is
+/// for a user who may not read the metadata.
 async fn require_same_version(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -378,7 +381,8 @@ impl ExpectedSecretVersion {
         }
     }
 
-    /// Fails if the secret was deleted, and perhaps created again, since the form was loaded. Check-and-set misses that if the new secret has reached the same version number.
+    /// Fails if the secret was deleted, and perhaps created again, since the form was loaded.
+    /// Check-and-set misses that if the new secret has reached the same version number.
     async fn check_not_recreated(
         &mut self,
         user: &ConsoleUser,
@@ -388,7 +392,8 @@ impl ExpectedSecretVersion {
             return Ok(());
         }
         match read::read_current_version(user, location).await {
-            // A higher version is left to the write's check-and-set: the API may recognize the write as a duplicate, which a load balancer has sent twice.
+            // A higher version is left to the write's check-and-set: the API may recognize the
+            // write as a duplicate, which a load balancer has sent twice.
             Ok(Some((current_version, created_time)))
                 if created_time != self.created_time
                     && self.cas.is_none_or(|cas| current_version <= cas) =>
@@ -420,7 +425,8 @@ impl ExpectedSecretVersion {
     }
 }
 
-/// Checks the response to a write. If another version was written first, `expected` becomes that version, for the next attempt.
+/// Checks the response to a write. If another version was written first, `expected` becomes that
+/// version, for the next attempt.
 async fn check_write_response(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,

@@ -29,7 +29,8 @@ pub(super) fn format_exact(seconds: u64) -> String {
     format!("{number} {}", if number == 1 { singular } else { plural })
 }
 
-/// The seconds of a submitted picker; `None` if the number or the unit is invalid, or the result overflows.
+/// The seconds of a submitted picker; `None` if the number or the unit is invalid, or the result
+/// overflows.
 pub(super) fn parse_seconds(number: &str, unit: &str) -> Option<u64> {
     let (unit_seconds, ..) = UNITS.iter().find(|(_, _, plural)| *plural == unit)?;
     number.parse::<u64>().ok()?.checked_mul(*unit_seconds)

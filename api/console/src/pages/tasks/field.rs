@@ -1,6 +1,7 @@
 //! Typed form fields, and their conversion between the API's JSON and a form.
 //!
-//! Each value has one canonical text, whether it was read from the API or submitted. A field was edited if the two texts differ.
+//! Each value has one canonical text, whether it was read from the API or submitted. A field was
+//! edited if the two texts differ.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +28,8 @@ pub(super) enum InputKind {
     Text,
     /// One path segment.
     Name,
-    /// One attribute of an X.509 subject. Sent as a list, because the API splits a string at its commas.
+    /// One attribute of an X.509 subject. Sent as a list, because the API splits a string at its
+    /// commas.
     SubjectAttribute,
     /// A database URL, which the API returns with its password redacted.
     ConnectionUrl,
@@ -45,7 +47,8 @@ pub(super) enum InputKind {
     ExactText,
     /// A [`InputKind::ExactText`] that is masked, and never sent back to the browser.
     SecretExactText,
-    /// Database statements. Several stored ones are shown as a JSON array, which the API also accepts.
+    /// Database statements. Several stored ones are shown as a JSON array, which the API also
+    /// accepts.
     Statements,
     Select(SelectOptions),
     /// `key_type` and `key_bits` together. Canonical text: `ec:256`.
@@ -188,7 +191,8 @@ impl TaskField {
         form.get(&format!("{ORIGINAL_VALUE_PREFIX}{}", self.name))
     }
 
-    /// The items of a submitted list. Only what the user typed is split at commas: a stored `dev-a,admin` is one policy.
+    /// The items of a submitted list. Only what the user typed is split at commas: a stored
+    /// `dev-a,admin` is one policy.
     fn submitted_items<'f>(&self, form: &'f FormParams) -> Vec<&'f str> {
         let uses_checkboxes = form.has(&format!("{CHECKBOX_LIST_PREFIX}{}", self.name));
         let stored: BTreeSet<&str> = self.original_text(form).lines().collect();

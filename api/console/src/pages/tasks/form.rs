@@ -1,4 +1,5 @@
-//! A form of typed fields: shows it, turns its submission into a request body, and shows it again if that is rejected.
+//! A form of typed fields: shows it, turns its submission into a request body, and shows it again
+//! if that is rejected.
 
 use maud::{Markup, html};
 use serde_json::{Map, Value};
@@ -29,7 +30,8 @@ pub(super) struct TaskForm<'a> {
     pub(super) intro: Markup,
     /// Values in the API's format that replace the fields' initial ones.
     pub(super) values: Value,
-    /// Whether `values` are stored ones, of which only changes are sent, unless someone else has changed the same field.
+    /// Whether `values` are stored ones, of which only changes are sent, unless someone else has
+    /// changed the same field.
     pub(super) is_edit: bool,
     pub(super) cancel_url: String,
     /// The URL that the form is posted to.
@@ -62,7 +64,8 @@ impl<'a> TaskForm<'a> {
         Self { intro, ..self }
     }
 
-    /// The submitted fields as a request body. The error is the form's page: if nothing was submitted, a value is invalid, or someone else has changed an edited field.
+    /// The submitted fields as a request body. The error is the form's page: if nothing was
+    /// submitted, a value is invalid, or someone else has changed an edited field.
     pub(super) async fn submitted_body(&self) -> Result<Value, EarlyResponse> {
         let Some(form) = &self.task.form else {
             return Err(self.to_early_response(None).await);
@@ -98,7 +101,8 @@ impl<'a> TaskForm<'a> {
         Ok(Value::Object(body))
     }
 
-    /// Returns `response` if it is a success. Otherwise the error is the form's page, with the API's message.
+    /// Returns `response` if it is a success. Otherwise the error is the form's page, with the
+    /// API's message.
     pub(super) async fn require_success(
         &self,
         response: ApiResponse,
@@ -121,7 +125,8 @@ impl<'a> TaskForm<'a> {
             .await
     }
 
-    /// The form's page, as the response that ends the handler. With an `error`, the fields hold what was submitted, except for secret ones.
+    /// The form's page, as the response that ends the handler. With an `error`, the fields hold
+    /// what was submitted, except for secret ones.
     pub(super) async fn to_early_response(&self, error: Option<&str>) -> EarlyResponse {
         self.render(error, &html! {}).await
     }
@@ -199,7 +204,8 @@ impl<'a> TaskForm<'a> {
     }
 }
 
-/// Removes a field from a request body, for a value that the console uses itself. Null if there is none.
+/// Removes a field from a request body, for a value that the console uses itself. Null if there is
+/// none.
 pub(super) fn take_field(body: &mut Value, name: &str) -> Value {
     let removed = body.as_object_mut().and_then(|body| body.remove(name));
     removed.unwrap_or_default()
@@ -212,7 +218,8 @@ pub(super) fn set_field(body: &mut Value, name: &str, value: impl Into<Value>) {
     }
 }
 
-/// An edit sends the fields that differ from what the form first showed. Other forms send checkboxes and all that is not empty.
+/// An edit sends the fields that differ from what the form first showed. Other forms send
+/// checkboxes and all that is not empty.
 fn parse_submission(
     fields: &[TaskField],
     form: &FormParams,

@@ -1,4 +1,5 @@
-//! The controls of typed fields, including the pickers (selects and checkbox lists) whose options come from the server.
+//! The controls of typed fields, including the pickers (selects and checkbox lists) whose options
+//! come from the server.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,8 @@ use crate::{
     layout::{page, text::has_password_parameter},
 };
 
-/// The maximum number of options of a picker. With more, or without permission to list them, the user types the name.
+/// The maximum number of options of a picker. With more, or without permission to list them, the
+/// user types the name.
 const MAX_OPTIONS: usize = 200;
 
 /// Value and label of each option.
@@ -134,7 +136,8 @@ async fn load_choices(task: &TaskRequest, source: ChoiceSource) -> Option<Picker
     }
 }
 
-/// A value that is not among the choices stays selectable, so that saving the form does not change it.
+/// A value that is not among the choices stays selectable, so that saving the form does not change
+/// it.
 fn render_select(
     field: &TaskField,
     text: &str,
@@ -214,7 +217,8 @@ fn render_text_control(field: &TaskField, text: &str, hint_id: Option<&str>) -> 
                 aria-describedby=[hint_id];
         }
     };
-    // HTML drops a line break at the start of a textarea, so the text's own first one needs another before it.
+    // HTML drops a line break at the start of a textarea, so the text's own first one needs another
+    // before it.
     let multiline = |rows: usize| {
         html! {
             textarea.secret[field.is_secret()] id=(name) name=(name)

@@ -1,11 +1,16 @@
-//! Task pages: typed forms for the common work on PKI, transit, database, userpass and AppRole mounts.
+//! Task pages: typed forms for the common work on PKI, transit, database, userpass and AppRole
+//! mounts.
 //!
-//! A URL is `/ui/tasks/MOUNT/SECTION/NAME?do=ACTION`. A form is posted to the URL that shows it, so one function serves both.
+//! A URL is `/ui/tasks/MOUNT/SECTION/NAME?do=ACTION`. A form is posted to the URL that shows it, so
+//! one function serves both.
 //!
 //! Invariants
-//! - A link reads only names, settings and certificates. Whatever changes state or returns a secret needs a submitted form.
-//! - Creating rejects a name that exists, and editing sends only the fields that the user changed ([`resource`]).
-//! - Secret values in a response are masked, and a rejected form does not repeat what was typed into a secret field.
+//! - A link reads only names, settings and certificates. Whatever changes state or returns a secret
+//!   needs a submitted form.
+//! - Creating rejects a name that exists, and editing sends only the fields that the user changed
+//!   ([`resource`]).
+//! - Secret values in a response are masked, and a rejected form does not repeat what was typed
+//!   into a secret field.
 
 mod approle;
 mod confirm;
@@ -31,7 +36,8 @@ use crate::request::{
     form::FormBody, page_result::PageResult, params::QueryParams, user::ConsoleUser,
 };
 
-/// The page on which a mount opens: its task page if its type has one, else the API explorer. An auth method's path begins with `auth/`.
+/// The page on which a mount opens: its task page if its type has one, else the API explorer. An
+/// auth method's path begins with `auth/`.
 pub(crate) fn mount_landing_url(mount: &str, mount_type: &str) -> String {
     match TaskEngine::from_mount_type(mount_type) {
         Some(_) => task::task_url(mount),

@@ -49,7 +49,8 @@ pub(super) fn render_setting(field: &TaskField, data: &Value) -> Markup {
     }
 }
 
-/// The stored values of `fields`, without secrets and without advanced ones that are empty by default and not set.
+/// The stored values of `fields`, without secrets and without advanced ones that are empty by
+/// default and not set.
 pub(super) fn render_settings(fields: &[TaskField], data: &Value) -> Markup {
     let is_shown = |field: &&TaskField| {
         let is_unused =
@@ -67,7 +68,8 @@ pub(super) fn render_settings(fields: &[TaskField], data: &Value) -> Markup {
 
 /// A button that saves `text` as a file.
 ///
-/// The server does not store an issued private key, so the form posts the text back. A `data:` link would leave it in the browser's download history.
+/// The server does not store an issued private key, so the form posts the text back. A `data:` link
+/// would leave it in the browser's download history.
 pub(super) fn render_download_button(
     task: &TaskRequest,
     label: &str,

@@ -1,9 +1,11 @@
 //! List, create, show, edit and delete pages for named items, such as roles, keys and users.
 //!
 //! Invariants
-//! - The API creates and updates at one path. Creating therefore checks that the name is free, and editing that the item still exists.
-//!   The API has no check-and-set for these items, so a write between the check and ours is not detected.
-//! - An edit leaves every field that the user did not change as it is stored, including fields that the form does not have.
+//! - The API creates and updates at one path. Creating therefore checks that the name is free, and
+//!   editing that the item still exists. The API has no check-and-set for these items, so a write
+//!   between the check and ours is not detected.
+//! - An edit leaves every field that the user did not change as it is stored, including fields that
+//!   the form does not have.
 
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
@@ -153,7 +155,8 @@ impl TaskResource {
         format!("{}/{}", self.folder, task.item_name)
     }
 
-    /// The data of the addressed item; `None` if the user cannot read it, but may still be able to use it.
+    /// The data of the addressed item; `None` if the user cannot read it, but may still be able to
+    /// use it.
     pub(super) async fn load(&self, task: &TaskRequest) -> Result<Option<Value>, EarlyResponse> {
         let response = task.get(&self.item_path(task)).await;
         Ok(task.none_if_denied(response)?.as_ref().map(flattened_data))
@@ -166,7 +169,8 @@ impl TaskResource {
             .await
     }
 
-    /// Like [`TaskResource::show`], for data that is already loaded, and with `extra_content` below the settings.
+    /// Like [`TaskResource::show`], for data that is already loaded, and with `extra_content` below
+    /// the settings.
     pub(super) async fn render_item_page(
         &self,
         task: &TaskRequest,
@@ -382,7 +386,8 @@ impl TaskResource {
     }
 }
 
-/// The `data` of a response. A database connection is written flat but returns some fields nested; those are moved up.
+/// The `data` of a response. A database connection is written flat but returns some fields nested;
+/// those are moved up.
 fn flattened_data(response: &ApiResponse) -> Value {
     let mut data = response.data().cloned().unwrap_or_default();
     if let Value::Object(details) =
@@ -393,7 +398,8 @@ fn flattened_data(response: &ApiResponse) -> Value {
     Value::Object(data)
 }
 
-/// Sends `changes` as a PATCH. Many policies grant `update` but not `patch`: the stored fields are then written back with the changes.
+/// Sends `changes` as a PATCH. Many policies grant `update` but not `patch`: the stored fields are
+/// then written back with the changes.
 async fn patch_or_rewrite(
     task: &TaskRequest,
     relative_path: &str,

@@ -1,4 +1,5 @@
-//! A request for a task page: the mount that it addresses, API calls below that mount, and the frame of the page.
+//! A request for a task page: the mount that it addresses, API calls below that mount, and the
+//! frame of the page.
 
 use axum::response::{IntoResponse as _, Redirect};
 use futures_util::future::join_all;
@@ -25,7 +26,8 @@ use crate::{
 /// The maximum number of requests in flight while a page reads the items of a listing.
 pub(super) const MAX_CONCURRENT_REQUESTS: usize = 8;
 
-/// The values of the parameter `done`, and their messages. A URL cannot supply a message of its own.
+/// The values of the parameter `done`, and their messages. A URL cannot supply a message of its
+/// own.
 const NOTICES: [(&str, &str); 8] = [
     ("created", "Created."),
     ("saved", "Saved."),
@@ -242,7 +244,8 @@ impl TaskRequest {
         self.user.post(&self.api_path(relative_path), body).await
     }
 
-    /// The response if it is a success, `None` if the user's policies deny the request, and an error page otherwise.
+    /// The response if it is a success, `None` if the user's policies deny the request, and an
+    /// error page otherwise.
     pub(super) fn none_if_denied(
         &self,
         response: ApiResponse,
@@ -253,7 +256,8 @@ impl TaskRequest {
         }
     }
 
-    /// Whether the user can write to `relative_path`, or to anything below it if it ends with a slash.
+    /// Whether the user can write to `relative_path`, or to anything below it if it ends with a
+    /// slash.
     pub(super) async fn may_write(&self, relative_path: &str) -> bool {
         let path = self.api_path(relative_path);
         self.user
@@ -262,7 +266,8 @@ impl TaskRequest {
             .allows_write(&path)
     }
 
-    /// Continues at `next_url` after a successful change. `notice` is a key of [`NOTICES`]. A redirect would lose warnings, so they get a page.
+    /// Continues at `next_url` after a successful change. `notice` is a key of [`NOTICES`]. A
+    /// redirect would lose warnings, so they get a page.
     pub(super) fn redirect_with_notice(
         &self,
         response: &ApiResponse,

@@ -1,4 +1,5 @@
-//! Transit: keys and their versions, and cryptographic operations on text. The console does the base64 encoding.
+//! Transit: keys and their versions, and cryptographic operations on text. The console does the
+//! base64 encoding.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use maud::{Markup, html};

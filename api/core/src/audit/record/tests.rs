@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// What OpenBao 2.7.2 wrote about a few requests: each record as a device with `log_raw` has it, and as one without.
+/// What OpenBao 2.7.2 wrote about a few requests: each record as a device with `log_raw` has it,
+/// and as one without.
 const RECORDED: &str = include_str!("recorded.jsonl");
 
 const PLAIN: AuditFormat = AuditFormat {
@@ -178,7 +179,8 @@ fn again(recorded: &Value) -> [Value; 2] {
     [&PLAIN, &hashing].map(|format| write(format, &record, answer))
 }
 
-/// Without what is meant to differ: `hashes` are by another salt, times are to the millisecond here, and `secret` is left out when it is empty.
+/// Without what is meant to differ: `hashes` are by another salt, times are to the millisecond
+/// here, and `secret` is left out when it is empty.
 fn comparable(mut value: Value) -> Value {
     fn walk(value: &mut Value) {
         match value {

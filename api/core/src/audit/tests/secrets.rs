@@ -160,7 +160,8 @@ async fn a_device_never_gets_a_part_of_another_devices_record() {
     assert!(!written.contains("hunter2"));
 }
 
-/// Whether the writable memory of this process holds `word` many times in a row. The test's own copies of it are single.
+/// Whether the writable memory of this process holds `word` many times in a row. The test's own
+/// copies of it are single.
 fn is_in_memory(word: &[u8]) -> bool {
     const RUN: usize = 16;
     let memory = File::open("/proc/self/mem").unwrap();

@@ -53,7 +53,8 @@ async fn no_record_is_sent_into_a_connection_that_the_receiver_has_closed() {
     let address = listener.local_addr().unwrap();
     listener.set_nonblocking(true).unwrap();
     let audit = audit([device("socket", &[("address", &address.to_string())])]);
-    // The kernel lists a connection to the receiver whose other end is closed: state 08, `CLOSE_WAIT`.
+    // The kernel lists a connection to the receiver whose other end is closed: state 08,
+    // `CLOSE_WAIT`.
     let is_closed = || {
         let sockets = fs::read_to_string("/proc/net/tcp").unwrap();
         sockets.contains(&format!(":{:04X} 08 ", address.port()))
@@ -68,7 +69,8 @@ async fn no_record_is_sent_into_a_connection_that_the_receiver_has_closed() {
     }
 }
 
-/// Writes a response record whose warnings, metadata and display name each have more than `length` bytes.
+/// Writes a response record whose warnings, metadata and display name each have more than `length`
+/// bytes.
 async fn write_long(audit: &AuditBroker, length: usize) -> Result<(), AuditError> {
     let long = "é\u{1}".repeat(length / 3 + 1);
     let metadata = [("long", long.as_str()), ("user", "ann")];

@@ -8,7 +8,8 @@ use crate::{
     storage::{Batch, Storage},
 };
 
-/// Discarding an import keeps the root tokens that existed before it, and rewrites all of them in one command.
+/// Discarding an import keeps the root tokens that existed before it, and rewrites all of them in
+/// one command.
 const MAX_ROOT_TOKENS: usize = 100;
 /// The maximum number of names of one kind that an error message lists.
 const MAX_LISTED_NAMES: usize = 5;
@@ -21,7 +22,8 @@ const IDENTITY_FOLDERS: [(&str, &str); 5] = [
     ("oidc-role", "OIDC roles"),
 ];
 
-/// Describes the cluster's data that an import would overwrite or mix with. The result is empty if there is none.
+/// Describes the cluster's data that an import would overwrite or mix with. The result is empty if
+/// there is none.
 pub(crate) async fn describe_existing_data(
     storage: &Storage,
     table: &MountTable,

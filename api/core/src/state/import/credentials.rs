@@ -61,7 +61,8 @@ pub struct ImportedLease {
     pub id: String,
     /// The UUID of the mount that issued it.
     pub mount: String,
-    /// The name of the external system that holds the credential; see [`strongroom_kit::Lease::system`].
+    /// The name of the external system that holds the credential; see
+    /// [`strongroom_kit::Lease::system`].
     pub system: String,
     /// The token that it is revoked with.
     pub token: Option<Secret>,
@@ -71,7 +72,8 @@ pub struct ImportedLease {
     pub expires_ms: u64,
     /// When it was last renewed, or 0 if never.
     pub renewed_ms: u64,
-    /// If set, the lease has expired or was revoked by this time, and only its secret remains to be revoked.
+    /// If set, the lease has expired or was revoked by this time, and only its secret remains to be
+    /// revoked.
     pub ended_ms: Option<u64>,
     /// See [`strongroom_kit::Lease::ttl`].
     pub ttl: u64,
@@ -84,7 +86,8 @@ pub struct ImportedLease {
 }
 
 impl ImportedCredential {
-    /// Adds the writes that store the credential to `batch`, without preconditions. Reads nothing, so items may come in any order.
+    /// Adds the writes that store the credential to `batch`, without preconditions. Reads nothing,
+    /// so items may come in any order.
     pub(crate) fn write(
         self,
         storage: &Storage,

@@ -1,9 +1,14 @@
-//! Discards an import that was not activated: deletes all data except the *kept tokens*, which are the root tokens that existed before the import or have requested the discard. No engine runs, so nothing is revoked in external systems.
+//! Discards an import that was not activated: deletes all data except the *kept tokens*, which are
+//! the root tokens that existed before the import or have requested the discard. No engine runs, so
+//! nothing is revoked in external systems.
 //!
 //! Invariants
-//! - The remaining work is whatever is still stored, and the import state is deleted last, so any leader can continue.
-//! - The entry of a kept token is not deleted while the token is valid. Its index entries are, and the last command writes them again.
-//! - Caches need no invalidation: they compare log indexes, the mount table version or the policy version.
+//! - The remaining work is whatever is still stored, and the import state is deleted last, so any
+//!   leader can continue.
+//! - The entry of a kept token is not deleted while the token is valid. Its index entries are, and
+//!   the last command writes them again.
+//! - Caches need no invalidation: they compare log indexes, the mount table version or the policy
+//!   version.
 
 use std::{
     collections::BTreeSet,
@@ -38,7 +43,8 @@ use crate::{
 const ROUND_DURATION: Duration = Duration::from_secs(5);
 /// The maximum number of mounts that one command removes.
 const MOUNTS_PER_COMMAND: usize = 100;
-/// The folders below `sys` that are emptied, in order. Tokens precede the policies that restrict them, and leases precede the pending revocations that they leave.
+/// The folders below `sys` that are emptied, in order. Tokens precede the policies that restrict
+/// them, and leases precede the pending revocations that they leave.
 const SYS_FOLDERS_TO_CLEAR: [&str; 15] = [
     "token/id",
     "lease",
@@ -57,7 +63,8 @@ const SYS_FOLDERS_TO_CLEAR: [&str; 15] = [
     "token/ended",
 ];
 
-/// Deletes data for about [`ROUND_DURATION`], and returns whether the discard is complete. `caller_token_id` is the salted ID of a root token that stays valid.
+/// Deletes data for about [`ROUND_DURATION`], and returns whether the discard is complete.
+/// `caller_token_id` is the salted ID of a root token that stays valid.
 pub(crate) async fn discard(
     core: &Core,
     table: &MountTable,
@@ -157,7 +164,8 @@ async fn detach_kept_tokens(
     Ok(())
 }
 
-/// Deletes all data except the entries of `kept_tokens`. Returns `false` if `round_deadline` passes first.
+/// Deletes all data except the entries of `kept_tokens`. Returns `false` if `round_deadline` passes
+/// first.
 async fn delete_data(
     fence: &ImportFence<'_>,
     kept_tokens: &BTreeSet<String>,
@@ -190,7 +198,8 @@ async fn delete_data(
     Ok(true)
 }
 
-/// Resets the built-in mounts and the settings, indexes the kept tokens that are still valid and deletes the others, and deletes the import state.
+/// Resets the built-in mounts and the settings, indexes the kept tokens that are still valid and
+/// deletes the others, and deletes the import state.
 async fn final_batch(
     storage: &Storage,
     table: &MountTable,

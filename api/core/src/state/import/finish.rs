@@ -43,7 +43,8 @@ pub(crate) struct PeerDeviceTestResults {
     pub(crate) untested_nodes: Vec<String>,
 }
 
-/// Tests the audit devices of the import in progress on this node. Returns the errors by device path.
+/// Tests the audit devices of the import in progress on this node. Returns the errors by device
+/// path.
 pub(crate) async fn test_devices(
     storage: &Storage,
     table: &MountTable,
@@ -60,7 +61,8 @@ pub(crate) async fn test_devices(
     Ok(failures.collect())
 }
 
-/// Marks `import` as loaded, and builds the command that stores it. `items` is the number of items that the client has sent.
+/// Marks `import` as loaded, and builds the command that stores it. `items` is the number of items
+/// that the client has sent.
 pub(crate) async fn finish(
     storage: &Storage,
     table: &MountTable,
@@ -114,7 +116,8 @@ fn add_headers(headers: BTreeMap<String, bool>, audit: &mut AuditTable, import: 
     }
 }
 
-/// Enables the imported audit devices that work on every node. A node whose devices all fail rejects every request.
+/// Enables the imported audit devices that work on every node. A node whose devices all fail
+/// rejects every request.
 async fn add_devices(
     devices: BTreeMap<String, PendingDevice>,
     peer_results: &PeerDeviceTestResults,

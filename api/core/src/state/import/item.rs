@@ -1,4 +1,5 @@
-//! The items that `strongroom operator import` sends: records in this version's own formats, not yet encrypted.
+//! The items that `strongroom operator import` sends: records in this version's own formats, not
+//! yet encrypted.
 
 use std::fmt;
 
@@ -8,10 +9,12 @@ use strongroom_kit::{Secret, ZeroizingVec};
 use super::credentials::ImportedCredential;
 use crate::state::mounts::Mount;
 
-/// One step of an import. A mount comes before everything that refers to it, and a namespace's `sys/` before its other mounts.
+/// One step of an import. A mount comes before everything that refers to it, and a namespace's
+/// `sys/` before its other mounts.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ImportItem {
-    /// A mount with its UUID and accessor. In the root namespace, a built-in one replaces the cluster's.
+    /// A mount with its UUID and accessor. In the root namespace, a built-in one replaces the
+    /// cluster's.
     Mount(Box<Mount>),
     /// A write or deletion of one entry in a mount's storage.
     Row(ImportedRow),
@@ -28,7 +31,8 @@ pub enum ImportItem {
     },
 }
 
-/// One entry of a mount's storage: a path and its value. A later item for the same path replaces it.
+/// One entry of a mount's storage: a path and its value. A later item for the same path replaces
+/// it.
 #[derive(Serialize, Deserialize)]
 pub struct ImportedRow {
     /// The mount's UUID.

@@ -1,6 +1,8 @@
-//! Stores a batch of items (one request of the importer), in commands that fit `max_entry_size` unless a single item is larger.
+//! Stores a batch of items (one request of the importer), in commands that fit `max_entry_size`
+//! unless a single item is larger.
 //!
-//! Invariant: each command that stores items also records their number, so a retry resumes after them, under any leader.
+//! Invariant: each command that stores items also records their number, so a retry resumes after
+//! them, under any leader.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -21,11 +23,13 @@ use crate::{
     storage::{Batch, Layer},
 };
 
-/// Upper estimates of the bytes that encryption adds to each path segment and to a value, and that seal wrap adds on top.
+/// Upper estimates of the bytes that encryption adds to each path segment and to a value, and that
+/// seal wrap adds on top.
 const SEGMENT_OVERHEAD_BYTES: usize = 24;
 const BARRIER_OVERHEAD_BYTES: usize = 48;
 const SEAL_WRAP_OVERHEAD_BYTES: usize = 512;
-/// The limit on audit devices and audited headers together. They are held in the progress record until the import finishes.
+/// The limit on audit devices and audited headers together. They are held in the progress record
+/// until the import finishes.
 const MAX_AUDIT_SETTINGS: usize = 256;
 /// The folders of all mounts' data.
 pub(super) const DATA_FOLDERS: [&str; 2] = ["logical", "namespaces"];
@@ -73,7 +77,8 @@ pub(crate) async fn load(
         deadline,
         progress_index,
     };
-    // Before the first item, clear data left by the built-in mounts that will be replaced, or by requests that raced with the discarding of an earlier import. Mount UUIDs can repeat.
+    // Before the first item, clear data left by the built-in mounts that will be replaced, or by
+    // requests that raced with the discarding of an earlier import. Mount UUIDs can repeat.
     for folder in DATA_FOLDERS {
         if progress.items == 0 && !fence.clear_folder(folder, &[], deadline).await? {
             return Err(Failure::Overtaken);
@@ -236,7 +241,8 @@ fn is_allowed_system_entry(entry: &ImportedRow) -> bool {
         let rest = entry.path.strip_prefix(*folder);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     });
-    // These are read with the mount table: a malformed one would fail every request, even the one that discards the import.
+    // These are read with the mount table: a malformed one would fail every request, even the one
+    // that discards the import.
     let is_readable = entry.value.as_ref().is_none_or(|value| {
         (entry.path != Quotas::FOLDER || record::decode::<Quotas>(value).is_ok())
             && (entry.path != WebSettings::FOLDER || record::decode::<WebSettings>(value).is_ok())

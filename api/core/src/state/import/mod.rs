@@ -1,8 +1,10 @@
 //! An import from Vault or OpenBao: its steps, and how its items are stored.
 //!
-//! The importer calls [`begin`], [`load`] for each batch of items, and [`finish`]. An operator then either activates the import, or deletes its data again with [`discard`].
+//! The importer calls [`begin`], [`load`] for each batch of items, and [`finish`]. An operator then
+//! either activates the import, or deletes its data again with [`discard`].
 //!
-//! Invariant: every command that stores or deletes imported data is conditional on the [progress record](progress), so a delayed one from an earlier request writes nothing.
+//! Invariant: every command that stores or deletes imported data is conditional on the [progress
+//! record](progress), so a delayed one from an earlier request writes nothing.
 
 pub(crate) mod begin;
 pub(crate) mod credentials;
@@ -18,7 +20,8 @@ use strongroom_kit::{Failure, StoredRecord, response};
 use super::{import_state::ImportState, mounts::MountTable};
 use crate::storage::{Batch, Layer};
 
-/// The folders of `sys/` and `auth/token/` that an import may write in. The path of an imported entry is one of them, or lies below one.
+/// The folders of `sys/` and `auth/token/` that an import may write in. The path of an imported
+/// entry is one of them, or lies below one.
 pub(crate) const SYSTEM_FOLDERS: [&str; 5] =
     ["policy", "policy-password", "quotas", "web", "token/role"];
 

@@ -1,4 +1,5 @@
-//! The progress record. Every command that stores items rewrites it, and every command that stores or deletes imported data is conditional on it.
+//! The progress record. Every command that stores items rewrites it, and every command that stores
+//! or deletes imported data is conditional on it.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -42,7 +43,8 @@ impl StoredRecord for ImportProgress {
     const FOLDER: &str = "import-progress";
 }
 
-/// A fencing token for the writes that load or discard an import. It becomes invalid when another request writes the progress record.
+/// A fencing token for the writes that load or discard an import. It becomes invalid when another
+/// request writes the progress record.
 pub(super) struct ImportFence<'a> {
     pub(super) storage: &'a Storage,
     pub(super) request_id: &'a RequestId,
@@ -86,7 +88,8 @@ impl ImportProgress {
         put_setting(self, batch)
     }
 
-    /// Adds the deletion of the record to `batch`, on the precondition that it was last written at `mod_index`.
+    /// Adds the deletion of the record to `batch`, on the precondition that it was last written at
+    /// `mod_index`.
     pub(super) fn delete(mod_index: u64, batch: &mut Batch) {
         batch.check(setting_path::<Self>(), Precondition::ModIndex(mod_index));
         batch.delete(setting_path::<Self>());
@@ -101,7 +104,8 @@ impl ImportFence<'_> {
         );
     }
 
-    /// Commits `batch` together with `progress`. It may exceed `max_entry_size`: a record that fitted the source cluster's limit can be larger here.
+    /// Commits `batch` together with `progress`. It may exceed `max_entry_size`: a record that
+    /// fitted the source cluster's limit can be larger here.
     pub(super) async fn commit_with_progress(
         &mut self,
         mut batch: Batch,
@@ -118,7 +122,8 @@ impl ImportFence<'_> {
         Ok(())
     }
 
-    /// Deletes the values under `folder`, except those with the stored keys `kept_keys`. Returns `false` if `round_deadline` passes first.
+    /// Deletes the values under `folder`, except those with the stored keys `kept_keys`. Returns
+    /// `false` if `round_deadline` passes first.
     pub(super) async fn clear_folder(
         &self,
         folder: &str,

@@ -1,10 +1,17 @@
-//! Commits part of a request before it changes an external system, so that the change can be undone after a crash.
+//! Commits part of a request before it changes an external system, so that the change can be undone
+//! after a crash.
 //!
-//! The part may include a *provisional lease* (the kit's "pending lease"): a short lease for a credential that is about to be created. The request's final batch turns it into the issued lease.
+//! The part may include a *provisional lease* (the kit's "pending lease"): a short lease for a
+//! credential that is about to be created. The request's final batch turns it into the issued
+//! lease.
 //!
 //! Invariants
-//! - Each early commit has a random request ID. A request that is retried, here or on the next leader, therefore leaves a provisional lease for every credential that it may have created. Credentials that are never issued are revoked.
-//! - A provisional lease is indexed by token, mount and expiry time like any other. Revoking the token, disabling the mount or reaching that time revokes the lease, and the response that would have issued it is then not committed.
+//! - Each early commit has a random request ID. A request that is retried, here or on the next
+//!   leader, therefore leaves a provisional lease for every credential that it may have created.
+//!   Credentials that are never issued are revoked.
+//! - A provisional lease is indexed by token, mount and expiry time like any other. Revoking the
+//!   token, disabling the mount or reaching that time revokes the lease, and the response that
+//!   would have issued it is then not committed.
 
 use std::{
     sync::{
@@ -78,13 +85,15 @@ impl<'a> EarlyCommit<'a> {
         }
     }
 
-    /// Makes each commit bump the policy version, which invalidates cached ACLs. For an endpoint that may change the capabilities of tokens.
+    /// Makes each commit bump the policy version, which invalidates cached ACLs. For an endpoint
+    /// that may change the capabilities of tokens.
     pub(crate) fn with_policy_changes(mut self, changes_policies: bool) -> Self {
         self.changes_policies = changes_policies;
         self
     }
 
-    /// Commits `batch`. With `lease`, also commits a provisional lease for the credential that is about to be created.
+    /// Commits `batch`. With `lease`, also commits a provisional lease for the credential that is
+    /// about to be created.
     pub(crate) async fn commit(
         &self,
         mut batch: Batch,
@@ -135,7 +144,8 @@ impl<'a> EarlyCommit<'a> {
                 .await?;
         }
 
-        // A random ID does not mark the request as having changed state, so it can still be retried.
+        // A random ID does not mark the request as having changed state, so it can still be
+        // retried.
         let index = self
             .storage
             .commit(batch, &RequestId::random(), self.deadline)
@@ -149,7 +159,8 @@ impl<'a> EarlyCommit<'a> {
         Ok(())
     }
 
-    /// Whether [`EarlyCommit::commit`] has written anything, so that the external system may have been changed.
+    /// Whether [`EarlyCommit::commit`] has written anything, so that the external system may have
+    /// been changed.
     pub(crate) fn has_committed(&self) -> bool {
         self.has_committed.load(Ordering::Relaxed)
     }
@@ -197,7 +208,9 @@ impl<'a> EarlyCommit<'a> {
         Ok(())
     }
 
-    /// Revokes the provisional lease now instead of at its expiry, because nothing was issued. If the batch that issues it was committed after all, this one fails its precondition. Returns whether the sweep may have a revocation to process.
+    /// Revokes the provisional lease now instead of at its expiry, because nothing was issued. If
+    /// the batch that issues it was committed after all, this one fails its precondition. Returns
+    /// whether the sweep may have a revocation to process.
     pub(crate) async fn revoke_provisional_lease(&self) -> bool {
         let stored_lease = self.provisional_lease().take();
         let (Some(stored_lease), Some(owner)) = (stored_lease, self.owner.as_ref()) else {
@@ -215,14 +228,16 @@ impl<'a> EarlyCommit<'a> {
 }
 
 impl LeaseOwner<'_> {
-    /// Creates a lease entry without an expiry time. Makes `batch` conditional on the token and the mount that the lease will be revoked with.
+    /// Creates a lease entry without an expiry time. Makes `batch` conditional on the token and the
+    /// mount that the lease will be revoked with.
     async fn new_entry(
         &self,
         storage: &Storage,
         lease: &Lease,
         batch: &mut Batch,
     ) -> Result<LeaseEntry, ApiError> {
-        // Otherwise a concurrent disabling of the mount, which revokes its leases, would miss this one.
+        // Otherwise a concurrent disabling of the mount, which revokes its leases, would miss this
+        // one.
         self.mounts.require_unchanged(batch);
         let mut entry = LeaseEntry {
             version: ENTRY_VERSION,
@@ -267,7 +282,8 @@ impl LeaseOwner<'_> {
         Ok(entry)
     }
 
-    /// Adds the issued lease to `batch`: either `provisional_lease` with its real TTL, or a new lease if there is no provisional one.
+    /// Adds the issued lease to `batch`: either `provisional_lease` with its real TTL, or a new
+    /// lease if there is no provisional one.
     async fn issue_lease(
         &self,
         storage: &Storage,

@@ -1,11 +1,18 @@
-//! Leases of secrets that engines have issued and must revoke. The leases of tokens are stored with the tokens.
+//! Leases of secrets that engines have issued and must revoke. The leases of tokens are stored with
+//! the tokens.
 //!
-//! A lease is stored under its ID, `<issuing path>/<name>`. When it expires, or is revoked with its token or by a client, one write deletes it and creates a pending revocation (`debt` in storage paths). The leader executes that (`revocation.rs`), and retries until it succeeds.
+//! A lease is stored under its ID, `<issuing path>/<name>`. When it expires, or is revoked with its
+//! token or by a client, one write deletes it and creates a pending revocation (`debt` in storage
+//! paths). The leader executes that (`revocation.rs`), and retries until it succeeds.
 //!
 //! Invariants
-//! - Every dynamic credential that an engine creates in an external system has a lease or a pending revocation, from before its creation ([`early_commit`]) until it is revoked or its pending revocation is dropped.
-//! - A lease that has expired or was revoked no longer exists for any client, even while its revocation is pending.
-//! - Leases are indexed by expiry time (in the same buckets as tokens), by token and by path, so no lookup reads unrelated leases, however many there are.
+//! - Every dynamic credential that an engine creates in an external system has a lease or a pending
+//!   revocation, from before its creation ([`early_commit`]) until it is revoked or its pending
+//!   revocation is dropped.
+//! - A lease that has expired or was revoked no longer exists for any client, even while its
+//!   revocation is pending.
+//! - Leases are indexed by expiry time (in the same buckets as tokens), by token and by path, so no
+//!   lookup reads unrelated leases, however many there are.
 
 mod clock;
 mod early_commit;
@@ -34,10 +41,12 @@ use crate::{
 const BY_TOKEN_FOLDER: &str = "sys/token/lease";
 /// The pending revocations: `<mount UUID>/<external system>/<name>`.
 pub(crate) const PENDING_REVOCATIONS_FOLDER: &str = "sys/debt";
-/// Marks the pending revocations that are due now, under the same paths as in [`PENDING_REVOCATIONS_FOLDER`]. The others wait for their next retry.
+/// Marks the pending revocations that are due now, under the same paths as in
+/// [`PENDING_REVOCATIONS_FOLDER`]. The others wait for their next retry.
 pub(super) const DUE_REVOCATIONS_FOLDER: &str = "sys/debt-due";
 pub(super) const ENTRY_VERSION: u32 = 1;
-/// The length of a lease's name, the last segment of its ID, as in Vault. The name of a token's lease is longer.
+/// The length of a lease's name, the last segment of its ID, as in Vault. The name of a token's
+/// lease is longer.
 const NAME_LEN: usize = 24;
 /// Length of the name of an imported lease that Vault issued before version 1.0: a UUID.
 const UUID_NAME_LEN: usize = 36;
@@ -45,9 +54,11 @@ const UUID_NAME_LEN: usize = 36;
 const LEASE_EXPIRY_TAG: char = 'l';
 /// The prefix of an entry in an expiry bucket for a pending revocation that is retried then.
 pub(super) const REVOCATION_RETRY_TAG: char = 'd';
-/// The delay before an undecodable lease or pending revocation is read again, by then perhaps by a newer version.
+/// The delay before an undecodable lease or pending revocation is read again, by then perhaps by a
+/// newer version.
 pub(super) const UNREADABLE_RETRY_MS: u64 = 600_000;
-/// A revocation that has been pending this long is reported as irrevocable, even if no attempt has failed yet.
+/// A revocation that has been pending this long is reported as irrevocable, even if no attempt has
+/// failed yet.
 const IRREVOCABLE_AFTER_MS: u64 = 60_000;
 
 /// A lease as it is stored.
@@ -69,7 +80,8 @@ pub(crate) struct LeaseEntry {
     pub(super) ttl: u64,
     pub(super) max_ttl: u64,
     pub(crate) renewable: bool,
-    /// Whether the lease is provisional ([`early_commit`]): its credential may not exist yet, and no client has received it. `false` once the lease is issued.
+    /// Whether the lease is provisional ([`early_commit`]): its credential may not exist yet, and
+    /// no client has received it. `false` once the lease is issued.
     pub(crate) announced: bool,
     /// The engine's internal data for renewal and revocation.
     pub(crate) internal: serde_json::Map<String, serde_json::Value>,
@@ -158,7 +170,8 @@ impl LeaseEntry {
         })
     }
 
-    /// Takes the TTL settings and internal data from `lease`, and sets the expiry to `ttl` seconds after `now_ms`.
+    /// Takes the TTL settings and internal data from `lease`, and sets the expiry to `ttl` seconds
+    /// after `now_ms`.
     pub(crate) fn start_ttl(
         &mut self,
         lease: &Lease,
@@ -207,7 +220,8 @@ pub(super) fn to_json(value: &impl Serialize) -> Result<Vec<u8>, ApiError> {
         .map_err(|_| ApiError::Internal("failed to encode a lease as JSON".to_owned()))
 }
 
-/// Adds the writes of a lease and its index entries to `batch`. `old_expires_ms` is the previous expiry time of an existing lease.
+/// Adds the writes of a lease and its index entries to `batch`. `old_expires_ms` is the previous
+/// expiry time of an existing lease.
 pub(crate) fn put(
     id: &str,
     old_expires_ms: Option<u64>,
@@ -244,7 +258,8 @@ fn delete(stored_lease: &StoredLease, batch: &mut Batch) {
     }
 }
 
-/// Replaces a lease with a pending revocation, which it returns, on the precondition that the lease is unchanged.
+/// Replaces a lease with a pending revocation, which it returns, on the precondition that the lease
+/// is unchanged.
 pub(crate) fn revoke(
     stored_lease: &StoredLease,
     now_ms: u64,
@@ -289,7 +304,9 @@ async fn read_text(storage: &Storage, path: &str) -> Result<Option<String>, Stor
     Ok(stored.map(|stored| String::from_utf8_lossy(&stored.value).into_owned()))
 }
 
-/// Processes the entry `name` of an elapsed expiry bucket: expires a lease, or marks a pending revocation as due. Adds the ID of an expired lease to `expired`. Returns `false` if the entry is of neither kind.
+/// Processes the entry `name` of an elapsed expiry bucket: expires a lease, or marks a pending
+/// revocation as due. Adds the ID of an expired lease to `expired`. Returns `false` if the entry is
+/// of neither kind.
 pub(crate) async fn process_expiry_entry(
     storage: &Storage,
     folder: &str,
@@ -337,7 +354,8 @@ pub(crate) async fn process_expiry_entry(
     Ok(true)
 }
 
-/// Revokes up to `budget` leases of a revoked token, starting at `cursor`, and deducts them from `budget`.
+/// Revokes up to `budget` leases of a revoked token, starting at `cursor`, and deducts them from
+/// `budget`.
 pub(crate) async fn revoke_by_token(
     storage: &Storage,
     token_id: &str,
@@ -364,7 +382,8 @@ pub(crate) async fn revoke_by_token(
     Ok(())
 }
 
-/// Revokes the lease with this ID. If there is no such lease, deletes whatever else is stored under the ID.
+/// Revokes the lease with this ID. If there is no such lease, deletes whatever else is stored under
+/// the ID.
 async fn revoke_by_id(
     storage: &Storage,
     id: &str,

@@ -1,8 +1,11 @@
 //! Revokes all leases under a path prefix, including those of tokens.
 //!
 //! Invariants
-//! - On success, every lease under the prefix that existed at the time of the call is revoked. For a secret, that means that its revocation is pending.
-//! - Further passes revoke the leases that are issued meanwhile. Clients that keep logging in do not prevent success, but a token that keeps creating orphans does, because they would outlive it.
+//! - On success, every lease under the prefix that existed at the time of the call is revoked. For
+//!   a secret, that means that its revocation is pending.
+//! - Further passes revoke the leases that are issued meanwhile. Clients that keep logging in do
+//!   not prevent success, but a token that keeps creating orphans does, because they would outlive
+//!   it.
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -35,7 +38,8 @@ struct PrefixRevocationBatch {
     batch: Batch,
     /// Whether a lease belongs to a token that may have children.
     has_children: bool,
-    /// Whether a lease belongs to an orphan that another token created, or to a deleted token that may have been one.
+    /// Whether a lease belongs to an orphan that another token created, or to a deleted token that
+    /// may have been one.
     has_orphan: bool,
 }
 
@@ -67,7 +71,8 @@ pub(crate) async fn revoke_prefix(
             }
         }
 
-        // Only a single page is a consistent view: between two pages, an orphan can create another behind the cursor and revoke itself.
+        // Only a single page is a consistent view: between two pages, an orphan can create another
+        // behind the cursor and revoke itself.
         let may_have_orphan =
             covers_token_store && (has_orphan || lease_count >= LEASES_PER_COMMAND);
         if lease_count == 0 || (pass >= MAX_PASSES_WITHOUT_ORPHANS && !may_have_orphan) {
@@ -81,7 +86,8 @@ pub(crate) async fn revoke_prefix(
     ))
 }
 
-/// Revokes the leases under these stored keys in one command. Returns [`PrefixRevocationBatch::has_orphan`].
+/// Revokes the leases under these stored keys in one command. Returns
+/// [`PrefixRevocationBatch::has_orphan`].
 async fn revoke_page(
     storage: &Storage,
     keys: &[Bytes],

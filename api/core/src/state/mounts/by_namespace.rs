@@ -5,11 +5,13 @@ use std::{iter, sync::Arc};
 use super::{Mount, MountTable};
 use crate::state::namespaces::{Namespace, ROOT};
 
-/// The maximum number of mounts in a top-level namespace and its descendants. Each namespace has four built-in mounts, so this also bounds the number of namespaces.
+/// The maximum number of mounts in a top-level namespace and its descendants. Each namespace has
+/// four built-in mounts, so this also bounds the number of namespaces.
 const MAX_MOUNTS: usize = 4096;
 
 impl MountTable {
-    /// The `sys/` mounts of the namespaces that contain a full path, outermost first, excluding the root namespace.
+    /// The `sys/` mounts of the namespaces that contain a full path, outermost first, excluding the
+    /// root namespace.
     fn enclosing_system_mounts<'t>(&'t self, path: &str) -> impl Iterator<Item = &'t Arc<Mount>> {
         let folders = path.match_indices('/');
         folders.map_while(move |(index, _)| self.namespaces.get(path.get(..=index)?))

@@ -1,10 +1,13 @@
-//! The log of recent changes to the mount table, which lets a node reload only the mounts that have changed.
+//! The log of recent changes to the mount table, which lets a node reload only the mounts that have
+//! changed.
 //!
 //! The log is a ring buffer of [`SLOT_COUNT`] entries, which are called slots here.
 //!
 //! Invariants
-//! - [`VERSION_PATH`] holds the last change. A numbered change is also written to that number's slot, in the same command.
-//! - Each change is conditional on the previous one, so consecutive numbers leave no gap. An unnumbered change restarts the count.
+//! - [`VERSION_PATH`] holds the last change. A numbered change is also written to that number's
+//!   slot, in the same command.
+//! - Each change is conditional on the previous one, so consecutive numbers leave no gap. An
+//!   unnumbered change restarts the count.
 
 use std::collections::BTreeSet;
 

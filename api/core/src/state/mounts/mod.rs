@@ -1,10 +1,15 @@
 //! The mount table: which engine serves which path.
 //!
-//! One table holds the secrets engines and auth methods of all [namespaces], the latter under `auth/`. It is stored as one entry per mount (`core/mounts/<uuid>`) and one entry that every change rewrites (`core/mounts-version`). The cached table is valid while that entry's log index is unchanged. Every request checks this, so nothing has to be invalidated when another node changes a mount. A log of recent changes (`changes.rs`) says which mounts to reload.
+//! One table holds the secrets engines and auth methods of all [namespaces], the latter under
+//! `auth/`. It is stored as one entry per mount (`core/mounts/<uuid>`) and one entry that every
+//! change rewrites (`core/mounts-version`). The cached table is valid while that entry's log index
+//! is unchanged. Every request checks this, so nothing has to be invalidated when another node
+//! changes a mount. A log of recent changes (`changes.rs`) says which mounts to reload.
 //!
 //! Invariants
 //! - No mount's path is a prefix of another's.
-//! - A change is conditional on the table version that it was based on, so the second of two concurrent changes is retried.
+//! - A change is conditional on the table version that it was based on, so the second of two
+//!   concurrent changes is retried.
 
 mod by_namespace;
 mod changes;
@@ -48,7 +53,8 @@ const UNREADABLE_VERSION: u32 = 0;
 /// The limit on a mount's client-supplied settings, as JSON. Every node keeps them in memory.
 const MAX_SETTINGS_BYTES: usize = 16 << 10;
 
-/// The system-wide lease TTLs, in seconds, for mounts that do not set their own. Each node takes them from its configuration.
+/// The system-wide lease TTLs, in seconds, for mounts that do not set their own. Each node takes
+/// them from its configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseLimits {
     /// The default TTL (`default_lease_ttl`).
@@ -75,54 +81,64 @@ impl Default for LeaseLimits {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct MountConfig {
-    /// The default TTL of the mount's leases and tokens. 0 or `system` uses the server's default. Responses give seconds.
+    /// The default TTL of the mount's leases and tokens. 0 or `system` uses the server's default.
+    /// Responses give seconds.
     #[schemars(extend("format" = "duration"))]
     pub default_lease_ttl: u64,
-    /// The maximum TTL of the mount's leases and tokens. 0 or `system` uses the server's maximum. Responses give seconds.
+    /// The maximum TTL of the mount's leases and tokens. 0 or `system` uses the server's maximum.
+    /// Responses give seconds.
     #[schemars(extend("format" = "duration"))]
     pub max_lease_ttl: u64,
-    /// Stored for compatibility with Vault. It has no effect, and can be set only when the mount is enabled.
+    /// Stored for compatibility with Vault. It has no effect, and can be set only when the mount is
+    /// enabled.
     pub force_no_cache: bool,
-    /// Whether the mount is listed to unauthenticated clients, such as the login page (`unauth`), or not (`hidden`).
+    /// Whether the mount is listed to unauthenticated clients, such as the login page (`unauth`),
+    /// or not (`hidden`).
     #[schemars(extend("enum" = ["hidden", "unauth"], "default" = "hidden"))]
     #[serde(skip_serializing_if = "String::is_empty")]
     pub listing_visibility: String,
     /// The request headers that are passed to the secrets engine or auth method.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub passthrough_request_headers: Vec<String>,
-    /// The response headers that a plugin may set. Stored for compatibility with Vault; it has no effect.
+    /// The response headers that a plugin may set. Stored for compatibility with Vault; it has no
+    /// effect.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_response_headers: Vec<String>,
     /// The names or IDs of the managed keys that the mount may use.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_managed_keys: Vec<String>,
-    /// The request fields whose values are written to audit records in plaintext instead of as an HMAC.
+    /// The request fields whose values are written to audit records in plaintext instead of as an
+    /// HMAC.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub audit_non_hmac_request_keys: Vec<String>,
-    /// The response fields whose values are written to audit records in plaintext instead of as an HMAC.
+    /// The response fields whose values are written to audit records in plaintext instead of as an
+    /// HMAC.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub audit_non_hmac_response_keys: Vec<String>,
-    /// For an auth method, the type of the tokens that it issues. With `default-service` (the default) and `default-batch`, a role can
-    /// choose the other type.
+    /// For an auth method, the type of the tokens that it issues. With `default-service` (the
+    /// default) and `default-batch`, a role can choose the other type.
     #[schemars(extend("enum" = ["default-service", "default-batch", "service", "batch"]))]
     #[serde(skip_serializing_if = "String::is_empty")]
     pub token_type: String,
     /// For an auth method, the settings for locking out users after failed logins.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user_lockout_config: Option<UserLockout>,
-    /// Whether a trailing `/` is removed from the path of a write. Otherwise such a write is rejected.
+    /// Whether a trailing `/` is removed from the path of a write. Otherwise such a write is
+    /// rejected.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub trim_request_trailing_slashes: bool,
-    /// The accessors of the auth methods that the mount may delegate logins to. Stored for compatibility with Vault; no built-in engine
-    /// delegates.
+    /// The accessors of the auth methods that the mount may delegate logins to. Stored for
+    /// compatibility with Vault; no built-in engine delegates.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub delegated_auth_accessors: Vec<String>,
-    /// The key that signs plugin identity tokens. Stored for compatibility with Vault; no built-in plugin requests one.
+    /// The key that signs plugin identity tokens. Stored for compatibility with Vault; no built-in
+    /// plugin requests one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub identity_token_key: String,
 }
 
-/// The settings for locking out users after failed logins. In responses, the field names have the prefix `user_`.
+/// The settings for locking out users after failed logins. In responses, the field names have the
+/// prefix `user_`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct UserLockout {
@@ -140,7 +156,8 @@ pub struct UserLockout {
         alias = "user_lockout_duration"
     )]
     pub lockout_duration: u64,
-    /// How long after the last failed login the failure count is reset. 0 uses the default. Responses give seconds.
+    /// How long after the last failed login the failure count is reset. 0 uses the default.
+    /// Responses give seconds.
     #[schemars(extend("format" = "duration", "default" = 900))]
     #[serde(
         rename(serialize = "user_lockout_counter_reset_duration"),
@@ -183,7 +200,8 @@ pub struct Mount {
     pub description: String,
     /// Stored for clients that set it. DR replication copies local mounts too, as in Vault.
     pub local: bool,
-    /// Whether seal wrap was requested for the mount. Engines that store keys have it regardless; see [`Mount::data_layer`].
+    /// Whether seal wrap was requested for the mount. Engines that store keys have it regardless;
+    /// see [`Mount::data_layer`].
     pub seal_wrap: bool,
     /// The mount's own seal wrap mode, or `None` if it follows the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -200,7 +218,8 @@ pub struct Mount {
     pub options: Option<BTreeMap<String, String>>,
     /// Tunable settings.
     pub config: MountConfig,
-    /// Whether the mount is being removed: requests are no longer routed to it, and its data is being deleted.
+    /// Whether the mount is being removed: requests are no longer routed to it, and its data is
+    /// being deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tainted: bool,
     /// The system-wide TTLs, which apply where `config` sets none.
@@ -259,7 +278,8 @@ impl Mount {
         self.namespace.local_path(&self.path)
     }
 
-    /// Makes `batch` conditional on this mount's `state` being unchanged. For a `sys/` mount, that is the state of its namespace.
+    /// Makes `batch` conditional on this mount's `state` being unchanged. For a `sys/` mount, that
+    /// is the state of its namespace.
     pub(crate) async fn require_same_namespace_state(
         &self,
         storage: &Storage,
@@ -274,13 +294,15 @@ impl Mount {
         Ok(())
     }
 
-    /// Derives the mount's UUID and accessor from `digest`. The same digest always gives the same identifiers.
+    /// Derives the mount's UUID and accessor from `digest`. The same digest always gives the same
+    /// identifiers.
     pub fn assign_identifiers(&mut self, digest: &[u8; 32]) {
         (self.uuid, self.accessor) =
             Self::derive_identifiers(self.local_path(), &self.kind, digest);
     }
 
-    /// Derives a UUID and an accessor (`<type>_<8 hex digits>`, prefixed with `auth_` for auth methods) from 32 bytes that no client can choose.
+    /// Derives a UUID and an accessor (`<type>_<8 hex digits>`, prefixed with `auth_` for auth
+    /// methods) from 32 bytes that no client can choose.
     fn derive_identifiers(path: &str, kind: &str, digest: &[u8; 32]) -> (String, String) {
         let [a, b, c, d, uuid @ .., _, _, _, _, _, _, _, _, _, _, _, _] = *digest;
         let uuid: [u8; 16] = uuid;
@@ -294,7 +316,10 @@ impl Mount {
         (uuid.to_string(), accessor)
     }
 
-    /// The encryption layer of the values that the engine declares as seal-wrapped. If that is a form of seal wrap, a value without it is rejected, unless the layer was [changed](crate::jobs::seal_wrap). Engines that store keys have seal wrap even if the mount does not request it, unless `disable_sealwrap` has suspended it.
+    /// The encryption layer of the values that the engine declares as seal-wrapped. If that is a
+    /// form of seal wrap, a value without it is rejected, unless the layer was
+    /// [changed](crate::jobs::seal_wrap). Engines that store keys have seal wrap even if the mount
+    /// does not request it, unless `disable_sealwrap` has suspended it.
     #[must_use]
     pub fn data_layer(&self) -> Layer {
         let is_suspended = self
@@ -377,7 +402,8 @@ impl Mount {
         })
     }
 
-    /// Fails for a mount that only a newer version can serve. This version does not change such a mount, and the revocations of its leases stay pending.
+    /// Fails for a mount that only a newer version can serve. This version does not change such a
+    /// mount, and the revocations of its leases stay pending.
     pub(crate) fn check_supported(&self) -> Result<(), Failure> {
         if self.is_supported() {
             return Ok(());
@@ -395,7 +421,8 @@ impl Mount {
         (is_system && self.version == ENTRY_VERSION) || self.engine().is_some()
     }
 
-    /// The endpoints of the secrets engine or auth method. `None` for `sys/`, `auth/token/` and unsupported mounts.
+    /// The endpoints of the secrets engine or auth method. `None` for `sys/`, `auth/token/` and
+    /// unsupported mounts.
     pub(crate) fn engine(&self) -> Option<&'static Endpoints> {
         if self.version != ENTRY_VERSION {
             None
@@ -493,7 +520,8 @@ struct MountIdentity {
     kind: String,
 }
 
-/// Stands in for an entry that this version cannot read, so that its path stays taken and other mounts keep working.
+/// Stands in for an entry that this version cannot read, so that its path stays taken and other
+/// mounts keep working.
 fn placeholder(entry: &[u8]) -> Option<Mount> {
     let identity: MountIdentity = serde_json::from_slice(entry).ok()?;
     // Requests to every other mount depend on these, so they cannot be placeholders.

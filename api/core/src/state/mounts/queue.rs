@@ -1,4 +1,6 @@
-//! The queue in which mount table changes wait on the leader. Without it, concurrent changes fail each other's preconditions, and each failure costs a log entry. Correctness rests on those preconditions, not on the queue.
+//! The queue in which mount table changes wait on the leader. Without it, concurrent changes fail
+//! each other's preconditions, and each failure costs a log entry. Correctness rests on those
+//! preconditions, not on the queue.
 
 use std::{
     pin::pin,
@@ -8,10 +10,12 @@ use std::{
 
 use tokio::sync::{Mutex, MutexGuard};
 
-/// A change that takes longer, such as the test of a hanging audit device, stops blocking the others.
+/// A change that takes longer, such as the test of a hanging audit device, stops blocking the
+/// others.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A FIFO queue. Its length is bounded by the number of requests in flight, and each wait by the request's deadline.
+/// A FIFO queue. Its length is bounded by the number of requests in flight, and each wait by the
+/// request's deadline.
 #[derive(Default)]
 pub(crate) struct MountChangeQueue {
     lock: Mutex<()>,
@@ -24,7 +28,8 @@ pub(crate) struct MountChangePermit<'a> {
 }
 
 impl MountChangeQueue {
-    /// Waits for all earlier changes. If the queue makes no progress for [`STALL_TIMEOUT`], proceeds without the lock.
+    /// Waits for all earlier changes. If the queue makes no progress for [`STALL_TIMEOUT`],
+    /// proceeds without the lock.
     pub(crate) async fn acquire(&self) -> MountChangePermit<'_> {
         let mut head = pin!(self.lock.lock());
         loop {

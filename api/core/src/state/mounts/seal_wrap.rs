@@ -1,4 +1,5 @@
-//! A mount's seal wrap mode, the cluster's default for it, and how a mount's seal wrap has changed since it was enabled.
+//! A mount's seal wrap mode, the cluster's default for it, and how a mount's seal wrap has changed
+//! since it was enabled.
 
 use std::ops::Not;
 
@@ -51,8 +52,9 @@ impl SealWrapMode {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct SealWrapConfig {
-    /// The mode of seal-wrapped mounts that have no `seal_wrap_mode` of their own, in all namespaces. With `envelope`, the seal wraps
-    /// data keys. With `direct`, the HSM encrypts each value. With `direct-uncached`, it also decrypts the value for every read.
+    /// The mode of seal-wrapped mounts that have no `seal_wrap_mode` of their own, in all
+    /// namespaces. With `envelope`, the seal wraps data keys. With `direct`, the HSM encrypts each
+    /// value. With `direct-uncached`, it also decrypts the value for every read.
     pub(crate) default_mode: SealWrapMode,
 }
 
@@ -77,28 +79,33 @@ impl SealWrapConfig {
 pub(crate) struct SealWrapChange {
     /// The number of changes.
     pub(crate) count: u64,
-    /// Whether some values may still have the layer from before the last change. The leader re-encrypts ("converts") them in the background.
+    /// Whether some values may still have the layer from before the last change. The leader
+    /// re-encrypts ("converts") them in the background.
     pub(crate) converting: bool,
     /// Whether `disable_sealwrap` has suspended seal wrap.
     pub(crate) suspended: bool,
-    /// The last change affected only the mode, so a value without seal wrap is not a secret and is not converted.
+    /// The last change affected only the mode, so a value without seal wrap is not a secret and is
+    /// not converted.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) only_mode: bool,
     /// Only the mode has ever changed, so a secret without seal wrap is a forgery.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) always_wrapped: bool,
-    /// Whether the mount had direct seal wrap before a change, so that such values may remain until the conversion ends.
+    /// Whether the mount had direct seal wrap before a change, so that such values may remain until
+    /// the conversion ends.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) from_direct: bool,
 }
 
 impl Mount {
-    /// Whether the mount's seal wrap can be changed. The server reads its built-in mounts directly, with a fixed layer for each value.
+    /// Whether the mount's seal wrap can be changed. The server reads its built-in mounts directly,
+    /// with a fixed layer for each value.
     pub(crate) fn may_change_seal_wrap(&self) -> bool {
         !matches!(self.kind.as_str(), "system" | "token" | "cubbyhole")
     }
 
-    /// Whether the mount uses seal wrap when that is not suspended. Engines that store keys always use it.
+    /// Whether the mount uses seal wrap when that is not suspended. Engines that store keys always
+    /// use it.
     pub(crate) fn wants_seal_wrap(&self) -> bool {
         self.seal_wrap
             || matches!(
@@ -112,7 +119,8 @@ impl Mount {
         self.seal_wrap_mode.unwrap_or(self.inherited_seal_wrap_mode)
     }
 
-    /// The mode that responses show. `None` if the mount has no mode of its own and uses envelopes or no seal wrap.
+    /// The mode that responses show. `None` if the mount has no mode of its own and uses envelopes
+    /// or no seal wrap.
     pub(crate) fn reported_seal_wrap_mode(&self) -> Option<SealWrapMode> {
         let mode = self.effective_seal_wrap_mode();
         if self.seal_wrap_mode.is_none() && mode.is_envelope() {
@@ -144,12 +152,14 @@ impl Mount {
         self.inherited_seal_wrap_mode == self.mode_to_inherit(default)
     }
 
-    /// Inherits the cluster's `default`. For a mount with data, call [`Mount::record_seal_wrap_changes_since`] next.
+    /// Inherits the cluster's `default`. For a mount with data, call
+    /// [`Mount::record_seal_wrap_changes_since`] next.
     pub(crate) fn inherit_mode(&mut self, default: SealWrapMode) {
         self.inherited_seal_wrap_mode = self.mode_to_inherit(default);
     }
 
-    /// Compares the mount's settings with those of `before`, and starts the conversion that the difference requires.
+    /// Compares the mount's settings with those of `before`, and starts the conversion that the
+    /// difference requires.
     pub(crate) fn record_seal_wrap_changes_since(&mut self, before: &Self) {
         let old_layer = before.data_layer();
         let new_layer = self.data_layer();
@@ -174,7 +184,8 @@ impl Mount {
         changed.from_direct = is_pending && before.uses_direct_wrap();
     }
 
-    /// The state that responses show while the `seal_wrap` setting does not describe all stored values.
+    /// The state that responses show while the `seal_wrap` setting does not describe all stored
+    /// values.
     pub(crate) fn seal_wrap_state(&self) -> Option<&'static str> {
         let changed = self.seal_wrap_changed?;
         if changed.suspended {
@@ -186,7 +197,8 @@ impl Mount {
         }
     }
 
-    /// Records a change of the mount's seal wrap. A suspension starts no conversion, because it may be one node's misconfiguration.
+    /// Records a change of the mount's seal wrap. A suspension starts no conversion, because it may
+    /// be one node's misconfiguration.
     pub(crate) fn record_seal_wrap_change(&mut self, suspended: bool) {
         let previous_change = self.seal_wrap_changed.unwrap_or_default();
         self.seal_wrap_changed = Some(SealWrapChange {
@@ -199,7 +211,8 @@ impl Mount {
         });
     }
 
-    /// Refers to the mount's table entry, which determines the encryption layer of its secrets, for a precondition on that layer.
+    /// Refers to the mount's table entry, which determines the encryption layer of its secrets, for
+    /// a precondition on that layer.
     pub(crate) fn layer_source(&self) -> LayerSource {
         LayerSource {
             path: self.stored_path(),

@@ -1,6 +1,7 @@
 //! The in-memory mount table, and the cache that keeps it in step with storage.
 //!
-//! Invariant: a table shares all unchanged data with its predecessor, so a change costs about the same with ten mounts as with ten thousand.
+//! Invariant: a table shares all unchanged data with its predecessor, so a change costs about the
+//! same with ten mounts as with ten thousand.
 
 use std::{
     collections::BTreeSet,
@@ -30,7 +31,8 @@ use crate::{
     storage::{Batch, Layer, Storage, StorageError},
 };
 
-/// The storage paths of the settings that every request depends on: audit devices, quotas, and the settings for browsers.
+/// The storage paths of the settings that every request depends on: audit devices, quotas, and the
+/// settings for browsers.
 const SETTINGS_PATHS: [&str; 3] = ["sys/audit", "sys/quotas", "sys/web"];
 /// The maximum number of attempts at a reload or a change while concurrent changes interfere.
 const MAX_ATTEMPTS: usize = 16;
@@ -54,7 +56,8 @@ pub struct MountTable {
     counts_by_first_segment: Map<String, usize>,
     /// The same mounts as `namespaces`, by namespace ID.
     namespace_ids: Map<String, Arc<Mount>>,
-    /// The number that the next change gets in the [log of changes](changes). `None` below feature level 2.
+    /// The number that the next change gets in the [log of changes](changes). `None` below feature
+    /// level 2.
     next_change_number: Option<u64>,
     /// The `sys/` mount of each namespace but the root, by the namespace's path.
     pub(crate) namespaces: Map<String, Arc<Mount>>,
@@ -69,7 +72,8 @@ pub struct MountTable {
 }
 
 impl MountTable {
-    /// The mount that serves `path` (without the leading `/v1/`), and the path relative to that mount.
+    /// The mount that serves `path` (without the leading `/v1/`), and the path relative to that
+    /// mount.
     #[must_use]
     pub fn route<'p>(&self, path: &'p str) -> Option<(&Arc<Mount>, &'p str)> {
         match self.find_by_prefix(path) {
@@ -213,7 +217,9 @@ impl MountTable {
         self.mounts.remove_mut(&mount.path);
     }
 
-    /// Marks all mounts except `sys/` in namespaces that are being deleted as tainted, in memory only, which takes them out of routing. Only the namespaces of the `reloaded` mounts can still have untainted mounts.
+    /// Marks all mounts except `sys/` in namespaces that are being deleted as tainted, in memory
+    /// only, which takes them out of routing. Only the namespaces of the `reloaded` mounts can
+    /// still have untainted mounts.
     fn taint_mounts_of_deleted_namespaces(&mut self, reloaded: &BTreeSet<String>) {
         let deleted: BTreeSet<_> = reloaded
             .iter()
@@ -246,7 +252,8 @@ impl MountTable {
         batch.check(VERSION_PATH, precondition);
     }
 
-    /// Adds the writes and removals of mounts to `batch`, on the precondition that the table is unchanged. Bumps the table version even if both lists are empty.
+    /// Adds the writes and removals of mounts to `batch`, on the precondition that the table is
+    /// unchanged. Bumps the table version even if both lists are empty.
     pub(crate) fn write_changes(
         &self,
         written: &[&Mount],
@@ -268,7 +275,8 @@ impl MountTable {
         )
     }
 
-    /// Records in `batch` that it is the next change of this table and affects the mounts with these `uuids`.
+    /// Records in `batch` that it is the next change of this table and affects the mounts with
+    /// these `uuids`.
     fn record_change(&self, uuids: Vec<String>, batch: &mut Batch) -> Result<(), StorageError> {
         let change = MountChangeRecord {
             after: self.version,
@@ -278,7 +286,8 @@ impl MountTable {
         changes::record_change(&change, batch)
     }
 
-    /// Whether another mount has the accessor of `new`. Accessors are short enough to collide, and quotas and engines' connections are keyed by them.
+    /// Whether another mount has the accessor of `new`. Accessors are short enough to collide, and
+    /// quotas and engines' connections are keyed by them.
     pub(crate) fn has_accessor_collision(&self, new: &Mount) -> bool {
         self.find_by_accessor(&new.accessor)
             .is_some_and(|mount| mount.uuid != new.uuid)
@@ -343,7 +352,8 @@ impl MountTableCache {
         self.limits
     }
 
-    /// The table as of this node's state. For a linearizable result, call [`Storage::linearize`] first.
+    /// The table as of this node's state. For a linearizable result, call [`Storage::linearize`]
+    /// first.
     pub async fn current(&self, storage: &Storage) -> Result<Arc<MountTable>, StorageError> {
         let version = self.version(storage).await?;
         let cached = self.table.load_full();
@@ -363,11 +373,13 @@ impl MountTableCache {
             return Ok(cached);
         }
 
-        // Every mount in `table` is at least as new as its version, so each attempt builds on the previous one.
+        // Every mount in `table` is at least as new as its version, so each attempt builds on the
+        // previous one.
         let mut table = MountTable::clone(&cached);
         let mut reloaded = BTreeSet::new();
         for _ in 0..MAX_ATTEMPTS {
-            // Change records that came through DR replication refer to the log indexes of another cluster, so the whole table is reloaded.
+            // Change records that came through DR replication refer to the log indexes of another
+            // cluster, so the whole table is reloaded.
             let can_use_change_log = table.dr_role == role && !role.is_secondary();
             let known_version = if can_use_change_log { table.version } else { 0 };
             let missed = changes::changes_since(storage, known_version).await?;
@@ -404,7 +416,8 @@ impl MountTableCache {
         Err(StoreError::Busy.into())
     }
 
-    /// Replaces the mounts with these `uuids` in `table` with their stored entries. `cached` is the table in use.
+    /// Replaces the mounts with these `uuids` in `table` with their stored entries. `cached` is the
+    /// table in use.
     async fn reload_mounts(
         &self,
         storage: &Storage,
@@ -445,7 +458,8 @@ impl MountTableCache {
         Ok(storage.mod_index(key).await?.unwrap_or(0))
     }
 
-    /// The stored key that every change of the table writes. [`MountTable::version`] is the log index of its last write.
+    /// The stored key that every change of the table writes. [`MountTable::version`] is the log
+    /// index of its last write.
     pub fn version_key(&self, storage: &Storage) -> Result<&[u8], StorageError> {
         Ok(match self.version_key.get() {
             Some(key) => key,
@@ -456,14 +470,18 @@ impl MountTableCache {
         })
     }
 
-    /// Waits for all earlier changes of the table. Must not be combined with [`MountTableCache::change`], which acquires a permit itself.
+    /// Waits for all earlier changes of the table. Must not be combined with
+    /// [`MountTableCache::change`], which acquires a permit itself.
     pub(crate) async fn acquire_change_permit(&self) -> MountChangePermit<'_> {
         self.queue.acquire().await
     }
 
-    /// Computes a change from the current table and commits it, after all earlier changes. Retries if a concurrent change was committed first.
+    /// Computes a change from the current table and commits it, after all earlier changes. Retries
+    /// if a concurrent change was committed first.
     ///
-    /// `decide` returns the mount and what to do with it, or `None` to change nothing. Success means that the change was applied once, not that the table still reflects it: `request_id` may belong to a retry, which changes nothing.
+    /// `decide` returns the mount and what to do with it, or `None` to change nothing. Success
+    /// means that the change was applied once, not that the table still reflects it: `request_id`
+    /// may belong to a retry, which changes nothing.
     pub async fn change(
         &self,
         storage: &Storage,
@@ -508,7 +526,8 @@ impl MountTableCache {
                 Some((mount, MountChange::Remove)) => {
                     batch.delete(mount.stored_path());
                 }
-                // The empty batch is still committed, so that a late copy of the request changes nothing either.
+                // The empty batch is still committed, so that a late copy of the request changes
+                // nothing either.
                 None => {}
             }
             if let Some((mount, _)) = &decision {

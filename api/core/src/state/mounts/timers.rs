@@ -1,7 +1,8 @@
 //! A mount's request timers, `vault.route.OPERATION.MOUNT`.
 //!
 //! Invariants
-//! - Only the mount holds their handles, and the node drops a route series that has no handle. So the series disappear with the mount.
+//! - Only the mount holds their handles, and the node drops a route series that has no handle. So
+//!   the series disappear with the mount.
 //! - A timer is registered at its first use. After that, recording neither locks nor allocates.
 
 use std::{
@@ -15,7 +16,8 @@ use strongroom_kit::Operation;
 
 use super::Mount;
 
-/// The prefix of the names of route timers. The operation and the mount's path follow, separated by a dot.
+/// The prefix of the names of route timers. The operation and the mount's path follow, separated by
+/// a dot.
 pub const ROUTE_METRICS: &str = "vault.route.";
 
 /// One timer for each of Vault's operations, shared by all copies of a mount.
@@ -38,7 +40,8 @@ impl fmt::Debug for RouteTimers {
 }
 
 impl Mount {
-    /// Records the duration of a request. `creates` is true for a write that is known to create its target.
+    /// Records the duration of a request. `creates` is true for a write that is known to create its
+    /// target.
     pub(crate) fn record_request(&self, operation: Operation, creates: bool, duration: Duration) {
         let [create, read, update, patch, delete, list] = &*self.timers.0;
         let (timer, operation) = match operation {

@@ -17,7 +17,9 @@ use super::{
 pub struct Acl {
     is_root: bool,
     rules: AclIndex,
-    /// The rules with their templates expanded as Vault does it, if that differs from `rules`. A request must pass both: where only one expansion skips a narrow rule, a broader rule could otherwise allow what Vault denies.
+    /// The rules with their templates expanded as Vault does it, if that differs from `rules`. A
+    /// request must pass both: where only one expansion skips a narrow rule, a broader rule could
+    /// otherwise allow what Vault denies.
     vault_rules: Option<AclIndex>,
     pub(super) skipped_rules: Vec<(RuleSource, RuleSkipReason)>,
 }
@@ -38,7 +40,8 @@ pub(super) fn capability_names(capabilities: Capabilities) -> Vec<&'static str> 
 }
 
 impl Acl {
-    /// Compiles all policies of a token. A policy named `root` allows everything. Otherwise, a disabled policy denies everything.
+    /// Compiles all policies of a token. A policy named `root` allows everything. Otherwise, a
+    /// disabled policy denies everything.
     #[must_use]
     pub fn new(policies: &[Arc<AclPolicy>], subject: &PolicySubject) -> Self {
         if policies.iter().any(|policy| policy.name() == "root") {
@@ -107,7 +110,9 @@ impl Acl {
         self.is_root
     }
 
-    /// The token's capabilities on `path`, before parameter constraints are checked. `path` is everything after `/v1/`, with a trailing slash for a list. Returns exactly [`Capabilities::DENY`] if a rule denies the path.
+    /// The token's capabilities on `path`, before parameter constraints are checked. `path` is
+    /// everything after `/v1/`, with a trailing slash for a list. Returns exactly
+    /// [`Capabilities::DENY`] if a rule denies the path.
     #[must_use]
     pub fn capabilities_for<'p>(
         &self,
@@ -118,7 +123,8 @@ impl Acl {
         capabilities.unwrap_or_default()
     }
 
-    /// The token's capabilities on `path`, if the operation is allowed with these `fields` and this response-wrapping TTL in seconds.
+    /// The token's capabilities on `path`, if the operation is allowed with these `fields` and this
+    /// response-wrapping TTL in seconds.
     #[must_use]
     pub fn allows<'p>(
         &self,
@@ -146,7 +152,8 @@ impl Acl {
         capability_names(self.capabilities_for(path, Operation::List))
     }
 
-    /// Whether the token may have access to anything in the mount at this path, which ends with a slash.
+    /// Whether the token may have access to anything in the mount at this path, which ends with a
+    /// slash.
     #[must_use]
     pub fn can_see_mount(&self, mount_path: &str) -> bool {
         self.is_root || self.indexes().all(|index| index.can_see_mount(mount_path))
@@ -184,7 +191,8 @@ impl Acl {
         std::iter::once(&self.rules).chain(&self.vault_rules)
     }
 
-    /// The capabilities that all deciding grants have in common, or `None` if no rule matches. Calls `visit` with each of these grants. A grant is the merged rules for one path pattern.
+    /// The capabilities that all deciding grants have in common, or `None` if no rule matches.
+    /// Calls `visit` with each of these grants. A grant is the merged rules for one path pattern.
     pub(super) fn decide<'a>(
         &'a self,
         path: &RequestPath<'_>,
@@ -209,7 +217,8 @@ impl Acl {
     }
 }
 
-/// Whether `capabilities` suffice for `operation`. Whether a write needs `create` or `update` is determined when it is executed.
+/// Whether `capabilities` suffice for `operation`. Whether a write needs `create` or `update` is
+/// determined when it is executed.
 pub(super) fn permits(capabilities: Capabilities, operation: Operation) -> bool {
     capabilities.contains(Capabilities::for_operation(operation))
         || (operation == Operation::Write && capabilities.contains(Capabilities::CREATE))

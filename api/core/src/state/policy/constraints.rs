@@ -23,7 +23,8 @@ pub(super) struct RuleConstraints {
     pub(super) max_wrapping_ttl: u64,
 }
 
-/// Adds `values` to those of the parameter `name`. An empty list stands for all values, and so absorbs any other.
+/// Adds `values` to those of the parameter `name`. An empty list stands for all values, and so
+/// absorbs any other.
 pub(super) fn add_values(parameters: &mut ParameterConstraints, name: &str, values: &[Value]) {
     match parameters.get_mut(name) {
         Some(existing) if existing.is_empty() || values.is_empty() => existing.clear(),
@@ -55,7 +56,8 @@ impl RuleConstraints {
         }
     }
 
-    /// Whether a request with these `fields` and this response-wrapping TTL in seconds meets the constraints.
+    /// Whether a request with these `fields` and this response-wrapping TTL in seconds meets the
+    /// constraints.
     pub(super) fn are_met(
         &self,
         operation: Operation,
@@ -78,7 +80,8 @@ impl RuleConstraints {
         }
     }
 
-    /// Whether a required parameter is present. Handlers treat `null` as missing. An empty value passes every list of allowed values, so it counts only if the list names it.
+    /// Whether a required parameter is present. Handlers treat `null` as missing. An empty value
+    /// passes every list of allowed values, so it counts only if the list names it.
     fn is_present(&self, name: &str, fields: &RequestFields) -> bool {
         let Some(value) = fields.get(name).filter(|value| !value.is_null()) else {
             return false;

@@ -1,4 +1,6 @@
-//! Authorizes *added endpoints*, those that Vault lacks. Each declares its *equivalents*: the operations of Vault that have the same effect. A rule that covers an added endpoint only by a wildcard grants no more than the policies grant on these equivalents.
+//! Authorizes *added endpoints*, those that Vault lacks. Each declares its *equivalents*: the
+//! operations of Vault that have the same effect. A rule that covers an added endpoint only by a
+//! wildcard grants no more than the policies grant on these equivalents.
 
 use strongroom_kit::{
     Capabilities, Operation, RequestFields,
@@ -22,7 +24,8 @@ struct UnmetEquivalent {
 }
 
 impl Acl {
-    /// Whether a request to an added endpoint passes the rules for Vault's equivalents, or is exempt from them.
+    /// Whether a request to an added endpoint passes the rules for Vault's equivalents, or is
+    /// exempt from them.
     pub(crate) fn allows_equivalents(
         &self,
         path: &RequestPath<'_>,
@@ -34,7 +37,8 @@ impl Acl {
             .is_none()
     }
 
-    /// Like [`Acl::capability_names`], without the capabilities for operations whose equivalents are not allowed. `added_endpoint` looks up the endpoint for an operation on `path`.
+    /// Like [`Acl::capability_names`], without the capabilities for operations whose equivalents
+    /// are not allowed. `added_endpoint` looks up the endpoint for an operation on `path`.
     pub(crate) fn effective_capabilities(
         &self,
         path: &RequestPath<'_>,
@@ -103,7 +107,8 @@ impl Acl {
         capabilities
     }
 
-    /// The first equivalent that the policies do not allow, unless a rule names the endpoint explicitly. Without `parameters`, constraints are not checked.
+    /// The first equivalent that the policies do not allow, unless a rule names the endpoint
+    /// explicitly. Without `parameters`, constraints are not checked.
     fn find_unmet_equivalent(
         &self,
         path: &RequestPath<'_>,
@@ -113,7 +118,8 @@ impl Acl {
     ) -> Option<UnmetEquivalent> {
         let mount_path = path.text().strip_suffix(added_endpoint.path.as_str());
         let mount_path = mount_path.unwrap_or_default();
-        // A variant of the path with `UNNAMED`, a character that only a wildcard matches. A rule that matches it too does not name the endpoint.
+        // A variant of the path with `UNNAMED`, a character that only a wildcard matches. A rule
+        // that matches it too does not name the endpoint.
         let unnamed_path = format!("{mount_path}{}", added_endpoint.unnamed_path);
 
         let is_named_in = |index: &AclIndex| {
@@ -167,7 +173,8 @@ impl Acl {
         })
     }
 
-    /// Representative paths for all entries of `folder`: one that no rule singles out, and one for each rule that matches some entries.
+    /// Representative paths for all entries of `folder`: one that no rule singles out, and one for
+    /// each rule that matches some entries.
     fn representative_paths(&self, folder: &str) -> Vec<String> {
         let grants = self.indexes().flat_map(AclIndex::grants);
         let singled_out = grants.filter_map(|grant| grant.pattern.matching_path_in(folder));

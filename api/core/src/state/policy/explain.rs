@@ -16,17 +16,21 @@ const MAX_OTHER_RULES: usize = 50;
 /// The rules that decide whether an operation is allowed on a path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Explanation {
-    /// Whether the operation is allowed, provided that the request meets the rules' parameter and wrapping constraints.
+    /// Whether the operation is allowed, provided that the request meets the rules' parameter and
+    /// wrapping constraints.
     pub allowed: bool,
     /// A one-sentence explanation of the decision.
     pub reason: String,
     /// The token's capabilities on the path.
     pub capabilities: Vec<&'static str>,
-    /// The rules that decide. They share the most specific matching path, and their capabilities are combined.
+    /// The rules that decide. They share the most specific matching path, and their capabilities
+    /// are combined.
     pub decided_by: Vec<ExplainedRule>,
-    /// The rules that also match, but are ignored because their path is less specific. The most specific comes first.
+    /// The rules that also match, but are ignored because their path is less specific. The most
+    /// specific comes first.
     pub passed_over: Vec<ExplainedRule>,
-    /// The templated rules that do not apply, because a template has no usable value for the token's entity.
+    /// The templated rules that do not apply, because a template has no usable value for the
+    /// token's entity.
     pub left_out: Vec<ExplainedRule>,
 }
 

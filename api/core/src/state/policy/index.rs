@@ -1,6 +1,10 @@
 //! Finds the rules that decide access to a path.
 //!
-//! The rules with the same path pattern are merged into one *grant*, which may also be a `deny`. Grants are sorted by their *head*, the text before the first wildcard. The longest head that is a prefix of a path is near the path's own position in that order, and every head links to the longest other head that is a prefix of it. A longer head has precedence, so the first match along these links decides.
+//! The rules with the same path pattern are merged into one *grant*, which may also be a `deny`.
+//! Grants are sorted by their *head*, the text before the first wildcard. The longest head that is
+//! a prefix of a path is near the path's own position in that order, and every head links to the
+//! longest other head that is a prefix of it. A longer head has precedence, so the first match
+//! along these links decides.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -133,7 +137,8 @@ impl AclIndex {
         heads.flat_map(|head| head.exact.iter().chain(&head.wildcards))
     }
 
-    /// The grant for the path as it is written, and the one for another spelling of it (`spelling.rs`) that must allow the request too.
+    /// The grant for the path as it is written, and the one for another spelling of it
+    /// (`spelling.rs`) that must allow the request too.
     pub(super) fn deciding_grants(
         &self,
         path: &RequestPath<'_>,
@@ -166,7 +171,8 @@ impl AclIndex {
     /// Whether anything in the mount at this path, which ends with a slash, may be allowed.
     pub(super) fn can_see_mount(&self, mount_path: &str) -> bool {
         let is_below = |pattern: &AclPathPattern| {
-            // A `*` above the mount counts only if no more specific rule decides about the mount itself.
+            // A `*` above the mount counts only if no more specific rule decides about the mount
+            // itself.
             if pattern.is_exact() || pattern.is_prefix() {
                 pattern.head.starts_with(mount_path)
             } else {
@@ -197,7 +203,8 @@ impl AclIndex {
 
     /// The wildcard grants that match `path`, in order of precedence.
     fn wildcard_matches<'a>(&'a self, path: &str) -> impl Iterator<Item = &'a AclGrant> {
-        // The longest head that is a prefix of `path` is `nearest` or a prefix of `nearest`, because no other head sorts between them.
+        // The longest head that is a prefix of `path` is `nearest` or a prefix of `nearest`,
+        // because no other head sorts between them.
         let after = self
             .heads
             .partition_point(|head| head.text.as_str() <= path);
@@ -212,7 +219,8 @@ impl AclIndex {
             })
     }
 
-    /// The grant that Vault would choose, unless a more specific rule denies the folder's contents. Vault overlooks that rule whenever a wildcard matches the folder without its slash.
+    /// The grant that Vault would choose, unless a more specific rule denies the folder's contents.
+    /// Vault overlooks that rule whenever a wildcard matches the folder without its slash.
     fn grant_for_listing(&self, folder: &str) -> Option<&AclGrant> {
         let vault_choice = self.matching_grants(folder, Operation::List).next()?;
         let for_contents = self
@@ -224,7 +232,8 @@ impl AclIndex {
             .or(Some(vault_choice))
     }
 
-    /// The most specific grant that matches only another spelling of `path`, if it has precedence over `literal_grant`. Among equals a `deny` wins, as it does among rules with the same path.
+    /// The most specific grant that matches only another spelling of `path`, if it has precedence
+    /// over `literal_grant`. Among equals a `deny` wins, as it does among rules with the same path.
     fn grant_for_other_spelling(
         &self,
         path: &str,

@@ -1,15 +1,21 @@
 //! ACL policies, compatible with Vault's.
 //!
-//! The input is the policy documents that operators write, and the caller's identity. The output is an [`Acl`], which decides what is allowed for a path and an operation.
+//! The input is the policy documents that operators write, and the caller's identity. The output is
+//! an [`Acl`], which decides what is allowed for a path and an operation.
 //!
 //! How a rule is chosen
-//! - Only the most specific matching path counts, across all policies of a token. An exact path comes first; then the one whose first `+` or `*` comes latest; then one without a trailing `*`; then the one with fewer `+`; then the longer one.
-//! - Rules with identical paths are merged: their capabilities add up, and `deny` overrides all others.
+//! - Only the most specific matching path counts, across all policies of a token. An exact path
+//!   comes first; then the one whose first `+` or `*` comes latest; then one without a trailing
+//!   `*`; then the one with fewer `+`; then the longer one.
+//! - Rules with identical paths are merged: their capabilities add up, and `deny` overrides all
+//!   others.
 //! - A path that no rule matches is denied.
-//! - Listings, other spellings of a path, and endpoints that Vault lacks have further steps: see docs/concepts/policies.md.
+//! - Listings, other spellings of a path, and endpoints that Vault lacks have further steps: see
+//!   docs/concepts/policies.md.
 //!
 //! Invariants
-//! - No restriction in a policy is silently ignored: a setting that would not be enforced is rejected when the policy is written.
+//! - No restriction in a policy is silently ignored: a setting that would not be enforced is
+//!   rejected when the policy is written.
 //! - A value from the caller's identity never acts as a wildcard in a path.
 //! - Nothing is allowed that Vault denies. `api/tests/oracle` checks this.
 //!
@@ -54,7 +60,8 @@ pub struct AclPolicy {
 }
 
 impl AclPolicy {
-    /// Parses HCL or JSON. An error gives the line and the problem, and quotes at most a name or a path from the text.
+    /// Parses HCL or JSON. An error gives the line and the problem, and quotes at most a name or a
+    /// path from the text.
     pub fn parse(name: &str, text: &str) -> Result<Self, PolicyError> {
         Ok(Self {
             name: name.to_owned(),
@@ -75,7 +82,8 @@ impl AclPolicy {
         }
     }
 
-    /// Sets whether the value of a `{{…}}` template may contain slashes. If so, users who can choose their own name also choose the depth of the path.
+    /// Sets whether the value of a `{{…}}` template may contain slashes. If so, users who can
+    /// choose their own name also choose the depth of the path.
     #[must_use]
     pub fn with_slashes(mut self, allow_slashes: bool) -> Self {
         self.allows_slashes_in_templates = allow_slashes;
@@ -94,7 +102,8 @@ impl AclPolicy {
         &self.text
     }
 
-    /// Whether the rules depend on the caller's identity. Tokens with the same policies can share an [`Acl`] if none is templated.
+    /// Whether the rules depend on the caller's identity. Tokens with the same policies can share
+    /// an [`Acl`] if none is templated.
     #[must_use]
     pub fn is_templated(&self) -> bool {
         self.rules.iter().any(|rule| rule.template.is_templated())

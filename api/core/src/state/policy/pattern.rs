@@ -1,4 +1,5 @@
-//! Paths in policies: `secret/app`, `secret/*`, `secret/+/config`, `secret/{{identity.entity.name}}/*`.
+//! Paths in policies: `secret/app`, `secret/*`, `secret/+/config`,
+//! `secret/{{identity.entity.name}}/*`.
 
 use std::cmp::Reverse;
 
@@ -6,7 +7,8 @@ use strongroom_kit::equivalent::UNNAMED;
 
 use super::PolicySubject;
 
-/// A rule's path as it was written. Wildcards are identified before any `{{…}}` template is expanded.
+/// A rule's path as it was written. Wildcards are identified before any `{{…}}` template is
+/// expanded.
 #[derive(Debug)]
 pub(super) struct PathTemplate {
     pieces: Vec<PathTemplatePiece>,
@@ -126,7 +128,8 @@ impl PathTemplate {
         })
     }
 
-    /// Expands the template for `subject` as Vault does: a value may be empty or contain slashes, but not `*` or `+`.
+    /// Expands the template for `subject` as Vault does: a value may be empty or contain slashes,
+    /// but not `*` or `+`.
     pub(super) fn expand_as_vault(
         &self,
         subject: &PolicySubject,
@@ -171,7 +174,8 @@ impl PathTemplate {
     }
 }
 
-/// A rule's path with its templates expanded. Patterns sort by head, then by precedence, highest first. The derived order depends on the order of the fields.
+/// A rule's path with its templates expanded. Patterns sort by head, then by precedence, highest
+/// first. The derived order depends on the order of the fields.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct AclPathPattern {
     /// The text before the first `+` or `*`, which is all of an exact path.
@@ -181,7 +185,8 @@ pub(super) struct AclPathPattern {
     segment_wildcards: usize,
     /// The length and the text of the pattern, without the trailing `*`.
     text: Reverse<(usize, String)>,
-    /// The text between the head and the first wildcard. Empty unless the head ends at a `+` that is not a wildcard.
+    /// The text between the head and the first wildcard. Empty unless the head ends at a `+` that
+    /// is not a wildcard.
     literal_after_head: String,
     /// The text after each `+` wildcard, up to the next one.
     tail: Vec<String>,
@@ -205,7 +210,8 @@ impl AclPathPattern {
         let text = parts.join("+");
         let mut parts = parts.into_iter();
         let mut head = parts.next().unwrap_or_default();
-        // If any segment starts with `+`, Vault ranks the rule by its first `+`, whether that is a wildcard or not.
+        // If any segment starts with `+`, Vault ranks the rule by its first `+`, whether that is a
+        // wildcard or not.
         let is_ranked_by_plus = parts.len() > 0 || text.contains("/+");
         let plus = if is_ranked_by_plus {
             head.find('+')
@@ -253,7 +259,8 @@ impl AclPathPattern {
         self.matches_by(path, |rest, literal| rest.strip_prefix(literal))
     }
 
-    /// The path of an entry of `folder` that the pattern matches, if there is one. If the pattern ends with `*`, the name ends with [`UNNAMED`], so that no longer pattern matches it.
+    /// The path of an entry of `folder` that the pattern matches, if there is one. If the pattern
+    /// ends with `*`, the name ends with [`UNNAMED`], so that no longer pattern matches it.
     pub(super) fn matching_path_in(&self, folder: &str) -> Option<String> {
         let Reverse((_, text)) = &self.text;
         let name = text.rsplit('/').next().filter(|name| !name.is_empty())?;
@@ -270,7 +277,8 @@ impl AclPathPattern {
         rest.is_some_and(|rest| self.glob || rest.is_empty())
     }
 
-    /// Whether the pattern matches `path`, using `strip` to remove a literal part of the pattern from the start of the remaining path.
+    /// Whether the pattern matches `path`, using `strip` to remove a literal part of the pattern
+    /// from the start of the remaining path.
     pub(super) fn matches_by<'p>(
         &self,
         path: &'p str,
@@ -296,7 +304,8 @@ impl AclPathPattern {
         })
     }
 
-    /// Whether the pattern can match a path in `folder`, which ends with a slash, or the folder without its slash.
+    /// Whether the pattern can match a path in `folder`, which ends with a slash, or the folder
+    /// without its slash.
     pub(super) fn can_match_under(&self, folder: &str) -> bool {
         let mut rest = folder;
         let first = [self.head.as_str(), &self.literal_after_head].concat();

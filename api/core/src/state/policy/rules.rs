@@ -141,7 +141,8 @@ pub(super) const CAPABILITY_NAMES: [(&str, Capabilities); 11] = [
     ("list", Capabilities::LIST),
     ("patch", Capabilities::PATCH),
     ("read", Capabilities::READ),
-    // These three grant nothing here. `scan` is OpenBao's, for recursive lists, and the other two are Vault's.
+    // These three grant nothing here. `scan` is OpenBao's, for recursive lists, and the other two
+    // are Vault's.
     ("scan", Capabilities(0)),
     ("recover", Capabilities(0)),
     ("subscribe", Capabilities(0)),
@@ -181,7 +182,8 @@ fn parse_parameters(
     Ok(())
 }
 
-/// Vault's JSON parser drops booleans from a list. They stay if nothing else is in it, because an empty list allows every value.
+/// Vault's JSON parser drops booleans from a list. They stay if nothing else is in it, because an
+/// empty list allows every value.
 fn allowed_in_json(values: Vec<Value>) -> Vec<Value> {
     let mut values = flattened(values);
     if !values.iter().all(Value::is_boolean) {

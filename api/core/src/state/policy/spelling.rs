@@ -1,4 +1,5 @@
-//! Other spellings of a request's path that reach the same object: without the trailing slash, and with a name in another case.
+//! Other spellings of a request's path that reach the same object: without the trailing slash, and
+//! with a name in another case.
 //!
 //! Invariant: a rule for an object cannot be escaped by spelling the object's path differently.
 
@@ -6,7 +7,8 @@ use strongroom_kit::{Operation, case::loose_letters};
 
 use super::pattern::AclPathPattern;
 
-/// Below these paths of the built-in mounts, handlers ignore the case of names. Any new endpoint that does so needs an entry here.
+/// Below these paths of the built-in mounts, handlers ignore the case of names. Any new endpoint
+/// that does so needs an entry here.
 const CASE_INSENSITIVE_PREFIXES: [&str; 7] = [
     "identity/entity/name/",
     "identity/group/name/",
@@ -17,7 +19,8 @@ const CASE_INSENSITIVE_PREFIXES: [&str; 7] = [
     "sys/policy/",
 ];
 
-/// A request's path in the form that a token's policies use. A string converts into a path in the token's own namespace.
+/// A request's path in the form that a token's policies use. A string converts into a path in the
+/// token's own namespace.
 #[derive(Clone, Debug)]
 pub struct RequestPath<'p> {
     text: &'p str,
@@ -41,7 +44,8 @@ impl<'p> RequestPath<'p> {
     /// `path` begins with `namespace`, the path of a namespace relative to the token's.
     pub(crate) fn in_namespace(namespace: &str, path: &'p str) -> Self {
         let text = path.trim_start_matches('/');
-        // Avoids `strip_prefix`, because comparing with an empty string is slow; see `Namespace::try_local_path`.
+        // Avoids `strip_prefix`, because comparing with an empty string is slow; see
+        // `Namespace::try_local_path`.
         let local = text.get(namespace.len()..).unwrap_or_default();
         Self { text, local }
     }
@@ -95,7 +99,9 @@ impl CaseFoldedPath {
     }
 }
 
-/// The suffix of a path in which handlers may ignore case. Auth methods ignore it in the names of their roles, users and groups. So everything after the first segment of the mount's path counts, and a new auth method is covered without an entry here.
+/// The suffix of a path in which handlers may ignore case. Auth methods ignore it in the names of
+/// their roles, users and groups. So everything after the first segment of the mount's path counts,
+/// and a new auth method is covered without an entry here.
 fn case_insensitive_suffix(local: &str) -> &str {
     let suffix = match local.split_once('/') {
         Some(("auth", rest)) => {

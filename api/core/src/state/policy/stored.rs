@@ -14,8 +14,8 @@ pub struct StoredPolicy {
     /// Whether the value of an `{{identity.…}}` template in a rule's path may contain slashes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_slashes_in_identity_templates: bool,
-    /// Why an imported policy cannot be enforced. Every request of a token that has the policy is denied until the policy is rewritten or
-    /// deleted. Omitted for all other policies.
+    /// Why an imported policy cannot be enforced. Every request of a token that has the policy is
+    /// denied until the policy is rewritten or deleted. Omitted for all other policies.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub disabled_reason: String,
 }
@@ -31,7 +31,8 @@ pub fn clean_name(name: &str) -> String {
 }
 
 impl StoredPolicy {
-    /// The built-in policy with this name, which exists without being stored. Only `default` can be changed.
+    /// The built-in policy with this name, which exists without being stored. Only `default` can be
+    /// changed.
     #[must_use]
     pub fn built_in(name: &str) -> Option<Self> {
         let text = match name {
@@ -62,12 +63,14 @@ impl StoredPolicy {
         })
     }
 
-    /// Loads the stored or built-in policy with this normalized name. `store` must belong to a `sys/` mount.
+    /// Loads the stored or built-in policy with this normalized name. `store` must belong to a
+    /// `sys/` mount.
     pub async fn load(store: &Transaction<'_>, name: &str) -> Result<Option<Self>, Failure> {
         Ok(store.get(name).await?.or_else(|| Self::built_in(name)))
     }
 
-    /// Parses the policy document. A policy with a `disabled_reason` is not parsed, and denies everything.
+    /// Parses the policy document. A policy with a `disabled_reason` is not parsed, and denies
+    /// everything.
     pub fn parse(&self, name: &str) -> Result<AclPolicy, PolicyError> {
         if !self.disabled_reason.is_empty() {
             return Ok(AclPolicy::disabled(name, &self.policy));

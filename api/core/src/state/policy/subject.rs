@@ -9,7 +9,8 @@ use strongroom_identity::{EntityAttributes, GroupAttributes, ResolvedIdentity};
 pub struct PolicySubject {
     /// The source of `identity.entity.…` values.
     pub entity: Option<EntityAttributes>,
-    /// The source of `identity.groups.…` values: all groups that the entity belongs to, directly or indirectly.
+    /// The source of `identity.groups.…` values: all groups that the entity belongs to, directly or
+    /// indirectly.
     pub groups: Vec<GroupAttributes>,
 }
 
@@ -35,7 +36,8 @@ impl PolicySubject {
         Some(expanded)
     }
 
-    /// The value of `selector`, the text between the braces. An empty value counts as missing, because it would make a path shorter than its author intended.
+    /// The value of `selector`, the text between the braces. An empty value counts as missing,
+    /// because it would make a path shorter than its author intended.
     pub(super) fn value(&self, selector: &str) -> Option<&str> {
         self.value_or_empty(selector)
             .filter(|value| !value.is_empty())

@@ -1,12 +1,15 @@
 //! Compares a parameter's value with the values that a rule allows or denies.
 //!
-//! A rule does not know the parameter's type, and handlers accept one value in several forms (`strongroom_kit::fields`). So a value is allowed only if every interpretation of it is allowed, and denied if any interpretation is denied.
+//! A rule does not know the parameter's type, and handlers accept one value in several forms
+//! (`strongroom_kit::fields`). So a value is allowed only if every interpretation of it is allowed,
+//! and denied if any interpretation is denied.
 
 use serde_json::Value;
 use strongroom_kit::{case::loose_letters, duration, fields::parse_bool};
 use zeroize::Zeroizing;
 
-/// Whether `value` is in `allowed`, or is a list (an array or a comma-separated string) whose items all are.
+/// Whether `value` is in `allowed`, or is a list (an array or a comma-separated string) whose items
+/// all are.
 pub(super) fn is_allowed(allowed: &[Value], value: &Value) -> bool {
     match value {
         Value::String(text) => is_allowed_text(allowed, text),
@@ -50,7 +53,8 @@ fn is_comparable(value: &Value) -> bool {
     }
 }
 
-/// Whether `value` equals or contains `denied` in any form. If `denied` is a list or an object, `value` must contain all of its items.
+/// Whether `value` equals or contains `denied` in any form. If `denied` is a list or an object,
+/// `value` must contain all of its items.
 pub(super) fn is_denied(denied: &Value, value: &Value) -> bool {
     // Handlers read `null` as `false`, 0 or an empty string.
     if value.is_null() && is_denied(denied, &Value::from("")) {
@@ -112,7 +116,8 @@ fn contains_text(value: &Value, pattern: &str) -> bool {
     }
 }
 
-/// Whether both are the same boolean, number or duration. Handlers read an empty string as `false` or 0.
+/// Whether both are the same boolean, number or duration. Handlers read an empty string as `false`
+/// or 0.
 fn is_same_scalar(denied: &str, text: &str) -> bool {
     fn parse_equal<T: PartialEq>(
         parse: impl Fn(&str) -> Option<T>,

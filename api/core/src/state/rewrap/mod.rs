@@ -1,12 +1,22 @@
-//! A *rewrap* re-encrypts everything that old barrier keys and seal keys protect, so that they can be retired.
+//! A *rewrap* re-encrypts everything that old barrier keys and seal keys protect, so that they can
+//! be retired.
 //!
-//! The leader scans all stored keys in order, a bounded number at a time. It re-encrypts each value that is not under the keys in use, in the same layers, and stores its progress in the same command. If the leader fails, the next one continues.
+//! The leader scans all stored keys in order, a bounded number at a time. It re-encrypts each value
+//! that is not under the keys in use, in the same layers, and stores its progress in the same
+//! command. If the leader fails, the next one continues.
 //!
 //! Invariants
 //! - A value is replaced only if it is unchanged since it was read, so no concurrent write is lost.
-//! - Everything written since the keys were replaced is encrypted with the new keys ([`KeysInUse::since`]), including the writes of an earlier rewrap. So one rewrap that can read everything proves that the old keys protect nothing any more. It still decrypts every value, however recent, because a key that is deleted too early is lost forever.
-//! - A *partly wrapped* value, which one of several seals was unavailable for, is committed together with a marker ([`PARTLY_WRAPPED`]). A rewrap that began before the last marker is followed by another.
-//! - An unreadable value is counted and left unchanged, and the rewrap is then not complete, so no key is deleted. The first of them are also recorded by name ([`unreadable`]). When a recorded value changes, another rewrap follows.
+//! - Everything written since the keys were replaced is encrypted with the new keys
+//!   ([`KeysInUse::since`]), including the writes of an earlier rewrap. So one rewrap that can read
+//!   everything proves that the old keys protect nothing any more. It still decrypts every value,
+//!   however recent, because a key that is deleted too early is lost forever.
+//! - A *partly wrapped* value, which one of several seals was unavailable for, is committed
+//!   together with a marker ([`PARTLY_WRAPPED`]). A rewrap that began before the last marker is
+//!   followed by another.
+//! - An unreadable value is counted and left unchanged, and the rewrap is then not complete, so no
+//!   key is deleted. The first of them are also recorded by name ([`unreadable`]). When a recorded
+//!   value changes, another rewrap follows.
 
 pub(crate) mod unreadable;
 
@@ -28,7 +38,8 @@ pub(crate) const PATH: &str = "sys/rewrap";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RewrapProgress {
-    /// The target barrier key term. This and the next three fields are the [`KeysInUse`] of the rewrap.
+    /// The target barrier key term. This and the next three fields are the [`KeysInUse`] of the
+    /// rewrap.
     pub(crate) term: u32,
     pub(crate) seal_key: u32,
     pub(crate) since: u64,
@@ -51,10 +62,12 @@ pub struct RewrapProgress {
     pub failed: u64,
     /// The number of processed values that each seal key version wraps.
     pub wrapped: BTreeMap<u32, u64>,
-    /// How many of the `failed` values are accounted for in `wrapped`. Needs [`Feature::SealKeyTracking`].
+    /// How many of the `failed` values are accounted for in `wrapped`. Needs
+    /// [`Feature::SealKeyTracking`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) failed_counted: Option<u64>,
-    /// Whether the rewrap kept the barrier key terms of replicated values, as it does on a DR secondary. Needs [`Feature::Replication`].
+    /// Whether the rewrap kept the barrier key terms of replicated values, as it does on a DR
+    /// secondary. Needs [`Feature::Replication`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) kept_terms: bool,
 }
@@ -82,7 +95,8 @@ impl RewrapProgress {
         let progress = strongroom_kit::record::decode(&stored.value);
         let mut progress: Self = progress.map_err(|_| StorageError::Malformed("rewrap"))?;
         if progress.kept_terms && !storage.barrier().dr_role().is_secondary() {
-            // For example in a restored snapshot of a secondary. Such a rewrap proves nothing about barrier keys.
+            // For example in a restored snapshot of a secondary. Such a rewrap proves nothing about
+            // barrier keys.
             progress.term = 0;
         }
         Ok((Some(progress), Precondition::ModIndex(stored.mod_index)))
@@ -109,7 +123,8 @@ impl RewrapProgress {
         }
     }
 
-    /// Counts and records the unreadable value under `key`. Returns `error` instead if it may be transient.
+    /// Counts and records the unreadable value under `key`. Returns `error` instead if it may be
+    /// transient.
     pub(crate) async fn count_failure(
         &mut self,
         storage: &Storage,
@@ -185,7 +200,8 @@ pub async fn status(storage: &Storage) -> Result<RewrapStatus, StorageError> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ValueCounts {
-    /// The keys that were in use when the counts were read. A new seal key or a restore invalidates the counts.
+    /// The keys that were in use when the counts were read. A new seal key or a restore invalidates
+    /// the counts.
     pub keys: KeysInUse,
     /// The log index from which the counts of older versions are valid.
     pub since: u64,
@@ -195,7 +211,8 @@ pub struct ValueCounts {
 }
 
 impl ValueCounts {
-    /// The number of values that `version` wraps, or `None` if unknown. The count of an older version never grows. That of the active version is as of the last rewrap.
+    /// The number of values that `version` wraps, or `None` if unknown. The count of an older
+    /// version never grows. That of the active version is as of the last rewrap.
     #[must_use]
     pub fn of_version(&self, version: u32) -> Option<u64> {
         // A later version is only prepared, or was cancelled before it was ever active.
@@ -234,7 +251,8 @@ pub(crate) async fn last_partial_wrap_index(storage: &Storage) -> Result<u64, St
     Ok(index.unwrap_or_default())
 }
 
-/// Builds the batch that starts a new rewrap, for the caller to commit. Returns `None` if one is already running.
+/// Builds the batch that starts a new rewrap, for the caller to commit. Returns `None` if one is
+/// already running.
 pub(crate) async fn begin(storage: &Storage, now_ms: u64) -> Result<Option<Batch>, StorageError> {
     if status(storage).await?.is_running {
         return Ok(None);

@@ -1,6 +1,8 @@
 //! The records of the values that a rewrap could not re-encrypt.
 //!
-//! Each record is stored under its own number, so that no command grows with the number of records. A later rewrap overwrites them. Leftover records are recognized by the start time of their rewrap.
+//! Each record is stored under its own number, so that no command grows with the number of records.
+//! A later rewrap overwrites them. Leftover records are recognized by the start time of their
+//! rewrap.
 
 use std::time::Instant;
 
@@ -36,7 +38,8 @@ pub(crate) struct RewrapFailure {
 }
 
 impl RewrapFailure {
-    /// Describes the value under `key`, whose re-encryption failed with `error`. Returns `None` if it has since been deleted.
+    /// Describes the value under `key`, whose re-encryption failed with `error`. Returns `None` if
+    /// it has since been deleted.
     ///
     /// # Errors
     /// `error` itself, if another attempt may succeed.
@@ -79,7 +82,8 @@ impl RewrapFailure {
         }))
     }
 
-    /// Stores this as the next failure of `progress`, unless [`MAX_RECORDED`] are stored. A retried step overwrites the same record.
+    /// Stores this as the next failure of `progress`, unless [`MAX_RECORDED`] are stored. A retried
+    /// step overwrites the same record.
     pub(crate) async fn record(
         mut self,
         storage: &Storage,
@@ -98,7 +102,8 @@ impl RewrapFailure {
         Ok(())
     }
 
-    /// Builds the batch that deletes the value. Returns `None` if the value may have become readable.
+    /// Builds the batch that deletes the value. Returns `None` if the value may have become
+    /// readable.
     pub(crate) async fn to_delete_batch(
         &self,
         storage: &Storage,
@@ -119,7 +124,8 @@ impl RewrapFailure {
         key.map_err(|_| StorageError::Malformed("rewrap"))
     }
 
-    /// Whether the value has since been deleted or overwritten, or its missing seal key has become available.
+    /// Whether the value has since been deleted or overwritten, or its missing seal key has become
+    /// available.
     async fn has_changed(&self, storage: &Storage) -> Result<bool, StorageError> {
         let value_info = storage.value_info(&self.stored_key()?).await?;
         Ok(value_info.is_none_or(|value_info| {

@@ -1,11 +1,17 @@
-//! The seal report: which layer and key protect every stored value, and where protection is missing.
+//! The seal report: which layer and key protect every stored value, and where protection is
+//! missing.
 //!
-//! It is built from the mount table, the headers of stored values and the seal keys. It is returned in pages, whose lists the client concatenates.
+//! It is built from the mount table, the headers of stored values and the seal keys. It is returned
+//! in pages, whose lists the client concatenates.
 //!
 //! Invariants
 //! - No secret is decrypted, and no name below a mount is reported.
 //! - A mount is in exactly one page, with its complete counts.
-//! - A value's required layer follows from its path and its mount's settings, never from `disable_sealwrap`. Its header decides only where nothing else records the layer: for a response that is stored for retries, and for a wrapped response whose mount or token is gone. A root token or a core key may be in an envelope if the seal key cannot encrypt it in one call.
+//! - A value's required layer follows from its path and its mount's settings, never from
+//!   `disable_sealwrap`. Its header decides only where nothing else records the layer: for a
+//!   response that is stored for retries, and for a wrapped response whose mount or token is gone.
+//!   A root token or a core key may be in an envelope if the seal key cannot encrypt it in one
+//!   call.
 
 mod protection;
 mod scan;
@@ -42,11 +48,13 @@ const MOUNTS_PER_PAGE: usize = 500;
 /// One page of the seal report.
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct SealReportPage {
-    /// Whether this response is the whole report. Otherwise the report is the concatenation of the lists of all pages.
+    /// Whether this response is the whole report. Otherwise the report is the concatenation of the
+    /// lists of all pages.
     pub(crate) complete: bool,
     /// The `cursor` of the next page. Null on the last page.
     pub(crate) next_cursor: Option<String>,
-    /// Protection that is missing. Only a report without a finding on any page shows that every value has its layers.
+    /// Protection that is missing. Only a report without a finding on any page shows that every
+    /// value has its layers.
     findings: Vec<SealReportFinding>,
     /// The cluster's own critical security parameters.
     parameters: Vec<SecurityParameterReport>,
@@ -56,16 +64,19 @@ pub(crate) struct SealReportPage {
     keys: Vec<ReportedKey>,
     /// Whether the responding node is the `fips` build.
     fips: bool,
-    /// The algorithms that run outside the HSM and the FIPS module, for the mounts and seals that exist. Only on the last page.
+    /// The algorithms that run outside the HSM and the FIPS module, for the mounts and seals that
+    /// exist. Only on the last page.
     algorithms: Vec<AlgorithmReport>,
-    /// Limits of the protection that are no findings, such as a seal without an HSM. Only on the last page.
+    /// Limits of the protection that are no findings, such as a seal without an HSM. Only on the
+    /// last page.
     notes: Vec<String>,
 }
 
 /// A class of critical security parameter, or the part of it that has the same protection.
 #[derive(Serialize, JsonSchema)]
 struct SecurityParameterReport {
-    /// The class, such as `root_key`, `keyring`, `recovery_key`, `cluster_ca`, `root_tokens`, `tokens` or `request_responses`.
+    /// The class, such as `root_key`, `keyring`, `recovery_key`, `cluster_ca`, `root_tokens`,
+    /// `tokens` or `request_responses`.
     class: &'static str,
     #[serde(flatten)]
     group: ProtectionGroup,
@@ -86,7 +97,8 @@ struct MountReport {
     /// `converting`, `disabled` (by `disable_sealwrap`) or `removing`. Omitted otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<&'static str>,
-    /// The mount's values, by kind and protection. Tokens are in `parameters`, and the other data of the token store in `sys/`.
+    /// The mount's values, by kind and protection. Tokens are in `parameters`, and the other data
+    /// of the token store in `sys/`.
     groups: Vec<ProtectionGroup>,
 }
 
@@ -103,7 +115,8 @@ struct AlgorithmReport {
 
 /// What a page has counted: the finished folders, and where to continue.
 pub(crate) struct SealReportCounts<'t> {
-    /// The counts of each finished folder. The mount is `None` for [`CORE_FOLDER`] and [`STORED_RESPONSES_FOLDER`].
+    /// The counts of each finished folder. The mount is `None` for [`CORE_FOLDER`] and
+    /// [`STORED_RESPONSES_FOLDER`].
     finished: Vec<(Option<&'t Mount>, HeaderCounts)>,
     next: Option<SealReportPosition>,
     default_mode: SealWrapMode,
@@ -115,7 +128,8 @@ impl SealReportCounts<'_> {
     }
 }
 
-/// Counts the values for one page, beginning at `start`. Goes in the order of the storage folders, which a remount does not change.
+/// Counts the values for one page, beginning at `start`. Goes in the order of the storage folders,
+/// which a remount does not change.
 pub(crate) async fn count_page<'t>(
     storage: &Storage,
     table: &'t MountTable,
@@ -128,7 +142,8 @@ pub(crate) async fn count_page<'t>(
         (STORED_RESPONSES_FOLDER.to_owned(), None),
     ]);
     for mount in table.mounts.values() {
-        // The token store shares the folder of `sys/`, so it is listed under an empty folder of its own.
+        // The token store shares the folder of `sys/`, so it is listed under an empty folder of its
+        // own.
         let folder = match mount.kind.as_str() {
             "token" => format!("logical/{}", mount.uuid),
             _ => mount.folder(),
@@ -164,7 +179,8 @@ pub(crate) async fn count_page<'t>(
 }
 
 impl SealReportPage {
-    /// Builds a page. `seals` must have been read after `counts`, so that it has every key that a value refers to.
+    /// Builds a page. `seals` must have been read after `counts`, so that it has every key that a
+    /// value refers to.
     pub(crate) fn from_counts(
         storage: &Storage,
         table: &MountTable,
@@ -318,7 +334,8 @@ fn merge_equivalent_headers(counts: HeaderCounts) -> HeaderCounts {
     merged
 }
 
-/// The layer of the mount's secrets if `disable_sealwrap` were not set, and it already followed the cluster's default mode.
+/// The layer of the mount's secrets if `disable_sealwrap` were not set, and it already followed the
+/// cluster's default mode.
 fn required_layer(mount: &Mount, default_mode: SealWrapMode) -> Layer {
     let mut configured = mount.clone();
     configured.inherit_mode(default_mode);

@@ -1,4 +1,5 @@
-//! Describes the protection of values with the same header, and checks it against their required layer.
+//! Describes the protection of values with the same header, and checks it against their required
+//! layer.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,8 @@ use crate::{
 };
 
 const SOFTWARE_MECHANISM: &str = "AES-256-GCM";
-/// The seal type of a replaced key that no HSM holds. The active seal key wraps it, so every active seal can decrypt its values.
+/// The seal type of a replaced key that no HSM holds. The active seal key wraps it, so every active
+/// seal can decrypt its values.
 const FORMER_SEAL_TYPE: &str = "former";
 
 /// Values of one kind that have the same protection.
@@ -21,7 +23,8 @@ pub(crate) struct ProtectionGroup {
     pub(super) contents: &'static str,
     /// The number of values.
     pub(super) values: u64,
-    /// The outermost layer: `barrier`, `envelope` (a data key that the seal key wraps), `direct` (the seal key itself) or `unrecognized`.
+    /// The outermost layer: `barrier`, `envelope` (a data key that the seal key wraps), `direct`
+    /// (the seal key itself) or `unrecognized`.
     layer: &'static str,
     /// The layer that the values should have.
     required_layer: &'static str,
@@ -50,7 +53,8 @@ struct SealReportKeyName {
 /// Protection that is missing.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct SealReportFinding {
-    /// `missing_layer`, `missing_seal`, `unknown_key`, `unrecognized`, `converting`, `seal_wrap_disabled` or `unsupported_mount`.
+    /// `missing_layer`, `missing_seal`, `unknown_key`, `unrecognized`, `converting`,
+    /// `seal_wrap_disabled` or `unsupported_mount`.
     pub(super) code: &'static str,
     /// The full path of the mount, or the class of the parameter.
     pub(super) subject: String,
@@ -163,7 +167,8 @@ impl ProtectionChecker<'_> {
         group
     }
 
-    /// Describes a group that never causes a finding: nothing records which layer its values should have, and no rewrap re-encrypts them.
+    /// Describes a group that never causes a finding: nothing records which layer its values should
+    /// have, and no rewrap re-encrypts them.
     pub(super) fn describe_group(
         &self,
         contents: &'static str,
@@ -247,7 +252,8 @@ impl ProtectionChecker<'_> {
 mod tests {
     use super::*;
 
-    /// The findings about a value of key version 1, which no HSM holds, after version 2 of `seal_type` has replaced it.
+    /// The findings about a value of key version 1, which no HSM holds, after version 2 of
+    /// `seal_type` has replaced it.
     fn findings_after_change_to(seal_type: &'static str) -> Vec<&'static str> {
         let key = |seal_type: &'static str, version: u32, state: &'static str| ReportedKey {
             seal: seal_type.to_owned(),

@@ -1,4 +1,5 @@
-//! Counts the headers of the values in one folder, and encodes the cursor with which another request continues the count.
+//! Counts the headers of the values in one folder, and encodes the cursor with which another
+//! request continues the count.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -58,13 +59,14 @@ impl SealReportBudget {
     }
 }
 
-/// The position of a report. It includes the counts of the current folder, so that no page has a partial count.
+/// The position of a report. It includes the counts of the current folder, so that no page has a
+/// partial count.
 #[derive(Default)]
 pub(crate) struct SealReportPosition {
     /// The folder that is being counted. Those that sort before it are done.
     pub(super) folder: String,
-    /// The last stored key that was counted, which is an encrypted name. Empty at the start of a folder. In [`STORED_RESPONSES_FOLDER`], a log
-    /// index in decimal.
+    /// The last stored key that was counted, which is an encrypted name. Empty at the start of a
+    /// folder. In [`STORED_RESPONSES_FOLDER`], a log index in decimal.
     pub(super) after: Vec<u8>,
     pub(super) counts: HeaderCounts,
 }
@@ -186,7 +188,8 @@ impl SealReportPosition {
         format!("{body}.{}", cursor_mac(storage, &body))
     }
 
-    /// Accepts only a cursor of this cluster since its last restore: any other could skip values or change counts.
+    /// Accepts only a cursor of this cluster since its last restore: any other could skip values or
+    /// change counts.
     pub(crate) fn from_cursor(storage: &Storage, cursor: &str) -> Result<Self, Failure> {
         let signed = cursor.rsplit_once('.');
         let signed = signed.filter(|(body, mac)| cursor_mac(storage, body) == *mac);
@@ -234,7 +237,9 @@ impl SealReportPosition {
     }
 }
 
-/// Classifies a cubbyhole value. A wrapped response needs the layer of the mount that produced it. Once that mount or the wrapping token is gone, the layer that the value has counts as the required one.
+/// Classifies a cubbyhole value. A wrapped response needs the layer of the mount that produced it.
+/// Once that mount or the wrapping token is gone, the layer that the value has counts as the
+/// required one.
 async fn cubbyhole_class(
     storage: &Storage,
     table: &MountTable,
@@ -255,7 +260,8 @@ async fn cubbyhole_class(
     })
 }
 
-/// The MAC guards against mistakes, not against the caller, who could just as well alter the report.
+/// The MAC guards against mistakes, not against the caller, who could just as well alter the
+/// report.
 fn cursor_mac(storage: &Storage, body: &str) -> String {
     let barrier = storage.barrier();
     let signed = format!("{}.{body}", barrier.keys_in_use().restores);

@@ -1,6 +1,7 @@
 //! Identifies a mount's secrets by path: the values that its engine writes with seal wrap.
 //!
-//! `api/tests/endpoints/seal_report.rs` compares this table with what every endpoint writes, and a unit test compares it with the stored formats in `node/schema`.
+//! `api/tests/endpoints/seal_report.rs` compares this table with what every endpoint writes, and a
+//! unit test compares it with the stored formats in `node/schema`.
 
 /// The mount types, what their secrets are, and the folders that hold them.
 #[rustfmt::skip]
@@ -26,7 +27,8 @@ const SECRET_FOLDERS: &[(&[&str], &str, &[&str])] = &[
 /// The secrets of one type of mount.
 #[derive(Clone, Copy)]
 pub(super) enum MountSecretPaths {
-    /// Everything except the metadata of KV version 2. That version stores all its data under `./`, and its secrets under `./versions`.
+    /// Everything except the metadata of KV version 2. That version stores all its data under `./`,
+    /// and its secrets under `./versions`.
     KeyValue,
     /// The values in `folders`, which the report calls `name`.
     Folders {

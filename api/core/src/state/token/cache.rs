@@ -1,6 +1,8 @@
 //! A cache of recently used tokens.
 //!
-//! A cached service token authorizes a request only if the log index of its stored entry's last write is unchanged. So nothing has to be invalidated when a token changes, on any node. A batch token has no stored entry, and never changes.
+//! A cached service token authorizes a request only if the log index of its stored entry's last
+//! write is unchanged. So nothing has to be invalidated when a token changes, on any node. A batch
+//! token has no stored entry, and never changes.
 
 use std::{
     collections::HashMap,
@@ -65,14 +67,16 @@ impl CachedToken {
 }
 
 impl TokenCache {
-    /// The cached entry of `token`, without checking storage, so it may be stale. Good enough to tell a known client from an unauthenticated one, but never to authorize a request.
+    /// The cached entry of `token`, without checking storage, so it may be stale. Good enough to
+    /// tell a known client from an unauthenticated one, but never to authorize a request.
     pub(crate) fn peek_cached(&self, storage: &Storage, token: &str) -> Option<CachedToken> {
         let peek = |id: &str| self.get_cached(&storage.barrier().hmac("token", id.as_bytes()));
         let imported = id_from_long_form(token).and_then(|id| peek(id.as_str()));
         imported.or_else(|| peek(token))
     }
 
-    /// Like [`TokenCache::lookup`], but faster if `cached_token`, an earlier result for `token`, is still current.
+    /// Like [`TokenCache::lookup`], but faster if `cached_token`, an earlier result for `token`, is
+    /// still current.
     pub(crate) async fn revalidate(
         &self,
         storage: &Storage,
@@ -87,13 +91,15 @@ impl TokenCache {
         Box::pin(self.lookup(storage, token)).await
     }
 
-    /// The current entry of `token`, or `None` if there is no such token. The entry may be expired. Reads this node's state, so call [`Storage::linearize`] first.
+    /// The current entry of `token`, or `None` if there is no such token. The entry may be expired.
+    /// Reads this node's state, so call [`Storage::linearize`] first.
     pub(crate) async fn lookup(
         &self,
         storage: &Storage,
         token: &str,
     ) -> Result<Option<CachedToken>, ApiError> {
-        // A token with a client-chosen ID may merely look like one of Vault's long forms (`long_form.rs`), so fall back to the whole token.
+        // A token with a client-chosen ID may merely look like one of Vault's long forms
+        // (`long_form.rs`), so fall back to the whole token.
         if let Some(id) = id_from_long_form(token)
             && let Some(cached_token) = Box::pin(self.lookup_id(storage, &id)).await?
         {

@@ -18,7 +18,8 @@ pub(crate) struct AuthenticatedCaller {
 }
 
 impl AuthenticatedCaller {
-    /// The holder of a DR operation token, which has no stored entry. No policy restricts it; only the limits on what a DR secondary serves do (`dispatch/secondary.rs`).
+    /// The holder of a DR operation token, which has no stored entry. No policy restricts it; only
+    /// the limits on what a DR secondary serves do (`dispatch/secondary.rs`).
     pub(crate) fn dr_operator(barrier: &dyn Barrier, operation_token: &str) -> Self {
         let entry = TokenEntry {
             display_name: "dr-operation-token".to_owned(),
@@ -37,7 +38,8 @@ impl AuthenticatedCaller {
         }
     }
 
-    /// Whether the token has `capabilities` on a local path of `namespace`, as evaluated for `operation`.
+    /// Whether the token has `capabilities` on a local path of `namespace`, as evaluated for
+    /// `operation`.
     pub(crate) fn has_capabilities(
         &self,
         namespace: &Namespace,
@@ -55,7 +57,8 @@ impl AuthenticatedCaller {
         })
     }
 
-    /// The policy version that the caller's authorization depends on, besides the token's own entry. `None` if it depends on none.
+    /// The policy version that the caller's authorization depends on, besides the token's own
+    /// entry. `None` if it depends on none.
     pub(crate) fn policy_version(&self) -> Option<u64> {
         Some(self.effective_policies.policy_version).filter(|version| *version != 0)
     }

@@ -53,9 +53,11 @@ pub struct TokenEntry {
     pub num_uses: u64,
     /// Whether the token can be renewed.
     pub renewable: bool,
-    /// Whether this is a batch token, whose entry is contained in the token instead of being stored.
+    /// Whether this is a batch token, whose entry is contained in the token instead of being
+    /// stored.
     pub is_batch: bool,
-    /// The salted ID (HMAC) of the parent token, with which this one is revoked. Empty for an orphan.
+    /// The salted ID (HMAC) of the parent token, with which this one is revoked. Empty for an
+    /// orphan.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub parent: String,
     /// The ID of the token's entity. Empty if it has none.
@@ -67,10 +69,12 @@ pub struct TokenEntry {
     /// The token role that the token was created with.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub role: String,
-    /// The data that the auth method needs for renewals. For a wrapping token, the mount that produced its response.
+    /// The data that the auth method needs for renewals. For a wrapping token, the mount that
+    /// produced its response.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub internal: BTreeMap<String, String>,
-    /// For an imported token, the group aliases of its login. A renewal keeps the entity in their groups, but adds it to none.
+    /// For an imported token, the group aliases of its login. A renewal keeps the entity in their
+    /// groups, but adds it to none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub group_aliases: Vec<String>,
 }
@@ -96,7 +100,9 @@ impl TokenEntry {
         self.expires_ms != 0 && self.expires_ms <= now_ms
     }
 
-    /// Whether this is a batch token issued before `import` began, for example under an earlier import that was never activated. Discarding that import could not delete batch tokens, and their policy names must not select the policies of the new one.
+    /// Whether this is a batch token issued before `import` began, for example under an earlier
+    /// import that was never activated. Discarding that import could not delete batch tokens, and
+    /// their policy names must not select the policies of the new one.
     pub(crate) fn is_invalidated_by(&self, import: &ImportState) -> bool {
         self.is_batch && self.issued_ms < import.began_ms
     }
@@ -114,7 +120,8 @@ impl TokenEntry {
         self.expires_ms.saturating_sub(now_ms) / 1000
     }
 
-    /// Sets the expiry to `ttl` seconds after `now_ms`. A `ttl` of 0 means that the token never expires.
+    /// Sets the expiry to `ttl` seconds after `now_ms`. A `ttl` of 0 means that the token never
+    /// expires.
     pub(crate) fn set_ttl(&mut self, ttl: u64, now_ms: u64) {
         self.ttl = ttl;
         self.expires_ms = match ttl {

@@ -85,10 +85,12 @@ pub(crate) struct IssuedToken {
 
 /// The maximum size of a service token's entry, as JSON.
 const MAX_ENTRY_BYTES: usize = 256 << 10;
-/// The maximum size of a batch token's entry, which the token contains and clients send in a header.
+/// The maximum size of a batch token's entry, which the token contains and clients send in a
+/// header.
 const MAX_BATCH_ENTRY_BYTES: usize = 12_000;
 
-/// Validates `entry` and issues a token for it, either `chosen_token` or a generated one. A batch token is not stored.
+/// Validates `entry` and issues a token for it, either `chosen_token` or a generated one. A batch
+/// token is not stored.
 pub(crate) fn issue(
     storage: &Storage,
     mut entry: TokenEntry,
@@ -101,7 +103,8 @@ pub(crate) fn issue(
     entry.policies.sort_unstable();
     entry.policies.dedup();
 
-    // With `response-wrapping`, a client could pass off its own data as a wrapped response. Vault reserves `control-group`.
+    // With `response-wrapping`, a client could pass off its own data as a wrapped response. Vault
+    // reserves `control-group`.
     let is_reserved = |name: &&String| [WRAPPING_POLICY, "control-group"].contains(&name.as_str());
     if let Some(name) = entry.policies.iter().find(is_reserved) {
         return Err(ApiError::BadRequest(format!(
@@ -150,7 +153,8 @@ fn generate_and_store(
     })
 }
 
-/// Normalizes names for comparison: trimmed, lowercase, sorted, without empty names or duplicates. Case folding that depends on the feature level is left to [`issue`].
+/// Normalizes names for comparison: trimmed, lowercase, sorted, without empty names or duplicates.
+/// Case folding that depends on the feature level is left to [`issue`].
 pub(crate) fn normalize_names(names: &[String]) -> Vec<String> {
     let names = names.iter().map(|name| name.trim().fold_if_unambiguous());
     let mut names: Vec<String> = names.filter(|name| !name.is_empty()).collect();
@@ -159,7 +163,9 @@ pub(crate) fn normalize_names(names: &[String]) -> Vec<String> {
     names
 }
 
-/// The first of the two lowercase forms of `name`, Vault's and the legacy one ([`strongroom_kit::case`]), that passes `is_allowed`. Lists that were stored at another feature level have the other form.
+/// The first of the two lowercase forms of `name`, Vault's and the legacy one
+/// ([`strongroom_kit::case`]), that passes `is_allowed`. Lists that were stored at another feature
+/// level have the other form.
 pub(crate) fn allowed_case_form(
     name: &str,
     level: u32,
@@ -284,7 +290,8 @@ pub(crate) fn parse_cidrs(texts: &[String]) -> Result<Vec<ipnet::IpNet>, ApiErro
     })
 }
 
-/// Issues a single-use token that can only read its wrapped response. `origin_mount_uuid` identifies the mount that produced the response.
+/// Issues a single-use token that can only read its wrapped response. `origin_mount_uuid`
+/// identifies the mount that produced the response.
 pub(crate) fn issue_wrapping_token(
     storage: &Storage,
     namespace: &Namespace,

@@ -1,8 +1,11 @@
 //! Vault's long forms of a token, which the holders of imported tokens present.
 //!
-//! The server-side consistent form is `hvs.` and the base64url of the protobuf message `{1 version, 2 MAC, 3 {1 token ID, 2 index, 3 epoch}}`. The MAC is not checked: it only protects the index and the epoch, which mean nothing here, and Vault also accepts the ID without it.
+//! The server-side consistent form is `hvs.` and the base64url of the protobuf message
+//! `{1 version, 2 MAC, 3 {1 token ID, 2 index, 3 epoch}}`. The MAC is not checked: it only protects
+//! the index and the epoch, which mean nothing here, and Vault also accepts the ID without it.
 //!
-//! A wrapping token can be a JWT whose `jti` is the ID. Its signature is not checked either: whoever holds the JWT can read the ID.
+//! A wrapping token can be a JWT whose `jti` is the ID. Its signature is not checked either:
+//! whoever holds the JWT can read the ID.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL};
 use serde::Deserialize;

@@ -1,11 +1,18 @@
 //! Tokens: their format, storage and revocation.
 //!
-//! A service token has an entry in storage, which can be changed and revoked. A batch token is its own entry, encrypted: it costs no write, and is valid until it expires or its parent becomes invalid.
+//! A service token has an entry in storage, which can be changed and revoked. A batch token is its
+//! own entry, encrypted: it costs no write, and is valid until it expires or its parent becomes
+//! invalid.
 //!
 //! Invariants
-//! - A token's entry is stored under its *salted ID*, the token's HMAC with a key from the keyring, so neither the entry nor its path reveals the token.
-//! - A token with the `root` policy is encrypted by the HSM itself ([`Layer::HsmSealed`]) and stored in a separate folder, and is accepted only in that form. An attacker who has read the barrier keys and data keys from a node's memory and can write to its disk still cannot create one.
-//! - A token is invalid on every node from the moment that its entry, or an ancestor's, is deleted or expires. The leader cleans up its remaining data later (`jobs/token_cleanup.rs`).
+//! - A token's entry is stored under its *salted ID*, the token's HMAC with a key from the keyring,
+//!   so neither the entry nor its path reveals the token.
+//! - A token with the `root` policy is encrypted by the HSM itself ([`Layer::HsmSealed`]) and
+//!   stored in a separate folder, and is accepted only in that form. An attacker who has read the
+//!   barrier keys and data keys from a node's memory and can write to its disk still cannot create
+//!   one.
+//! - A token is invalid on every node from the moment that its entry, or an ancestor's, is deleted
+//!   or expires. The leader cleans up its remaining data later (`jobs/token_cleanup.rs`).
 
 mod cache;
 mod caller;
@@ -46,10 +53,12 @@ pub const ROOT_POLICY: &str = "root";
 pub(crate) const DEFAULT_POLICY: &str = "default";
 /// The policy of response-wrapping tokens.
 pub(crate) const WRAPPING_POLICY: &str = "response-wrapping";
-/// In [`TokenEntry::internal`] of a wrapping token: the UUID of the mount that produced its response.
+/// In [`TokenEntry::internal`] of a wrapping token: the UUID of the mount that produced its
+/// response.
 pub(super) const ORIGIN_MOUNT_KEY: &str = "mount";
 pub(super) const ENTRY_VERSION: u32 = 1;
-/// The path of root tokens from `init` and `generate-root`. They have no lease, so that no revocation by prefix locks operators out.
+/// The path of root tokens from `init` and `generate-root`. They have no lease, so that no
+/// revocation by prefix locks operators out.
 const ROOT_TOKEN_PATH: &str = "auth/token/root";
 pub(super) const NON_ROOT_TOKENS_FOLDER: &str = "sys/token/id";
 pub(super) const ROOT_TOKENS_FOLDER: &str = "sys/token/root";
@@ -59,11 +68,13 @@ pub(super) const ACCESSORS_FOLDER: &str = "sys/token/accessor";
 const PARENT_MARKERS_FOLDER: &str = "sys/token/family";
 /// The index of child tokens: `<parent ID>/<child ID>`.
 pub(crate) const CHILDREN_FOLDER: &str = "sys/token/child";
-/// Holds the leases of secrets under their IDs, and indexes tokens by creation path: `<path>/h<salted ID>`.
+/// Holds the leases of secrets under their IDs, and indexes tokens by creation path:
+/// `<path>/h<salted ID>`.
 pub(crate) const LEASES_FOLDER: &str = "sys/lease";
 /// Revoked tokens that may have left data to clean up, such as children or cubbyhole secrets.
 pub(crate) const REVOKED_FOLDER: &str = "sys/token/ended";
-/// The expiry index, in buckets of time. A token's entry is `<bucket>/h<salted ID>`; leases and pending revocations have other prefixes.
+/// The expiry index, in buckets of time. A token's entry is `<bucket>/h<salted ID>`; leases and
+/// pending revocations have other prefixes.
 pub(crate) const EXPIRY_FOLDER: &str = "sys/expiry";
 /// The maximum number of ancestors of a token.
 pub(super) const MAX_ANCESTORS: usize = 256;
@@ -170,7 +181,8 @@ pub(crate) fn replace(
     put(barrier, id, entry, batch)
 }
 
-/// Writes a token's entry and its index entries. Use [`replace`] if an existing token's expiry time changes.
+/// Writes a token's entry and its index entries. Use [`replace`] if an existing token's expiry time
+/// changes.
 pub(crate) fn put(
     barrier: &dyn Barrier,
     id: &str,
@@ -198,7 +210,9 @@ pub(crate) fn put(
     Ok(())
 }
 
-/// Marks the token `parent` as having children, if it is not marked yet. The marker makes the parent's revocation and the creation of its first child conflict, so that neither can miss the other.
+/// Marks the token `parent` as having children, if it is not marked yet. The marker makes the
+/// parent's revocation and the creation of its first child conflict, so that neither can miss the
+/// other.
 pub(crate) async fn ensure_parent_marker(
     storage: &Storage,
     parent: &str,
@@ -222,7 +236,9 @@ pub(super) fn put_parent_marker(parent: &str, batch: &mut Batch) {
     );
 }
 
-/// Deletes a token from storage, which invalidates it and all of its descendants. Returns whether it may have any. If so, the caller must call [`effective_policies::bump_version`], because nodes cache with each descendant that its ancestors are valid.
+/// Deletes a token from storage, which invalidates it and all of its descendants. Returns whether
+/// it may have any. If so, the caller must call [`effective_policies::bump_version`], because nodes
+/// cache with each descendant that its ancestors are valid.
 pub(crate) async fn revoke(
     storage: &Storage,
     id: &str,
@@ -252,7 +268,8 @@ pub(crate) async fn revoke(
     Ok(has_children)
 }
 
-/// Revokes every root token except `kept_id`, including their descendants. Returns the number of root tokens revoked.
+/// Revokes every root token except `kept_id`, including their descendants. Returns the number of
+/// root tokens revoked.
 pub(crate) async fn revoke_other_root_tokens(
     storage: &Storage,
     kept_id: &str,
@@ -284,7 +301,8 @@ pub(crate) async fn revoke_other_root_tokens(
                     revoke(storage, id, &stored_token.entry, &mut batch).await?;
                 }
                 Ok(None) => {}
-                // An unreadable token is unusable, and must not prevent the revocation of the others.
+                // An unreadable token is unusable, and must not prevent the revocation of the
+                // others.
                 Err(StorageError::Malformed(_) | StorageError::Barrier(BarrierError::Damaged)) => {
                     batch.delete(entry_location(id, true).0);
                 }
@@ -303,7 +321,10 @@ pub(crate) async fn revoke_other_root_tokens(
     }
 }
 
-/// Revokes the root tokens whose lease ID passes `filter`, whatever their TTL, except those from `init` and `generate-root`. This completes a revocation by prefix: version 0.1.0 stores no lease for a token without a TTL, which only a root token can be. `deadline` gives the deadline of each command.
+/// Revokes the root tokens whose lease ID passes `filter`, whatever their TTL, except those from
+/// `init` and `generate-root`. This completes a revocation by prefix: version 0.1.0 stores no lease
+/// for a token without a TTL, which only a root token can be. `deadline` gives the deadline of each
+/// command.
 pub(crate) async fn revoke_matching_root_tokens(
     storage: &Storage,
     filter: impl Fn(&str) -> bool + Send + Sync,
@@ -322,7 +343,8 @@ pub(crate) async fn revoke_matching_root_tokens(
         for id in &ids {
             let entry = match read(storage, id).await {
                 Ok(Some(stored_token)) => stored_token.entry,
-                // An unreadable token is unusable, and must not prevent the revocation of the others.
+                // An unreadable token is unusable, and must not prevent the revocation of the
+                // others.
                 Ok(None)
                 | Err(StorageError::Malformed(_) | StorageError::Barrier(BarrierError::Damaged)) => {
                     continue;
@@ -342,7 +364,8 @@ pub(crate) async fn revoke_matching_root_tokens(
     }
 }
 
-/// Whether neither the token nor an ancestor has expired or was revoked. The entry of an invalid token stays until the next sweep.
+/// Whether neither the token nor an ancestor has expired or was revoked. The entry of an invalid
+/// token stays until the next sweep.
 pub(crate) async fn is_live(
     storage: &Storage,
     entry: &TokenEntry,
@@ -379,7 +402,8 @@ pub(crate) async fn may_have_children(
     Ok(mod_index.is_some())
 }
 
-/// Whether a client-chosen token ID is free: no token has it, or had it until just now. Makes `batch` conditional on that.
+/// Whether a client-chosen token ID is free: no token has it, or had it until just now. Makes
+/// `batch` conditional on that.
 pub(crate) async fn is_id_available(
     storage: &Storage,
     id: &str,
@@ -452,7 +476,8 @@ pub(crate) async fn list_accessors(
                 .map(|stored_token| stored_token.entry.accessor))
         })
     };
-    // The index is keyed by salted accessors, so each name is replaced by its "label", the accessor itself.
+    // The index is keyed by salted accessors, so each name is replaced by its "label", the accessor
+    // itself.
     storage.labels_page(&folder, page, &accessor).await
 }
 

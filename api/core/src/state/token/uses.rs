@@ -1,4 +1,5 @@
-//! Counts the uses of a token with `num_uses`, either in a request's own command ([`spend`]) or in a separate one before it ([`reserve`]).
+//! Counts the uses of a token with `num_uses`, either in a request's own command ([`spend`]) or in
+//! a separate one before it ([`reserve`]).
 
 use std::sync::Arc;
 
@@ -9,7 +10,8 @@ use crate::{
     storage::{Batch, Layer, Storage},
 };
 
-/// The expiry time of a token whose last use is reserved. Every software version treats it as expired, whatever its clock says.
+/// The expiry time of a token whose last use is reserved. Every software version treats it as
+/// expired, whatever its clock says.
 const USED_UP_EXPIRES_MS: u64 = 1;
 /// After this time the expiry sweep removes such a token, if its last request has not.
 const USED_UP_GRACE_MS: u64 = 300_000;
@@ -22,7 +24,8 @@ impl TokenEntry {
 }
 
 impl CachedToken {
-    /// The token as it was before the current request reserved a use. If that was the last use, the original expiry time is lost, and the result has none.
+    /// The token as it was before the current request reserved a use. If that was the last use, the
+    /// original expiry time is lost, and the result has none.
     pub(crate) fn before_use(self) -> Self {
         let mut entry = TokenEntry::clone(&self.entry);
         if entry.is_used_up() {
@@ -44,7 +47,8 @@ impl CachedToken {
     }
 }
 
-/// Spends one use of `entry`, which replaces the entry of `cached_token`. The last use revokes the token.
+/// Spends one use of `entry`, which replaces the entry of `cached_token`. The last use revokes the
+/// token.
 pub(crate) async fn spend(
     storage: &Storage,
     cached_token: &CachedToken,
@@ -60,7 +64,8 @@ pub(crate) async fn spend(
     put_decremented(storage.barrier(), &cached_token.id, entry, batch)
 }
 
-/// Reserves one use before its request is executed. After the last one the token is invalid, but its entry stays for a retry of that request.
+/// Reserves one use before its request is executed. After the last one the token is invalid, but
+/// its entry stays for a retry of that request.
 pub(crate) fn reserve(
     barrier: &dyn Barrier,
     cached_token: &CachedToken,

@@ -1,6 +1,8 @@
 //! Counts of what the cluster stores, for metrics.
 //!
-//! [`UsageCounts`] is cheap, and alerts depend on it. [`DetailedUsageCounts`] reads every token and the name of every KV secret. Both pause regularly to limit their load (`scan.rs`), and use memory in proportion to the number of metric series, which is bounded (`tally.rs`).
+//! [`UsageCounts`] is cheap, and alerts depend on it. [`DetailedUsageCounts`] reads every token and
+//! the name of every KV secret. Both pause regularly to limit their load (`scan.rs`), and use
+//! memory in proportion to the number of metric series, which is bounded (`tally.rs`).
 
 mod scan;
 mod tally;
@@ -31,7 +33,8 @@ use crate::{message::error::ApiError, storage::StorageError};
 pub struct UsageCounts {
     /// Leases of service tokens and of secrets.
     pub leases: usize,
-    /// Irrevocable leases in all namespaces, as `sys/leases/count` defines them. `None` if one cannot be read.
+    /// Irrevocable leases in all namespaces, as `sys/leases/count` defines them. `None` if one
+    /// cannot be read.
     pub irrevocable_leases: Option<usize>,
     /// Entities in all namespaces.
     pub entities: usize,
@@ -40,7 +43,8 @@ pub struct UsageCounts {
 }
 
 impl UsageCounts {
-    /// Counts from this node's state. It takes time in proportion to the counts, and decrypts only the mount table and pending revocations.
+    /// Counts from this node's state. It takes time in proportion to the counts, and decrypts only
+    /// the mount table and pending revocations.
     ///
     /// # Errors
     /// Fails if storage cannot be read, or while an import is incomplete.

@@ -1,6 +1,7 @@
 //! Scans of stored names that are paced: they pause regularly to limit their load.
 //!
-//! Invariant: a scan holds one page of names, and no lock or database iterator between pages. So it is not a consistent view: concurrent writes may or may not be counted.
+//! Invariant: a scan holds one page of names, and no lock or database iterator between pages. So it
+//! is not a consistent view: concurrent writes may or may not be counted.
 
 use std::time::{Duration, Instant};
 
@@ -40,7 +41,8 @@ impl<'a> PacedScanner<'a> {
         }
     }
 
-    /// Returns the stored keys under `folder` that follow `cursor`, and advances it. The result is empty at the end.
+    /// Returns the stored keys under `folder` that follow `cursor`, and advances it. The result is
+    /// empty at the end.
     pub(super) async fn next_page(
         &mut self,
         folder: &str,

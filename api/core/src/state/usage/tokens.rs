@@ -22,7 +22,8 @@ fn tallies() -> [Tally; 3] {
     ]
 }
 
-/// Counts the service tokens. Decrypts all of them except the root tokens, each of which would take an HSM call.
+/// Counts the service tokens. Decrypts all of them except the root tokens, each of which would take
+/// an HSM call.
 pub(super) async fn count(
     scanner: &mut PacedScanner<'_>,
     table: &MountTable,

@@ -1,6 +1,9 @@
-//! The in-memory index of one folder: its sorted names, or its sorted labels (the field by which a record is listed, see [`ReadLabel`]). A [`KeyWatch`] reports the writes and deletes in the folder.
+//! The in-memory index of one folder: its sorted names, or its sorted labels (the field by which a
+//! record is listed, see [`ReadLabel`]). A [`KeyWatch`] reports the writes and deletes in the
+//! folder.
 //!
-//! Invariant: pending work is recorded in the index before anything is awaited, so a request may be cancelled at any point.
+//! Invariant: pending work is recorded in the index before anything is awaited, so a request may be
+//! cancelled at any point.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -34,7 +37,8 @@ pub(super) struct FolderIndex {
     pending_changes: VecDeque<KeyChange>,
     /// Subfolders in which a key was deleted, and which may therefore no longer exist.
     maybe_empty_subfolders: BTreeSet<String>,
-    /// The listed names or labels, each with the number of records that have it. Two records have the same label, for example, after a rename that the index has seen only for one of them.
+    /// The listed names or labels, each with the number of records that have it. Two records have
+    /// the same label, for example, after a rename that the index has seen only for one of them.
     sorted: BTreeMap<Arc<str>, u32>,
     /// `None` if pages list names instead of labels.
     labels: Option<FolderLabels>,
@@ -61,7 +65,8 @@ impl FolderIndex {
         folder: &str,
         has_labels: bool,
     ) -> Result<Self, StorageError> {
-        // Start the watch before the scan. A change that both see is applied twice, which is harmless.
+        // Start the watch before the scan. A change that both see is applied twice, which is
+        // harmless.
         let watch = storage.store.watch(&storage.barrier.prefix(folder)?)?;
         let names = storage.list(folder).await?;
 

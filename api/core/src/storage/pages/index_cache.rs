@@ -1,4 +1,5 @@
-//! The cache of folder indexes. It limits their number and total size, and evicts idle ones. All are dropped with the [`Storage`](crate::storage::Storage) when the node is sealed or restored.
+//! The cache of folder indexes. It limits their number and total size, and evicts idle ones. All
+//! are dropped with the [`Storage`](crate::storage::Storage) when the node is sealed or restored.
 
 use std::{
     collections::HashMap,
@@ -82,7 +83,8 @@ impl FolderIndexCache {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the slot of a folder, which concurrent requests share. It is dropped when the last of them finishes, unless it is retained.
+    /// Returns the slot of a folder, which concurrent requests share. It is dropped when the last
+    /// of them finishes, unless it is retained.
     pub(super) fn get_or_create(&self, key: &FolderIndexKey) -> SharedFolderIndexSlot {
         let mut state = self.lock_state();
         if let Some(slot) = state.live_slots.get(key).and_then(Weak::upgrade) {
@@ -94,7 +96,8 @@ impl FolderIndexCache {
         slot
     }
 
-    /// Retains a slot of size `bytes` for later requests, and evicts others if a limit is exceeded. `has_more` says whether another page may follow.
+    /// Retains a slot of size `bytes` for later requests, and evicts others if a limit is exceeded.
+    /// `has_more` says whether another page may follow.
     pub(super) fn retain_slot(
         self: &Arc<Self>,
         key: &FolderIndexKey,
@@ -129,7 +132,8 @@ impl FolderIndexCacheState {
         let victim = if total_bytes > MAX_BYTES {
             others.min_by_key(|(_, retained)| retained.last_used_at)
         } else if self.retained.len() > MAX_RETAINED_INDEXES {
-            // Evict inactive indexes first, and among them the cheapest to rebuild: a client that walks a tree must not evict the large folder that it will return to.
+            // Evict inactive indexes first, and among them the cheapest to rebuild: a client that
+            // walks a tree must not evict the large folder that it will return to.
             others.min_by_key(|(_, retained)| (retained.is_active(), retained.bytes))
         } else {
             None

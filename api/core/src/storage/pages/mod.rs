@@ -1,10 +1,14 @@
-//! Paginated listing of a folder. Stored names are encrypted and so have no useful order: the first page scans the folder, and later pages come from an in-memory index.
+//! Paginated listing of a folder. Stored names are encrypted and so have no useful order: the first
+//! page scans the folder, and later pages come from an in-memory index.
 //!
-//! Some records are listed by a field instead of the name that they are stored under, such as an entity by its name instead of its ID. That field is the record's *label*.
+//! Some records are listed by a field instead of the name that they are stored under, such as an
+//! entity by its name instead of its ID. That field is the record's *label*.
 //!
 //! Invariants
-//! - A page shows every write that this node had applied when it was requested: the index first applies the changes that the store has reported for the folder.
-//! - Only paginated requests build an index. Those for one folder are serialized, so that they share it.
+//! - A page shows every write that this node had applied when it was requested: the index first
+//!   applies the changes that the store has reported for the folder.
+//! - Only paginated requests build an index. Those for one folder are serialized, so that they
+//!   share it.
 //! - A folder that is too large for an index is scanned for each page.
 
 mod index;
@@ -23,11 +27,13 @@ use self::{
 };
 use super::{MAX_LISTED, Storage, StorageError};
 
-/// Reads the label of the record with this stored name. `None`: the record is not listed. The result may change only when that record is written or deleted.
+/// Reads the label of the record with this stored name. `None`: the record is not listed. The
+/// result may change only when that record is written or deleted.
 pub(crate) type ReadLabel<'a, E> =
     dyn Fn(String) -> BoxFuture<'a, Result<Option<String>, E>> + Send + Sync + 'a;
 
-/// The index of a folder with more names is cached from the first page on; that of a smaller folder only from the second.
+/// The index of a folder with more names is cached from the first page on; that of a smaller folder
+/// only from the second.
 const SMALL_FOLDER_NAMES: usize = 64;
 
 impl Storage {
@@ -50,7 +56,8 @@ impl Storage {
         Ok(names)
     }
 
-    /// A page of the sorted labels (see [`ReadLabel`]) of the records in `folder`. Every call for one folder must pass the same `read_label`.
+    /// A page of the sorted labels (see [`ReadLabel`]) of the records in `folder`. Every call for
+    /// one folder must pass the same `read_label`.
     ///
     /// # Errors
     /// `TooManyNames` if the folder has more than [`MAX_LISTED`].
@@ -73,7 +80,8 @@ impl Storage {
         Ok(page.select_unsorted(labels))
     }
 
-    /// Returns a page from the folder's index, which is built if necessary. Returns `None` if the folder is too large for an index.
+    /// Returns a page from the folder's index, which is built if necessary. Returns `None` if the
+    /// folder is too large for an index.
     async fn page_from_index<E: From<StorageError> + Send>(
         &self,
         folder: &str,
@@ -107,7 +115,8 @@ impl Storage {
 
         let should_retain = index.len() > SMALL_FOLDER_NAMES || !page.after.is_empty();
         if let Some(read_label) = read_label {
-            // Retain the index before reading labels, so that the next request continues if this one times out.
+            // Retain the index before reading labels, so that the next request continues if this
+            // one times out.
             if should_retain {
                 cache.retain_slot(&key, &shared_slot, index.bytes(), true);
             }

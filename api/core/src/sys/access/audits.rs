@@ -1,6 +1,8 @@
 //! `sys/audit`, `sys/audit-hash` and the request headers that audit devices write.
 //!
-//! The whole configuration is one stored value, [`AuditTable`], so the node that handles a request can tell from that value's `mod_index` whether the running devices are current. As the only record of its type, it is stored under the empty name.
+//! The whole configuration is one stored value, [`AuditTable`], so the node that handles a request
+//! can tell from that value's `mod_index` whether the running devices are current. As the only
+//! record of its type, it is stored under the empty name.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +41,8 @@ struct AuditDeviceResponse {
     r#type: String,
     /// A human-readable description of the device.
     description: String,
-    /// Stored for compatibility with Vault. It has no effect, because DR replication copies local devices too.
+    /// Stored for compatibility with Vault. It has no effect, because DR replication copies local
+    /// devices too.
     local: bool,
     /// The device's options, which depend on its type.
     options: BTreeMap<String, String>,
@@ -87,9 +90,11 @@ struct EnableAuditDeviceRequest {
     r#type: String,
     /// A human-readable description of the device.
     description: String,
-    /// Stored for compatibility with Vault. It has no effect, because DR replication copies local devices too.
+    /// Stored for compatibility with Vault. It has no effect, because DR replication copies local
+    /// devices too.
     local: bool,
-    /// The device's options, which depend on its type. A `file` device requires `file_path`, and a `socket` device requires `address`.
+    /// The device's options, which depend on its type. A `file` device requires `file_path`, and a
+    /// `socket` device requires `address`.
     options: BTreeMap<String, String>,
 }
 
@@ -102,7 +107,8 @@ async fn enable_device(
     table.check_can_enable(path).map_err(Failure::BadRequest)?;
 
     let mut import: ImportState = cx.store.get("").await?.unwrap_or_default();
-    // If an import from Vault or OpenBao could not enable a device at this path, reuse that device's salt, so that its old logs stay searchable.
+    // If an import from Vault or OpenBao could not enable a device at this path, reuse that
+    // device's salt, so that its old logs stay searchable.
     let salt = match import.unused_salts.remove(path) {
         Some(salt) => {
             cx.store.put("", &import)?;

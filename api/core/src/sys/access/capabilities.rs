@@ -1,4 +1,5 @@
-//! `sys/capabilities*` and `sys/internal/ui/resultant-acl`: a token's capabilities on paths, and the policy rules that grant them.
+//! `sys/capabilities*` and `sys/internal/ui/resultant-acl`: a token's capabilities on paths, and
+//! the policy rules that grant them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -49,7 +50,8 @@ struct ExplainCapabilitiesRequest {
     token: Secret,
     /// The accessor of the token to check. Used if `token` is empty.
     accessor: String,
-    /// Policy documents by name, evaluated instead of a token's policies. Use this to test a policy before writing it.
+    /// Policy documents by name, evaluated instead of a token's policies. Use this to test a policy
+    /// before writing it.
     policies: StringMap,
     /// The operation to check.
     #[schemars(extend("enum" = ["read", "list", "create", "update", "patch", "delete"], "default" = "read"))]
@@ -91,7 +93,8 @@ fn validate_paths(paths: &[String]) -> Result<&[String], Failure> {
     Ok(paths)
 }
 
-/// Calls `with_path` with a path of the request's namespace, in the form that the token's policies match. Returns `None` if the policies cannot reach that path.
+/// Calls `with_path` with a path of the request's namespace, in the form that the token's policies
+/// match. Returns `None` if the policies cannot reach that path.
 fn with_policy_path<T>(
     cx: SysContext<'_>,
     mounts: &MountTable,
@@ -105,7 +108,10 @@ fn with_policy_path<T>(
         .map(with_path)
 }
 
-/// Whether the checks that version 0.2.0 lacked apply: merging entities requires `sudo`, and access to an endpoint that Vault lacks also depends on the rules for the Vault endpoints with the same effect (its *equivalents*). Unless the node's configuration decides it, they apply after an import and from [`Feature::StrictPolicies`] on.
+/// Whether the checks that version 0.2.0 lacked apply: merging entities requires `sudo`, and access
+/// to an endpoint that Vault lacks also depends on the rules for the Vault endpoints with the same
+/// effect (its *equivalents*). Unless the node's configuration decides it, they apply after an
+/// import and from [`Feature::StrictPolicies`] on.
 pub(crate) fn has_strict_policies(node: &dyn LocalNode, core: &Core, mounts: &MountTable) -> bool {
     node.strict_policies().unwrap_or_else(|| {
         // `import.1` is the state of the import from Vault or OpenBao.
@@ -114,7 +120,8 @@ pub(crate) fn has_strict_policies(node: &dyn LocalNode, core: &Core, mounts: &Mo
     })
 }
 
-/// If Vault lacks the endpoint for `operation` on this path of the request's namespace, the Vault requests with the same effect. `None` unless [`has_strict_policies`].
+/// If Vault lacks the endpoint for `operation` on this path of the request's namespace, the Vault
+/// requests with the same effect. `None` unless [`has_strict_policies`].
 fn vault_equivalents(
     cx: SysContext<'_>,
     mounts: &MountTable,
@@ -172,7 +179,8 @@ async fn capabilities_of_token(
     capabilities_response(cx, &effective_policies, paths).await
 }
 
-/// The policies of a token in the namespace of the caller's token or a descendant. Any other token is reported as invalid, so that the caller does not learn whether it exists.
+/// The policies of a token in the namespace of the caller's token or a descendant. Any other token
+/// is reported as invalid, so that the caller does not learn whether it exists.
 async fn policies_of_token(
     cx: SysContext<'_>,
     token: &Secret,

@@ -1,11 +1,18 @@
-//! `sys/internal/ui/session/…`: the console's open sessions, so that logout invalidates every copy of a session cookie, even if the token in it stays valid.
+//! `sys/internal/ui/session/…`: the console's open sessions, so that logout invalidates every copy
+//! of a session cookie, even if the token in it stays valid.
 //!
 //! Invariants
-//! - A session is open only while it is stored. Data loss or eviction closes a session, and never reopens one.
-//! - The server generates the ID, so a revoked session cannot be created again. An ID gives no access: pages also need the token.
-//! - Storage is bounded without a sweep: 4,096 buckets of [`MAX_PER_BUCKET`] sessions. A write drops its bucket's expired sessions.
-//! - All sessions of one owner (an entity, or a token without one) are in one bucket. A full bucket evicts a session of the owner who has the most, so a flood of logins evicts the flooder's own sessions first.
-//! - Sessions of all namespaces are stored together, so one can be revoked while its namespace is locked.
+//! - A session is open only while it is stored. Data loss or eviction closes a session, and never
+//!   reopens one.
+//! - The server generates the ID, so a revoked session cannot be created again. An ID gives no
+//!   access: pages also need the token.
+//! - Storage is bounded without a sweep: 4,096 buckets of [`MAX_PER_BUCKET`] sessions. A write
+//!   drops its bucket's expired sessions.
+//! - All sessions of one owner (an entity, or a token without one) are in one bucket. A full bucket
+//!   evicts a session of the owner who has the most, so a flood of logins evicts the flooder's own
+//!   sessions first.
+//! - Sessions of all namespaces are stored together, so one can be revoked while its namespace is
+//!   locked.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use schemars::JsonSchema;
@@ -32,7 +39,8 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         write("internal/ui/session/create", create_session, "Opens a console session for the calling token").auth(AuthRequirement::AnyToken).requires_feature(Feature::ConsoleSessions),
         write("internal/ui/session/lookup", lookup_session, "Returns 204 if a console session is open, and 404 if not").auth(AuthRequirement::AnyToken).read_only(),
-        // Logout must also work while the token is refused, since that can be temporary: a disabled entity, another client address.
+        // Logout must also work while the token is refused, since that can be temporary: a disabled
+        // entity, another client address.
         write("internal/ui/session/revoke", revoke_session, "Closes a console session; its token is not affected").unauthenticated(),
     ]
 }
@@ -52,7 +60,8 @@ struct ConsoleSessionRecord {
     expires_ms: u64,
 }
 
-/// The sessions whose IDs begin with the same two base64 characters, oldest first. They are stored as one value.
+/// The sessions whose IDs begin with the same two base64 characters, oldest first. They are stored
+/// as one value.
 struct ConsoleSessionBucket {
     path: String,
     precondition: Precondition,

@@ -75,7 +75,9 @@ pub(crate) fn mfa_required_auth(
     })
 }
 
-/// Collects the MFA constraints for an entity's login through `mount`. They come from the login enforcements of the mount's namespace, whose identity store is `store`, and of all its ancestors. `batch` becomes conditional on the ancestors' enforcements being unchanged.
+/// Collects the MFA constraints for an entity's login through `mount`. They come from the login
+/// enforcements of the mount's namespace, whose identity store is `store`, and of all its
+/// ancestors. `batch` becomes conditional on the ancestors' enforcements being unchanged.
 pub(crate) async fn collect_mfa_constraints(
     (storage, mounts): (&Storage, &MountTable),
     mount: &Mount,
@@ -112,7 +114,8 @@ struct ValidateMfaRequest {
     mfa_payload: BTreeMap<String, Vec<Secret>>,
 }
 
-/// A wrong code returns the inner error: the request is denied, but the failed attempt is still committed.
+/// A wrong code returns the inner error: the request is denied, but the failed attempt is still
+/// committed.
 async fn validate_mfa(
     cx: SysContext<'_>,
     params: ValidateMfaRequest,
@@ -135,7 +138,8 @@ async fn validate_mfa(
     let invalid = || Failure::bad_request("invalid request ID");
     let pending = identity::find_pending_login(&store, &params.mfa_request_id, now).await?;
     let (login, pending_key) = pending.ok_or_else(invalid)?;
-    // The login's mount must still be at the login's path: tokens are revoked by path when a mount is disabled or moved, which would miss a token issued under a former path.
+    // The login's mount must still be at the login's path: tokens are revoked by path when a mount
+    // is disabled or moved, which would miss a token issued under a former path.
     let auth_mount = mounts
         .route(&login.path)
         .map(|(mount, _)| mount)

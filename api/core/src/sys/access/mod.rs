@@ -1,4 +1,5 @@
-//! Policies, capabilities, MFA, response wrapping, namespaces, quotas, audit devices, CORS and console sessions.
+//! Policies, capabilities, MFA, response wrapping, namespaces, quotas, audit devices, CORS and
+//! console sessions.
 
 pub(super) mod audits;
 pub(crate) mod capabilities;

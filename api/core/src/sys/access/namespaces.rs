@@ -1,9 +1,11 @@
 //! `sys/namespaces`: creates, updates, locks and deletes the children of the request's namespace.
 //!
-//! A namespace has no record of its own: its metadata, its lock and whether it is being deleted (*tainted*) are the `state` of its `sys/` mount, the *system mount*.
+//! A namespace has no record of its own: its metadata, its lock and whether it is being deleted
+//! (*tainted*) are the `state` of its `sys/` mount, the *system mount*.
 //!
 //! Invariants
-//! - Each request is one command that is conditional on an unchanged mount table. No namespace is partially created, and none gets a child while it is being deleted.
+//! - Each request is one command that is conditional on an unchanged mount table. No namespace is
+//!   partially created, and none gets a child while it is being deleted.
 //!
 //! Source: responses recorded from OpenBao 2.7.
 
@@ -26,11 +28,14 @@ use crate::{
     sys::{Sys, SysContext},
 };
 
-/// The limit per cluster. Each namespace has at least four mounts, and every node keeps all mounts in memory.
+/// The limit per cluster. Each namespace has at least four mounts, and every node keeps all mounts
+/// in memory.
 const MAX_NAMESPACES: usize = 10_000;
-/// The limit for the names and values of one namespace's custom metadata, which is also kept in memory.
+/// The limit for the names and values of one namespace's custom metadata, which is also kept in
+/// memory.
 const MAX_METADATA_BYTES: usize = 8 << 10;
-/// The length of a namespace ID in random base62 characters (95 bits). An ID must not recur, because that would make the batch tokens of a deleted namespace valid again.
+/// The length of a namespace ID in random base62 characters (95 bits). An ID must not recur,
+/// because that would make the batch tokens of a deleted namespace valid again.
 const ID_LEN: usize = 16;
 const UNLOCK_KEY_LEN: usize = 24;
 
@@ -252,7 +257,8 @@ pub(crate) fn new_child_namespace(
     Ok(namespace)
 }
 
-/// Returns the built-in mounts of a new child namespace, after checking the limits and path conflicts.
+/// Returns the built-in mounts of a new child namespace, after checking the limits and path
+/// conflicts.
 fn initial_mounts(
     cx: SysContext<'_>,
     table: &MountTable,
@@ -281,7 +287,8 @@ fn initial_mounts(
         .iter()
         .any(|mount| table.has_accessor_collision(mount))
     {
-        // Report a write conflict: the request is then executed again, and generates other accessors.
+        // Report a write conflict: the request is then executed again, and generates other
+        // accessors.
         return Err(Failure::Overtaken);
     }
     Ok(mounts)
@@ -318,7 +325,8 @@ async fn patch_namespace(
     save_namespace(cx, &table, &system, &[])
 }
 
-/// Marks the namespace as being deleted. From this command on it serves no requests and its tokens are invalid. The leader removes its data in the background (`jobs/namespace_removal.rs`).
+/// Marks the namespace as being deleted. From this command on it serves no requests and its tokens
+/// are invalid. The leader removes its data in the background (`jobs/namespace_removal.rs`).
 async fn delete_namespace(
     cx: SysContext<'_>,
     NamespacePath { path }: NamespacePath,
@@ -344,7 +352,8 @@ async fn delete_namespace(
     Response::from_data(&serde_json::json!({ "status": "in-progress" }))
 }
 
-/// The `sys/` mount of the namespace to lock or unlock. Only the request path names it, because a field would bypass the policies.
+/// The `sys/` mount of the namespace to lock or unlock. Only the request path names it, because a
+/// field would bypass the policies.
 fn system_mount_to_lock(cx: SysContext<'_>, table: &MountTable) -> Result<Mount, Failure> {
     let descendant = cx.request.path.splitn(4, '/').nth(3);
     let descendant = descendant.map_or_else(String::new, |descendant| [descendant, "/"].concat());
@@ -364,8 +373,8 @@ fn system_mount_to_lock(cx: SysContext<'_>, table: &MountTable) -> Result<Mount,
 #[derive(Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 struct NamespaceUnlockKey {
-    /// The key that was returned when the namespace was locked. Not required for a token that has `sudo` on the unlock path and belongs
-    /// to a namespace that is not locked.
+    /// The key that was returned when the namespace was locked. Not required for a token that has
+    /// `sudo` on the unlock path and belongs to a namespace that is not locked.
     unlock_key: Secret,
 }
 
@@ -380,7 +389,8 @@ pub(crate) fn unlock_key_digest(unlock_key: &str) -> String {
     hex::encode(Sha256::digest(encoding::trimmed(unlock_key)))
 }
 
-/// Whether the caller can remove or replace a lock without its key. Tokens of a locked namespace cannot, because a namespace is locked when its tokens are no longer trusted.
+/// Whether the caller can remove or replace a lock without its key. Tokens of a locked namespace
+/// cannot, because a namespace is locked when its tokens are no longer trusted.
 fn can_override_lock(cx: SysContext<'_>, table: &MountTable) -> Result<bool, Failure> {
     let capabilities = cx.request.rights.unwrap_or_default();
     Ok(capabilities.contains(Capabilities::SUDO)

@@ -40,7 +40,8 @@ pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
     ]
 }
 
-/// OpenBao's fields for features that are not implemented. If they were ignored, a policy could outlive its intended expiry or be overwritten.
+/// OpenBao's fields for features that are not implemented. If they were ignored, a policy could
+/// outlive its intended expiry or be overwritten.
 const UNSUPPORTED_POLICY_FIELDS: &[UnsupportedField] = &[
     UnsupportedField::refused(
         "allow_wildcards_in_identity_templates",
@@ -78,7 +79,8 @@ async fn write_policy(
         )));
     }
 
-    // `cas=0` is a condition too, so unlike the zero value of other unsupported fields it is rejected.
+    // `cas=0` is a condition too, so unlike the zero value of other unsupported fields it is
+    // rejected.
     if cx
         .request
         .fields
@@ -114,7 +116,8 @@ async fn write_policy(
     Ok(Response::default().with_warning(format!("policy name was converted to {name}")))
 }
 
-/// Until the upgrade from version 0.1.0 is finalized, rejects the wrapping TTLs that it cannot parse. It would refuse the policy, and with it every token that has the policy.
+/// Until the upgrade from version 0.1.0 is finalized, rejects the wrapping TTLs that it cannot
+/// parse. It would refuse the policy, and with it every token that has the policy.
 fn require_level_for_ttls(items: &[hcl::HclItem], active_level: u32) -> Result<(), Failure> {
     for item in items {
         if let hcl::HclNode::Value(serde_json::Value::String(text)) = &item.node
@@ -129,7 +132,9 @@ fn require_level_for_ttls(items: &[hcl::HclItem], active_level: u32) -> Result<(
     Ok(())
 }
 
-/// The stored name of a policy. An empty segment is rejected instead of trimmed: an ACL rule for `sys/policies/acl/team/*` matches the name `team/`, which must not give access to the policy `team`.
+/// The stored name of a policy. An empty segment is rejected instead of trimmed: an ACL rule for
+/// `sys/policies/acl/team/*` matches the name `team/`, which must not give access to the policy
+/// `team`.
 async fn validated_stored_name(store: &Transaction<'_>, name: &str) -> Result<String, Failure> {
     if has_empty_segment(name) {
         return Err(Failure::bad_request(
@@ -210,7 +215,8 @@ async fn list_policies(
     let folder = clean_name(&name);
     let page = cx.page()?;
     let mut names = policy_names(cx.store, &folder, &page).await?;
-    // Version 0.2.0 converted a few letters to lower case differently, and names in that form remain in storage.
+    // Version 0.2.0 converted a few letters to lower case differently, and names in that form
+    // remain in storage.
     let legacy_case_folder = name.trim_end_matches('/').legacy_case();
     if legacy_case_folder != folder {
         names.extend(policy_names(cx.store, &legacy_case_folder, &page).await?);
@@ -236,7 +242,8 @@ async fn list_policies_legacy(
     Ok(TopLevelData(LegacyListPoliciesResponse { keys, policies }))
 }
 
-/// The full names of all policies, or of those in `folder`. The `response-wrapping` policy is not listed. As in Vault, `root` comes last in an unpaginated list.
+/// The full names of all policies, or of those in `folder`. The `response-wrapping` policy is not
+/// listed. As in Vault, `root` comes last in an unpaginated list.
 async fn policy_names(
     store: &Transaction<'_>,
     folder: &str,
@@ -262,8 +269,8 @@ struct WritePasswordPolicyRequest {
     /// The password length and character rules in HCL or JSON, optionally base64-encoded.
     #[serde(default)]
     policy: String,
-    /// The source of randomness. Both values use the operating system's generator, mixed with the HSM's if entropy augmentation is
-    /// configured.
+    /// The source of randomness. Both values use the operating system's generator, mixed with the
+    /// HSM's if entropy augmentation is configured.
     #[schemars(extend("enum" = ["platform", "seal"]))]
     #[serde(default)]
     entropy_source: String,

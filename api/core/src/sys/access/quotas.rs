@@ -19,7 +19,8 @@ use crate::{
     sys::{Sys, SysContext},
 };
 
-/// The limit per quota type. All quotas are stored in one record, which every node caches with the mount table (`quotas.1`).
+/// The limit per quota type. All quotas are stored in one record, which every node caches with the
+/// mount table (`quotas.1`).
 const MAX_QUOTAS: usize = 1000;
 const ABSOLUTE_EXEMPT_PATHS_FIELD: &str = "absolute_rate_limit_exempt_paths";
 /// Clients send back the `type` that they have read.
@@ -168,19 +169,22 @@ fn quota_names<'q, T: 'q>(
 pub(crate) struct WriteRateLimitQuotaRequest {
     /// The name of the quota.
     name: String,
-    /// The namespace, mount, or path within a mount that the quota applies to. A trailing `*` matches a prefix within a mount. Empty
-    /// means a global quota.
+    /// The namespace, mount, or path within a mount that the quota applies to. A trailing `*`
+    /// matches a prefix within a mount. Empty means a global quota.
     path: String,
     /// The number of requests that one client address may send per `interval`. Must be positive.
     rate: f64,
     /// The period over which requests are counted.
     #[schemars(extend("default" = 1))]
     interval: Seconds,
-    /// How long all requests of a client are rejected after it exceeds the rate. 0 disables blocking.
+    /// How long all requests of a client are rejected after it exceeds the rate. 0 disables
+    /// blocking.
     block_interval: Seconds,
-    /// Limits the quota to logins with this role of the auth method in `path`. Empty means all requests.
+    /// Limits the quota to logins with this role of the auth method in `path`. Empty means all
+    /// requests.
     role: String,
-    /// Whether a quota on a namespace also applies to its descendants. Defaults to true for a global quota, and to false otherwise.
+    /// Whether a quota on a namespace also applies to its descendants. Defaults to true for a
+    /// global quota, and to false otherwise.
     inheritable: Option<bool>,
     /// How requests are grouped for counting. Only grouping by client address is supported.
     #[schemars(extend("enum" = ["ip"], "default" = "ip"))]
@@ -208,16 +212,18 @@ struct RateLimitQuotaResponse {
     r#type: &'static str,
     /// The name of the quota.
     name: String,
-    /// The namespace, mount, or path within a mount that the quota applies to. A trailing `*` matches a prefix within a mount. Empty
-    /// means a global quota.
+    /// The namespace, mount, or path within a mount that the quota applies to. A trailing `*`
+    /// matches a prefix within a mount. Empty means a global quota.
     path: String,
     /// The number of requests that one client address may send per `interval`. Must be positive.
     rate: f64,
     /// The period over which requests are counted, in seconds.
     interval: Seconds,
-    /// How long all requests of a client are rejected after it exceeds the rate, in seconds. 0 disables blocking.
+    /// How long all requests of a client are rejected after it exceeds the rate, in seconds. 0
+    /// disables blocking.
     block_interval: Seconds,
-    /// Limits the quota to logins with this role of the auth method in `path`. Empty means all requests.
+    /// Limits the quota to logins with this role of the auth method in `path`. Empty means all
+    /// requests.
     role: String,
     /// Whether a quota on a namespace also applies to its descendants.
     inheritable: bool,
@@ -308,7 +314,8 @@ pub(crate) struct WriteLeaseCountQuotaRequest {
     max_leases: usize,
     /// Must be empty: lease count quotas for a role are not supported.
     role: String,
-    /// Whether a quota on a namespace also applies to its descendants. Defaults to true for a global quota, and to false otherwise.
+    /// Whether a quota on a namespace also applies to its descendants. Defaults to true for a
+    /// global quota, and to false otherwise.
     inheritable: Option<bool>,
 }
 

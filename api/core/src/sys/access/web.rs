@@ -1,6 +1,8 @@
-//! `sys/config/cors` and `sys/config/ui/headers`: CORS, and the custom headers of the pages under `/ui`.
+//! `sys/config/cors` and `sys/config/ui/headers`: CORS, and the custom headers of the pages under
+//! `/ui`.
 //!
-//! The whole configuration is one stored value, [`WebSettings`], which every node caches together with the mount table.
+//! The whole configuration is one stored value, [`WebSettings`], which every node caches together
+//! with the mount table.
 
 use http::{HeaderName, HeaderValue};
 use schemars::JsonSchema;
@@ -14,7 +16,8 @@ use crate::state::web::{CorsConfig, WebSettings};
 
 /// Limited because every custom header is sent with every page.
 const MAX_HEADERS: usize = 64;
-/// The request headers that Vault always allows. Any other header must be listed in `allowed_headers`.
+/// The request headers that Vault always allows. Any other header must be listed in
+/// `allowed_headers`.
 pub const ALWAYS_ALLOWED: [&str; 10] = [
     "Content-Type",
     "Authorization",
@@ -53,12 +56,13 @@ async fn read_cors(cx: Cx<'_, impl Sync>, (): ()) -> Result<TopLevelData<CorsCon
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct WriteCorsConfigRequest {
-    /// The origins that may send cross-origin requests, such as `https://example.com`. A single `*` allows all origins.
+    /// The origins that may send cross-origin requests, such as `https://example.com`. A single `*`
+    /// allows all origins.
     allowed_origins: Vec<String>,
     /// The request headers to allow in addition to the standard Vault headers.
     allowed_headers: Vec<String>,
-    /// Whether browsers may send credentials, such as cookies and client certificates, with cross-origin requests. Cannot be combined
-    /// with the origin `*`.
+    /// Whether browsers may send credentials, such as cookies and client certificates, with
+    /// cross-origin requests. Cannot be combined with the origin `*`.
     allow_credentials: bool,
 }
 

@@ -1,6 +1,8 @@
 //! Response wrapping: a response that can be read exactly once.
 //!
-//! Any request can ask for wrapping with `X-Vault-Wrap-TTL`. The pipeline then stores the response in the cubbyhole of a new token that can be used for nothing else. This module has the endpoints for such tokens. Removing the response and revoking the token are one command.
+//! Any request can ask for wrapping with `X-Vault-Wrap-TTL`. The pipeline then stores the response
+//! in the cubbyhole of a new token that can be used for nothing else. This module has the endpoints
+//! for such tokens. Removing the response and revoking the token are one command.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -50,12 +52,14 @@ async fn wrap(
     Ok(Data((**cx.request.fields).clone()))
 }
 
-/// The error for a token that wraps nothing, or was already unwrapped. It differs from "permission denied" so that a client can tell that another party may have unwrapped the response first.
+/// The error for a token that wraps nothing, or was already unwrapped. It differs from "permission
+/// denied" so that a client can tell that another party may have unwrapped the response first.
 pub(crate) fn invalid_wrapping_token() -> Failure {
     Failure::bad_request("wrapping token is not valid or does not exist")
 }
 
-/// Whether the request unwraps, rewraps or looks up a wrapping token and has a client token, which may be that wrapping token.
+/// Whether the request unwraps, rewraps or looks up a wrapping token and has a client token, which
+/// may be that wrapping token.
 pub(crate) fn presents_wrapping_token<B>(request: &http::Request<B>) -> bool {
     let is_wrapping_endpoint = |(folder, name): (&str, &str)| {
         matches!(name, "unwrap" | "rewrap" | "lookup") && folder.ends_with("/sys/wrapping")
@@ -68,7 +72,9 @@ pub(crate) fn presents_wrapping_token<B>(request: &http::Request<B>) -> bool {
         && crate::message::fields::client_token(request.headers()).is_some()
 }
 
-/// The wrapping token that the request refers to: the `token` field, or else the calling token. This does not authorize anything: the pipeline does so for a rewrap, [`unwrap`] does so itself, and a lookup needs only the wrapping token.
+/// The wrapping token that the request refers to: the `token` field, or else the calling token.
+/// This does not authorize anything: the pipeline does so for a rewrap, [`unwrap`] does so itself,
+/// and a lookup needs only the wrapping token.
 async fn resolve_wrapping_token(
     cx: SysContext<'_>,
     params: &WrappingTokenRequest,
@@ -87,7 +93,8 @@ async fn resolve_wrapping_token(
         .ok_or_else(invalid_wrapping_token)
 }
 
-/// Returns the response in the token's cubbyhole. The request's command deletes it and revokes the token.
+/// Returns the response in the token's cubbyhole. The request's command deletes it and revokes the
+/// token.
 async fn take_wrapped_response(
     cx: SysContext<'_>,
     wrapping_token: &AuthenticatedCaller,
@@ -136,7 +143,8 @@ pub(crate) struct WrappedResponseRecord {
 }
 
 async fn unwrap(cx: SysContext<'_>, params: WrappingTokenRequest) -> Result<Response, Failure> {
-    // A wrapping token may unwrap itself. To unwrap another one, the caller's policies must allow the request.
+    // A wrapping token may unwrap itself. To unwrap another one, the caller's policies must allow
+    // the request.
     let required = Capabilities::for_operation(Operation::Write);
     let is_allowed = cx
         .request

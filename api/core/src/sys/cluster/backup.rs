@@ -1,8 +1,11 @@
-//! `sys/storage/raft/backup`: the configuration, status and destinations of continuous backup. The node does the work.
+//! `sys/storage/raft/backup`: the configuration, status and destinations of continuous backup. The
+//! node does the work.
 //!
 //! Invariants
 //! - Credentials are stored seal-wrapped, and never returned.
-//! - A destination is stored as a *location* together with the configuration, and outlives it until an operator deletes it, so that `sys/sealwrap/keys` still knows which seal keys its files need.
+//! - A destination is stored as a *location* together with the configuration, and outlives it until
+//!   an operator deletes it, so that `sys/sealwrap/keys` still knows which seal keys its files
+//!   need.
 //! - The status is not seal-wrapped, so it can be read while the HSM is unavailable.
 
 use std::time::Instant;
@@ -53,9 +56,11 @@ pub struct Config {
     pub base_interval: u64,
     /// The number of chains to retain.
     pub retain: u32,
-    /// A random ID that changes with each write. If `@` and a timeline follow, then while the cluster is on that timeline, retention also deletes the chains of earlier ones.
+    /// A random ID that changes with each write. If `@` and a timeline follow, then while the
+    /// cluster is on that timeline, retention also deletes the chains of earlier ones.
     pub revision: String,
-    /// The cluster that wrote it, as in `sys/seal-status`. A restored copy in another cluster must not use it.
+    /// The cluster that wrote it, as in `sys/seal-status`. A restored copy in another cluster must
+    /// not use it.
     pub cluster_id: String,
 }
 
@@ -103,7 +108,8 @@ pub struct Status {
     pub node: String,
 }
 
-/// A number that changes whenever the configuration is stored, or `None` if there is no configuration. Nothing is decrypted.
+/// A number that changes whenever the configuration is stored, or `None` if there is no
+/// configuration. Nothing is decrypted.
 ///
 /// # Errors
 /// When the state cannot be read.
@@ -149,7 +155,8 @@ pub fn status_key(core: &Core) -> Result<Vec<u8>, StorageError> {
     core.storage().stored_key(STATUS)
 }
 
-/// Every destination that backups were written to, the current one included, until an operator deletes it.
+/// Every destination that backups were written to, the current one included, until an operator
+/// deletes it.
 ///
 /// # Errors
 /// When one cannot be read or unwrapped.
@@ -251,7 +258,8 @@ struct BackupParameters {
     /// The number of chains to keep, from 1 to 1,000. Older ones are deleted.
     #[schemars(extend("type" = "integer", "default" = 4))]
     retain: Value,
-    /// Apply `retain` also to the chains from before the last restore, quorum recovery or DR full copy. By default, they are kept.
+    /// Apply `retain` also to the chains from before the last restore, quorum recovery or DR full
+    /// copy. By default, they are kept.
     delete_earlier_timelines: bool,
 }
 
@@ -339,15 +347,19 @@ async fn delete_config(cx: SysContext<'_>, (): ()) -> Result<(), Failure> {
 /// The status of continuous backup.
 #[derive(Serialize, JsonSchema)]
 struct BackupStatus {
-    /// Whether the status describes the current configuration. False until the leader has tried it, also after a restore.
+    /// Whether the status describes the current configuration. False until the leader has tried it,
+    /// also after a restore.
     config_applied: bool,
-    /// The age of the oldest change that is not in the backup yet, rounded up to seconds; 0 if there is none. Null if it is unknown, as in a stale read on a follower.
+    /// The age of the oldest change that is not in the backup yet, rounded up to seconds; 0 if
+    /// there is none. Null if it is unknown, as in a stale read on a follower.
     age_seconds: Option<u64>,
-    /// Whether the last attempt failed, the backup's time is ahead of the clock, or the leader cannot read the configuration.
+    /// Whether the last attempt failed, the backup's time is ahead of the clock, or the leader
+    /// cannot read the configuration.
     failing: bool,
     /// The earliest time that can be restored, in RFC 3339 format. Null if there is no backup yet.
     restorable_from: Option<String>,
-    /// The time of the latest state in the backup, in RFC 3339 format. Null if there is no backup yet.
+    /// The time of the latest state in the backup, in RFC 3339 format. Null if there is no backup
+    /// yet.
     restorable_until: Option<String>,
     /// The name of the current chain: a base snapshot and the change files that follow it.
     chain: String,
@@ -355,7 +367,8 @@ struct BackupStatus {
     chains: u32,
     /// The ID of the cluster's history. It changes with each restore and quorum recovery.
     timeline: String,
-    /// Whether chains from before a restore or quorum recovery are exempt from `retain`. `delete_earlier_timelines` ends that.
+    /// Whether chains from before a restore or quorum recovery are exempt from `retain`.
+    /// `delete_earlier_timelines` ends that.
     keeps_earlier_timelines: bool,
     /// The log index of the current chain's base snapshot.
     base_index: u64,
@@ -379,7 +392,8 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, F
     let revision = revision.ok_or(Failure::NotFound)?;
     let mut status = status(core).await?;
 
-    // A restore brings the status of another timeline, whose chain does not contain the current data.
+    // A restore brings the status of another timeline, whose chain does not contain the current
+    // data.
     let timeline = cx.engine.node.snapshots().timeline();
     if let Some(timeline) = timeline.filter(|timeline| *timeline != status.timeline) {
         status = Status {
@@ -387,7 +401,8 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, F
             ..Status::default()
         };
     }
-    // Without a chain, `last_index` is that of a former destination. It is stored only so that the Raft log after it is retained.
+    // Without a chain, `last_index` is that of a former destination. It is stored only so that the
+    // Raft log after it is retained.
     if status.chain.is_empty() {
         status.last_index = 0;
     }

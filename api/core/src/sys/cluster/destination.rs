@@ -1,10 +1,13 @@
 //! Where backups are written: a local directory, or a bucket with a prefix and credentials.
 //!
-//! In: request fields as Vault Enterprise names them. Out: a validated [`Destination`], and its view without credentials.
+//! In: request fields as Vault Enterprise names them. Out: a validated [`Destination`], and its
+//! view without credentials.
 //!
 //! Invariants
-//! - A destination is built from one request alone, so stored credentials never follow a changed endpoint or bucket.
-//! - A field of another cloud is refused. No error repeats a field's value, except a valid `storage_type`.
+//! - A destination is built from one request alone, so stored credentials never follow a changed
+//!   endpoint or bucket.
+//! - A field of another cloud is refused. No error repeats a field's value, except a valid
+//!   `storage_type`.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use schemars::JsonSchema;
@@ -35,7 +38,8 @@ pub struct Destination {
     pub path_prefix: String,
     /// The bucket or container.
     pub bucket: String,
-    /// The endpoint as configured, or empty for the cloud's default. See [`Destination::endpoint_url`].
+    /// The endpoint as configured, or empty for the cloud's default. See
+    /// [`Destination::endpoint_url`].
     pub endpoint: String,
     /// Whether an endpoint without a scheme uses plain HTTP.
     pub disable_tls: bool,
@@ -53,7 +57,8 @@ pub struct Destination {
     pub auth_mode: String,
     /// Azure: the managed identity.
     pub client_id: String,
-    /// The AWS secret key, Google service account key or Azure account key. If it is empty, the host's credentials are used.
+    /// The AWS secret key, Google service account key or Azure account key. If it is empty, the
+    /// host's credentials are used.
     pub secret: Secret,
     /// The AWS session token.
     pub session_token: Secret,
@@ -66,7 +71,8 @@ pub struct DestinationFields {
     /// Where snapshots are stored. Required.
     #[schemars(extend("enum" = ["local", "aws-s3", "google-gcs", "azure-blob"]))]
     storage_type: String,
-    /// For `local`, an absolute directory that is usable on every node. Otherwise, the prefix in the bucket, or `/` for none. Required.
+    /// For `local`, an absolute directory that is usable on every node. Otherwise, the prefix in
+    /// the bucket, or `/` for none. Required.
     path_prefix: String,
     /// The S3 bucket. Required for `aws-s3`.
     aws_s3_bucket: String,
@@ -86,13 +92,15 @@ pub struct DestinationFields {
     aws_s3_force_path_style: bool,
     /// Have S3 encrypt the objects with AWS KMS.
     aws_s3_enable_kms: bool,
-    /// Have S3 encrypt the objects with its own AES-256 keys. Cannot be used with `aws_s3_enable_kms`.
+    /// Have S3 encrypt the objects with its own AES-256 keys. Cannot be used with
+    /// `aws_s3_enable_kms`.
     aws_s3_server_side_encryption: bool,
     /// The KMS key for `aws_s3_enable_kms`. By default, the AWS managed key is used.
     aws_s3_kms_key: String,
     /// The Google Cloud Storage bucket. Required for `google-gcs`.
     google_gcs_bucket: String,
-    /// A Google service account key in JSON. It is never returned. By default, the server's own Google credentials are used.
+    /// A Google service account key in JSON. It is never returned. By default, the server's own
+    /// Google credentials are used.
     google_service_account_key: Secret,
     /// The URL of a server that is compatible with the XML API of Google Cloud Storage.
     google_endpoint: String,
@@ -104,19 +112,21 @@ pub struct DestinationFields {
     azure_account_name: String,
     /// The key of the Azure storage account, for the `shared` mode. It is never returned.
     azure_account_key: Secret,
-    /// How to authenticate to Azure: with the account key, a managed identity, or the server's environment variables.
+    /// How to authenticate to Azure: with the account key, a managed identity, or the server's
+    /// environment variables.
     #[schemars(extend("enum" = ["shared", "managed", "environment"], "default" = "shared"))]
     azure_auth_mode: String,
     /// The client ID of the Azure managed identity, for the `managed` mode.
     azure_client_id: String,
-    /// The Azure cloud: `AzurePublicCloud` (the default), `AzureUSGovernmentCloud` or `AzureChinaCloud`.
+    /// The Azure cloud: `AzurePublicCloud` (the default), `AzureUSGovernmentCloud` or
+    /// `AzureChinaCloud`.
     azure_blob_environment: String,
     /// The URL of the Azure storage account, if it is not the cloud's default.
     azure_endpoint: String,
 }
 
-/// A request with the fields of `T` and those of a destination. Serde's `flatten` would bypass the lenient decoder, so it only shapes the
-/// schema.
+/// A request with the fields of `T` and those of a destination. Serde's `flatten` would bypass the
+/// lenient decoder, so it only shapes the schema.
 #[derive(JsonSchema)]
 #[schemars(description = "")]
 pub(crate) struct WithDestination<T> {
@@ -192,7 +202,8 @@ fn azure_domain(environment: &str) -> Option<&'static str> {
 }
 
 impl DestinationFields {
-    /// Validates the fields and builds the destination. `fields` contains all fields of the request.
+    /// Validates the fields and builds the destination. `fields` contains all fields of the
+    /// request.
     ///
     /// # Errors
     /// `BadRequest`, which names the field.

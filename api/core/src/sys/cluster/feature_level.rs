@@ -12,7 +12,8 @@ use crate::{
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        // Runs on any node, because during an upgrade the leader may run a version without this endpoint.
+        // Runs on any node, because during an upgrade the leader may run a version without this
+        // endpoint.
         read ("storage/raft/feature-level", read_feature_level, "Returns the active feature level and the levels that each node supports"),
         write("storage/raft/feature-level", finalize_upgrade,   "Finalizes an upgrade by raising the feature level, after which older versions cannot start or join")
             .runs_on(Placement::Leader).sudo().response_schema::<FeatureLevelResponse>(),
@@ -23,7 +24,8 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 struct FeatureLevelResponse {
     /// The feature level that the cluster runs at.
     active: u32,
-    /// The highest feature level that every node supports. Equal to `active` while a node is unreachable.
+    /// The highest feature level that every node supports. Equal to `active` while a node is
+    /// unreachable.
     possible: u32,
     /// Whether `possible` is higher than `active`.
     can_finalize: bool,
@@ -43,7 +45,8 @@ struct MemberFeatureLevels {
     min_level: Option<u32>,
     /// The highest feature level that the node supports.
     max_level: Option<u32>,
-    /// The feature level recorded in the node's data directory. A version that does not support it cannot start there.
+    /// The feature level recorded in the node's data directory. A version that does not support it
+    /// cannot start there.
     recorded_level: Option<u32>,
 }
 
@@ -77,7 +80,8 @@ async fn read_feature_level(
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct FinalizeUpgradeRequest {
-    /// The feature level to raise the cluster to. Defaults to the highest level that the leader supports.
+    /// The feature level to raise the cluster to. Defaults to the highest level that the leader
+    /// supports.
     level: Option<u32>,
 }
 

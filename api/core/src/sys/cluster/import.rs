@@ -1,8 +1,13 @@
-//! `sys/import`: the endpoints behind `strongroom operator import`, which loads the converted data of a Vault or OpenBao snapshot into an empty cluster.
+//! `sys/import`: the endpoints behind `strongroom operator import`, which loads the converted data
+//! of a Vault or OpenBao snapshot into an empty cluster.
 //!
-//! An import is begun, loaded in batches and finished. The cluster then serves clients but changes no external system, until the import is either *activated* or *discarded* (deleted with everything written since). The mount table carries its [`ImportState`] as `import.1`, and the audit devices as `audit.1`.
+//! An import is begun, loaded in batches and finished. The cluster then serves clients but changes
+//! no external system, until the import is either *activated* or *discarded* (deleted with
+//! everything written since). The mount table carries its [`ImportState`] as `import.1`, and the
+//! audit devices as `audit.1`.
 //!
-//! The snapshot's SHA-256 is in the URL path so that it is readable in the audit log, where fields are hashed. A batch is a raw body, which audit devices do not record.
+//! The snapshot's SHA-256 is in the URL path so that it is readable in the audit log, where fields
+//! are hashed. A batch is a raw body, which audit devices do not record.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -47,8 +52,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint<Sys>> {
 /// The state of the import.
 #[derive(Serialize, JsonSchema)]
 struct ImportStatusResponse {
-    /// `none`: there is no import. `loading`: the data is incomplete, and the cluster serves no clients. `loaded`: it serves them, and
-    /// changes no other system. `active`: it works normally.
+    /// `none`: there is no import. `loading`: the data is incomplete, and the cluster serves no
+    /// clients. `loaded`: it serves them, and changes no other system. `active`: it works normally.
     #[schemars(extend("enum" = ["none", "loading", "loaded", "active"]))]
     state: &'static str,
     /// Whether a discard has started and is not complete. Repeat the request to continue it.
@@ -73,7 +78,8 @@ struct ImportStatusResponse {
     items: u64,
     /// What the operator has to check, such as audit devices that could not be enabled.
     warnings: Vec<String>,
-    /// Whether the source's audit devices could not be enabled and the cluster has no other, so that requests are not audited.
+    /// Whether the source's audit devices could not be enabled and the cluster has no other, so
+    /// that requests are not audited.
     unaudited: bool,
     /// In the state `none`, what must be deleted before an import can start.
     contents: Vec<String>,
@@ -124,7 +130,8 @@ async fn require_root_and_not_activated(sys: &Sys) -> Result<(), Failure> {
     sys.mounts().await?.import.1.require_not_activated()
 }
 
-/// Commits immediately instead of with the response, because retries are recognized by the import state, not by the request ID.
+/// Commits immediately instead of with the response, because retries are recognized by the import
+/// state, not by the request ID.
 async fn commit_now(sys: &Sys, batch: Batch) -> Result<(), Failure> {
     let storage = sys.core()?.storage();
     let id = sys.request_id.derive_unique();
@@ -179,7 +186,8 @@ async fn begin_import(
         )));
     }
 
-    // Discard an interrupted import first. If one round is not enough, the client repeats the request.
+    // Discard an interrupted import first. If one round is not enough, the client repeats the
+    // request.
     let mut table = sys.mounts().await?;
     if table.import.1.is_incomplete() {
         let is_empty = discard_round(cx, Some(table.version)).await?;
@@ -383,7 +391,9 @@ async fn discard_import(cx: SysContext<'_>, (): ()) -> Result<Data<ImportStatusR
     Ok(Data(ImportStatusResponse::new(&table.import.1, &table)))
 }
 
-/// Deletes as much of the import as one request can, and returns whether the cluster is now empty. `expected_version` is the version of the mount table on which the decision to discard was based; another one is a write conflict.
+/// Deletes as much of the import as one request can, and returns whether the cluster is now empty.
+/// `expected_version` is the version of the mount table on which the decision to discard was based;
+/// another one is a write conflict.
 async fn discard_round(cx: SysContext<'_>, expected_version: Option<u64>) -> Result<bool, Failure> {
     let sys = cx.engine;
     let caller_token_id = require_root_token(sys)?;

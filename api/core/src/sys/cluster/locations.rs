@@ -1,8 +1,10 @@
-//! Locations: the stored records of the destinations that scheduled snapshots and continuous backup write to or have written to.
+//! Locations: the stored records of the destinations that scheduled snapshots and continuous backup
+//! write to or have written to.
 //!
 //! Invariants
 //! - A location is stored seal-wrapped, with its credentials.
-//! - It is marked as used before its first upload. A deletion records its time, which distinguishes it from a location that was lost in a restore.
+//! - It is marked as used before its first upload. A deletion records its time, which distinguishes
+//!   it from a location that was lost in a restore.
 
 use std::time::Instant;
 
@@ -19,7 +21,8 @@ use crate::{
 const MAX_LOCATIONS: usize = 128;
 const RECORD_KIND: &str = "snapshot or backup location";
 
-/// Where the snapshots of one schedule are in a bucket. Continuous backup uses it for its destination, which may be a directory, with an empty `file_prefix`.
+/// Where the snapshots of one schedule are in a bucket. Continuous backup uses it for its
+/// destination, which may be a directory, with an empty `file_prefix`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BucketLocation {
     /// The bucket, prefix and credentials.
@@ -44,7 +47,8 @@ impl BucketLocation {
     }
 }
 
-/// The storage folders for the locations of either scheduled snapshots or continuous backup. Each has at most one entry per location ID.
+/// The storage folders for the locations of either scheduled snapshots or continuous backup. Each
+/// has at most one entry per location ID.
 pub(super) struct LocationStore {
     /// The feature's endpoints are below `sys/storage/raft/{api_prefix}`.
     pub(super) api_prefix: &'static str,
@@ -97,7 +101,8 @@ impl LocationStore {
         Ok(core.storage().get(&path, Layer::Barrier).await?.is_some())
     }
 
-    /// Marks the location `id` as used. `location` is stored again if an operator has deleted it since the caller read it.
+    /// Marks the location `id` as used. `location` is stored again if an operator has deleted it
+    /// since the caller read it.
     pub(super) async fn mark_used(
         &self,
         core: &Core,

@@ -19,13 +19,15 @@ use crate::{
     sys::{Sys, SysContext},
 };
 
-/// The maximum time for a leadership transfer, after which the voters hold a normal election. Also the limit for removing, promoting or demoting a node, which may need a transfer.
+/// The maximum time for a leadership transfer, after which the voters hold a normal election. Also
+/// the limit for removing, promoting or demoting a node, which may need a transfer.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum time before an unreachable node may be removed as dead.
 const MIN_DEAD_THRESHOLD_SECS: u64 = 60;
 /// The smallest `min_quorum` with which dead nodes may be removed.
 const MIN_CLEANUP_QUORUM: u64 = 3;
-/// The smallest `last_contact_threshold`. With a shorter one, a cluster could not tell a healthy node from a dead one.
+/// The smallest `last_contact_threshold`. With a shorter one, a cluster could not tell a healthy
+/// node from a dead one.
 const MIN_CONTACT_THRESHOLD_SECS: u64 = 1;
 
 #[rustfmt::skip]
@@ -35,7 +37,8 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         write("step-down",                            step_down,               "Transfers leadership to another node").runs_on(Leader).sudo().not_idempotent(),
         write("storage/raft/bootstrap/challenge",     join_challenge,          "Issues a challenge to a joining node (used between nodes)").unauthenticated().runs_on(Leader),
-        // Not idempotent because it assigns a Raft ID that is never reused: the joining node starts over with a new challenge.
+        // Not idempotent because it assigns a Raft ID that is never reused: the joining node starts
+        // over with a new challenge.
         write("storage/raft/bootstrap/answer",        join_answer,             "Verifies a joining node's answer to its challenge, and adds the node to the cluster (used between nodes)").unauthenticated().runs_on(Leader).not_idempotent(),
         write("storage/raft/remove-peer",             remove_peer,             "Removes a node from the cluster").runs_on(Leader),
         write("storage/raft/promote",                 promote,                 "Promotes a non-voter to a voter").runs_on(Leader)
@@ -68,11 +71,13 @@ async fn join_answer(
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct StepDownRequest {
-    /// The `node_id` of the node that should become the leader. If empty, the leader chooses one. Vault does not have this field.
+    /// The `node_id` of the node that should become the leader. If empty, the leader chooses one.
+    /// Vault does not have this field.
     to: String,
 }
 
-/// `sys/step-down`: returns once another node is the leader, or immediately if there is no other node.
+/// `sys/step-down`: returns once another node is the leader, or immediately if there is no other
+/// node.
 async fn step_down(cx: SysContext<'_>, params: StepDownRequest) -> Result<(), Failure> {
     let to = Some(params.to).filter(|name| !name.is_empty());
     // A single Vault node steps down and becomes active again, which has the same result.
@@ -138,7 +143,8 @@ struct AutopilotConfigResponse {
     cleanup_dead_servers: bool,
     /// How long a node must be unreachable to count as dead, as a duration string.
     dead_server_last_contact_threshold: String,
-    /// Whether automated upgrade migration is disabled, so that nodes of a newer version are treated like all others.
+    /// Whether automated upgrade migration is disabled, so that nodes of a newer version are
+    /// treated like all others.
     disable_upgrade_migration: bool,
     /// How long a node can be unreachable before it is unhealthy, as a duration string.
     last_contact_threshold: String,
@@ -176,13 +182,15 @@ async fn read_autopilot_config(
     reason = "only describes the schema: `apply_autopilot_fields` reads the raw fields"
 )]
 struct UpdateAutopilotConfigRequest {
-    /// Whether dead nodes are removed from the cluster automatically. Requires a `min_quorum` of at least 3.
+    /// Whether dead nodes are removed from the cluster automatically. Requires a `min_quorum` of at
+    /// least 3.
     #[schemars(extend("default" = false))]
     cleanup_dead_servers: Option<bool>,
     /// How long a node must be unreachable to count as dead. At least 1 minute.
     #[schemars(extend("default" = 86_400))]
     dead_server_last_contact_threshold: Option<Seconds>,
-    /// Whether automated upgrade migration is disabled, so that nodes of a newer version are treated like all others.
+    /// Whether automated upgrade migration is disabled, so that nodes of a newer version are
+    /// treated like all others.
     #[schemars(extend("default" = false))]
     disable_upgrade_migration: Option<bool>,
     /// How long a node can be unreachable before it is unhealthy. At least 1 second.
@@ -209,7 +217,8 @@ async fn update_autopilot_config(
     storage
         .commit(config.to_batch(precondition), &sys.request_id, sys.deadline)
         .await?;
-    // Read the stored configuration back: this request may be a retry, and later requests may have changed it.
+    // Read the stored configuration back: this request may be a retry, and later requests may have
+    // changed it.
     let (config, _) = AutopilotConfig::load(storage).await?;
     sys.node.cluster().autopilot_changed(&config);
     Ok(())
@@ -350,7 +359,8 @@ fn autopilot_state_json(state: &AutopilotState) -> Map<String, Value> {
     data
 }
 
-/// Whether the server is a learner that is promoted when the voter of its redundancy zone fails: it has no vote now (`voter`), and is not a permanent non-voter (`non_voter`).
+/// Whether the server is a learner that is promoted when the voter of its redundancy zone fails: it
+/// has no vote now (`voter`), and is not a permanent non-voter (`non_voter`).
 fn is_zone_standby(server: &AutopilotServer) -> bool {
     !server.voter && !server.non_voter && !server.redundancy_zone.is_empty()
 }
@@ -394,7 +404,8 @@ fn autopilot_server_json(server: &AutopilotServer) -> Value {
     server_json
 }
 
-/// For each redundancy zone: its servers, its voters, and how many servers can fail while one that may vote remains.
+/// For each redundancy zone: its servers, its voters, and how many servers can fail while one that
+/// may vote remains.
 fn redundancy_zones_json(state: &AutopilotState) -> Map<String, Value> {
     let mut zones = Map::new();
     for server in &state.servers {

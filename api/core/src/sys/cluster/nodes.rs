@@ -1,6 +1,8 @@
-//! `sys/nodes`: the health of every node. This node queries the others with the caller's token, and each of them authorizes the request itself.
+//! `sys/nodes`: the health of every node. This node queries the others with the caller's token, and
+//! each of them authorizes the request itself.
 //!
-//! In an *unseal trial*, a running node checks that its seal still decrypts the cluster's keys, so that it could auto-unseal after a restart. Its *vitals* are its health report.
+//! In an *unseal trial*, a running node checks that its seal still decrypts the cluster's keys, so
+//! that it could auto-unseal after a restart. Its *vitals* are its health report.
 
 use std::{
     collections::BTreeMap,
@@ -50,7 +52,8 @@ struct NodeNamePath {
 /// The health reports of all nodes.
 #[derive(Serialize, JsonSchema)]
 struct NodesHealthResponse {
-    /// The health report of each node, by `node_id`. The entry of an unreachable node has only `error`.
+    /// The health report of each node, by `node_id`. The entry of an unreachable node has only
+    /// `error`.
     nodes: BTreeMap<String, NodeHealthResponse>,
 }
 
@@ -139,7 +142,8 @@ async fn read_unseal_trial(
     result.map(Data).map_err(Failure::Unavailable)
 }
 
-/// Tests whether the node `name` could auto-unseal. Returns an error if that node is not serving requests.
+/// Tests whether the node `name` could auto-unseal. Returns an error if that node is not serving
+/// requests.
 async fn run_unseal_trial(cx: SysContext<'_>, name: &str) -> Result<UnsealTrialResponse, String> {
     let node = &cx.engine.node;
     if node.health().vitals().name != name {
@@ -182,7 +186,8 @@ async fn restart_check(
     )))
 }
 
-/// The reasons not to stop a node, based on its own unseal trial and those of the other voters. `voters` is the total number of voters.
+/// The reasons not to stop a node, based on its own unseal trial and those of the other voters.
+/// `voters` is the total number of voters.
 fn restart_blockers(
     target_trial: &Result<UnsealTrialResponse, String>,
     other_trials: &[Result<UnsealTrialResponse, String>],
@@ -205,7 +210,8 @@ fn restart_blockers(
         Ok(_) => {}
     }
 
-    // With one or two voters no restart keeps a quorum, so waiting helps only while another voter is unavailable.
+    // With one or two voters no restart keeps a quorum, so waiting helps only while another voter
+    // is unavailable.
     if serving.len() <= voters / 2 && serving.len() < other_trials.len() {
         reasons.push(format!(
             "only {} of {voters} voters would be left, so there would be no quorum",
@@ -228,7 +234,8 @@ async fn fetch_node_report(
     read_from_node(cx, name, &path, "stale", timeout).await
 }
 
-/// Reads `path`, which is relative to `sys/`, from the node `name` with the caller's token. Returns the response's data.
+/// Reads `path`, which is relative to `sys/`, from the node `name` with the caller's token. Returns
+/// the response's data.
 pub(super) async fn read_from_node(
     cx: SysContext<'_>,
     name: &str,

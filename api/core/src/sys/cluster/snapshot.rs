@@ -1,4 +1,5 @@
-//! `sys/storage/raft/snapshot`, `snapshot-force` and `snapshot-verify`. Their bodies are streamed; see `http/snapshot.rs`.
+//! `sys/storage/raft/snapshot`, `snapshot-force` and `snapshot-verify`. Their bodies are streamed;
+//! see `http/snapshot.rs`.
 
 use strongroom_kit::{
     Endpoint, Failure, Operation, RequestFields, Response, UntypedParams, read, write,
@@ -12,7 +13,8 @@ use crate::{
 
 const SNAPSHOT_PATH: &str = "storage/raft/snapshot";
 const FORCE_RESTORE_PATH: &str = "storage/raft/snapshot-force";
-/// A path of its own instead of a parameter of a restore, because version 0.1.0 would ignore that parameter and restore the snapshot.
+/// A path of its own instead of a parameter of a restore, because version 0.1.0 would ignore that
+/// parameter and restore the snapshot.
 const VERIFY_PATH: &str = "storage/raft/snapshot-verify";
 
 #[rustfmt::skip]
@@ -54,7 +56,8 @@ async fn restore_snapshot(cx: SysContext<'_>, _: UntypedParams) -> Result<Respon
     run_restore(cx.engine.node.snapshots(), upload, options).await
 }
 
-/// Restores on a node that belongs to no cluster. There is nothing to protect yet, no token and no audit device.
+/// Restores on a node that belongs to no cluster. There is nothing to protect yet, no token and no
+/// audit device.
 pub(crate) async fn create_cluster(
     node: &dyn NodeSnapshots,
     path: &str,

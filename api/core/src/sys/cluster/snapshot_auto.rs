@@ -1,11 +1,15 @@
-//! `sys/storage/raft/snapshot-auto`: the schedules of snapshots that the leader takes automatically.
+//! `sys/storage/raft/snapshot-auto`: the schedules of snapshots that the leader takes
+//! automatically.
 //!
-//! In: Vault Enterprise's parameters. Out: schedules and their status, stored behind the barrier. The node executes the schedules.
+//! In: Vault Enterprise's parameters. Out: schedules and their status, stored behind the barrier.
+//! The node executes the schedules.
 //!
 //! Invariants
-//! - A schedule holds no credentials: one that writes to a bucket has the ID of a [`BucketLocation`], which holds them.
+//! - A schedule holds no credentials: one that writes to a bucket has the ID of a
+//!   [`BucketLocation`], which holds them.
 //! - A schedule is refused if another one writes the same files.
-//! - The status of the last attempt is replicated with the data, so that a new leader continues the schedule where the previous one stopped.
+//! - The status of the last attempt is replicated with the data, so that a new leader continues the
+//!   schedule where the previous one stopped.
 
 use std::{
     os::unix::fs::MetadataExt as _,
@@ -48,7 +52,9 @@ const MAX_INTERVAL_SECS: u64 = 366 * 24 * 3600;
 /// A recorded start may be this far ahead of the clock, because the clocks of two leaders differ.
 const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 const STAT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The suffix of [`SnapshotScheduleStatus::last_error`] that marks retention as suspended, from a restore until the schedule is written with `delete_earlier_timelines`. Used only at feature level 1, which cannot store `restored_ms`.
+/// The suffix of [`SnapshotScheduleStatus::last_error`] that marks retention as suspended, from a
+/// restore until the schedule is written with `delete_earlier_timelines`. Used only at feature
+/// level 1, which cannot store `restored_ms`.
 pub const RETENTION_SUSPENDED: &str = "no snapshot is deleted after a restore until the schedule \
     is written with delete_earlier_timelines=true";
 
@@ -73,7 +79,8 @@ pub struct SnapshotSchedule {
     pub revision: Option<u64>,
 }
 
-/// The results of a schedule's attempts. Times are milliseconds since the Unix epoch, and 0 means never.
+/// The results of a schedule's attempts. Times are milliseconds since the Unix epoch, and 0 means
+/// never.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SnapshotScheduleStatus {
@@ -89,16 +96,20 @@ pub struct SnapshotScheduleStatus {
     pub consecutive_errors: u32,
     /// Node that made the last attempt.
     pub node: String,
-    /// The timeline on which the schedule was last run or written, as `CLUSTER_ID/RESTORES` or `CLUSTER_ID/RESTORES/QUORUM_RECOVERIES`, where the last two are counts. Empty at feature level 1.
+    /// The timeline on which the schedule was last run or written, as `CLUSTER_ID/RESTORES` or
+    /// `CLUSTER_ID/RESTORES/QUORUM_RECOVERIES`, where the last two are counts. Empty at feature
+    /// level 1.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub timeline: String,
-    /// When a restore brought the schedule back. Retention does not delete earlier files, or those that name another timeline.
+    /// When a restore brought the schedule back. Retention does not delete earlier files, or those
+    /// that name another timeline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restored_ms: Option<u64>,
 }
 
 impl SnapshotScheduleStatus {
-    /// When the next attempt is due, milliseconds since the Unix epoch. A snapshot that was not saved is retried sooner.
+    /// When the next attempt is due, milliseconds since the Unix epoch. A snapshot that was not
+    /// saved is retried sooner.
     #[must_use]
     pub fn next_ms(&self, schedule: &SnapshotSchedule) -> u64 {
         let interval = schedule.interval.saturating_mul(1000);
@@ -113,7 +124,8 @@ impl SnapshotScheduleStatus {
         }
     }
 
-    /// Like [`SnapshotScheduleStatus::next_ms`], but returns `now_ms` if the last attempt is dated in the future, which means that the clock was or is wrong.
+    /// Like [`SnapshotScheduleStatus::next_ms`], but returns `now_ms` if the last attempt is dated
+    /// in the future, which means that the clock was or is wrong.
     #[must_use]
     pub fn due_ms(&self, schedule: &SnapshotSchedule, now_ms: u64) -> u64 {
         let skew = MAX_CLOCK_SKEW_MS.min(schedule.interval.saturating_mul(1000));
@@ -129,7 +141,8 @@ impl SnapshotScheduleStatus {
         Duration::from_secs(15 << self.consecutive_errors.min(8))
     }
 
-    /// The `last_error` of an attempt that saved `last_url`, and then failed to delete older snapshots.
+    /// The `last_error` of an attempt that saved `last_url`, and then failed to delete older
+    /// snapshots.
     #[must_use]
     pub fn retention_error(&self, cause: &str) -> String {
         format!("{} was saved, but {cause}", self.last_url)
@@ -154,7 +167,8 @@ impl SnapshotScheduleStatus {
     }
 }
 
-/// Whether this value of [`SnapshotScheduleStatus::timeline`] is from before the cluster's first restore or quorum recovery.
+/// Whether this value of [`SnapshotScheduleStatus::timeline`] is from before the cluster's first
+/// restore or quorum recovery.
 #[must_use]
 pub fn is_first_timeline(timeline: &str) -> bool {
     timeline.split_once('/').is_none_or(|(_, rest)| rest == "0")
@@ -204,7 +218,8 @@ pub async fn schedules_and_unreadable(
     Ok((entries, unreadable))
 }
 
-/// The name of a schedule other than `name` that writes the same files as `schedule` to a directory of this node.
+/// The name of a schedule other than `name` that writes the same files as `schedule` to a directory
+/// of this node.
 ///
 /// # Errors
 /// When the state cannot be read.
@@ -228,7 +243,8 @@ pub async fn directory_user(
     Ok(None)
 }
 
-/// Whether two paths are the same directory, including through a symbolic link or a second mount. A directory that is missing or does not respond can only be compared by its path.
+/// Whether two paths are the same directory, including through a symbolic link or a second mount. A
+/// directory that is missing or does not respond can only be compared by its path.
 async fn is_same_directory(left: &str, right: &str) -> bool {
     async fn device_and_inode(path: &str) -> Option<(u64, u64)> {
         let found = tokio::time::timeout(STAT_TIMEOUT, tokio::fs::metadata(path)).await;
@@ -384,7 +400,11 @@ async fn write_schedule(
     Ok(())
 }
 
-/// The status after a write of the schedule. It ends the exemption from retention for files from before a restore, unless [`keep_earlier_timelines`] follows. A schedule for a bucket, or one that is failing, runs again immediately, which tests the new settings. One that writes to a directory without errors keeps its timing: otherwise a tool that writes the schedule regularly would make new snapshots displace the retained ones.
+/// The status after a write of the schedule. It ends the exemption from retention for files from
+/// before a restore, unless [`keep_earlier_timelines`] follows. A schedule for a bucket, or one
+/// that is failing, runs again immediately, which tests the new settings. One that writes to a
+/// directory without errors keeps its timing: otherwise a tool that writes the schedule regularly
+/// would make new snapshots displace the retained ones.
 fn status_after_write(
     previous: SnapshotScheduleStatus,
     schedule: &SnapshotSchedule,
@@ -423,7 +443,8 @@ fn keep_earlier_timelines(
     }
 }
 
-/// Returns a batch that conflicts with every other batch from this function, and the log index of the last one committed. Of two concurrent requests, the second is retried.
+/// Returns a batch that conflicts with every other batch from this function, and the log index of
+/// the last one committed. Of two concurrent requests, the second is retried.
 pub(super) async fn exclusive_batch(core: &Core) -> Result<(Batch, Option<u64>), Failure> {
     let storage = core.storage();
     let marker_key = storage.stored_key(CHANGE_MARKER_PATH)?;
@@ -524,12 +545,14 @@ struct WriteSnapshotScheduleRequest {
     /// The prefix of the snapshot file names.
     #[schemars(extend("default" = "vault-snapshot"))]
     file_prefix: Option<String>,
-    /// The maximum total size of the schedule's snapshots, in bytes, for `local` storage. 0 means no limit.
+    /// The maximum total size of the schedule's snapshots, in bytes, for `local` storage. 0 means
+    /// no limit.
     #[schemars(extend("type" = "integer"))]
     local_max_space: Value,
     /// Must be false: loading snapshots automatically is not supported.
     autoload_enabled: bool,
-    /// Apply `retain` also to the snapshots from before the last restore, quorum recovery or DR full copy. By default, they are kept.
+    /// Apply `retain` also to the snapshots from before the last restore, quorum recovery or DR
+    /// full copy. By default, they are kept.
     delete_earlier_timelines: bool,
 }
 

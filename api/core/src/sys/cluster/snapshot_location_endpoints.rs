@@ -1,4 +1,5 @@
-//! `sys/storage/raft/snapshot-auto/location`: lists, reads and deletes the bucket locations of snapshot schedules.
+//! `sys/storage/raft/snapshot-auto/location`: lists, reads and deletes the bucket locations of
+//! snapshot schedules.
 
 use serde_json::{Map, Value};
 use strongroom_kit::{

@@ -1,8 +1,10 @@
 //! The locations of snapshot schedules: the buckets that they write to or have written to.
 //!
 //! Invariants
-//! - A location is stored seal-wrapped, with its credentials, in the transaction that writes its schedule.
-//! - It outlives its schedule until an operator deletes it, so that `sys/sealwrap/keys` still knows which seal keys its snapshots need.
+//! - A location is stored seal-wrapped, with its credentials, in the transaction that writes its
+//!   schedule.
+//! - It outlives its schedule until an operator deletes it, so that `sys/sealwrap/keys` still knows
+//!   which seal keys its snapshots need.
 
 use std::time::Instant;
 

@@ -25,9 +25,11 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct VerifyStorageRequest {
-    /// Whether each node limits its reads to its `scrub_rate`. By default, nodes read as fast as they can.
+    /// Whether each node limits its reads to its `scrub_rate`. By default, nodes read as fast as
+    /// they can.
     throttle: bool,
-    /// How long to wait for the nodes. Defaults to the listener's `max_request_duration`, which is also the maximum.
+    /// How long to wait for the nodes. Defaults to the listener's `max_request_duration`, which is
+    /// also the maximum.
     timeout: Option<Seconds>,
 }
 

@@ -1,4 +1,5 @@
-//! `sys/host-info`: information about the node's host, read from `/proc`. The field names are Vault's.
+//! `sys/host-info`: information about the node's host, read from `/proc`. The field names are
+//! Vault's.
 
 use schemars::JsonSchema;
 use serde::Serialize;

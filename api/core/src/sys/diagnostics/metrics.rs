@@ -16,7 +16,8 @@ pub(crate) const PATH: &str = "sys/metrics";
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        // For a token with a use limit, this node commits the use itself instead of forwarding the request, because the leader would respond with its own metrics.
+        // For a token with a use limit, this node commits the use itself instead of forwarding the
+        // request, because the leader would respond with its own metrics.
         read("metrics", read_metrics, "Returns this node's metrics in JSON or Prometheus format").with_side_effects(),
     ]
 }

@@ -1,8 +1,10 @@
 //! `sys/monitor`: streams the log of the node that receives the request.
 //!
 //! Invariants
-//! - A stream ends within [`CHECK_INTERVAL`] when the node seals or stops, or when its token may no longer read this path.
-//! - A stream holds no [`Core`](crate::state::core::Core), so a client that stops reading does not keep keys in a sealed node's memory.
+//! - A stream ends within [`CHECK_INTERVAL`] when the node seals or stops, or when its token may no
+//!   longer read this path.
+//! - A stream holds no [`Core`](crate::state::core::Core), so a client that stops reading does not
+//!   keep keys in a sealed node's memory.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -33,7 +35,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        // For a token with a use limit, this node commits the use itself instead of forwarding the request, because the leader would respond with its own log.
+        // For a token with a use limit, this node commits the use itself instead of forwarding the
+        // request, because the leader would respond with its own log.
         read("monitor", stream_log, "Streams the log of this node").with_side_effects(),
     ]
 }

@@ -1,4 +1,6 @@
-//! Stubs for the endpoints that `vault debug` and `vault operator usage` read, for features that Strongroom does not have: client counting and Go's profiler. Client counting responds as in Vault Community, where it is disabled.
+//! Stubs for the endpoints that `vault debug` and `vault operator usage` read, for features that
+//! Strongroom does not have: client counting and Go's profiler. Client counting responds as in
+//! Vault Community, where it is disabled.
 
 use jiff::Timestamp;
 use schemars::JsonSchema;
@@ -35,7 +37,8 @@ async fn reject_pprof(_: SysContext<'_>, _: UntypedParams) -> Result<(), Failure
 struct ActivityRequest {
     /// The start of the period, in RFC 3339 format or as seconds since the Unix epoch.
     start_time: String,
-    /// The end of the period, in RFC 3339 format or as seconds since the Unix epoch. Defaults to the current time.
+    /// The end of the period, in RFC 3339 format or as seconds since the Unix epoch. Defaults to
+    /// the current time.
     end_time: String,
 }
 

@@ -1,4 +1,5 @@
-//! `sys/internal/counters` and `sys/in-flight-req`: usage counts, and this node's requests in flight.
+//! `sys/internal/counters` and `sys/in-flight-req`: usage counts, and this node's requests in
+//! flight.
 
 use std::collections::BTreeMap;
 
@@ -105,7 +106,8 @@ struct InFlightRequestInfo {
     request_method: String,
 }
 
-/// Lists the requests by ID. A request whose body has not arrived has no ID yet, and is listed by its number instead.
+/// Lists the requests by ID. A request whose body has not arrived has no ID yet, and is listed by
+/// its number instead.
 async fn list_in_flight(
     cx: SysContext<'_>,
     (): (),

@@ -1,4 +1,5 @@
-//! `sys/plugins/catalog` lists the built-in engines and auth methods, and `sys/internal/specs/openapi` describes their endpoints.
+//! `sys/plugins/catalog` lists the built-in engines and auth methods, and
+//! `sys/internal/specs/openapi` describes their endpoints.
 
 use std::collections::BTreeSet;
 
@@ -228,7 +229,8 @@ async fn read_openapi(
     Ok(PlainJson(document))
 }
 
-/// The mount path with Vault's placeholder: `kv/` becomes `{kv_mount_path}/`. Mounts with a fixed path are unchanged.
+/// The mount path with Vault's placeholder: `kv/` becomes `{kv_mount_path}/`. Mounts with a fixed
+/// path are unchanged.
 fn generic_mount_path(mount: &Mount) -> String {
     if matches!(
         mount.kind.as_str(),

@@ -1,4 +1,5 @@
-//! `sys/mounts` and `sys/auth`: enable, list, tune and disable engines and auth methods. Also `sys/internal/ui/mounts`, which clients query as a preflight check.
+//! `sys/mounts` and `sys/auth`: enable, list, tune and disable engines and auth methods. Also
+//! `sys/internal/ui/mounts`, which clients query as a preflight check.
 //!
 //! Engines and auth methods share one mount table, with auth methods under `auth/`.
 
@@ -91,11 +92,13 @@ pub(super) struct EnableMountRequest {
     options: BTreeMap<String, String>,
     /// Whether the mount's secrets are also encrypted by the HSM (seal wrap).
     seal_wrap: bool,
-    /// How a seal-wrapped mount's secrets are encrypted. With `envelope`, the seal wraps data keys. With `direct`, the HSM encrypts each
-    /// value. With `direct-uncached`, it also decrypts the value for every read. `default` follows `sys/sealwrap/config`.
+    /// How a seal-wrapped mount's secrets are encrypted. With `envelope`, the seal wraps data keys.
+    /// With `direct`, the HSM encrypts each value. With `direct-uncached`, it also decrypts the
+    /// value for every read. `default` follows `sys/sealwrap/config`.
     #[schemars(extend("enum" = ["default", "envelope", "direct", "direct-uncached"]))]
     seal_wrap_mode: String,
-    /// Stored for compatibility with Vault. It has no effect, because DR replication copies local mounts too.
+    /// Stored for compatibility with Vault. It has no effect, because DR replication copies local
+    /// mounts too.
     local: bool,
     /// Stored for compatibility with Vault. It has no effect.
     external_entropy_access: bool,
@@ -117,7 +120,8 @@ struct MountResponse {
     description: String,
     /// Stored for compatibility with Vault. It has no effect.
     external_entropy_access: bool,
-    /// Stored for compatibility with Vault. It has no effect, because DR replication copies local mounts too.
+    /// Stored for compatibility with Vault. It has no effect, because DR replication copies local
+    /// mounts too.
     local: bool,
     /// Options of the mount's type, such as `version` for `kv`.
     options: Option<BTreeMap<String, String>>,
@@ -132,8 +136,8 @@ struct MountResponse {
     /// The seal wrap mode in effect. Omitted without seal wrap, and if it is `envelope` by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     seal_wrap_mode: Option<SealWrapMode>,
-    /// `converting` while stored values are being converted after a change of seal wrap, or `disabled` if `disable_sealwrap` is set.
-    /// Otherwise omitted.
+    /// `converting` while stored values are being converted after a change of seal wrap, or
+    /// `disabled` if `disable_sealwrap` is set. Otherwise omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     seal_wrap_state: Option<&'static str>,
     /// The type of the secrets engine or auth method.
@@ -362,7 +366,8 @@ async fn enable_auth_method(
     .await
 }
 
-/// Adds a mount. Its identifiers are derived from the request ID, so that a retry finds its own mount and succeeds.
+/// Adds a mount. Its identifiers are derived from the request ID, so that a retry finds its own
+/// mount and succeeds.
 async fn add_mount(cx: SysContext<'_>, mount: Mount) -> Result<Response, Failure> {
     let mut mount = mount.into_namespace(&cx.engine.namespace);
     let sys = cx.engine;
@@ -440,7 +445,8 @@ fn has_sudo(cx: SysContext<'_>) -> bool {
         .is_some_and(|capabilities| capabilities.contains(strongroom_kit::Capabilities::SUDO))
 }
 
-/// Removes the settings that the cluster's feature level cannot store yet, and returns the names of those that were set.
+/// Removes the settings that the cluster's feature level cannot store yet, and returns the names of
+/// those that were set.
 fn drop_settings_above_feature_level(cx: SysContext<'_>, mount: &mut Mount) -> Vec<&'static str> {
     if vault_settings::can_store_vault_settings(cx) {
         return Vec::new();
@@ -460,7 +466,8 @@ pub(crate) fn warn_if_seal_wrap_inactive(sys: &Sys, is_requested: bool) -> Respo
     Response::default()
 }
 
-/// Rejects a mount path if the request's namespace no longer exists, or if the path belongs to another namespace.
+/// Rejects a mount path if the request's namespace no longer exists, or if the path belongs to
+/// another namespace.
 pub(super) fn check_path_in_namespace(
     sys: &Sys,
     table: &MountTable,
@@ -500,9 +507,12 @@ async fn disable_auth_method(
     remove_mount(cx, &mount_fields::validate_auth_path(&path)?).await
 }
 
-/// Taints the mount so that it is no longer routed, revokes its leases and tokens, deletes its data in batches, and then removes it from the table. After an error in between, the mount stays tainted and a retry does the rest.
+/// Taints the mount so that it is no longer routed, revokes its leases and tokens, deletes its data
+/// in batches, and then removes it from the table. After an error in between, the mount stays
+/// tainted and a retry does the rest.
 ///
-/// After the first step, the work applies to the tainted mount that was found, not to the path: a duplicate of the request may have finished, and a new mount may have been created there.
+/// After the first step, the work applies to the tainted mount that was found, not to the path: a
+/// duplicate of the request may have finished, and a new mount may have been created there.
 async fn remove_mount(cx: SysContext<'_>, path: &str) -> Result<(), Failure> {
     let sys = cx.engine;
     let core = sys.core()?;
@@ -557,11 +567,13 @@ async fn remove_tainted_mount(
         return Ok(());
     }
 
-    // Version 0.2.0 could move a mount to an invalid path. No request reaches it, so nothing was issued there, and storage may reject the path.
+    // Version 0.2.0 could move a mount to an invalid path. No request reaches it, so nothing was
+    // issued there, and storage may reject the path.
     if validate_path(&mount.path).is_ok() {
         revoke_prefix(storage, &mount.path, request_id, clock).await?;
     }
-    // The step above has queued the secrets for revocation. Only the engine can revoke them, and it needs its stored data to do so.
+    // The step above has queued the secrets for revocation. Only the engine can revoke them, and it
+    // needs its stored data to do so.
     leases::execute_pending_revocations(core, mount, clock).await?;
     remove_folder(storage, &mount.folder(), request_id, clock).await?;
 
@@ -601,7 +613,8 @@ pub(crate) async fn remove_folder(
         for key in keys {
             batch.delete_stored(key.to_vec());
         }
-        // Each batch gets a unique ID: a retry finds other keys, and deleting a key twice is harmless.
+        // Each batch gets a unique ID: a retry finds other keys, and deleting a key twice is
+        // harmless.
         storage
             .commit_maintenance(batch, &request_id.derive_unique(), clock.deadline())
             .await?;
@@ -754,7 +767,9 @@ fn with_slash(path: &str) -> String {
     format!("{}/", path.trim_end_matches('/'))
 }
 
-/// Like [`find_mount`], but also accepts the path of a `gcp` auth method's configuration, which the Terraform provider uses. Vault accepts any path below any mount, which would bypass a policy that denies tuning that mount.
+/// Like [`find_mount`], but also accepts the path of a `gcp` auth method's configuration, which the
+/// Terraform provider uses. Vault accepts any path below any mount, which would bypass a policy
+/// that denies tuning that mount.
 fn find_tunable_mount<'t>(
     cx: SysContext<'t>,
     table: &'t MountTable,

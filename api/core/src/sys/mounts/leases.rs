@@ -1,10 +1,16 @@
-//! `sys/leases`: looks up, renews and revokes leases. A lease ID is `<issuing path>/<name>`. For a token, the name is `h` and the token's HMAC in hex, which is its ID in storage.
+//! `sys/leases`: looks up, renews and revokes leases. A lease ID is `<issuing path>/<name>`. For a
+//! token, the name is `h` and the token's HMAC in hex, which is its ID in storage.
 //!
-//! Revoking a secret's lease has two steps. *Ending* the lease replaces it with a pending revocation. The engine then revokes the secret in the external system, within the request or, with `sync=false`, in the background.
+//! Revoking a secret's lease has two steps. *Ending* the lease replaces it with a pending
+//! revocation. The engine then revokes the secret in the external system, within the request or,
+//! with `sync=false`, in the background.
 //!
 //! Invariants
-//! - A revocation by prefix ends its matches batch by batch, and all of them before it responds. It normally continues if the request ends earlier (see [`bulk`]). After an error, a retry does the rest.
-//! - A successful response means that the secrets are revoked, unless the client chose not to wait, or used `revoke-force`, which ignores the engine's errors.
+//! - A revocation by prefix ends its matches batch by batch, and all of them before it responds. It
+//!   normally continues if the request ends earlier (see [`bulk`]). After an error, a retry does
+//!   the rest.
+//! - A successful response means that the secrets are revoked, unless the client chose not to wait,
+//!   or used `revoke-force`, which ignores the engine's errors.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -64,9 +70,11 @@ struct LeaseRequest {
     lease_id: String,
     /// The ID of the lease, as part of the URL. An alternative to `lease_id`.
     url_lease_id: String,
-    /// For a renewal, the requested TTL, counted from the time of the request. 0 uses the lease's default TTL.
+    /// For a renewal, the requested TTL, counted from the time of the request. 0 uses the lease's
+    /// default TTL.
     increment: Seconds,
-    /// Whether a revocation waits until the secrets are revoked. If false, they are revoked in the background.
+    /// Whether a revocation waits until the secrets are revoked. If false, they are revoked in the
+    /// background.
     #[schemars(extend("default" = true))]
     sync: Option<bool>,
 }
@@ -85,7 +93,8 @@ impl LeaseRequest {
     }
 }
 
-/// Converts a client's lease ID to its stored form: prefixed with its namespace's path, and without that namespace's ID at the end.
+/// Converts a client's lease ID to its stored form: prefixed with its namespace's path, and without
+/// that namespace's ID at the end.
 async fn to_stored_id(sys: &Sys, id: &str) -> Result<String, Failure> {
     let id = id.trim_end_matches('/');
     let Some((local_path, namespace_id)) = id.rsplit_once('.') else {
@@ -106,7 +115,8 @@ async fn to_stored_id(sys: &Sys, id: &str) -> Result<String, Failure> {
     }
 }
 
-/// The full path of a lease or a folder of leases. Fails if the path belongs to another namespace than the request's.
+/// The full path of a lease or a folder of leases. Fails if the path belongs to another namespace
+/// than the request's.
 async fn full_lease_path(sys: &Sys, local_path: &str) -> Result<String, Failure> {
     let full_path = sys
         .mounts()
@@ -134,7 +144,8 @@ async fn pending_revocations(
 struct LeasePrefixRequest {
     /// The lease ID prefix, such as the path of a mount or `database/creds/my-role`.
     prefix: String,
-    /// Whether a revocation waits until the secrets are revoked. If false, they are revoked in the background.
+    /// Whether a revocation waits until the secrets are revoked. If false, they are revoked in the
+    /// background.
     #[schemars(extend("default" = true))]
     sync: Option<bool>,
 }
@@ -178,7 +189,8 @@ struct LeaseLookupResponse {
     ttl: u64,
 }
 
-/// The secret's lease with this ID, if it has not expired and is not provisional (`announced`: stored before the secret is created, and not yet issued to a client).
+/// The secret's lease with this ID, if it has not expired and is not provisional (`announced`:
+/// stored before the secret is created, and not yet issued to a client).
 async fn find_active_lease(
     core: &Core,
     id: &str,
@@ -242,7 +254,8 @@ async fn list_leases(
         full_lease_path(cx.engine, prefix).await?
     );
 
-    // The top level has only mounts and namespaces. It is read in full, because it is filtered before the endpoint table applies pagination.
+    // The top level has only mounts and namespaces. It is read in full, because it is filtered
+    // before the endpoint table applies pagination.
     let page = if prefix.is_empty() {
         strongroom_kit::Page::default()
     } else {
@@ -367,7 +380,8 @@ async fn revoke_lease(cx: SysContext<'_>, params: LeaseRequest) -> Result<Respon
     Ok(revocation_response(params.sync))
 }
 
-/// Ends the lease with this stored ID, if there is one. Returns the pending revocation if an engine still has to revoke its secret.
+/// Ends the lease with this stored ID, if there is one. Returns the pending revocation if an engine
+/// still has to revoke its secret.
 async fn end_lease(cx: SysContext<'_>, id: &str) -> Result<Option<PendingRevocation>, Failure> {
     let core = cx.engine.core()?;
     let mut batch = Batch::default();
@@ -421,14 +435,16 @@ async fn revoke_under_prefix(
     let id = sys.request_id.clone();
     let clock = RevocationClock::new(cx.request.now_ms, None);
     let is_sync = params.sync != Some(false) || force;
-    // Both flags are part of the lock's target: a forced or asynchronous revocation must not wait for one that an external system delays.
+    // Both flags are part of the lock's target: a forced or asynchronous revocation must not wait
+    // for one that an external system delays.
     let target = format!("prefix {force} {is_sync} {folder}");
 
     let work = async move {
         let storage = core.storage();
         leases::revoke_prefix(storage, &folder, &id, clock).await?;
         let is_covered = |id: &str| id == exact_id || id.starts_with(&folder);
-        // Version 0.1.0 stored no lease for a root token without a TTL, so root tokens are searched too. Only these prefixes can match them, and reading them needs the HSM.
+        // Version 0.1.0 stored no lease for a root token without a TTL, so root tokens are searched
+        // too. Only these prefixes can match them, and reading them needs the HSM.
         if folder == "auth/" || folder.starts_with("auth/token/") {
             let is_under = |id: &str| id.starts_with(&folder);
             token::revoke_matching_root_tokens(storage, is_under, || clock.deadline()).await?;
@@ -496,7 +512,8 @@ struct IrrevocableLeasesRequest {
     /// The type of leases to report. Required.
     #[schemars(extend("enum" = ["irrevocable"]))]
     r#type: String,
-    /// The maximum number of leases to list, or `none` for all. Defaults to 10,000. Ignored when counting.
+    /// The maximum number of leases to list, or `none` for all. Defaults to 10,000. Ignored when
+    /// counting.
     limit: String,
 }
 

@@ -1,9 +1,14 @@
-//! `sys/managed-keys`: registers HSM keys for use by engines, and controls which mounts may use them.
+//! `sys/managed-keys`: registers HSM keys for use by engines, and controls which mounts may use
+//! them.
 //!
 //! Invariants
-//! - Only a PIN that the PKCS#11 token has accepted is stored. It is seal-wrapped, never returned, and used only for the key that it was registered with.
-//! - A name keeps its public key (for AES, its fingerprint) until it is deleted. The ID is derived from both, so registering the same key under the same name makes references to that ID work again.
-//! - Only mounts of the root namespace can use managed keys, because a namespace's administrator could otherwise allow any key.
+//! - Only a PIN that the PKCS#11 token has accepted is stored. It is seal-wrapped, never returned,
+//!   and used only for the key that it was registered with.
+//! - A name keeps its public key (for AES, its fingerprint) until it is deleted. The ID is derived
+//!   from both, so registering the same key under the same name makes references to that ID work
+//!   again.
+//! - Only mounts of the root namespace can use managed keys, because a namespace's administrator
+//!   could otherwise allow any key.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
@@ -117,7 +122,8 @@ struct ManagedKeyResponse {
     /// Always `pkcs11`.
     #[serde(rename = "type")]
     kind: &'static str,
-    /// The public key as a base64-encoded `SubjectPublicKeyInfo`, or the base64-encoded fingerprint of an AES key.
+    /// The public key as a base64-encoded `SubjectPublicKeyInfo`, or the base64-encoded fingerprint
+    /// of an AES key.
     public_key: String,
     /// Always false: keys in the HSM are never replaced.
     allow_replace_key: bool,
@@ -135,7 +141,8 @@ async fn read_key(
     key_response(name, record).map(Data)
 }
 
-/// Builds the response with the types of the Terraform provider's schema. Settings that the operator omitted are left out, because the provider would plan to remove them.
+/// Builds the response with the types of the Terraform provider's schema. Settings that the
+/// operator omitted are left out, because the provider would plan to remove them.
 fn key_response(name: String, record: ManagedKeyRecord) -> Result<Map<String, Value>, Failure> {
     let mut settings = record.settings;
     settings.pin = REDACTED.to_owned().into();
@@ -151,7 +158,9 @@ fn key_response(name: String, record: ManagedKeyRecord) -> Result<Map<String, Va
         settings,
     })?;
 
-    // `has_force_rw_session` says whether the operator has set that field. It is `None` for a key written before `Feature::VaultSettings`, whose response stays unchanged until the key is written again.
+    // `has_force_rw_session` says whether the operator has set that field. It is `None` for a key
+    // written before `Feature::VaultSettings`, whose response stays unchanged until the key is
+    // written again.
     let Some(has_force_rw_session) = record.has_force_rw_session else {
         return Ok(data);
     };

@@ -1,4 +1,5 @@
-//! Parses and validates the request bodies that enable or tune a mount. Clients match on fragments of the error messages.
+//! Parses and validates the request bodies that enable or tune a mount. Clients match on fragments
+//! of the error messages.
 
 use std::{collections::BTreeMap, mem::take};
 
@@ -39,12 +40,13 @@ type RawMountFields = Map<String, Value>;
 pub(super) struct TuneMountRequest {
     /// The path of the mount.
     path: String,
-    /// Whether the mount's secrets are also encrypted by the HSM (seal wrap). Existing values are converted in the background.
-    /// Disabling it requires `sudo`.
+    /// Whether the mount's secrets are also encrypted by the HSM (seal wrap). Existing values are
+    /// converted in the background. Disabling it requires `sudo`.
     seal_wrap: bool,
-    /// How a seal-wrapped mount's secrets are encrypted. With `envelope`, the seal wraps data keys. With `direct`, the HSM encrypts each
-    /// value. With `direct-uncached`, it also decrypts the value for every read. `default` follows `sys/sealwrap/config`. Existing values
-    /// are converted in the background. A weaker mode requires `sudo`.
+    /// How a seal-wrapped mount's secrets are encrypted. With `envelope`, the seal wraps data keys.
+    /// With `direct`, the HSM encrypts each value. With `direct-uncached`, it also decrypts the
+    /// value for every read. `default` follows `sys/sealwrap/config`. Existing values are converted
+    /// in the background. A weaker mode requires `sudo`.
     #[schemars(extend("enum" = ["default", "envelope", "direct", "direct-uncached"]))]
     seal_wrap_mode: String,
     /// A human-readable description of the mount.
@@ -98,7 +100,8 @@ pub(crate) fn validate_mount_path(path: &str) -> Result<String, ApiError> {
     Ok(format!("{bare}/"))
 }
 
-/// Validates the path of an auth method, given without `auth/`. Returns it with that prefix and exactly one trailing slash.
+/// Validates the path of an auth method, given without `auth/`. Returns it with that prefix and
+/// exactly one trailing slash.
 pub(crate) fn validate_auth_path(path: &str) -> Result<String, ApiError> {
     Ok([AUTH_PREFIX, validated_trimmed_path(path)?, "/"].concat())
 }
@@ -148,7 +151,8 @@ fn build_mount(
         None | Some(Value::Null) => {}
         Some(Value::Object(config)) => {
             check_plugin_version(kind, config)?;
-            // `seal_wrap_mode` is also accepted in `config`, where an enable request has its tunable settings.
+            // `seal_wrap_mode` is also accepted in `config`, where an enable request has its
+            // tunable settings.
             apply_seal_wrap_mode(&mut mount, config)?;
             apply_enable_config(&mut mount.config, config)?;
         }
@@ -179,7 +183,8 @@ fn apply_seal_wrap_mode(mount: &mut Mount, fields: &RawMountFields) -> Result<()
     Ok(())
 }
 
-/// Returns the engine's name. The older types `kv-v1` and `kv-v2` become `kv`, with the version added to `options`.
+/// Returns the engine's name. The older types `kv-v1` and `kv-v2` become `kv`, with the version
+/// added to `options`.
 fn parse_engine_type<'f>(
     fields: &'f RawMountFields,
     options: &mut Option<BTreeMap<String, String>>,
@@ -215,7 +220,8 @@ fn check_options(kind: &str, options: Option<&BTreeMap<String, String>>) -> Resu
     }
 }
 
-/// Parses `options` as a map of strings. An absent field is an empty map and `null` is `None`, because Vault's API distinguishes them.
+/// Parses `options` as a map of strings. An absent field is an empty map and `null` is `None`,
+/// because Vault's API distinguishes them.
 fn parse_options(fields: &RawMountFields) -> Result<Option<BTreeMap<String, String>>, ApiError> {
     let options = match fields.get("options") {
         None => return Ok(Some(BTreeMap::new())),
@@ -280,7 +286,8 @@ fn apply_enable_config(config: &mut MountConfig, fields: &RawMountFields) -> Res
     apply_common_config(config, fields)
 }
 
-/// Applies the fields of a tune request. `force_no_cache` keeps the value that the mount was enabled with.
+/// Applies the fields of a tune request. `force_no_cache` keeps the value that the mount was
+/// enabled with.
 pub(super) fn apply_tuning(mount: &mut Mount, fields: &RawMountFields) -> Result<(), ApiError> {
     check_tunable(mount, fields)?;
     if let Some(enabled) = bool_field(fields, "seal_wrap")?
@@ -368,7 +375,8 @@ fn check_tunable(mount: &Mount, fields: &RawMountFields) -> Result<(), ApiError>
     check_plugin_version(&mount.kind, fields)
 }
 
-/// Accepts any built-in version, because a configuration that was written for Vault names Vault's version.
+/// Accepts any built-in version, because a configuration that was written for Vault names Vault's
+/// version.
 fn check_plugin_version(kind: &str, fields: &RawMountFields) -> Result<(), ApiError> {
     match text_field(fields, "plugin_version")? {
         version if version.is_empty() || version.contains("+builtin") => Ok(()),
@@ -378,7 +386,8 @@ fn check_plugin_version(kind: &str, fields: &RawMountFields) -> Result<(), ApiEr
     }
 }
 
-/// Removes the settings that need `Feature::VaultSettings`, which version 0.1.0 cannot read, and returns the names of those that were set.
+/// Removes the settings that need `Feature::VaultSettings`, which version 0.1.0 cannot read, and
+/// returns the names of those that were set.
 pub(super) fn remove_vault_settings(config: &mut MountConfig) -> Vec<&'static str> {
     let settings = [
         (
@@ -486,7 +495,8 @@ fn apply_lockout_config(
     Ok(())
 }
 
-/// Parses a duration in seconds. `None` leaves the setting unchanged, which includes the empty string that the CLI sends for an omitted flag. The error is the invalid value.
+/// Parses a duration in seconds. `None` leaves the setting unchanged, which includes the empty
+/// string that the CLI sends for an omitted flag. The error is the invalid value.
 fn ttl_field(fields: &RawMountFields, name: &str) -> Result<Option<u64>, String> {
     match fields.get(name) {
         None | Some(Value::Null) => Ok(None),

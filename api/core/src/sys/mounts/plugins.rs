@@ -1,6 +1,8 @@
-//! `sys/plugins/reload` and `sys/plugins/runtimes`, for a server in which every engine and auth method is built in.
+//! `sys/plugins/reload` and `sys/plugins/runtimes`, for a server in which every engine and auth
+//! method is built in.
 //!
-//! A built-in plugin has no process to restart, and reads its configuration from storage. So a reload only checks that the named plugin or mounts exist.
+//! A built-in plugin has no process to restart, and reads its configuration from storage. So a
+//! reload only checks that the named plugin or mounts exist.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -24,7 +26,8 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 struct ReloadPluginsRequest {
     /// The name of the plugin to reload. Cannot be combined with `mounts`.
     plugin: String,
-    /// The paths of the mounts to reload. Paths of auth methods begin with `auth/`. Cannot be combined with `plugin`.
+    /// The paths of the mounts to reload. Paths of auth methods begin with `auth/`. Cannot be
+    /// combined with `plugin`.
     mounts: Vec<String>,
     /// The scope of the reload: `global` for all nodes, or empty for this node.
     scope: String,

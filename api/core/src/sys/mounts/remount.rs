@@ -1,4 +1,5 @@
-//! `sys/remount`: moves an engine or auth method to another path. Its data stays in place, so the move completes within the request. Clients still poll its status, as they do with Vault.
+//! `sys/remount`: moves an engine or auth method to another path. Its data stays in place, so the
+//! move completes within the request. Clients still poll its status, as they do with Vault.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -111,7 +112,8 @@ async fn remount(
         Ok(Some((moved, MountChange::Write)))
     };
 
-    // The move is a command of its own, with an ID that a retry derives again. The request's final commit records the status.
+    // The move is a command of its own, with an ID that a retry derives again. The request's final
+    // commit records the status.
     let id = sys.request_id.derive_step("move");
     let storage = core.storage();
     let moved = core
@@ -124,8 +126,9 @@ async fn remount(
         }
     }
 
-    // End the leases and tokens that were issued under the old path, because they could not be found under the new one.
-    // Version 0.2.0 could move a mount to a path that no request reaches. Nothing was issued there.
+    // End the leases and tokens that were issued under the old path, because they could not be
+    // found under the new one. Version 0.2.0 could move a mount to a path that no request reaches.
+    // Nothing was issued there.
     if validate_path(&source).is_ok() {
         leases::end_all_leases_under(sys, &source).await?;
     }

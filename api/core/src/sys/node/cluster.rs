@@ -23,7 +23,8 @@ pub trait NodeCluster: Send + Sync {
     async fn feature_levels(&self) -> Result<FeatureLevels, ClusterError> {
         Err(no_feature_levels_error())
     }
-    /// Raises the feature level if every member supports `level`, and waits for them to record it. Succeeds only on the leader.
+    /// Raises the feature level if every member supports `level`, and waits for them to record it.
+    /// Succeeds only on the leader.
     async fn raise_feature_level(
         &self,
         _level: u32,
@@ -31,7 +32,8 @@ pub trait NodeCluster: Send + Sync {
     ) -> Result<FeatureLevels, ClusterError> {
         Err(no_feature_levels_error())
     }
-    /// Asks every member to scrub its storage (read it all and verify the checksums), and compares the digests of their states.
+    /// Asks every member to scrub its storage (read it all and verify the checksums), and compares
+    /// the digests of their states.
     async fn verify_storage(
         &self,
         _throttle: bool,
@@ -47,9 +49,11 @@ pub trait NodeCluster: Send + Sync {
         request: http::Request<Bytes>,
         deadline: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError>;
-    /// Transfers leadership to the node `to`, or to the best candidate, and returns once another node is the leader.
+    /// Transfers leadership to the node `to`, or to the best candidate, and returns once another
+    /// node is the leader.
     async fn step_down(&self, to: Option<String>, deadline: Instant) -> Result<(), ClusterError>;
-    /// Removes, promotes or demotes the member `name`. Also returns `NotLeader` if that member is this node and leadership was just transferred, so that the new leader makes the change.
+    /// Removes, promotes or demotes the member `name`. Also returns `NotLeader` if that member is
+    /// this node and leadership was just transferred, so that the new leader makes the change.
     async fn change_peer(
         &self,
         change: PeerChange,
@@ -58,7 +62,8 @@ pub trait NodeCluster: Send + Sync {
     ) -> Result<(), ClusterError>;
     /// The leader's view of the members. `None` on any other node.
     fn autopilot(&self) -> Option<AutopilotState>;
-    /// Notifies this node, the leader, that an operator has changed the autopilot configuration through it.
+    /// Notifies this node, the leader, that an operator has changed the autopilot configuration
+    /// through it.
     fn autopilot_changed(&self, config: &AutopilotConfig);
     /// The leader's first step of a join: issues a challenge to the joining node.
     async fn join_challenge(&self, request: ChallengeRequest) -> Result<JoinChallenge, JoinError>;

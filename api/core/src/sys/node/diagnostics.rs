@@ -1,4 +1,5 @@
-//! The node's interface for the handlers in `sys/diagnostics/`, and for `sys/config/state/sanitized`.
+//! The node's interface for the handlers in `sys/diagnostics/`, and for
+//! `sys/config/state/sanitized`.
 
 use bytes::Bytes;
 use serde_json::{Map, Value};
@@ -19,7 +20,8 @@ pub trait NodeDiagnostics: Send + Sync {
     fn log_levels(&self) -> Vec<(&'static str, Level)> {
         Vec::new()
     }
-    /// Sets the level of one logger, or of all loggers, until the node restarts. A `level` of `None` restores the configured level.
+    /// Sets the level of one logger, or of all loggers, until the node restarts. A `level` of
+    /// `None` restores the configured level.
     fn set_log_level(
         &self,
         _logger: Option<&str>,
@@ -29,8 +31,9 @@ pub trait NodeDiagnostics: Send + Sync {
             "this node's log level cannot be changed at runtime".to_owned(),
         ))
     }
-    /// Subscribes to the lines that this node logs from now on at `level` or above, whatever its own log level is. The channel is closed
-    /// when the node stops. `Unavailable` if there are too many subscribers.
+    /// Subscribes to the lines that this node logs from now on at `level` or above, whatever its
+    /// own log level is. The channel is closed when the node stops. `Unavailable` if there are too
+    /// many subscribers.
     fn monitor(
         &self,
         _level: Level,

@@ -11,31 +11,40 @@ pub trait NodeHealth: Send + Sync {
     fn leader_status(&self) -> LeaderStatus;
     /// This node's health report. Cheap, and never calls the HSM.
     fn vitals(&self) -> NodeVitals;
-    /// The damage that this node has found in its storage and not repaired yet. Cheap. The text may name files.
+    /// The damage that this node has found in its storage and not repaired yet. Cheap. The text may
+    /// name files.
     fn storage_damage(&self) -> Option<String> {
         None
     }
-    /// Whether this node has just joined, and the cluster cannot lose a voter until a pending promotion or demotion has happened. `sys/health` fails meanwhile, so that an orchestrator does not stop the next node.
+    /// Whether this node has just joined, and the cluster cannot lose a voter until a pending
+    /// promotion or demotion has happened. `sys/health` fails meanwhile, so that an orchestrator
+    /// does not stop the next node.
     async fn awaits_promotion(&self) -> bool {
         false
     }
-    /// The result of the last unseal trial: the check that the seal still decrypts the cluster's keys, so that this node could auto-unseal. `None` if it is sealed, or has not checked yet.
+    /// The result of the last unseal trial: the check that the seal still decrypts the cluster's
+    /// keys, so that this node could auto-unseal. `None` if it is sealed, or has not checked yet.
     fn unseal_trial(&self) -> Option<UnsealCheck> {
         None
     }
-    /// Whether the node is unsealed, and its seal key has failed the proof that it is the cluster's key: the seal responds, but does not decrypt with that key. Never calls the seal.
+    /// Whether the node is unsealed, and its seal key has failed the proof that it is the cluster's
+    /// key: the seal responds, but does not decrypt with that key. Never calls the seal.
     fn has_failed_seal_proof(&self) -> bool {
         false
     }
-    /// Runs an unseal trial now, which does not unseal anything. Returns the reason if this node could not auto-unseal.
+    /// Runs an unseal trial now, which does not unseal anything. Returns the reason if this node
+    /// could not auto-unseal.
     async fn try_unseal(&self) -> Option<String> {
         self.unseal_trial().and_then(|trial| trial.why)
     }
-    /// Whether the node is about to stop. `sys/health` reports this before anything else changes, so that a load balancer routes requests elsewhere while this node still serves those in flight.
+    /// Whether the node is about to stop. `sys/health` reports this before anything else changes,
+    /// so that a load balancer routes requests elsewhere while this node still serves those in
+    /// flight.
     fn is_leaving(&self) -> bool {
         false
     }
-    /// Whether the node is the leader, or has heard from one within the time that an election can take.
+    /// Whether the node is the leader, or has heard from one within the time that an election can
+    /// take.
     fn has_leader(&self) -> bool {
         true
     }

@@ -19,19 +19,23 @@ use crate::{
 /// Rotation and inventory of the barrier keys, the seal keys and the cluster CA.
 #[async_trait]
 pub trait NodeKeyManagement: Send + Sync {
-    /// Rotates the barrier key. Data encrypted with older keys stays readable. Succeeds only on the leader, and is idempotent per `request`. When it returns, this node encrypts with the new key.
+    /// Rotates the barrier key. Data encrypted with older keys stays readable. Succeeds only on the
+    /// leader, and is idempotent per `request`. When it returns, this node encrypts with the new
+    /// key.
     async fn rotate_barrier_key(
         &self,
         request: &RequestId,
         deadline: Instant,
     ) -> Result<(), StorageError>;
-    /// Rotates the seal key in the HSM. Returns the reason if the new key cannot become active yet. Succeeds only on the leader, and is idempotent per `request`.
+    /// Rotates the seal key in the HSM. Returns the reason if the new key cannot become active yet.
+    /// Succeeds only on the leader, and is idempotent per `request`.
     async fn rotate_seal_key(
         &self,
         request: &RequestId,
         deadline: Instant,
     ) -> Result<Option<String>, ClusterError>;
-    /// Starts a stepwise background rotation of the CA that authenticates nodes to each other. Succeeds only on the leader, and is idempotent per `request`.
+    /// Starts a stepwise background rotation of the CA that authenticates nodes to each other.
+    /// Succeeds only on the leader, and is idempotent per `request`.
     async fn rotate_cluster_ca(
         &self,
         request: &RequestId,
@@ -39,7 +43,8 @@ pub trait NodeKeyManagement: Send + Sync {
     ) -> Result<(), StorageError>;
     /// The status of the cluster's seal keys and barrier keys, without key material.
     async fn keys(&self) -> Result<ClusterKeys, StorageError>;
-    /// Every physical seal key (a key object in an HSM or another seal), and whether it may be destroyed. `counts` must have been read after waiting for a read index.
+    /// Every physical seal key (a key object in an HSM or another seal), and whether it may be
+    /// destroyed. `counts` must have been read after waiting for a read index.
     async fn physical_keys(
         &self,
         counts: &ValueCounts,
@@ -55,7 +60,8 @@ pub trait NodeKeyManagement: Send + Sync {
             parts: 0,
         }
     }
-    /// The seal keys, for the seal report. Queries the HSMs for key attributes only if `attributes_until` gives a deadline.
+    /// The seal keys, for the seal report. Queries the HSMs for key attributes only if
+    /// `attributes_until` gives a deadline.
     async fn seal_inventory(
         &self,
         _attributes_until: Option<Instant>,
@@ -63,7 +69,8 @@ pub trait NodeKeyManagement: Send + Sync {
         let reason = "this node cannot report on its seals";
         Err(StoreError::Fatal(reason.to_owned()).into())
     }
-    /// Fails if another member may be able to read the value under this stored key, which this node cannot.
+    /// Fails if another member may be able to read the value under this stored key, which this node
+    /// cannot.
     async fn confirm_unreadable(
         &self,
         _key: &[u8],
@@ -72,7 +79,8 @@ pub trait NodeKeyManagement: Send + Sync {
         let reason = "this node cannot query the other nodes";
         Err(ClusterError::Refused(reason.to_owned()))
     }
-    /// Cancels a seal key change whose new key is not active yet, and returns warnings. Succeeds only on the leader.
+    /// Cancels a seal key change whose new key is not active yet, and returns warnings. Succeeds
+    /// only on the leader.
     async fn cancel_seal_key_change(&self) -> Result<Vec<String>, ClusterError> {
         let reason = "this node cannot cancel a seal key change";
         Err(ClusterError::Refused(reason.to_owned()))

@@ -10,25 +10,32 @@ use crate::ports::{
 /// Initialization, joining, unsealing and sealing.
 #[async_trait]
 pub trait NodeLifecycle: Send + Sync {
-    /// Whether the node belongs to an initialized cluster, for callers that would otherwise initialize one. Waits while the node is still reading its data directory, and returns `None` if that takes too long.
+    /// Whether the node belongs to an initialized cluster, for callers that would otherwise
+    /// initialize one. Waits while the node is still reading its data directory, and returns `None`
+    /// if that takes too long.
     async fn is_initialized(&self) -> Option<bool>;
     /// Initializes a new cluster, for `sys/init`.
     async fn init(&self, request: InitRequest) -> Result<InitResult, InitError>;
-    /// Whether this node accepts unseal keys although it is unsealed: they were replaced and a new seal key needs the new ones, or a restore waits for those of its snapshot.
+    /// Whether this node accepts unseal keys although it is unsealed: they were replaced and a new
+    /// seal key needs the new ones, or a restore waits for those of its snapshot.
     fn lacks_unseal_keys(&self) -> bool {
         false
     }
-    /// Executes one step of `sys/unseal`. After the last required share, if the shares are correct, it returns as soon as the node serves requests, or after a few seconds.
+    /// Executes one step of `sys/unseal`. After the last required share, if the shares are correct,
+    /// it returns as soon as the node serves requests, or after a few seconds.
     async fn unseal(&self, _step: UnsealStep) -> Result<(), UnsealError> {
         let reason = "this node uses auto-unseal and does not accept unseal keys";
         Err(UnsealError::Refused(reason.to_owned()))
     }
     /// Executes `sys/storage/raft/join` on the joining node. Returns whether the node has joined.
     async fn join(&self, request: JoinRequest) -> Result<bool, JoinError>;
-    /// The random ID of this node's attempt to initialize a new cluster. It is set while the attempt runs, and stays set if it succeeds. A node that is about to initialize sets its own first, and then queries the other nodes.
+    /// The random ID of this node's attempt to initialize a new cluster. It is set while the
+    /// attempt runs, and stays set if it succeeds. A node that is about to initialize sets its own
+    /// first, and then queries the other nodes.
     fn initializing(&self) -> Option<String> {
         None
     }
-    /// Removes the keys from this node's memory. A leader first tries to transfer leadership, if there are other voters.
+    /// Removes the keys from this node's memory. A leader first tries to transfer leadership, if
+    /// there are other voters.
     async fn seal(&self) -> Result<(), ClusterError>;
 }

@@ -18,7 +18,9 @@ use crate::{
 pub trait LocalNode: NodeParts + Send + Sync + 'static {
     /// The state that works on decrypted data. `None` while the node is sealed or not initialized.
     fn core(&self) -> Option<Arc<Core>>;
-    /// Like [`LocalNode::core`], but if the core is expected shortly, waits for it until the deadline `until`. That is the case while the node auto-unseals after its start, or decrypts the keys of restored data.
+    /// Like [`LocalNode::core`], but if the core is expected shortly, waits for it until the
+    /// deadline `until`. That is the case while the node auto-unseals after its start, or decrypts
+    /// the keys of restored data.
     async fn core_soon(&self, until: Instant) -> Option<Arc<Core>>;
     /// The DR replication interface. `None` if this node does not support it.
     fn dr(&self) -> Option<&dyn DrReplication> {
@@ -28,7 +30,8 @@ pub trait LocalNode: NodeParts + Send + Sync + 'static {
     fn role(&self) -> NodeRole;
     /// The response of `sys/seal-status`. Never calls the HSM.
     fn seal_status(&self) -> SealStatus;
-    /// The setting `strict_policies`. Without it, `true` if this node has ever recorded the feature level that enables strict policies, and otherwise `None`.
+    /// The setting `strict_policies`. Without it, `true` if this node has ever recorded the feature
+    /// level that enables strict policies, and otherwise `None`.
     fn strict_policies(&self) -> Option<bool> {
         None
     }
@@ -38,21 +41,26 @@ pub trait LocalNode: NodeParts + Send + Sync + 'static {
         request: http::Request<Bytes>,
         deadline: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError>;
-    /// Like [`LocalNode::forward`], for a streamed body of any length, which can be sent only once. `until` bounds the wait for a leader.
+    /// Like [`LocalNode::forward`], for a streamed body of any length, which can be sent only once.
+    /// `until` bounds the wait for a leader.
     async fn forward_stream(
         &self,
         request: http::Request<BodyStream>,
         until: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError>;
-    /// Whether this node knows that it lags behind the leader, so that reads are better served there.
+    /// Whether this node knows that it lags behind the leader, so that reads are better served
+    /// there.
     fn falls_behind(&self) -> bool {
         false
     }
-    /// Whether the seal is known to be unreachable, to have failed its proof ([`NodeHealth::has_failed_seal_proof`](super::NodeHealth::has_failed_seal_proof)), or not to decrypt the newest keys. Cheap.
+    /// Whether the seal is known to be unreachable, to have failed its proof
+    /// ([`NodeHealth::has_failed_seal_proof`](super::NodeHealth::has_failed_seal_proof)), or not to
+    /// decrypt the newest keys. Cheap.
     fn has_lost_seal(&self) -> bool {
         false
     }
-    /// Checks this leader's seal, and if it does not work, transfers leadership to a node whose seal does. Returns well before `deadline`.
+    /// Checks this leader's seal, and if it does not work, transfers leadership to a node whose
+    /// seal does. Returns well before `deadline`.
     async fn fail_over_seal(&self, _deadline: Instant) -> SealFailover {
         SealFailover::Impossible
     }

@@ -1,6 +1,7 @@
 //! The API's interface to the node, as small traits that the server implements.
 //!
-//! The pipeline holds a [`LocalNode`]. A handler gets the trait that it needs from it through [`NodeParts`], without an allocation.
+//! The pipeline holds a [`LocalNode`]. A handler gets the trait that it needs from it through
+//! [`NodeParts`], without an allocation.
 
 mod cluster;
 mod diagnostics;

@@ -13,22 +13,25 @@ use crate::{
 /// The recovery or unseal key, its shares, and the root key.
 #[async_trait]
 pub trait NodeShares: Send + Sync {
-    /// Whether `shares`, a threshold of them, reconstruct the cluster's recovery key. Calls the HSM once.
+    /// Whether `shares`, a threshold of them, reconstruct the cluster's recovery key. Calls the HSM
+    /// once.
     async fn is_recovery_key(&self, shares: &[Zeroizing<Vec<u8>>]) -> Result<bool, StorageError>;
     /// The number of shares and the threshold of the recovery key, according to this node's state.
     async fn sharing(&self) -> Result<ShamirConfig, StorageError>;
     /// Generates a key and splits it into shares.
     fn new_shares(&self, sharing: ShamirConfig) -> Result<NewShares, StorageError>;
-    /// Whether `shares`, a threshold of them, combine to `key` by Shamir's scheme. Does not call the HSM.
+    /// Whether `shares`, a threshold of them, combine to `key` by Shamir's scheme. Does not call
+    /// the HSM.
     fn add_up_to(&self, shares: &[Zeroizing<Vec<u8>>], key: &[u8]) -> bool;
-    /// The writes and preconditions, on stored keys, that replace the cluster's recovery key with `key`. Commits nothing. Calls the HSM.
+    /// The writes and preconditions, on stored keys, that replace the cluster's recovery key with
+    /// `key`. Commits nothing. Calls the HSM.
     async fn recovery_key_rows(
         &self,
         key: &[u8],
         sharing: ShamirConfig,
     ) -> Result<StoredBatch, StorageError>;
-    /// Names of the members that would still ask for earlier unseal keys at their next start. Gives them a few seconds to store the new
-    /// ones, and returns well before `deadline`.
+    /// Names of the members that would still ask for earlier unseal keys at their next start. Gives
+    /// them a few seconds to store the new ones, and returns well before `deadline`.
     async fn nodes_with_old_unseal_keys(&self, _deadline: Instant) -> Vec<String> {
         Vec::new()
     }

@@ -1,7 +1,8 @@
 //! `sys/replication/…`: disaster recovery (DR) replication.
 //!
-//! The node validates the mode and the input, and commits each change itself. What a secondary serves, and to whom, is decided in
-//! `dispatch/secondary.rs`. Operation tokens are generated in `seal/shares/generate_root.rs`.
+//! The node validates the mode and the input, and commits each change itself. What a secondary
+//! serves, and to whom, is decided in `dispatch/secondary.rs`. Operation tokens are generated in
+//! `seal/shares/generate_root.rs`.
 
 mod primary;
 mod secondary;
@@ -12,7 +13,8 @@ use strongroom_kit::{Endpoint, Failure, Operation, Response, UntypedParams, read
 use super::{Sys, SysContext};
 use crate::ports::replication::DrReplication;
 
-// Vault Community has no replication, so its policies have no exceptions for it. These are its operations with the same effects.
+// Vault Community has no replication, so its policies have no exceptions for it. These are its
+// operations with the same effects.
 
 /// The start that `replication` has in common with `rekey`, `remount` and others.
 const SHARED: &str = "re";

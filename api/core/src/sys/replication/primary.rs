@@ -39,8 +39,8 @@ pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct EnableRequest {
-    /// The address that secondaries connect to, such as that of a TCP load balancer in front of the cluster port. Defaults to the
-    /// `cluster_addr` of every node.
+    /// The address that secondaries connect to, such as that of a TCP load balancer in front of the
+    /// cluster port. Defaults to the `cluster_addr` of every node.
     primary_cluster_addr: String,
 }
 
@@ -74,20 +74,23 @@ async fn demote(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
 struct TokenRequest {
     /// A name for the secondary, by which it is shown and revoked.
     id: String,
-    /// The time within which the activation token must be used, at most `768h`. Without `secondary_public_key`, a shorter
-    /// `X-Vault-Wrap-TTL` lowers it.
+    /// The time within which the activation token must be used, at most `768h`. Without
+    /// `secondary_public_key`, a shorter `X-Vault-Wrap-TTL` lowers it.
     #[schemars(extend("default" = "30m"))]
     ttl: Seconds,
-    /// The key from `sys/replication/dr/secondary/generate-public-key` on the secondary. With it, only that cluster can use the activation
-    /// token, which is returned in `data.token` instead of `wrap_info.token`.
+    /// The key from `sys/replication/dr/secondary/generate-public-key` on the secondary. With it,
+    /// only that cluster can use the activation token, which is returned in `data.token` instead of
+    /// `wrap_info.token`.
     secondary_public_key: String,
-    /// Whether a primary with an HSM may send its data to a secondary without one, or with a break-glass key.
+    /// Whether a primary with an HSM may send its data to a secondary without one, or with a
+    /// break-glass key.
     allow_without_hsm: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct TokenResponse {
-    /// The activation token, if `secondary_public_key` was set. Otherwise it is in `wrap_info.token`, and cannot be unwrapped.
+    /// The activation token, if `secondary_public_key` was set. Otherwise it is in
+    /// `wrap_info.token`, and cannot be unwrapped.
     token: Secret,
 }
 

@@ -1,6 +1,7 @@
 //! `sys/replication/dr/secondary/…`.
 //!
-//! On a secondary the pipeline has already made `dr_operation_token` the request's token. The field is declared here for the reference.
+//! On a secondary the pipeline has already made `dr_operation_token` the request's token. The field
+//! is declared here for the reference.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -39,7 +40,8 @@ pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct OperatorRequest {
-    /// On a DR secondary, a DR operation token or a batch token of the primary. Defaults to the request's token.
+    /// On a DR secondary, a DR operation token or a batch token of the primary. Defaults to the
+    /// request's token.
     #[serde(rename = "dr_operation_token")]
     _token: Secret,
 }
@@ -83,9 +85,11 @@ struct PromoteRequest {
     /// A DR operation token, or a batch token of the primary. Defaults to the request's token.
     #[serde(rename = "dr_operation_token")]
     _token: Secret,
-    /// The address that secondaries connect to after the promotion. Defaults to the `cluster_addr` of every node.
+    /// The address that secondaries connect to after the promotion. Defaults to the `cluster_addr`
+    /// of every node.
     primary_cluster_addr: String,
-    /// Whether to promote without waiting for the primary's last writes, and even if another cluster has already been promoted.
+    /// Whether to promote without waiting for the primary's last writes, and even if another
+    /// cluster has already been promoted.
     force: bool,
 }
 

@@ -47,7 +47,8 @@ enum DrResponse {
 
 #[derive(Serialize, JsonSchema)]
 struct StatusResponse {
-    /// `disabled` if there is no replication, and `unknown` on a sealed node. Omitted if DR replication is enabled.
+    /// `disabled` if there is no replication, and `unknown` on a sealed node. Omitted if DR
+    /// replication is enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     mode: Option<&'static str>,
     /// The status of DR replication, as at `sys/replication/dr/status`.

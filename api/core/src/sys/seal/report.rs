@@ -1,4 +1,5 @@
-//! `sys/sealwrap/report`: the seal report, which shows a compliance assessor the encryption layers and keys that protect the stored values.
+//! `sys/sealwrap/report`: the seal report, which shows a compliance assessor the encryption layers
+//! and keys that protect the stored values.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +30,8 @@ struct SealReportRequest {
     /// The `next_cursor` of the previous page. Omit it for the first page.
     #[serde(default)]
     cursor: String,
-    /// The maximum number of stored values that one request examines, from 1 to 100,000. A request also stops after two seconds.
+    /// The maximum number of stored values that one request examines, from 1 to 100,000. A request
+    /// also stops after two seconds.
     #[serde(default)]
     #[schemars(extend("default" = 100_000))]
     limit: Option<usize>,

@@ -1,4 +1,5 @@
-//! `sys/rotate` and `sys/sealwrap/rewrap`: rotates the barrier key, the seal key and the cluster CA, and reports and rewraps the values that older keys still protect.
+//! `sys/rotate` and `sys/sealwrap/rewrap`: rotates the barrier key, the seal key and the cluster
+//! CA, and reports and rewraps the values that older keys still protect.
 
 use std::time::Duration;
 
@@ -63,7 +64,8 @@ struct KeyRotationConfigResponse {
     interval: Value,
     /// The number of encryptions that triggers a rotation.
     max_operations: u64,
-    /// How long a replaced key is kept, as a duration string. It is deleted after that time, once no stored value needs it.
+    /// How long a replaced key is kept, as a duration string. It is deleted after that time, once
+    /// no stored value needs it.
     retire_after: Value,
 }
 
@@ -139,7 +141,8 @@ struct RewrapStatusResponse {
     entries: RewrapEntryCounts,
     /// Whether a rewrap is running or about to start.
     is_running: bool,
-    /// Whether all values are protected by the active keys, and every node has confirmed that it is configured for them.
+    /// Whether all values are protected by the active keys, and every node has confirmed that it is
+    /// configured for them.
     fully_wrapped: bool,
     /// When the last rewrap started, in RFC 3339 format.
     started: Option<String>,
@@ -154,10 +157,12 @@ struct RewrapStatusResponse {
     barrier_keys: Vec<BarrierKeyInfo>,
     /// The nodes that still need an older seal key, or earlier unseal keys, to unseal.
     nodes_behind: Vec<String>,
-    /// Why a new seal key is not active yet, or which nodes are unreachable or configured for other keys.
+    /// Why a new seal key is not active yet, or which nodes are unreachable or configured for other
+    /// keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     waits_for: Option<String>,
-    /// When the break-glass key was last used to move the cluster to a new seal key, in RFC 3339 format.
+    /// When the break-glass key was last used to move the cluster to a new seal key, in RFC 3339
+    /// format.
     #[serde(skip_serializing_if = "Option::is_none")]
     break_glass_used: Option<String>,
 }
@@ -180,7 +185,8 @@ struct UnreadableValue {
     id: String,
     /// The path of the mount that the value belongs to. `null` if it belongs to none.
     mount: Option<String>,
-    /// The storage path of the value, relative to its mount if it has one. The base64-encoded storage key if the name is damaged too.
+    /// The storage path of the value, relative to its mount if it has one. The base64-encoded
+    /// storage key if the name is damaged too.
     path: String,
     /// The version of the seal key that wraps the value.
     seal_key_version: Option<u32>,
@@ -210,7 +216,8 @@ async fn read_rewrap_status(
     let mut seal_keys = physical_keys(cx.engine).await?;
     seal_keys.retain(|key| key.version.is_some() && key.purpose == KeyPurpose::Encryption);
 
-    // A key that became active meanwhile must not be reported with the result of the previous rewrap.
+    // A key that became active meanwhile must not be reported with the result of the previous
+    // rewrap.
     let is_complete = status.is_complete && rewrap::status(storage).await? == status;
     let progress = status.progress.unwrap_or_default();
     let unreadable = unreadable_values(cx.engine, &progress).await?;
@@ -255,7 +262,8 @@ async fn unreadable_values(
     let table = sys.mounts().await?;
     let values = unreadable.into_iter().map(|value| {
         let storage_path = value.path.unwrap_or_else(|| value.key.clone());
-        // The `sys/` and `auth/token/` mounts share a storage folder, whose paths are not those of their API, so their values are listed without a mount.
+        // The `sys/` and `auth/token/` mounts share a storage folder, whose paths are not those of
+        // their API, so their values are listed without a mount.
         let mut mounts = table
             .mounts
             .values()

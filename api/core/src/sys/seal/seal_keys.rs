@@ -1,4 +1,6 @@
-//! `sys/sealwrap/keys`: which physical seal keys (key objects in an HSM or another seal) may be destroyed. `sys/sealwrap/discard`: deletes a value that no node can read, for example because its key was destroyed too early.
+//! `sys/sealwrap/keys`: which physical seal keys (key objects in an HSM or another seal) may be
+//! destroyed. `sys/sealwrap/discard`: deletes a value that no node can read, for example because
+//! its key was destroyed too early.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -71,7 +73,8 @@ async fn discard_unreadable(
     Ok(())
 }
 
-/// Lists the physical seal keys. It counts the values first and queries the members afterwards, so that a snapshot that starts in between needs no keys other than those that the values need.
+/// Lists the physical seal keys. It counts the values first and queries the members afterwards, so
+/// that a snapshot that starts in between needs no keys other than those that the values need.
 pub(super) async fn physical_keys(sys: &Sys) -> Result<Vec<PhysicalKey>, Failure> {
     let storage = sys.core()?.storage();
     // Wait for a read index and load the newest keyring, even if the client accepts stale reads.

@@ -1,4 +1,5 @@
-//! The endpoints that initialize, unseal and join a node, and that report its health and the status of the seal, the leader, the members and the barrier key.
+//! The endpoints that initialize, unseal and join a node, and that report its health and the status
+//! of the seal, the leader, the members and the barrier key.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use schemars::JsonSchema;
@@ -62,7 +63,8 @@ struct SealBackendStatusResponse {
     unhealthy_since: Option<String>,
     /// The health of each seal.
     backends: Vec<SealBackendHealth>,
-    /// Whether every seal can decrypt all stored values, and every node has confirmed that it is configured for the active keys.
+    /// Whether every seal can decrypt all stored values, and every node has confirmed that it is
+    /// configured for the active keys.
     fully_wrapped: bool,
     /// Whether this node could auto-unseal after a restart. `null` until the first check.
     could_unseal: Option<bool>,
@@ -94,7 +96,8 @@ async fn read_backend_status(
 ) -> Result<PlainJson<SealBackendStatusResponse>, Failure> {
     let node = &cx.engine.node;
     let status = node.seal_status();
-    // The last check of whether this node could auto-unseal. Its `why` is the error, if it could not.
+    // The last check of whether this node could auto-unseal. Its `why` is the error, if it could
+    // not.
     let trial = node.health().unseal_trial();
     let failed_trial = trial.as_ref().filter(|trial| trial.why.is_some());
     let failed_ms = failed_trial.map(|failed_trial| failed_trial.since_ms);
@@ -136,7 +139,8 @@ async fn read_backend_status(
         backends.push(backend(status.seal_type, failed_ms));
     }
 
-    // A read error yields `false` instead of failing the request, because the rest of the response matters most in that case.
+    // A read error yields `false` instead of failing the request, because the rest of the response
+    // matters most in that case.
     let fully_wrapped = match node.core() {
         Some(core) => {
             // Check the keys first: a key that becomes active in between starts another rewrap.
@@ -162,14 +166,16 @@ async fn read_backend_status(
     }))
 }
 
-/// `sys/init` status. The `initializing` field is for other nodes, and is present only while a cluster is being initialized.
+/// `sys/init` status. The `initializing` field is for other nodes, and is present only while a
+/// cluster is being initialized.
 async fn read_init_status(cx: SysContext<'_>, (): ()) -> Result<PlainJson<Value>, Failure> {
     let lifecycle = cx.engine.node.lifecycle();
     let Some(initialized) = lifecycle.is_initialized().await else {
         let reason = "the node is starting and does not know yet whether it is initialized";
         return Err(Failure::Unavailable(reason.to_owned()));
     };
-    // Read the attempt's ID after `initialized`. It stays set after a success, so an attempt that succeeds in between is still reported.
+    // Read the attempt's ID after `initialized`. It stays set after a success, so an attempt that
+    // succeeds in between is still reported.
     let body = match lifecycle.initializing() {
         Some(attempt_id) if !initialized => {
             json!({ "initialized": initialized, "initializing": attempt_id })
@@ -230,7 +236,9 @@ async fn unseal(
 
         let needs_share = !status.recovery_seal || params.migrate;
         let share = if needs_share {
-            // An unsealed node may wait for a snapshot's unseal keys, whose threshold can differ from the cluster's (`t`). The length of a share depends only on whether the threshold is 1, so both lengths are accepted.
+            // An unsealed node may wait for a snapshot's unseal keys, whose threshold can differ
+            // from the cluster's (`t`). The length of a share depends only on whether the threshold
+            // is 1, so both lengths are accepted.
             let other_threshold = if status.t > 1 { 1 } else { 2 };
             match decode_share(text, status.t as usize) {
                 Err(error) if !status.sealed => {
@@ -263,7 +271,8 @@ async fn init(cx: SysContext<'_>, params: InitRequest) -> Result<PlainJson<InitR
         ));
     }
 
-    // Parse all PGP keys first, so that an invalid one fails the request before any secret is generated.
+    // Parse all PGP keys first, so that an invalid one fails the request before any secret is
+    // generated.
     let now_ms = cx.request.now_ms;
     let share_key_texts = if is_manual_unseal {
         &params.pgp_keys
@@ -334,7 +343,8 @@ struct InitResponse {
     /// The break-glass key shares, in base64. Present only if `break_glass_shares` was set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     break_glass_keys_base64: Vec<Secret>,
-    /// The initial root token. If `root_token_pgp_key` was set, it is encrypted with that key and base64-encoded.
+    /// The initial root token. If `root_token_pgp_key` was set, it is encrypted with that key and
+    /// base64-encoded.
     root_token: Secret,
 }
 
@@ -350,7 +360,8 @@ async fn join(cx: SysContext<'_>, params: JoinRequest) -> Result<PlainJson<JoinR
 }
 
 impl InitRequest {
-    /// The number of shares and the threshold of the break-glass key. `None` if no such key is requested.
+    /// The number of shares and the threshold of the break-glass key. `None` if no such key is
+    /// requested.
     ///
     /// # Errors
     /// A message for the client if the numbers are invalid.
@@ -429,7 +440,8 @@ fn validate_init(
     };
     let invalid_config = |reason| format!("invalid {config_name} configuration: {reason}");
     let threshold = threshold.unwrap_or_default();
-    // An explicit 0, unlike an omitted field, requests no recovery shares. They can be generated later.
+    // An explicit 0, unlike an omitted field, requests no recovery shares. They can be generated
+    // later.
     let wants_no_shares = !is_manual_unseal && shares == Some(0) && threshold == 0;
     let shares = shares.unwrap_or_default();
     if !wants_no_shares {
@@ -458,12 +470,15 @@ struct HealthRequest {
     /// The status code for every healthy node of a DR secondary.
     #[schemars(extend("default" = "472"))]
     drsecondarycode: String,
-    /// The status code for a node that has no leader, or that is waiting to be promoted during an upgrade.
+    /// The status code for a node that has no leader, or that is waiting to be promoted during an
+    /// upgrade.
     #[schemars(extend("default" = "474"))]
     haunhealthycode: String,
-    /// Accepted for compatibility with Vault. It has no effect, because no node reports itself as a performance standby.
+    /// Accepted for compatibility with Vault. It has no effect, because no node reports itself as a
+    /// performance standby.
     performancestandbycode: String,
-    /// Accepted for compatibility with Vault. It has no effect, because no node reports itself as a performance standby.
+    /// Accepted for compatibility with Vault. It has no effect, because no node reports itself as a
+    /// performance standby.
     #[serde(rename = "perfstandbyok")]
     _perfstandbyok: String,
     /// The status code for a node that was removed from the cluster.
@@ -475,10 +490,12 @@ struct HealthRequest {
     /// The status code for a follower (standby).
     #[schemars(extend("default" = "429"))]
     standbycode: String,
-    /// Whether a follower returns `activecode` instead of `standbycode`. Any value except a false one enables it.
+    /// Whether a follower returns `activecode` instead of `standbycode`. Any value except a false
+    /// one enables it.
     standbyok: Option<String>,
-    /// The status code for an unsealed node that could not auto-unseal after a restart. If empty, a node whose seal key failed its proof
-    /// returns `sealedcode`, and an unreachable seal does not affect the status.
+    /// The status code for an unsealed node that could not auto-unseal after a restart. If empty, a
+    /// node whose seal key failed its proof returns `sealedcode`, and an unreachable seal does not
+    /// affect the status.
     sealunhealthycode: String,
     /// The status code for a node that is not initialized.
     #[schemars(extend("default" = "501"))]
@@ -501,7 +518,8 @@ struct HealthCodes {
 }
 
 impl HealthCodes {
-    /// Parses every override, so that a mistake in any of them is reported whatever the node's state is.
+    /// Parses every override, so that a mistake in any of them is reported whatever the node's
+    /// state is.
     fn parse(params: &HealthRequest) -> Result<Self, Failure> {
         let code = |text: &str, default: u16| match text {
             "" => Ok(default),
@@ -553,7 +571,8 @@ fn dr_mode_name(status: &SealStatus, dr_mode: Option<DrMode>) -> &'static str {
     }
 }
 
-/// `sys/health`: the status code reports the node's state, and the body has the same form for every status.
+/// `sys/health`: the status code reports the node's state, and the body has the same form for every
+/// status.
 async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Response, Failure> {
     let node = &cx.engine.node;
     let health = node.health();
@@ -589,15 +608,18 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
         (true, true) => codes.sealed,
         // Regardless of `standbyok`, because the node is about to stop.
         (true, false) if health.is_leaving() => codes.sealed,
-        // Regardless of `standbyok`, because a load balancer would send it requests that it can only hold and then reject.
+        // Regardless of `standbyok`, because a load balancer would send it requests that it can
+        // only hold and then reject.
         (true, false) if has_no_leader => codes.ha_unhealthy,
         (true, false) if is_damaged => codes.damaged,
-        // Otherwise an orchestrator that replaces nodes would stop the next old one before this one can vote, and the cluster would lose its quorum.
+        // Otherwise an orchestrator that replaces nodes would stop the next old one before this one
+        // can vote, and the cluster would lose its quorum.
         (true, false) if awaits_promotion => codes.ha_unhealthy,
         (true, false) => match seal_unhealthy {
             Some(code) => code,
             None if dr_mode == Some(DrMode::Secondary) => codes.dr_secondary,
-            // Not on a DR secondary: it gets no clients anyway, and its operators must reach it to learn what blocks a promotion.
+            // Not on a DR secondary: it gets no clients anyway, and its operators must reach it to
+            // learn what blocks a promotion.
             None if is_audit_failing => codes.audit_unhealthy,
             None if standby && !standby_ok => codes.standby,
             None => codes.active,

@@ -1,8 +1,11 @@
-//! `auth/token/create`, `create-orphan` and `create/<role>`: what a new token gets from the request, its parent and its role.
+//! `auth/token/create`, `create-orphan` and `create/<role>`: what a new token gets from the
+//! request, its parent and its role.
 //!
 //! Invariants
 //! - Without `sudo` or a role, a token gets no policy that its parent lacks.
-//! - A child in its parent's namespace inherits the parent's entity, unless a role allows it an `entity_alias`. A child inherits the parent's bound CIDRs, unless it is created through a role.
+//! - A child in its parent's namespace inherits the parent's entity, unless a role allows it an
+//!   `entity_alias`. A child inherits the parent's bound CIDRs, unless it is created through a
+//!   role.
 //! - Through a role, only the role decides whether the token is an orphan.
 //!
 //! Source: the behavior of Vault 2.0.1, which `api/tests/oracle/token` compares.
@@ -37,7 +40,8 @@ use crate::{
 pub(super) struct CreateTokenRequest {
     /// A custom token ID. Requires `sudo`, and must not contain a period. Generated if empty.
     id: Secret,
-    /// The token's policies. Defaults to those of the calling token. A string is treated as one name and is not split at commas.
+    /// The token's policies. Defaults to those of the calling token. A string is treated as one
+    /// name and is not split at commas.
     policies: Vec<String>,
     /// Key-value metadata, which is stored with the token and included in audit records.
     meta: Option<StringMap>,
@@ -52,18 +56,21 @@ pub(super) struct CreateTokenRequest {
     /// Whether the token can be renewed.
     #[schemars(extend("default" = true))]
     renewable: Option<bool>,
-    /// The initial TTL of the token. 0 uses the mount's default lease TTL, or no expiration for a root token.
+    /// The initial TTL of the token. 0 uses the mount's default lease TTL, or no expiration for a
+    /// root token.
     ttl: Seconds,
     /// Older name of `ttl`.
     lease: Seconds,
     /// A hard limit on the token's lifetime, which renewals cannot exceed. 0 means no such limit.
     explicit_max_ttl: Seconds,
-    /// Creates a periodic token, whose TTL is reset to this value at each renewal. Requires `sudo`. 0 means not periodic.
+    /// Creates a periodic token, whose TTL is reset to this value at each renewal. Requires `sudo`.
+    /// 0 means not periodic.
     period: Seconds,
     /// The token type. Defaults to the role's type, or to `service`.
     #[schemars(extend("enum" = ["service", "batch"]))]
     r#type: String,
-    /// The name of the entity alias to associate the token with. Requires a role that lists it in `allowed_entity_aliases`.
+    /// The name of the entity alias to associate the token with. Requires a role that lists it in
+    /// `allowed_entity_aliases`.
     entity_alias: String,
 }
 
@@ -74,7 +81,8 @@ impl CreateTokenRequest {
             let text = raw_fields.get(name).and_then(Value::as_str);
             text.filter(|text| !text.is_empty())
         };
-        // A string is one policy name. If it were split at commas, `dev-a,admin` would pass an `allowed_parameters` rule for `dev-*`.
+        // A string is one policy name. If it were split at commas, `dev-a,admin` would pass an
+        // `allowed_parameters` rule for `dev-*`.
         if let Some(name) = text("policies") {
             self.policies = vec![name.to_owned()];
         }
@@ -135,7 +143,8 @@ pub(super) async fn create_token(
     let (mut entry, mut warnings) = builder.build_entry(&path, role_name)?;
     entry.entity_id = builder.resolve_entity_id().await?;
     let identity_policies = identity_policies(sys, &entry.entity_id).await?;
-    // The entity's `deny` rules would not apply to a root token. Vault rejects every request of such a token.
+    // The entity's `deny` rules would not apply to a root token. Vault rejects every request of
+    // such a token.
     if entry.is_root() && !identity_policies.is_empty() {
         return Err(Failure::bad_request(
             "root tokens cannot belong to an entity that has policies",
@@ -187,7 +196,8 @@ struct TokenBuilder<'a> {
     parent: &'a AuthenticatedCaller,
     role: Option<TokenRole>,
     has_sudo: bool,
-    /// Whether the token is created in a namespace below the parent's. There, the parent's policy names and entity mean something else, or nothing.
+    /// Whether the token is created in a namespace below the parent's. There, the parent's policy
+    /// names and entity mean something else, or nothing.
     is_in_child_namespace: bool,
 }
 
@@ -283,7 +293,8 @@ impl TokenBuilder<'_> {
         }
     }
 
-    /// Whether to create a batch token. Fails if it would need a feature that only a stored token has.
+    /// Whether to create a batch token. Fails if it would need a feature that only a stored token
+    /// has.
     fn is_batch(&self) -> Result<bool, Failure> {
         let params = &self.params;
         let role = self.role.as_ref();
@@ -348,7 +359,8 @@ impl TokenBuilder<'_> {
             }
         };
 
-        // The request's flag always removes `default`. The role's flag removes it unless the request or the role names it.
+        // The request's flag always removes `default`. The role's flag removes it unless the
+        // request or the role names it.
         let allowed = role.map_or(&[][..], |role| &role.allowed_policies);
         let is_named = has_default_policy(&params.policies) || has_default_policy(allowed);
         if params.no_default_policy || !(with_default || is_named) {
@@ -448,7 +460,8 @@ impl TokenBuilder<'_> {
     }
 }
 
-/// The policies that a token gets from its entity, which must not be disabled. An entity that this request creates has none.
+/// The policies that a token gets from its entity, which must not be disabled. An entity that this
+/// request creates has none.
 async fn identity_policies(sys: &Sys, entity_id: &str) -> Result<Vec<String>, Failure> {
     if entity_id.is_empty() {
         return Ok(Vec::new());

@@ -1,6 +1,7 @@
 //! `auth/token/…`: the endpoints that create, look up, renew and revoke tokens.
 //!
-//! Source: the recorded responses of `lookup-self` in `api/tests/vectors`, and the comparison with Vault in `api/tests/oracle/token`.
+//! Source: the recorded responses of `lookup-self` in `api/tests/vectors`, and the comparison with
+//! Vault in `api/tests/oracle/token`.
 
 use std::sync::{Arc, LazyLock};
 
@@ -170,7 +171,8 @@ pub(crate) fn describe_token(
 struct TokenOperationRequest {
     /// The token to look up, renew or revoke. Ignored by the `-self` endpoints.
     token: Secret,
-    /// For a renewal, the requested TTL, counted from the time of the request. 0 uses the token's default TTL.
+    /// For a renewal, the requested TTL, counted from the time of the request. 0 uses the token's
+    /// default TTL.
     increment: Seconds,
 }
 
@@ -179,7 +181,8 @@ struct TokenOperationRequest {
 struct AccessorOperationRequest {
     /// The accessor of the token to look up, renew or revoke.
     accessor: String,
-    /// For a renewal, the requested TTL, counted from the time of the request. 0 uses the token's default TTL.
+    /// For a renewal, the requested TTL, counted from the time of the request. 0 uses the token's
+    /// default TTL.
     increment: Seconds,
 }
 
@@ -189,7 +192,8 @@ fn describe_caller_token(cx: Cx<'_, Sys>) -> Result<Data<TokenLookupResponse>, F
     let token = cx.engine.token.as_ref().map_or("", |token| token.as_str());
     let entry = &caller.cached_token.entry;
     let mut response = describe_token(entry, token, policies, cx.request.now_ms);
-    // This lookup counts as a use. 0 means unlimited, so the last use is reported as -1, which clients know.
+    // This lookup counts as a use. 0 means unlimited, so the last use is reported as -1, which
+    // clients know.
     response.num_uses = match response.num_uses {
         0 => 0,
         1 => -1,
@@ -230,7 +234,8 @@ async fn lookup(
     }
 }
 
-/// The storage ID (the token's HMAC) and entry of the token with this accessor, whether or not it is valid.
+/// The storage ID (the token's HMAC) and entry of the token with this accessor, whether or not it
+/// is valid.
 async fn find_by_accessor(
     cx: Cx<'_, Sys>,
     accessor: &str,
@@ -248,7 +253,8 @@ async fn find_by_accessor(
         .map(|stored_token| (id, stored_token)))
 }
 
-/// Like [`find_by_accessor`], but fails unless the token is valid, and also returns its identity policies.
+/// Like [`find_by_accessor`], but fails unless the token is valid, and also returns its identity
+/// policies.
 async fn require_valid_by_accessor(
     cx: Cx<'_, Sys>,
     accessor: &str,
@@ -342,7 +348,8 @@ async fn renew_authenticated_token(
     commit_renewal(cx, id_and_entry, token, increment, batch).await
 }
 
-/// Renews the token according to the current settings of its role or auth method. `batch` contains the check that its entry is unchanged.
+/// Renews the token according to the current settings of its role or auth method. `batch` contains
+/// the check that its entry is unchanged.
 async fn commit_renewal(
     cx: Cx<'_, Sys>,
     (id, old): (&str, &TokenEntry),
@@ -487,7 +494,8 @@ async fn revoke_accessor(
     }
 }
 
-/// Orphans the children in batches, and then revokes the token. An interruption leaves some of them orphans, and a retry continues.
+/// Orphans the children in batches, and then revokes the token. An interruption leaves some of them
+/// orphans, and a retry continues.
 async fn revoke_orphan(
     cx: Cx<'_, Sys>,
     TokenOperationRequest { token, .. }: TokenOperationRequest,

@@ -23,7 +23,9 @@ use crate::{
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Core {
-    /// Asks the auth method that issued a token to renew it. Returns the method's current token settings, the lifetime limits of its mount, and its writes to commit with the renewal. Returns `None` if the token was created by another token.
+    /// Asks the auth method that issued a token to renew it. Returns the method's current token
+    /// settings, the lifetime limits of its mount, and its writes to commit with the renewal.
+    /// Returns `None` if the token was created by another token.
     pub(crate) async fn renew_with_auth_method(
         &self,
         entry: &TokenEntry,
@@ -54,7 +56,8 @@ impl Core {
         let internal = RequestFields::from(serde_json::Map::from_iter(internal_fields));
         let request = Request {
             mount: mount.to_engine_view(),
-            // The mount's namespace, not the request's: only a mount of the root namespace may use the server's own cloud credentials.
+            // The mount's namespace, not the request's: only a mount of the root namespace may use
+            // the server's own cloud credentials.
             mounts: &mounts.in_namespace(&mount.namespace),
             fields: &internal,
             ..*request
@@ -87,7 +90,8 @@ impl Core {
         Ok(Some((settings, mount.ttl_limits(), writes)))
     }
 
-    /// Updates the external groups of the token's entity. Commits separately, because the update applies even if the renewal is rejected.
+    /// Updates the external groups of the token's entity. Commits separately, because the update
+    /// applies even if the renewal is rejected.
     async fn refresh_groups(
         &self,
         mounts: &MountTable,
@@ -117,7 +121,8 @@ impl Core {
         Ok(())
     }
 
-    /// The entity of `alias` in the mount with this accessor, and the batch that creates it if there is none.
+    /// The entity of `alias` in the mount with this accessor, and the batch that creates it if
+    /// there is none.
     pub(crate) async fn resolve_alias_entity(
         &self,
         namespace: &Namespace,
@@ -148,7 +153,8 @@ impl Core {
 }
 
 impl Sys {
-    /// The entity of an alias that a token role allows. If there is none, it is created when the request commits.
+    /// The entity of an alias that a token role allows. If there is none, it is created when the
+    /// request commits.
     pub(crate) async fn resolve_alias_entity(
         &self,
         alias: &str,

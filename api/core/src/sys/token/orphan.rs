@@ -1,4 +1,5 @@
-//! The steps of `auth/token/revoke-orphan`. Each has its own deadline, so that they can outlive their request.
+//! The steps of `auth/token/revoke-orphan`. Each has its own deadline, so that they can outlive
+//! their request.
 
 use strongroom_kit::Failure;
 
@@ -49,7 +50,8 @@ pub(super) async fn orphan_children(
             return Ok(());
         }
 
-        // If the parent has expired or was revoked meanwhile, the remaining children must stay invalid.
+        // If the parent has expired or was revoked meanwhile, the remaining children must stay
+        // invalid.
         let parent = read(storage, id).await?.ok_or_else(not_found)?;
         if !is_live(storage, &parent.entry, clock.now_ms()).await? {
             return Err(not_found());
@@ -68,7 +70,8 @@ pub(super) async fn orphan_children(
             }
         }
 
-        // After a conflict the cursor returns the same children, and a smaller command is less likely to conflict again.
+        // After a conflict the cursor returns the same children, and a smaller command is less
+        // likely to conflict again.
         match try_commit(storage, batch, request_id, clock).await? {
             CommitOutcome::Committed => {
                 limit = CHILDREN_PER_COMMAND.min(limit * 2);

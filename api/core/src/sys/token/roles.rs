@@ -26,8 +26,8 @@ pub(super) const FIELD_ALIASES: &[(&str, &str)] = &[
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct TokenRole {
-    /// The policies that tokens may have. If both this and `allowed_policies_glob` are empty, tokens inherit the calling token's
-    /// policies by default.
+    /// The policies that tokens may have. If both this and `allowed_policies_glob` are empty,
+    /// tokens inherit the calling token's policies by default.
     pub(super) allowed_policies: Vec<String>,
     /// Glob patterns, with `*` as a wildcard, of the policies that tokens may have.
     pub(super) allowed_policies_glob: Vec<String>,
@@ -41,7 +41,8 @@ pub(crate) struct TokenRole {
     pub(super) orphan: bool,
     /// Whether tokens can be renewed.
     pub(super) renewable: bool,
-    /// A suffix for the creation path of tokens, so that they can be revoked together with `sys/leases/revoke-prefix`.
+    /// A suffix for the creation path of tokens, so that they can be revoked together with
+    /// `sys/leases/revoke-prefix`.
     pub(super) path_suffix: String,
     /// The CIDR blocks that tokens can be used from. Empty means any address.
     pub(super) token_bound_cidrs: Vec<String>,
@@ -53,7 +54,8 @@ pub(crate) struct TokenRole {
     pub(super) token_num_uses: u64,
     /// Makes tokens periodic: each renewal resets their TTL to this value. 0 means not periodic.
     pub(super) token_period: Seconds,
-    /// The type of the tokens. With `default-service` and `default-batch`, a request can choose the other type.
+    /// The type of the tokens. With `default-service` and `default-batch`, a request can choose the
+    /// other type.
     #[schemars(extend("enum" = ["service", "batch", "default-service", "default-batch"]))]
     pub(super) token_type: String,
 }
@@ -83,7 +85,8 @@ impl StoredRecord for TokenRole {
     const FOLDER: &str = "token/role";
 }
 
-// Version 0.1.0 stored the lists as they were sent, so they are normalized again wherever they are used.
+// Version 0.1.0 stored the lists as they were sent, so they are normalized again wherever they are
+// used.
 impl TokenRole {
     /// Whether its policy lists replace the rule that a token gets only policies of its parent.
     pub(super) fn limits_policies(&self) -> bool {
@@ -92,12 +95,14 @@ impl TokenRole {
             || !normalize_names(&self.disallowed_policies_glob).is_empty()
     }
 
-    /// Whether the role has an allow list. A list of blank names, which version 0.1.0 could store, counts as one: it has always allowed nothing.
+    /// Whether the role has an allow list. A list of blank names, which version 0.1.0 could store,
+    /// counts as one: it has always allowed nothing.
     fn has_allow_list(&self) -> bool {
         !self.allowed_policies.is_empty() || !self.allowed_policies_glob.is_empty()
     }
 
-    /// The policies of a new token. Without `requested` ones it gets all allowed ones, or else the `inherited` ones.
+    /// The policies of a new token. Without `requested` ones it gets all allowed ones, or else the
+    /// `inherited` ones.
     pub(super) fn resolve_policies(
         &self,
         requested: &[String],
@@ -184,8 +189,8 @@ impl TokenRole {
         self.allowed_entity_aliases = self.allowed_entity_aliases.as_deref().map(normalize_names);
     }
 
-    /// Refuses invalid settings, except those that the `stored` role has already: version 0.1.0 accepted more, and its roles must stay
-    /// writable.
+    /// Refuses invalid settings, except those that the `stored` role has already: version 0.1.0
+    /// accepted more, and its roles must stay writable.
     pub(super) fn validate(&self, stored: Option<&Self>) -> Result<(), Failure> {
         let existing_problems = stored.map(Self::problems).unwrap_or_default();
         let mut problems = self.problems().into_iter();
@@ -243,7 +248,8 @@ pub(super) fn lesser_limit(first: u64, second: u64) -> u64 {
     }
 }
 
-/// Each name in both lower-case forms: Vault's, and that of version 0.2.0, which differs in a few letters.
+/// Each name in both lower-case forms: Vault's, and that of version 0.2.0, which differs in a few
+/// letters.
 fn both_case_forms(names: &[String]) -> Vec<String> {
     let forms = |name: &String| [name.fold_case(), name.legacy_case()];
     names.iter().flat_map(forms).collect()
@@ -269,8 +275,8 @@ fn is_path_suffix(suffix: &str) -> bool {
 pub(super) struct TokenRoleResponse {
     /// The name of the role.
     name: String,
-    /// The policies that tokens may have. If both this and `allowed_policies_glob` are empty, tokens inherit the calling token's
-    /// policies by default.
+    /// The policies that tokens may have. If both this and `allowed_policies_glob` are empty,
+    /// tokens inherit the calling token's policies by default.
     allowed_policies: Vec<String>,
     /// Glob patterns, with `*` as a wildcard, of the policies that tokens may have.
     allowed_policies_glob: Vec<String>,
@@ -284,7 +290,8 @@ pub(super) struct TokenRoleResponse {
     orphan: bool,
     /// Whether tokens can be renewed.
     renewable: bool,
-    /// A suffix for the creation path of tokens, so that they can be revoked together with `sys/leases/revoke-prefix`.
+    /// A suffix for the creation path of tokens, so that they can be revoked together with
+    /// `sys/leases/revoke-prefix`.
     path_suffix: String,
     /// Older name of `token_explicit_max_ttl`.
     explicit_max_ttl: Seconds,

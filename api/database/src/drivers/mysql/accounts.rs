@@ -1,4 +1,5 @@
-//! Finds the hosts for which a role's creation statements create a user: a MySQL account is `'user'@'host'`.
+//! Finds the hosts for which a role's creation statements create a user: a MySQL account is
+//! `'user'@'host'`.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,7 @@
 //! Opens connections to MySQL: TLS, the login, and the session variables of the data source name.
 //!
-//! `mysql_async` builds its own TLS configuration, so it cannot be given the verifier of [`strongroom_kit::tls`].
+//! `mysql_async` builds its own TLS configuration, so it cannot be given the verifier of
+//! [`strongroom_kit::tls`].
 
 use std::time::Duration;
 
@@ -18,15 +19,18 @@ use crate::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Runs first in every session, so that a statement that waits for a lock fails before the call times out.
+/// Runs first in every session, so that a statement that waits for a lock fails before the call
+/// times out.
 const SESSION_INIT_SQL: &str = "SET SESSION lock_wait_timeout = 20";
 /// The user or password is wrong.
 const ER_ACCESS_DENIED: u16 = 1045;
-/// Errors for a session setting that no session can have: an unknown column, a syntax error, an unknown character set or variable, a
-/// global variable, a wrong value or type, a read-only variable, an unknown collation or time zone.
+/// Errors for a session setting that no session can have: an unknown column, a syntax error, an
+/// unknown character set or variable, a global variable, a wrong value or type, a read-only
+/// variable, an unknown collation or time zone.
 const INVALID_SETTING_CODES: [u16; 10] =
     [1054, 1064, 1115, 1193, 1229, 1231, 1232, 1238, 1273, 1298];
-/// `mysql_async` requires a root certificate even if it verifies nothing. The private key of this one was discarded.
+/// `mysql_async` requires a root certificate even if it verifies nothing. The private key of this
+/// one was discarded.
 const PLACEHOLDER_ROOT_CERTIFICATE: &[u8] = b"-----BEGIN CERTIFICATE-----
 MIIBIzCB1qADAgECAgEBMAUGAytlcDARMQ8wDQYDVQQDDAZub2JvZHkwHhcNMjYx
 MjI1MTkwNTQ5WhcNMjYxMjI2MTkwNTQ5WjARMQ8wDQYDVQQDDAZub2JvZHkwKjAF
@@ -43,12 +47,14 @@ Jj+j54ICAw==
 pub(super) enum InvalidSessionSettingPolicy {
     /// Connecting fails.
     Reject,
-    /// The setting is skipped: version 0.1.0 stored any setting, and its leases must still be revoked.
+    /// The setting is skipped: version 0.1.0 stored any setting, and its leases must still be
+    /// revoked.
     Skip,
 }
 
 pub(super) struct MySqlConnector {
-    /// The options for each candidate password, in the order in which they are tried. They differ only in the password.
+    /// The options for each candidate password, in the order in which they are tried. They differ
+    /// only in the password.
     options_per_password: Vec<Opts>,
     /// Whether a server without TLS is accepted.
     allows_plaintext: bool,
@@ -71,7 +77,8 @@ impl MySqlConnector {
         if url.is_empty() {
             return Err(Failure::bad_request("connection_url cannot be empty"));
         }
-        // The placeholders are filled in after parsing, because a password may contain any character.
+        // The placeholders are filled in after parsing, because a password may contain any
+        // character.
         let dsn = Dsn::parse(url)?;
         if dsn.socket.is_some() && !may_use_host {
             return Err(root_namespace_only());

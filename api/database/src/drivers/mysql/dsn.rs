@@ -1,4 +1,5 @@
-//! Parses a data source name in the notation of Go's MySQL driver: `user:password@tcp(host:port)/name?tls=true`.
+//! Parses a data source name in the notation of Go's MySQL driver:
+//! `user:password@tcp(host:port)/name?tls=true`.
 
 use std::time::Duration;
 
@@ -46,7 +47,8 @@ pub(super) struct Dsn {
     pub(super) variables: Vec<(String, String)>,
     /// A parameter that requests a restriction which cannot be enforced.
     pub(super) unsupported_parameter: Option<&'static str>,
-    /// Whether a parameter has a value that version 0.1.0 rejects. Storing it needs `Feature::VaultSettings`.
+    /// Whether a parameter has a value that version 0.1.0 rejects. Storing it needs
+    /// `Feature::VaultSettings`.
     pub(super) needs_vault_settings_feature: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Queries and errors of a PostgreSQL session. Only the simple query protocol is used, which works through connection poolers.
+//! Queries and errors of a PostgreSQL session. Only the simple query protocol is used, which works
+//! through connection poolers.
 
 use strongroom_kit::Failure;
 use tokio_postgres::{Client, SimpleQueryMessage};
@@ -39,7 +40,8 @@ pub(super) fn error_message(error: &tokio_postgres::Error) -> String {
 pub(super) fn to_failure(error: tokio_postgres::Error) -> Failure {
     let reason = format!("failed to execute query: {}", error_message(&error));
     let is_unavailable = match error.code() {
-        // The server is shutting down or starting (57P), or lacks resources such as connections (53).
+        // The server is shutting down or starting (57P), or lacks resources such as connections
+        // (53).
         Some(code) => code.code().starts_with("57P") || code.code().starts_with("53"),
         None => true,
     };

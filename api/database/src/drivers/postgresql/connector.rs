@@ -1,4 +1,5 @@
-//! Opens connections to PostgreSQL: chooses a host, logs in, and applies the session settings of the connection string.
+//! Opens connections to PostgreSQL: chooses a host, logs in, and applies the session settings of
+//! the connection string.
 
 use std::{
     fmt::Write as _,
@@ -28,7 +29,8 @@ use crate::{
 
 /// The time limit for connecting to one host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Applied unless the connection string sets them, so that a statement fails before its request times out.
+/// Applied unless the connection string sets them, so that a statement fails before its request
+/// times out.
 const DEFAULT_SESSION_TIMEOUTS: [(&str, &str); 2] =
     [("statement_timeout", "25s"), ("lock_timeout", "20s")];
 /// Parameters that `tokio_postgres` implements.
@@ -38,7 +40,8 @@ const TOKIO_POSTGRES_PARAMETERS: [&str; 12] = [
     "connect_timeout", "tcp_user_timeout", "keepalives", "keepalives_idle", "keepalives_interval",
     "keepalives_retries",
 ];
-/// Parameters of Vault's driver and of libpq that have no effect here: statements are never prepared, and always UTF-8.
+/// Parameters of Vault's driver and of libpq that have no effect here: statements are never
+/// prepared, and always UTF-8.
 #[rustfmt::skip]
 const IGNORED_PARAMETERS: [&str; 9] = [
     "default_query_exec_mode", "statement_cache_capacity", "description_cache_capacity",
@@ -102,14 +105,16 @@ struct HostSession {
 pub(super) struct PostgresqlConnector {
     /// The configuration for each host, without the password.
     hosts: Vec<Config>,
-    /// The candidate passwords, in the order in which they are tried. `None` if the connection string has no password.
+    /// The candidate passwords, in the order in which they are tried. `None` if the connection
+    /// string has no password.
     passwords: Vec<Option<Secret>>,
     tls: PostgresqlTls,
     target_session_attrs: TargetSessionAttrs,
     shuffles_hosts: bool,
     /// The first statements of every session.
     setup_sql: String,
-    /// Whether the connection string has a parameter that version 0.1.0 rejects. Storing it needs `Feature::VaultSettings`.
+    /// Whether the connection string has a parameter that version 0.1.0 rejects. Storing it needs
+    /// `Feature::VaultSettings`.
     needs_vault_settings_feature: bool,
 }
 
@@ -271,7 +276,8 @@ impl PostgresqlConnector {
     }
 }
 
-/// Decodes a username or password if it is already percent-encoded, as it is in a URL with `disable_escaping`.
+/// Decodes a username or password if it is already percent-encoded, as it is in a URL with
+/// `disable_escaping`.
 fn decode_if_escaped(text: &str, is_escaped: bool) -> Zeroizing<String> {
     if is_escaped && let Ok(unescaped) = unescape(text) {
         return unescaped;
@@ -291,7 +297,8 @@ fn candidate_passwords(
     let mut passwords = Vec::new();
     for password in connection.candidate_passwords() {
         let password = password.reveal();
-        // Version 0.1.0 inserted the password verbatim into `keyword=value` pairs, so a stored one may be quoted for that syntax.
+        // Version 0.1.0 inserted the password verbatim into `keyword=value` pairs, so a stored one
+        // may be quoted for that syntax.
         let unquoted =
             split_keyword_value(password).filter(|(_, rest)| !parameters.is_url && rest.is_empty());
         let forms = [
@@ -368,7 +375,8 @@ fn take_host_configs(
     names.iter().enumerate().map(config).collect()
 }
 
-/// The statements that apply `settings`. Unlike startup parameters, they pass through a connection pooler.
+/// The statements that apply `settings`. Unlike startup parameters, they pass through a connection
+/// pooler.
 fn session_setup_sql(settings: &[(String, String)], options: &str) -> Result<String, Failure> {
     let defaults = DEFAULT_SESSION_TIMEOUTS
         .iter()

@@ -1,4 +1,5 @@
-//! The TLS settings of a PostgreSQL connection: libpq's `ssl…` parameters, and the fields that replace their files.
+//! The TLS settings of a PostgreSQL connection: libpq's `ssl…` parameters, and the fields that
+//! replace their files.
 
 use std::{
     fs,
@@ -29,7 +30,9 @@ pub(super) struct PostgresqlTls {
 }
 
 impl PostgresqlTls {
-    /// Removes the TLS parameters from `parameters` and applies them. `is_direct_tls` means `sslnegotiation=direct`. Parameters can name files only with `may_use_host`, that is, in the root namespace.
+    /// Removes the TLS parameters from `parameters` and applies them. `is_direct_tls` means
+    /// `sslnegotiation=direct`. Parameters can name files only with `may_use_host`, that is, in the
+    /// root namespace.
     pub(super) fn take_from(
         parameters: &mut ConnectionStringParameters,
         connection: &DatabaseConnection,

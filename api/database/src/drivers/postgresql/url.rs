@@ -1,8 +1,10 @@
 //! Parses a PostgreSQL connection string, a URL or `keyword=value` pairs, into its parameters.
 //!
 //! Invariants
-//! - This is the only parser of the string, so no parameter is seen by one reader and missed by another.
-//! - The username is inserted after parsing, so it cannot add a parameter. `{{password}}` is left as it is.
+//! - This is the only parser of the string, so no parameter is seen by one reader and missed by
+//!   another.
+//! - The username is inserted after parsing, so it cannot add a parameter. `{{password}}` is left
+//!   as it is.
 //! - No error quotes any part of the string.
 
 use std::collections::BTreeMap;
@@ -152,7 +154,8 @@ fn is_parameter_name(text: &str) -> bool {
     !text.is_empty() && text.chars().all(is_part)
 }
 
-/// Splits what follows the scheme at the `@`. A password may have an unescaped `/` or `@`, and so may a value in the query.
+/// Splits what follows the scheme at the `@`. A password may have an unescaped `/` or `@`, and so
+/// may a value in the query.
 fn split_user_info(text: &str) -> (&str, &str) {
     let is_in_query = |before: &str| {
         before

@@ -1,6 +1,8 @@
-//! The identity access list: the nonce of each instance's first login, which later logins must repeat.
+//! The identity access list: the nonce of each instance's first login, which later logins must
+//! repeat.
 //!
-//! A *migration* is a stop and start of the instance, which loses its nonce. With `allow_instance_migration`, it may then log in with a new one.
+//! A *migration* is a stop and start of the instance, which loses its nonce. With
+//! `allow_instance_migration`, it may then log in with a new one.
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use jiff::Timestamp;
@@ -22,7 +24,8 @@ pub(in crate::aws) struct AccessListEntry {
     role: String,
     /// Empty if, and only if, the instance cannot log in again.
     nonce: Secret,
-    /// The nonce of the first login. It differs from `nonce` after a migration, which must not grant access to roles that disallow migration.
+    /// The nonce of the first login. It differs from `nonce` after a migration, which must not
+    /// grant access to roles that disallow migration.
     first_nonce: Secret,
     /// When the instance was last started, according to the identity document of its latest login.
     pending_time: String,
@@ -79,7 +82,8 @@ impl AccessListEntry {
             self.first_nonce.reveal()
         };
         if verify_slices_are_equal(stored_nonce.as_bytes(), presented_nonce.as_bytes()).is_err() {
-            // A new nonce is accepted only as a migration: the instance was restarted since its last login.
+            // A new nonce is accepted only as a migration: the instance was restarted since its
+            // last login.
             require(
                 attempt.role.allow_instance_migration,
                 "client nonce mismatch",
@@ -97,7 +101,8 @@ impl AccessListEntry {
     }
 }
 
-/// Checks the attempt against the instance's entry, and records it. Returns the nonce if the server has generated one.
+/// Checks the attempt against the instance's entry, and records it. Returns the nonce if the server
+/// has generated one.
 pub(super) async fn check_and_record_login(
     cx: Cx<'_>,
     attempt: &Ec2LoginAttempt<'_>,
@@ -198,7 +203,8 @@ pub struct ImportedInstance {
     pub nonce: Secret,
     /// The `pendingTime` of its latest identity document.
     pub pending_time: String,
-    /// Time of the first login in milliseconds since the Unix epoch, the unit of all `_ms` fields here.
+    /// Time of the first login in milliseconds since the Unix epoch, the unit of all `_ms` fields
+    /// here.
     pub created_ms: u64,
     /// Time of the latest login or renewal.
     pub updated_ms: u64,

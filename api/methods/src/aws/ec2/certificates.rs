@@ -1,6 +1,8 @@
-//! The certificates that verify instance identity documents: AWS's own, and those of `config/certificate`.
+//! The certificates that verify instance identity documents: AWS's own, and those of
+//! `config/certificate`.
 //!
-//! A certificate only carries a key. Its validity period is not checked: AWS renews certificates without changing their keys.
+//! A certificate only carries a key. Its validity period is not checked: AWS renews certificates
+//! without changing their keys.
 
 use std::sync::LazyLock;
 
@@ -134,7 +136,8 @@ pub(in crate::aws) async fn write_certificate(
     cx.store.put(&change.name, &certificate)
 }
 
-/// Whether a built-in certificate, or a configured one of `certificate_type`, satisfies `predicate`.
+/// Whether a built-in certificate, or a configured one of `certificate_type`, satisfies
+/// `predicate`.
 pub(super) async fn any_verifier_matches(
     cx: Cx<'_>,
     certificate_type: &str,

@@ -10,7 +10,8 @@ use super::{
 };
 use crate::{aws::role::AwsAuthRole, cloud};
 
-/// A deny list entry. Stored under the hash of the tag's value, because the value may contain slashes.
+/// A deny list entry. Stored under the hash of the tag's value, because the value may contain
+/// slashes.
 #[derive(Serialize, Deserialize)]
 pub(in crate::aws) struct DeniedTag {
     value: String,

@@ -7,7 +7,8 @@ use crate::aws::role::AwsAuthRole;
 
 /// An entry of the identity access list or the role tag deny list.
 pub(in crate::aws) trait ExpiringListEntry: StoredRecord {
-    /// The default `safety_buffer` of the periodic tidy: how long an entry is kept after it has expired.
+    /// The default `safety_buffer` of the periodic tidy: how long an entry is kept after it has
+    /// expired.
     const SAFETY_BUFFER_SECONDS: u64;
 
     fn expires_ms(&self) -> u64;

@@ -1,4 +1,5 @@
-//! Fuzz targets for PKCS #7 messages, role tags and EC2's responses, and the encoder of their seeds.
+//! Fuzz targets for PKCS #7 messages, role tags and EC2's responses, and the encoder of their
+//! seeds.
 #![allow(clippy::unwrap_used, reason = "a panic is how a target reports")]
 
 use aws_lc_rs::digest;

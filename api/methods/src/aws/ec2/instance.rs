@@ -1,4 +1,5 @@
-//! Describes an instance through the EC2 API, and checks it against a role's bounds: its `bound_*` constraints.
+//! Describes an instance through the EC2 API, and checks it against a role's bounds: its `bound_*`
+//! constraints.
 
 use strongroom_cloud::aws::{partition, xml};
 use strongroom_kit::{Cx, Failure, fields::StringMap, table::is_generic_name};
@@ -141,7 +142,8 @@ pub(in crate::aws) async fn verify_instance(
         "the client is not an EC2 instance",
     )?;
 
-    // Check the bounds that need no API call first: any AWS customer can present a validly signed document.
+    // Check the bounds that need no API call first: any AWS customer can present a validly signed
+    // document.
     check_instance_bound(
         "bound_account_id",
         &role.bound_account_id,

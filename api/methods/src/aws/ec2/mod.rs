@@ -1,9 +1,14 @@
-//! EC2 instances: logins with an instance identity document, and a role's bounds (`bound_*` constraints) on instances.
+//! EC2 instances: logins with an instance identity document, and a role's bounds (`bound_*`
+//! constraints) on instances.
 //!
 //! Invariants
-//! - A document is accepted only if a built-in or configured certificate verifies it, never one embedded in the message (`document.rs`).
-//! - A login or renewal is accepted only while EC2 reports the instance as running, in the account that it claims (`instance.rs`).
-//! - Any process on an instance can read its document, so only the first one to log in can log in again (`access_list.rs`). That holds until the instance's entry is removed or, with `allow_instance_migration`, until the instance is restarted.
+//! - A document is accepted only if a built-in or configured certificate verifies it, never one
+//!   embedded in the message (`document.rs`).
+//! - A login or renewal is accepted only while EC2 reports the instance as running, in the account
+//!   that it claims (`instance.rs`).
+//! - Any process on an instance can read its document, so only the first one to log in can log in
+//!   again (`access_list.rs`). That holds until the instance's entry is removed or, with
+//!   `allow_instance_migration`, until the instance is restarted.
 
 use std::time::Duration;
 
@@ -106,7 +111,8 @@ pub(super) async fn renew(
     Ok(token)
 }
 
-/// Verifies the instance and returns its token settings and role tag. If the role does not use tags, the tag is the default, which restricts nothing.
+/// Verifies the instance and returns its token settings and role tag. If the role does not use
+/// tags, the tag is the default, which restricts nothing.
 async fn authorize_instance(
     cx: Cx<'_>,
     role: &AwsAuthRole,

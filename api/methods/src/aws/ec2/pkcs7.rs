@@ -1,4 +1,5 @@
-//! Reads a PKCS #7 `SignedData` with one signer (RFC 2315, section 9). AWS encodes it in BER, with indefinite lengths.
+//! Reads a PKCS #7 `SignedData` with one signer (RFC 2315, section 9). AWS encodes it in BER, with
+//! indefinite lengths.
 //!
 //! Certificates in the message are skipped.
 
@@ -25,7 +26,8 @@ pub(super) struct SignedData {
     /// The serial number of the signer's certificate.
     pub(super) serial_number: Vec<u8>,
     pub(super) digest: &'static digest::Algorithm,
-    /// The bytes that the signature covers: the signed attributes, which hold the digest of `content`, or else `content` itself.
+    /// The bytes that the signature covers: the signed attributes, which hold the digest of
+    /// `content`, or else `content` itself.
     pub(super) signed_bytes: Vec<u8>,
     pub(super) signature: Vec<u8>,
 }
@@ -93,7 +95,8 @@ fn message_digest(attributes: BerElement<'_>) -> Option<&[u8]> {
     None
 }
 
-/// Returns `None` if the message is malformed, or if the digest in its signed attributes does not match its content.
+/// Returns `None` if the message is malformed, or if the digest in its signed attributes does not
+/// match its content.
 pub(super) fn parse(ber: &[u8]) -> Option<SignedData> {
     let [message] = parse_elements(ber)?.try_into().ok()?;
     let fields = message

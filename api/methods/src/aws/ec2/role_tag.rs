@@ -1,6 +1,10 @@
 //! Role tags: values for an EC2 tag that narrow a role for some instances.
 //!
-//! Format: `v1:NONCE:r=ROLE:d=BOOL:m=BOOL[:p=POLICIES][:i=INSTANCE][:t=SECONDS]:HMAC`, where `d` is `disallow_reauthentication`, `m` is `allow_instance_migration` and `t` is `max_ttl`. The HMAC also covers the role's ID, so a tag becomes invalid when its role is deleted. Base64 is URL-safe, because a tag appears in the deny list's paths. An imported tag keeps Vault's HMAC, under a key of its role.
+//! Format:
+//! `v1:NONCE:r=ROLE:d=BOOL:m=BOOL[:p=POLICIES][:i=INSTANCE][:t=SECONDS]:HMAC`, where `d` is `disallow_reauthentication`, `m` is `allow_instance_migration` and `t` is `max_ttl`.
+//! The HMAC also covers the role's ID, so a tag becomes invalid when its role is deleted. Base64 is
+//! URL-safe, because a tag appears in the deny list's paths. An imported tag keeps Vault's HMAC,
+//! under a key of its role.
 
 use aws_lc_rs::{constant_time::verify_slices_are_equal, hmac};
 use base64::{
@@ -70,7 +74,8 @@ async fn is_signed_by_imported_key(
     let imported: Option<ImportedTagKey> = cx.store.get(&role.role_id).await?;
     Ok(imported.is_some_and(|imported| {
         let key = hmac::Key::new(hmac::HMAC_SHA256, imported.key.reveal().as_bytes());
-        // Compared as text, because another encoding of the same signature would bypass the deny list.
+        // Compared as text, because another encoding of the same signature would bypass the deny
+        // list.
         let expected = BASE64_STANDARD.encode(hmac::sign(&key, text.as_bytes()));
         verify_slices_are_equal(expected.as_bytes(), signature.as_bytes()).is_ok()
     }))
@@ -106,7 +111,8 @@ impl RoleTag {
         Some(tag)
     }
 
-    /// Parses a tag after verifying that it was signed for `role`, by the mount's key or the role's imported key.
+    /// Parses a tag after verifying that it was signed for `role`, by the mount's key or the role's
+    /// imported key.
     pub(super) async fn parse_and_verify(
         cx: Cx<'_>,
         role: &AwsAuthRole,
@@ -160,13 +166,16 @@ pub(in crate::aws) struct CreateRoleTagRequest {
     name: String,
     /// Recorded in the tag. Only the role's `allow_instance_migration` allows migration.
     allow_instance_migration: bool,
-    /// Allows each instance with this tag only one login, until its entry in the identity access list is deleted.
+    /// Allows each instance with this tag only one login, until its entry in the identity access
+    /// list is deleted.
     disallow_reauthentication: bool,
-    /// ID of the only instance that can use the tag. Empty allows any instance that the role admits.
+    /// ID of the only instance that can use the tag. Empty allows any instance that the role
+    /// admits.
     instance_id: String,
     /// Maximum lifetime of issued tokens, if it is less than the role's. 0 uses the role's.
     max_ttl: Seconds,
-    /// Policies of issued tokens, which must be among the role's. If omitted, tokens get all of the role's; if empty, only `default`.
+    /// Policies of issued tokens, which must be among the role's. If omitted, tokens get all of the
+    /// role's; if empty, only `default`.
     #[serde(deserialize_with = "fields::ignore_null")]
     policies: Option<Vec<String>>,
 }

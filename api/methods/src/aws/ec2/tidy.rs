@@ -22,8 +22,8 @@ const DEFAULT_REQUEST_SAFETY_BUFFER: Seconds = Seconds(72 * 3600);
 pub(in crate::aws) struct Ec2TidyConfig {
     /// Disables the hourly removal of expired entries.
     disable_periodic_tidy: bool,
-    /// How long an entry is kept after it has expired. Defaults to 72 hours for the identity access list, and to 180 days for the role tag
-    /// deny list.
+    /// How long an entry is kept after it has expired. Defaults to 72 hours for the identity access
+    /// list, and to 180 days for the role tag deny list.
     safety_buffer: Seconds,
 }
 
@@ -119,7 +119,8 @@ async fn remove_expired<T: ExpiringListEntry>(
     let is_expired = |entry: T| entry.expires_ms() < cutoff_ms;
     let mut removed = 0;
     for name in cx.store.names::<T>("").await? {
-        // Only expired entries become conditions of the transaction, so logins of other instances do not fail it.
+        // Only expired entries become conditions of the transaction, so logins of other instances
+        // do not fail it.
         let path = format!("{}/{name}", T::FOLDER);
         let stored = cx.store.read_untracked(&path, T::WRAPPED).await?;
         let entry = stored.and_then(|stored| record::decode(&stored).ok());

@@ -84,7 +84,8 @@ pub(in crate::cert) fn data_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Signs arbitrary response data, and checks that it yields a status only if it names the certificate.
+/// Signs arbitrary response data, and checks that it yields a status only if it names the
+/// certificate.
 pub(in crate::cert) fn fuzz_signed_response(input: &[u8]) -> bool {
     let status = verified_status(&encode_response(input, CA.key(), &[]));
     assert!(status.is_none() || input.windows(CERT_ID.len()).any(|part| part == *CERT_ID));

@@ -1,4 +1,5 @@
-//! Encodes OCSP requests and parses responses (RFC 6960, section 4). Nothing here checks a signature or a time.
+//! Encodes OCSP requests and parses responses (RFC 6960, section 4). Nothing here checks a
+//! signature or a time.
 
 use aws_lc_rs::digest::SHA1_FOR_LEGACY_USE_ONLY;
 use jiff::{civil::DateTime, tz::TimeZone};

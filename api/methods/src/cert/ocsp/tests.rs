@@ -1,4 +1,5 @@
-//! `recorded.json`: certificates, requests and answers made by OpenSSL 3.0, valid for a hundred years.
+//! `recorded.json`: certificates, requests and answers made by OpenSSL 3.0, valid for a hundred
+//! years.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::Value;

@@ -1,5 +1,6 @@
-//! `openssl.json`: what rcgen cannot create, from OpenSSL 3.0 and valid for a hundred years. `root` has issued `v1`, `bmp`, `t61` and
-//! `intermediate` (`pathlen:0`), which has issued `below` and `too_deep_ca`. `by_client` is signed by `v1`. Only the CAs have extensions.
+//! `openssl.json`: what rcgen cannot create, from OpenSSL 3.0 and valid for a hundred years. `root`
+//! has issued `v1`, `bmp`, `t61` and `intermediate` (`pathlen:0`), which has issued `below` and
+//! `too_deep_ca`. `by_client` is signed by `v1`. Only the CAs have extensions.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 

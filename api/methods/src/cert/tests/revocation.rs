@@ -1,4 +1,5 @@
-//! Logins with OCSP, against the responses in `ocsp/recorded.json`, and CRLs that change at their URL.
+//! Logins with OCSP, against the responses in `ocsp/recorded.json`, and CRLs that change at their
+//! URL.
 
 use std::sync::{Arc, Mutex};
 

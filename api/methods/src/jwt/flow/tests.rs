@@ -217,7 +217,8 @@ async fn a_person_logs_in_at_the_provider() {
     );
 }
 
-/// The code is good for one exchange, and the handler is called again if another request was faster.
+/// The code is good for one exchange, and the handler is called again if another request was
+/// faster.
 #[tokio::test]
 async fn a_login_that_is_decided_again_exchanges_its_code_once() {
     let setting = setting(json!({})).await;

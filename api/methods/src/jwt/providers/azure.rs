@@ -1,4 +1,5 @@
-//! Fetches groups for Entra ID, whose tokens hold at most 200. For more, a token names a Microsoft Graph endpoint that lists them all (OpenID Connect Core 1.0, section 5.6.2).
+//! Fetches groups for Entra ID, whose tokens hold at most 200. For more, a token names a Microsoft
+//! Graph endpoint that lists them all (OpenID Connect Core 1.0, section 5.6.2).
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -18,7 +19,8 @@ struct GraphMemberObjects {
     value: Vec<String>,
 }
 
-/// Fetches the user's groups from Microsoft Graph. Returns `None` if the token holds the groups itself, or does not say where they are.
+/// Fetches the user's groups from Microsoft Graph. Returns `None` if the token holds the groups
+/// itself, or does not say where they are.
 pub(super) async fn fetch_groups(
     config: &JwtAuthConfig,
     options: &JwtProviderOptions,
@@ -56,7 +58,8 @@ pub(super) async fn fetch_groups(
     Ok(Some(groups.value))
 }
 
-/// The endpoint that serves the distributed `claim`. Tokens still name the retired Azure AD Graph, whose paths Microsoft Graph serves.
+/// The endpoint that serves the distributed `claim`. Tokens still name the retired Azure AD Graph,
+/// whose paths Microsoft Graph serves.
 fn claim_source_url(claims: &Value, claim: &str, options: &JwtProviderOptions) -> Option<String> {
     let source = claims
         .get("_claim_names")?

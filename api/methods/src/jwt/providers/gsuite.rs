@@ -1,4 +1,6 @@
-//! Fetches groups and custom schemas for Google Workspace, whose tokens have neither. They come from the Directory API, which is called with a service account's key or with the server's own credentials.
+//! Fetches groups and custom schemas for Google Workspace, whose tokens have neither. They come
+//! from the Directory API, which is called with a service account's key or with the server's own
+//! credentials.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -175,7 +177,8 @@ impl<'a> WorkspaceDirectory<'a> {
         parse_response(API_NAME, &response)
     }
 
-    /// Returns the groups of `user` and, breadth first up to `groups_recurse_max_depth`, the groups that contain those.
+    /// Returns the groups of `user` and, breadth first up to `groups_recurse_max_depth`, the groups
+    /// that contain those.
     async fn transitive_groups(&self, user: String) -> Result<Vec<String>, Failure> {
         let mut all_groups = BTreeSet::new();
         let mut members = vec![user];
@@ -231,7 +234,8 @@ fn misconfigured<T>(reason: &str) -> Result<T, CredentialsError> {
     Err(CredentialsError::Misconfigured(reason.to_owned()))
 }
 
-/// `gsuite_service_account` is the key file or its path. A file is read at every login, so that it can be replaced.
+/// `gsuite_service_account` is the key file or its path. A file is read at every login, so that it
+/// can be replaced.
 async fn configured_credentials(
     cx: Cx<'_>,
     options: &JwtProviderOptions,
@@ -241,7 +245,8 @@ async fn configured_credentials(
         GoogleCredentials::from_json(key_or_path)
             .or_else(|error| misconfigured(&format!("gsuite_service_account: {error}")))?
     } else if !options.api_url.is_empty() {
-        // Otherwise a caller who can write the configuration could obtain access tokens for a key that they cannot read.
+        // Otherwise a caller who can write the configuration could obtain access tokens for a key
+        // that they cannot read.
         return misconfigured(
             "with api_url, gsuite_service_account must be the JSON key and not a path",
         );

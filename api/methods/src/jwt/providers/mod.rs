@@ -1,8 +1,10 @@
-//! `provider_config`: groups and claims that an identity provider does not put into its tokens in the standard way.
+//! `provider_config`: groups and claims that an identity provider does not put into its tokens in
+//! the standard way.
 //!
 //! Invariants
 //! - A provider's API is called only for a token whose signature has been verified.
-//! - A list of groups is complete, or the login fails: a missing group may have a policy that denies.
+//! - A list of groups is complete, or the login fails: a missing group may have a policy that
+//!   denies.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -132,7 +134,8 @@ pub(super) fn redact(config: &mut Map<String, Value>) {
     config.remove("gsuite_service_account");
 }
 
-/// Adds the provider's additional claims, and returns the user's groups unless the role's `groups_claim` has them in the standard form.
+/// Adds the provider's additional claims, and returns the user's groups unless the role's
+/// `groups_claim` has them in the standard form.
 pub(super) async fn fetch_groups_and_claims(
     cx: Cx<'_>,
     config: &JwtAuthConfig,

@@ -155,7 +155,8 @@ async fn azure_groups_beyond_the_tokens_limit_come_from_microsoft_graph() {
     );
 }
 
-/// Google's token endpoint and Directory API. `ada@x` is in `a` and `b`, `a` is in `c`, and `c` is in `a` and `d`.
+/// Google's token endpoint and Directory API. `ada@x` is in `a` and `b`, `a` is in `c`, and `c` is
+/// in `a` and `d`.
 fn google(request: &MockRequest, public_key: &str) -> MockResponse {
     let (path, query) = request
         .line

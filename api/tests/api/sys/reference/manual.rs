@@ -1,4 +1,5 @@
-//! Generates the endpoints in `docs/reference/api/` from the tables. The part of a page above the marker is written by hand.
+//! Generates the endpoints in `docs/reference/api/` from the tables. The part of a page above the
+//! marker is written by hand.
 
 use std::{fmt::Write as _, fs, path::PathBuf};
 

@@ -1,4 +1,5 @@
-//! Reads the source's unseal keys: from a prompt without echo, or one from each line of standard input.
+//! Reads the source's unseal keys: from a prompt without echo, or one from each line of standard
+//! input.
 
 use std::{
     fs::File,
@@ -93,7 +94,8 @@ fn read_line(input: &mut dyn Read) -> io::Result<Option<ShareBytes>> {
     Err(io::Error::other("a line is too long"))
 }
 
-/// Collects and combines `threshold` shares. `next_input` is called with the number of the key and, for a retry, a line that explains the mistake.
+/// Collects and combines `threshold` shares. `next_input` is called with the number of the key and,
+/// for a retry, a line that explains the mistake.
 fn collect_shares(
     threshold: u8,
     retries: u8,

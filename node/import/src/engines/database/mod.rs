@@ -147,7 +147,8 @@ fn convert_connection(
         let names = imported.ignored.join(", ");
         job.report_change(&subject, format!("these fields are ignored: {names}"));
     }
-    // `obstacle`: why the connection, which is stored regardless, does not work as it did in the source.
+    // `obstacle`: why the connection, which is stored regardless, does not work as it did in the
+    // source.
     if let Some(problem) = imported.obstacle {
         job.add_finding(FindingEffect::Disabled, &subject, describe_problem(problem));
     }
@@ -170,7 +171,8 @@ fn describe_problem(problem: ConnectionImportProblem) -> String {
     }
 }
 
-/// Parses a role and handles the fields that dynamic and static roles share. Fails if its connection is one of `skipped_connections`.
+/// Parses a role and handles the fields that dynamic and static roles share. Fails if its
+/// connection is one of `skipped_connections`.
 fn parse_common_role_fields(
     json: &[u8],
     skipped_connections: &BTreeSet<&str>,

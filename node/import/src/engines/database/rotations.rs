@@ -9,7 +9,8 @@ use crate::{
     source::json_record::JsonRecord,
 };
 
-/// The newest pending password of each connection and static role: the new password of a rotation that has not finished. The database may already have it.
+/// The newest pending password of each connection and static role: the new password of a rotation
+/// that has not finished. The database may already have it.
 #[derive(Default)]
 pub(super) struct InFlightRotations {
     /// By connection name. Entries are ordered by the time at which they were written.
@@ -93,7 +94,8 @@ impl InFlightRotations {
             .map(|pending| pending.password)
     }
 
-    /// Returns the pending password of a static role, unless its entry is stale: the role has been rotated since, or the entry is from a failed creation of the role.
+    /// Returns the pending password of a static role, unless its entry is stale: the role has been
+    /// rotated since, or the entry is from a failed creation of the role.
     pub(super) fn static_role_password(&self, name: &str, rotated_ms: u64) -> Option<Secret> {
         let pending = self.static_role_passwords.get(name)?;
         let previous_ms = pending.order.previous_rotation_ms;

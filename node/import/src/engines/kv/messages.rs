@@ -1,4 +1,5 @@
-//! The protobuf records of KV version 2. Tags from 400 on exist only in OpenBao, and attributions only in Vault.
+//! The protobuf records of KV version 2. Tags from 400 on exist only in OpenBao, and attributions
+//! only in Vault.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,8 @@ use strongroom_engines::import::{KvActor, KvHistory, KvVersion};
 
 use crate::{error::ConversionError, source::time::Timestamp};
 
-/// The limit on missing versions between a secret's stored versions. Each one takes space in the imported metadata.
+/// The limit on missing versions between a secret's stored versions. Each one takes space in the
+/// imported metadata.
 const MAX_MISSING_VERSIONS: u64 = 10_000;
 
 #[derive(Message)]
@@ -122,7 +124,8 @@ impl KvMetadataProto {
         first.unwrap_or(self.current_version.saturating_add(1))
     }
 
-    /// Converts the metadata. A version that is missing after the first stored one counts as destroyed.
+    /// Converts the metadata. A version that is missing after the first stored one counts as
+    /// destroyed.
     pub(super) fn into_history(mut self) -> Result<KvHistory, ConversionError> {
         let numbers = self.first_version()..=self.current_version;
         let is_valid = |number: &u64| *number > 0 && numbers.contains(number);

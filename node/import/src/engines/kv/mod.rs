@@ -51,7 +51,8 @@ fn check_name(name: &str, max_len: usize) -> Result<(), ConversionError> {
     Ok(())
 }
 
-/// In an [attempt](MountJob::attempt), the atomic conversion of one object: sends the data of a secret. Fails if it is too large for any cluster to store.
+/// In an [attempt](MountJob::attempt), the atomic conversion of one object: sends the data of a
+/// secret. Fails if it is too large for any cluster to store.
 fn put_secret_data(
     job: &MountJob<'_, '_>,
     subject: &str,

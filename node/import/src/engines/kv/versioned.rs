@@ -1,6 +1,8 @@
 //! Converts KV version 2.
 //!
-//! Each version is converted in its own [attempt](MountJob::attempt), an atomic step whose writes are sent when it ends, so memory use does not grow with a secret's history. The metadata, which makes the versions readable, is written last.
+//! Each version is converted in its own [attempt](MountJob::attempt), an atomic step whose writes
+//! are sent when it ends, so memory use does not grow with a secret's history. The metadata, which
+//! makes the versions readable, is written last.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +21,8 @@ use crate::{
     source::json_record::JsonRecord,
 };
 
-/// The maximum length of a secret's name. It leaves room in the storage path for the folder and the number of a version.
+/// The maximum length of a secret's name. It leaves room in the storage path for the folder and the
+/// number of a version.
 const MAX_NAME_LEN: usize = MAX_PATH_LEN - 20;
 
 struct Kv2Converter<'c, 'j, 'a> {
@@ -65,7 +68,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         );
     }
 
-    // The salt and the key that hide names in storage are not needed. Neither is version data that no metadata refers to: a crash left it behind, and the source cannot read it either.
+    // The salt and the key that hide names in storage are not needed. Neither is version data that
+    // no metadata refers to: a crash left it behind, and the source cannot read it either.
     records.mark_unneeded(&[
         "archive/metadata",
         "policy/metadata",
@@ -152,7 +156,8 @@ impl Kv2Converter<'_, '_, '_> {
         Ok(has_data == Some(true))
     }
 
-    /// Imports each secret that the upgrade from KV version 1 has not moved, as a history of one version.
+    /// Imports each secret that the upgrade from KV version 1 has not moved, as a history of one
+    /// version.
     fn convert_unmoved_v1_secrets(&self) -> Result<(), ImportError> {
         let job = self.job;
         let now_ms = job.context.now_ms;
@@ -196,7 +201,8 @@ impl Kv2Converter<'_, '_, '_> {
             return Ok(());
         }
 
-        // The configuration was not imported. Use the strictest settings, so that no version is pruned or overwritten by accident until the operator writes it again.
+        // The configuration was not imported. Use the strictest settings, so that no version is
+        // pruned or overwritten by accident until the operator writes it again.
         let strict = KvConfigProto {
             max_versions: u32::MAX,
             cas_required: true,

@@ -59,7 +59,8 @@ fn convert_settings(job: &MountJob<'_, '_>, mut config: JsonRecord) -> Result<()
         "eab_policy_name=eab_policy",
         "enabled",
     ]);
-    // The stored name really ends with `=`. Both lists are always sent: an empty list allows nothing, unlike the default.
+    // The stored name really ends with `=`. Both lists are always sent: an empty list allows
+    // nothing, unlike the default.
     for name in ["allowed_issuers=", "allowed_roles"] {
         let allowed: Vec<String> = config.take(name)?;
         config.set(name.trim_end_matches('='), allowed);
@@ -71,7 +72,8 @@ fn convert_settings(job: &MountJob<'_, '_>, mut config: JsonRecord) -> Result<()
     job.run_in_engine(async |cx| import::acme_settings(cx, &fields).await)
 }
 
-/// Converts the records below the accounts. Returns the latest certificate expiry of each account, in seconds since the Unix epoch.
+/// Converts the records below the accounts. Returns the latest certificate expiry of each account,
+/// in seconds since the Unix epoch.
 fn convert_certificates<'a>(job: &MountJob<'_, 'a>) -> Result<HashMap<&'a str, i64>, ImportError> {
     let mut last_expiries = HashMap::<&str, i64>::new();
     for name in job.source.names(ACCOUNTS_PREFIX) {

@@ -66,7 +66,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<PkiMountImport, ImportEr
     })?;
 
     if job.source.contains(MIGRATION_LOG_PATH) {
-        // The source has migrated the bundle to a key and issuers, which may have been deleted since.
+        // The source has migrated the bundle to a key and issuers, which may have been deleted
+        // since.
         job.source
             .mark_unneeded(&[LEGACY_BUNDLE_PATH, MIGRATION_LOG_PATH]);
     } else {
@@ -75,7 +76,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<PkiMountImport, ImportEr
     Ok(mount_import)
 }
 
-/// Returns the next CRL number of each issuer, by ID. An issuer's complete and delta CRLs share one sequence.
+/// Returns the next CRL number of each issuer, by ID. An issuer's complete and delta CRLs share one
+/// sequence.
 fn read_crl_numbers(job: &MountJob<'_, '_>) -> Result<BTreeMap<String, u64>, ImportError> {
     let mut highest = BTreeMap::<String, u64>::new();
     for path in ["crls/config", "unified-crls/config"] {
@@ -144,7 +146,8 @@ fn parse_issuer(
     Ok(new_issuer)
 }
 
-/// Returns the name of a value of Go's `x509.SignatureAlgorithm`: empty for the default, and `None` if it is not supported.
+/// Returns the name of a value of Go's `x509.SignatureAlgorithm`: empty for the default, and `None`
+/// if it is not supported.
 fn signature_algorithm(number: u64) -> Option<&'static str> {
     Some(match number {
         0 => "",
@@ -162,7 +165,8 @@ fn signature_algorithm(number: u64) -> Option<&'static str> {
     })
 }
 
-/// Converts the single CA of a mount that the source has not migrated to issuers. The bundle has no certificate while a CSR is pending.
+/// Converts the single CA of a mount that the source has not migrated to issuers. The bundle has no
+/// certificate while a CSR is pending.
 fn convert_legacy_bundle(
     job: &MountJob<'_, '_>,
     mount_import: &mut PkiMountImport,

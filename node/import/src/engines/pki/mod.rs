@@ -1,6 +1,7 @@
 //! Converts the PKI engine.
 //!
-//! Invariant: if a revocation is not converted, the issuers lose the usages `crl-signing` and `ocsp-signing`, so that no CRL or OCSP response shows that certificate as valid.
+//! Invariant: if a revocation is not converted, the issuers lose the usages `crl-signing` and
+//! `ocsp-signing`, so that no CRL or OCSP response shows that certificate as valid.
 
 mod acme;
 mod issuers;
@@ -19,7 +20,8 @@ use crate::{
 };
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
-    // Settings come before the issuers, because each change of a setting would rebuild the issuers' CRLs.
+    // Settings come before the issuers, because each change of a setting would rebuild the issuers'
+    // CRLs.
     settings::convert(job)?;
     job.convert_each("role/", |name, json| roles::convert(job, name, json))?;
     let reason = "CEL roles are not supported; replace it with a role";
@@ -80,7 +82,8 @@ fn convert_certificates(
     Ok(())
 }
 
-/// Takes the revocation time of a certificate or an issuer, in milliseconds since the Unix epoch. The result is never 0.
+/// Takes the revocation time of a certificate or an issuer, in milliseconds since the Unix epoch.
+/// The result is never 0.
 fn take_revocation_ms(entry: &mut JsonRecord) -> Result<u64, ConversionError> {
     let seconds: u64 = entry.take("revocation_time")?;
     Ok(match entry.take_unix_ms("revocation_time_utc")? {

@@ -8,7 +8,8 @@ use strongroom_kit::duration;
 
 use crate::{error::ConversionError, job::MountJob, source::json_record::JsonRecord};
 
-/// Boolean fields that are false in a role that predates them, whatever the default for new roles is.
+/// Boolean fields that are false in a role that predates them, whatever the default for new roles
+/// is.
 const FLAGS_FALSE_IF_ABSENT: [&str; 21] = [
     "allow_any_name",
     "allow_bare_domains",
@@ -96,7 +97,8 @@ pub(super) fn convert(
     Ok(())
 }
 
-/// Converts the lists that older versions stored as comma-separated strings. The string takes precedence over the list.
+/// Converts the lists that older versions stored as comma-separated strings. The string takes
+/// precedence over the list.
 fn convert_legacy_lists(role: &mut JsonRecord) -> Result<(), ConversionError> {
     let mut base_domain: Option<String> = role.take_optional("allowed_base_domain")?;
     for field in ["allowed_domains", "key_usage", "organization", "ou"] {
@@ -117,7 +119,8 @@ fn convert_legacy_lists(role: &mut JsonRecord) -> Result<(), ConversionError> {
     Ok(())
 }
 
-/// Converts a TTL. Older versions stored it as a string under `field`, and the oldest under `oldest_field`.
+/// Converts a TTL. Older versions stored it as a string under `field`, and the oldest under
+/// `oldest_field`.
 fn convert_legacy_ttl(
     role: &mut JsonRecord,
     field: &str,

@@ -1,4 +1,5 @@
-//! Continuous backup: starts and stops the leader's writer, holds the log on every node, and publishes the metrics and the health.
+//! Continuous backup: starts and stops the leader's writer, holds the log on every node, and
+//! publishes the metrics and the health.
 //!
 //! Invariant: this loop never waits for a destination or the seal.
 
@@ -51,7 +52,8 @@ struct Progress {
     errors: AtomicU64,
 }
 
-/// Has the changes so far written to the backup, if there is one, and waits a limited time for that. Only on the leader.
+/// Has the changes so far written to the backup, if there is one, and waits a limited time for
+/// that. Only on the leader.
 pub(crate) async fn flush(backup: &ContinuousBackup) {
     let Some(core) = backup.serving.core() else {
         return;
@@ -197,7 +199,8 @@ async fn look(
     Ok(())
 }
 
-/// The backup of this timeline has all changes through this index, according to the replicated status.
+/// The backup of this timeline has all changes through this index, according to the replicated
+/// status.
 async fn recorded_index(raft: &Raft, core: &Core) -> Result<u64, StorageError> {
     let status = Box::pin(backup::status(core)).await?;
     let is_current = status.timeline == hex::encode(raft.state().timeline());

@@ -34,7 +34,8 @@ use crate::{
 /// Keys by file URL.
 type Known = HashMap<String, Vec<PhysicalKeyName>>;
 
-/// One entry for each chain, oldest first, and the index after which changes may be missing from those entries.
+/// One entry for each chain, oldest first, and the index after which changes may be missing from
+/// those entries.
 type Chains = (Vec<RetainedSnapshot>, Option<u64>);
 
 #[derive(Default)]

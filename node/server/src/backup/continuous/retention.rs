@@ -5,13 +5,15 @@ use strongroom_backup::chain::names::Base;
 /// Whether `retain` applies to the chains from before a restore or a quorum recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EarlierTimelines {
-    /// They are neither counted nor deleted: the operator may still be looking for the right point in them.
+    /// They are neither counted nor deleted: the operator may still be looking for the right point
+    /// in them.
     Kept,
     /// The configuration was written with `delete_earlier_timelines` since.
     Counted,
 }
 
-/// The oldest chains beyond `retain`, but none from `current` on. None if `current` is missing. `all`: oldest first.
+/// The oldest chains beyond `retain`, but none from `current` on. None if `current` is missing.
+/// `all`: oldest first.
 pub(super) fn superseded(
     all: &[Base],
     current: &Base,

@@ -114,7 +114,8 @@ pub(super) async fn prune(
     Ok(kept)
 }
 
-/// Deletes the change files of chains before `oldest`: a deposed leader's, or those whose base an operator has deleted.
+/// Deletes the change files of chains before `oldest`: a deposed leader's, or those whose base an
+/// operator has deleted.
 async fn delete_orphans(client: &Client, oldest: &Base) -> io::Result<()> {
     let prefix = oldest.all_changes_prefix();
     let files = within(TIMEOUT, Box::pin(client.list(&prefix))).await?;

@@ -94,8 +94,8 @@ impl Tail {
         }
         let (file, sha256) = tokio::task::spawn_blocking(move || digest(file)).await??;
         let base = Base {
-            // Chains sort in the order of their creation, whatever the leaders' clocks say. And a restore to a time
-            // must not select a base that contains later changes.
+            // Chains sort in the order of their creation, whatever the leaders' clocks say. And a
+            // restore to a time must not select a base that contains later changes.
             time_ms: taken_ms
                 .max(last_change_ms)
                 .max(newest.map_or(0, |base| base.time_ms.saturating_add(1))),
@@ -132,7 +132,8 @@ impl Tail {
         let bundle = bundle.ok_or_else(|| io::Error::other("a restore has replaced the data"))?;
         let (now, mut last_ms) = (clock::now_ms(), self.last_ms);
         for change in &mut found.changes {
-            // An unknown time counts as late, so that a restore to a time never includes a later change.
+            // An unknown time counts as late, so that a restore to a time never includes a later
+            // change.
             last_ms = last_ms.max(if change.time_ms == 0 {
                 now
             } else {

@@ -1,11 +1,14 @@
 //! The leader's writer, for one configuration and one timeline.
 //!
 //! Invariants
-//! - A chain is extended until it reaches the next chain's base. Bases and retention are tasks of their own, and end with the writer.
-//! - A chain that ends before the recorded status is not continued: its missing changes may need a destroyed seal key.
-//!   Nor is any chain without a recorded status.
-//! - Retention waits until the current chain has caught up, because the one before it may reach further.
-//! - The backup counts as failing while its time is ahead of the clock, because new changes cannot be restored by time.
+//! - A chain is extended until it reaches the next chain's base. Bases and retention are tasks of
+//!   their own, and end with the writer.
+//! - A chain that ends before the recorded status is not continued: its missing changes may need a
+//!   destroyed seal key. Nor is any chain without a recorded status.
+//! - Retention waits until the current chain has caught up, because the one before it may reach
+//!   further.
+//! - The backup counts as failing while its time is ahead of the clock, because new changes cannot
+//!   be restored by time.
 
 use std::{
     io,
@@ -296,7 +299,8 @@ impl Writer {
         {
             Ok(found) => found,
             Err(ChangesError::Failed(why)) => {
-                // Only a base that is due anyway gets past it: one for each failure would soon replace all retained chains.
+                // Only a base that is due anyway gets past it: one for each failure would soon
+                // replace all retained chains.
                 if self.next.is_some() {
                     self.tail = None;
                 }
@@ -322,7 +326,8 @@ impl Writer {
         let is_behind = found.through < applied;
         let status_key = backup::status_key(core).map_err(io::Error::other)?;
         let has_news = first_news(&found.changes, &status_key).is_some();
-        // Without a closing file, a restore could not tell an idle period before the next base from a gap.
+        // Without a closing file, a restore could not tell an idle period before the next base from
+        // a gap.
         let is_closing = self.next.is_some();
         if found.through == tail.through || !(has_news || is_behind || is_closing) {
             // The chain lacks nothing that the next base has.

@@ -1,7 +1,8 @@
-//! The destinations that this node has written backups to, recorded on its disk, which a restore does not replace.
+//! The destinations that this node has written backups to, recorded on its disk, which a restore
+//! does not replace.
 //!
-//! Invariant: until an operator deletes its location, a destination that is no longer in the state, or a directory that is missing or
-//! was replaced, is unknown, not empty.
+//! Invariant: until an operator deletes its location, a destination that is no longer in the state,
+//! or a directory that is missing or was replaced, is unknown, not empty.
 
 use std::{collections::BTreeMap, io, os::unix::fs::MetadataExt as _, path::Path};
 
@@ -17,12 +18,14 @@ use crate::{backup::retained::list, keys::core_parameters::error_text};
 /// In the data directory.
 const NAME: &str = "backup-locations.json";
 
-/// A location's URL, a directory's inode, and when this node last began to write there, in seconds since the Unix epoch.
+/// A location's URL, a directory's inode, and when this node last began to write there, in seconds
+/// since the Unix epoch.
 type Visit = (String, Option<u64>, u64);
 /// By location ID.
 type Visits = BTreeMap<String, Vec<Visit>>;
 
-/// A directory, and its inode when this node wrote there. A mount point has another one while its volume is not mounted.
+/// A directory, and its inode when this node wrote there. A mount point has another one while its
+/// volume is not mounted.
 pub(super) struct Directory(String, u64);
 
 impl Directory {
@@ -60,7 +63,8 @@ pub(super) async fn remember(data_dir: &Path, to: &Destination) -> io::Result<()
     tokio::task::spawn_blocking(write).await?
 }
 
-/// The directories among `destinations` that this node has written to. Fails if a restore has removed a destination.
+/// The directories among `destinations` that this node has written to. Fails if a restore has
+/// removed a destination.
 pub(super) async fn directories(
     core: &Core,
     data_dir: &Path,

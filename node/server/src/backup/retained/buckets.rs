@@ -32,7 +32,8 @@ const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// In the data directory.
 const UPLOADS: &str = "snapshot-buckets.json";
 
-/// By location ID: its URL, and when this node last started an upload there, in seconds since the Unix epoch.
+/// By location ID: its URL, and when this node last started an upload there, in seconds since the
+/// Unix epoch.
 type Uploads = BTreeMap<String, (String, u64)>;
 
 struct Scanned {
@@ -142,7 +143,8 @@ async fn scan(location: &BucketLocation, known: &mut Files) -> io::Result<Vec<Re
             None => {
                 let read = tokio::time::timeout(DOWNLOAD_TIMEOUT, read_keys(&client, &file.name));
                 let keys = match read.await {
-                    // Retention has just deleted it. A 404 alone does not prove that: it can be a proxy's.
+                    // Retention has just deleted it. A 404 alone does not prove that: it can be a
+                    // proxy's.
                     Ok(Err(error))
                         if error.kind() == io::ErrorKind::NotFound
                             && client.list(&file.name).await?.is_empty() =>

@@ -1,7 +1,8 @@
 //! A JSON file in the data directory that lists where this node has written snapshots or backups.
 //!
 //! Invariants
-//! - A list that cannot be read is never replaced, so it stays unknown until an operator repairs or deletes it.
+//! - A list that cannot be read is never replaced, so it stays unknown until an operator repairs or
+//!   deletes it.
 //! - That stops no backup: new locations go to a second file, which counts from then on.
 
 use std::{

@@ -1,10 +1,13 @@
 //! The scheduled snapshots on this node's disks, and the seal keys that each needs.
 //!
-//! In: the schedules, and the directories that this node has written to. Out: one result for each file.
+//! In: the schedules, and the directories that this node has written to. Out: one result for each
+//! file.
 //!
 //! Invariants
-//! - A directory is on record before a snapshot is written there, so its files count after the schedule is changed or deleted.
-//! - A directory that is missing or was replaced is unknown, not empty. The exception is [`REPLACED`], unless it is a link or a mount point.
+//! - A directory is on record before a snapshot is written there, so its files count after the
+//!   schedule is changed or deleted.
+//! - A directory that is missing or was replaced is unknown, not empty. The exception is
+//!   [`REPLACED`], unless it is a link or a mount point.
 //! - The needs are read from the file itself, once for each version of it.
 //! - At most one thread reads, however often it is asked and however long a disk hangs.
 
@@ -33,7 +36,8 @@ use super::names::listed;
 
 /// In the data directory.
 const LOCATIONS: &str = "snapshot-locations.json";
-/// The folder in the data directory for snapshots of data that DR replication replaced. Operators may delete it.
+/// The folder in the data directory for snapshots of data that DR replication replaced. Operators
+/// may delete it.
 pub(crate) const REPLACED: &str = "replaced";
 /// A file that could not be read is tried again after this time.
 pub(crate) const RETRY: Duration = Duration::from_secs(30);
@@ -43,8 +47,8 @@ pub(crate) const RETRY: Duration = Duration::from_secs(30);
 struct Location {
     path_prefix: String,
     file_prefix: String,
-    /// Of the directory when this node wrote there. A mount point has another one while its volume is not mounted.
-    /// `None`: it is not compared.
+    /// Of the directory when this node wrote there. A mount point has another one while its volume
+    /// is not mounted. `None`: it is not compared.
     inode: Option<u64>,
 }
 
@@ -96,12 +100,14 @@ impl Retained {
         Writing(self, applied)
     }
 
-    /// Every snapshot that is being written holds at least this log index. To be read before [`Retained::list`].
+    /// Every snapshot that is being written holds at least this log index. To be read before
+    /// [`Retained::list`].
     pub(crate) fn writing_since(&self) -> Option<u64> {
         self.writing().iter().copied().min()
     }
 
-    /// All files of `schedules` and of earlier ones. After `deadline`, reading goes on for the next call.
+    /// All files of `schedules` and of earlier ones. After `deadline`, reading goes on for the next
+    /// call.
     pub(crate) async fn list(
         &self,
         data_dir: &Path,
@@ -158,7 +164,8 @@ impl Location {
     }
 }
 
-/// Records that this node writes the snapshots of `schedule`, and forgets locations that hold none any more. Blocks.
+/// Records that this node writes the snapshots of `schedule`, and forgets locations that hold none
+/// any more. Blocks.
 pub(crate) fn remember(data_dir: &Path, schedule: &SnapshotSchedule) -> io::Result<()> {
     let dir = Path::new(&schedule.path_prefix);
     let inode = dir.metadata()?.ino();
@@ -180,7 +187,8 @@ fn load(data_dir: &Path) -> io::Result<BTreeSet<Location>> {
     list::load::<BTreeSet<Location>>(data_dir, LOCATIONS).map(BTreeSet::from_iter)
 }
 
-/// Whether it is known to be neither a symbolic link nor a mount point, so that its files cannot outlive it.
+/// Whether it is known to be neither a symbolic link nor a mount point, so that its files cannot
+/// outlive it.
 fn is_plain_directory(dir: &Path) -> bool {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
     let mount = StatxAttributes::MOUNT_ROOT;

@@ -1,6 +1,7 @@
 //! One scheduled snapshot to a bucket.
 //!
-//! Invariant: the snapshot is first written to an unnamed local file, so a slow bucket holds neither a checkpoint nor a download slot.
+//! Invariant: the snapshot is first written to an unnamed local file, so a slow bucket holds
+//! neither a checkpoint nor a download slot.
 
 use std::{
     io,
@@ -42,7 +43,8 @@ pub(super) async fn save(
     uploaded.unwrap_or_else(|_| Err(io::Error::other("the upload timed out")))
 }
 
-/// Makes the location count for the seal keys: in the state, and on this node's disk, which a restore does not replace.
+/// Makes the location count for the seal keys: in the state, and on this node's disk, which a
+/// restore does not replace.
 pub(super) async fn announce(
     host: &HostHandle,
     serving: &ServingHandle,

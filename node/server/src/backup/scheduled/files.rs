@@ -1,7 +1,9 @@
-//! The files of one schedule, in a directory or in a bucket: lists them, reads whose they are, and deletes the superseded ones.
+//! The files of one schedule, in a directory or in a bucket: lists them, reads whose they are, and
+//! deletes the superseded ones.
 //!
 //! Invariants
-//! - A file that cannot be read or deleted is reported, and does not keep the others from being deleted.
+//! - A file that cannot be read or deleted is reported, and does not keep the others from being
+//!   deleted.
 //! - Only the start of a file is read, once for each version of it.
 
 use std::{
@@ -89,7 +91,8 @@ impl ScheduleFiles {
         })
     }
 
-    /// The files that are named like the schedule's, each after the time in its name. The latest time comes first.
+    /// The files that are named like the schedule's, each after the time in its name. The latest
+    /// time comes first.
     pub(super) async fn list(&self) -> io::Result<Vec<(u64, Listed)>> {
         let listed = self.client.list(&format!("{}-", self.prefix)).await?;
         let mut found: Vec<_> = listed

@@ -1,4 +1,5 @@
-//! Notices that a schedule came back with a restore or a quorum recovery, from its recorded outcome. Does no I/O.
+//! Notices that a schedule came back with a restore or a quorum recovery, from its recorded
+//! outcome. Does no I/O.
 
 use strongroom_core::snapshot_auto::{SnapshotScheduleStatus, is_first_timeline};
 
@@ -10,11 +11,13 @@ pub(super) enum History {
     /// On an earlier timeline of this cluster.
     Restored,
     OtherCluster,
-    /// The outcome does not say. Version 0.2.0 records nothing for a directory, and feature level 1 has no field for it.
+    /// The outcome does not say. Version 0.2.0 records nothing for a directory, and feature level 1
+    /// has no field for it.
     Unrecorded,
 }
 
-/// The value of [`SnapshotScheduleStatus::timeline`]. Version 0.2.0 compares it too, and does not know the last part.
+/// The value of [`SnapshotScheduleStatus::timeline`]. Version 0.2.0 compares it too, and does not
+/// know the last part.
 pub(super) fn timeline(cluster_id: &[u8; 16], restores: u64, recoveries: u64) -> String {
     let cluster = hex::encode(cluster_id);
     match recoveries {
@@ -40,8 +43,9 @@ pub(super) fn is_current(outcome: &SnapshotScheduleStatus, timeline: &str) -> bo
     outcome.timeline == timeline || (outcome.timeline.is_empty() && is_first_timeline(timeline))
 }
 
-/// For [`History::Unrecorded`]: whether the data may have been set back behind the schedule's files. `last_saved` and `listed`
-/// are the times in the names of the last recorded snapshot and of the files, in nanoseconds.
+/// For [`History::Unrecorded`]: whether the data may have been set back behind the schedule's
+/// files. `last_saved` and `listed` are the times in the names of the last recorded snapshot and of
+/// the files, in nanoseconds.
 pub(super) fn was_set_back(
     timeline: &str,
     last_saved: Option<u64>,

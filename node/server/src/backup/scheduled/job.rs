@@ -1,8 +1,10 @@
 //! One attempt of a schedule: saves a snapshot, applies the retention, and records the outcome.
 //!
 //! Invariants
-//! - Nothing is deleted before the attempt is committed, so a node that has lost its leadership or cannot write deletes nothing.
-//! - A schedule that was restored from another cluster fails until it is written again: that cluster may still use the location.
+//! - Nothing is deleted before the attempt is committed, so a node that has lost its leadership or
+//!   cannot write deletes nothing.
+//! - A schedule that was restored from another cluster fails until it is written again: that
+//!   cluster may still use the location.
 
 use std::{io, sync::Arc, time::Instant};
 
@@ -182,7 +184,8 @@ impl Job {
         Ok(url)
     }
 
-    /// Records the timeline, and a restore if there was one. Before a snapshot, so that each one contains its timeline.
+    /// Records the timeline, and a restore if there was one. Before a snapshot, so that each one
+    /// contains its timeline.
     async fn enter_timeline(
         &mut self,
         files: &ScheduleFiles,
@@ -200,7 +203,8 @@ impl Job {
                 let last = file_name(&self.outcome.last_url);
                 let last = taken_at(last, &self.schedule.file_prefix, ENDING);
                 if !is_first_timeline(&self.timeline) {
-                    // A restored copy finds the last snapshot that it knows of, or a later one, under the original's ID.
+                    // A restored copy finds the last snapshot that it knows of, or a later one,
+                    // under the original's ID.
                     let own = cluster_uuid(&self.snapshots.cluster.id);
                     let found = files.inspect(listed).await;
                     let mut since_last = found.iter().filter(|file| Some(file.named_at) >= last);

@@ -1,9 +1,11 @@
 //! Snapshots on a schedule: the leader writes them to a directory of its machine, or to a bucket.
 //!
-//! In: schedules and outcomes kept behind the barrier, the clock. Out: a [`Job`] for each schedule that is due.
+//! In: schedules and outcomes kept behind the barrier, the clock. Out: a [`Job`] for each schedule
+//! that is due.
 //!
 //! Invariants
-//! - A failed snapshot is retried sooner than the schedule says. If only its retention failed, only that is retried.
+//! - A failed snapshot is retried sooner than the schedule says. If only its retention failed, only
+//!   that is retried.
 //! - Each attempt is a task of its own. They take turns only while they hold a checkpoint.
 
 mod bucket;

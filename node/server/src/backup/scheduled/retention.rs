@@ -3,7 +3,8 @@
 //! Invariants
 //! - A file is deleted only if it is the schedule's own, and `retain` of its own files are newer.
 //! - The snapshot that was saved last is never deleted, nor is one with a later state.
-//! - Age is the position in the Raft log, not the time in a name, which is only as good as the leader's clock.
+//! - Age is the position in the Raft log, not the time in a name, which is only as good as the
+//!   leader's clock.
 
 use strongroom_backup::snapshot::archive::Meta;
 
@@ -57,7 +58,8 @@ pub(super) struct Retention {
     pub(super) schedule: String,
     pub(super) timeline: String,
     pub(super) retain: u32,
-    /// When the schedule noticed a restore, unless it has been written with `delete_earlier_timelines` since.
+    /// When the schedule noticed a restore, unless it has been written with
+    /// `delete_earlier_timelines` since.
     pub(super) restored_ms: Option<u64>,
     /// Whether another schedule may write files with the same names.
     pub(super) is_location_shared: bool,
@@ -111,7 +113,8 @@ impl Retention {
         }
     }
 
-    /// The names of the files that may be deleted after `newest` was saved, oldest first. None if it is not among `files`.
+    /// The names of the files that may be deleted after `newest` was saved, oldest first. None if
+    /// it is not among `files`.
     pub(super) fn superseded<'f>(&self, files: &'f [SnapshotFile], newest: &str) -> Vec<&'f str> {
         let saved = files.iter().find(|file| file.name == newest);
         let Some(latest) = saved.and_then(SnapshotFile::position) else {

@@ -197,7 +197,8 @@ impl AwsKmsClient<'_> {
         }
     }
 
-    /// Calls `operation`, and returns the response if it is successful. If the credentials have expired, the request is retried once with new ones.
+    /// Calls `operation`, and returns the response if it is successful. If the credentials have
+    /// expired, the request is retried once with new ones.
     async fn call(
         &self,
         region: &str,
@@ -241,7 +242,8 @@ fn key_id_in_region(id: &str, region: &str) -> Result<String, CloudKmsError> {
     KmsArn::parse(id).map_or_else(|| Ok(id.to_owned()), |arn| arn.in_region(region))
 }
 
-/// The encryption context prevents the decryption of other applications' ciphertexts, and appears in CloudTrail.
+/// The encryption context prevents the decryption of other applications' ciphertexts, and appears
+/// in CloudTrail.
 fn request_fields(key: &str) -> Value {
     json!({ "KeyId": key, "EncryptionContext": { "strongroom": "seal-key" } })
 }

@@ -69,7 +69,8 @@ impl AzureKeyVaultClient<'_> {
             .await
     }
 
-    /// Vault and OpenBao record only the key's version, and store the wrapped key as base64 text or as bytes.
+    /// Vault and OpenBao record only the key's version, and store the wrapped key as base64 text or
+    /// as bytes.
     pub(super) async fn decrypt_imported(
         &self,
         version: &str,

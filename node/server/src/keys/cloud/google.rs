@@ -115,7 +115,8 @@ impl GoogleKmsClient<'_> {
         Err(CloudKmsError::Corrupted)
     }
 
-    /// Sends `data` as `field` to the key at `path` in the configured project, and returns a successful response.
+    /// Sends `data` as `field` to the key at `path` in the configured project, and returns a
+    /// successful response.
     async fn call(
         &self,
         path: &str,
@@ -193,7 +194,8 @@ fn split_version(name: &str) -> Option<(String, &str)> {
     Some((path, version))
 }
 
-/// Decodes `base64`, and returns the bytes if they match `checksum`. JSON encodes a 64-bit integer as a string or a number.
+/// Decodes `base64`, and returns the bytes if they match `checksum`. JSON encodes a 64-bit integer
+/// as a string or a number.
 fn decode_verified(base64: &str, checksum: &Value) -> Option<ZeroizingVec> {
     let checksum = checksum
         .as_u64()

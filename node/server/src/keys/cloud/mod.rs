@@ -1,9 +1,13 @@
-//! The [`RemoteKey`] of the cloud seals: AWS KMS, Google Cloud KMS or Azure Key Vault encrypts and decrypts the seal key.
+//! The [`RemoteKey`] of the cloud seals: AWS KMS, Google Cloud KMS or Azure Key Vault encrypts and
+//! decrypts the seal key.
 //!
 //! Invariants
-//! - Encryption uses the configured key, and returns the name of that key or key version, which is stored with the ciphertext. Decryption uses the stored name.
-//! - The stored name is not authenticated, so it never selects a host, a region or a Google project.
-//! - Each operation ends within [`TIMEOUT`]. Every [`CloudKmsError`] counts as transient, since a key can be enabled and a permission granted.
+//! - Encryption uses the configured key, and returns the name of that key or key version, which is
+//!   stored with the ciphertext. Decryption uses the stored name.
+//! - The stored name is not authenticated, so it never selects a host, a region or a Google
+//!   project.
+//! - Each operation ends within [`TIMEOUT`]. Every [`CloudKmsError`] counts as transient, since a
+//!   key can be enabled and a permission granted.
 //! - Only the code of a service's error is shown, because its text can quote the request.
 
 mod aws;
@@ -34,7 +38,8 @@ use self::{aws::AwsKmsClient, azure::AzureKeyVaultClient, google::GoogleKmsClien
 const TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
-/// Why an operation failed. The seal reports each of these as an outage, so the operation is retried.
+/// Why an operation failed. The seal reports each of these as an outage, so the operation is
+/// retried.
 #[derive(Debug, thiserror::Error)]
 enum CloudKmsError {
     #[error("no credentials")]
@@ -80,7 +85,8 @@ impl CloudKmsKey {
         Self(Arc::clone(settings))
     }
 
-    /// Decrypts a data key that Vault or OpenBao has wrapped with the same type of seal. `key_id` is the key name that they stored with it.
+    /// Decrypts a data key that Vault or OpenBao has wrapped with the same type of seal. `key_id`
+    /// is the key name that they stored with it.
     pub async fn decrypt_imported(
         &self,
         key_id: &str,
@@ -197,7 +203,8 @@ fn is_path_segment(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(is_allowed)
 }
 
-/// Serializes the JSON object `fields`, which must not be empty, with the member `name` added. No copy of `base64` is left in memory.
+/// Serializes the JSON object `fields`, which must not be empty, with the member `name` added. No
+/// copy of `base64` is left in memory.
 fn json_with_secret(fields: &Value, name: &str, base64: &str) -> ZeroizingVec {
     let fields = fields.to_string();
     let rest = fields.strip_prefix('{').unwrap_or(&fields);
@@ -243,7 +250,8 @@ fn rejection_error(
     }
 }
 
-/// Sends a GET, or a POST if there is a `body`. Throttling and outages are retried; after a 401, the request is retried once with a new token.
+/// Sends a GET, or a POST if there is a `body`. Throttling and outages are retried; after a 401,
+/// the request is retried once with a new token.
 async fn send_with_token<F>(
     url: &str,
     body: Option<ZeroizingVec>,

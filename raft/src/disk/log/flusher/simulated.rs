@@ -1,5 +1,5 @@
-//! Runs the flusher as a task of the simulation: a round reaches the files only after the simulated disk's latency, so a crash
-//! before that loses it.
+//! Runs the flusher as a task of the simulation: a round reaches the files only after the simulated
+//! disk's latency, so a crash before that loses it.
 
 use std::{io, thread::JoinHandle};
 

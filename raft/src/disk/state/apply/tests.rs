@@ -174,7 +174,8 @@ fn chunk(id: u8, seq: u64) -> RestoreStep {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// However far apart they come: copies of a request, each made behind the index at which it was first seen, are applied once.
+    /// However far apart they come: copies of a request, each made behind the index at which it was
+    /// first seen, are applied once.
     #[test]
     fn no_request_is_applied_twice(
         requests in proptest::collection::vec(
@@ -336,7 +337,8 @@ fn a_restore_replaces_everything_at_its_commit_and_not_before() {
     assert_eq!((model.restored, model.staging), ((1, id), None));
 }
 
-/// Each has used up a little of the key, also when the command that tells of it is repeated or changes nothing.
+/// Each has used up a little of the key, also when the command that tells of it is repeated or
+/// changes nothing.
 #[test]
 fn lost_puts_are_counted_whatever_becomes_of_the_command() {
     let told = |id: u8, restores| Command {

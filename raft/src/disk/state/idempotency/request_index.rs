@@ -1,9 +1,13 @@
-//! Maps request ids to candidate log indexes for the most recent entries (the *window*), in six bytes per entry.
+//! Maps request ids to candidate log indexes for the most recent entries (the *window*), in six
+//! bytes per entry.
 //!
-//! It uses hash chains, as zlib does over its window: a bucket points to its newest command, and every command stores the distance to the previous one. An entry's slot in the ring follows from its log index, so nothing is ever removed, moved or reallocated.
+//! It uses hash chains, as zlib does over its window: a bucket points to its newest command, and
+//! every command stores the distance to the previous one. An entry's slot in the ring follows from
+//! its log index, so nothing is ever removed, moved or reallocated.
 //!
 //! Invariants
-//! - Every command within the window that has the id is among the candidates. False positives occur for three to four in a million ids, so the caller compares complete ids.
+//! - Every command within the window that has the id is among the candidates. False positives occur
+//!   for three to four in a million ids, so the caller compares complete ids.
 //! - The hash has a random key: no client can choose ids that fill one bucket.
 
 use std::{
@@ -11,7 +15,8 @@ use std::{
     iter,
 };
 
-/// Bits of a link that hold the distance to the next link of its chain. The other bits are a fingerprint of the id.
+/// Bits of a link that hold the distance to the next link of its chain. The other bits are a
+/// fingerprint of the id.
 const DISTANCE_BITS: u32 = 20;
 const LINK_BYTES: usize = 5;
 const FINGERPRINT_BITS: u32 = 8 * LINK_BYTES as u32 - DISTANCE_BITS;
@@ -22,7 +27,8 @@ const MAX_LOAD_FACTOR: u64 = 4;
 
 /// Hash chains over the request ids of the most recent log entries.
 pub(super) struct RequestIndex {
-    /// By bucket: the low 32 bits of the log index of its newest command. An empty bucket points to an arbitrary entry, which costs a few steps.
+    /// By bucket: the low 32 bits of the log index of its newest command. An empty bucket points to
+    /// an arbitrary entry, which costs a few steps.
     heads: Vec<u32>,
     /// By log index, modulo the window: `fingerprint | distance`; at distance 0 a chain ends.
     links: Vec<[u8; LINK_BYTES]>,
@@ -43,7 +49,8 @@ struct ChainLink {
 pub(super) struct OutOfOrderError;
 
 impl RequestIndex {
-    /// Creates an index for the last `window` log entries, 1 to [`MAX_WINDOW`]. The ring uses memory only as it fills.
+    /// Creates an index for the last `window` log entries, 1 to [`MAX_WINDOW`]. The ring uses
+    /// memory only as it fills.
     pub(super) fn new(window: u64) -> Self {
         assert!((1..=MAX_WINDOW).contains(&window));
         Self {

@@ -12,7 +12,8 @@ pub struct SnapshotStats {
     pub last_index: u64,
     /// Index of the last entry that was purged from the log because a snapshot covers it; 0: none.
     pub purged: u64,
-    /// When the last snapshot was built, in milliseconds since the Unix epoch; 0: none since the start.
+    /// When the last snapshot was built, in milliseconds since the Unix epoch; 0: none since the
+    /// start.
     pub last_built_ms: u64,
     /// How long building the last snapshot took.
     pub last_build: Duration,

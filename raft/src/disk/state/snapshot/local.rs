@@ -1,9 +1,11 @@
 //! The finished snapshots on this disk: the newest is kept.
 //!
-//! In: finished directories. Out: the newest, with a guard: a directory is removed when it is no longer the newest *and* no task streams or links it.
+//! In: finished directories. Out: the newest, with a guard: a directory is removed when it is no
+//! longer the newest *and* no task streams or links it.
 //!
 //! Invariants
-//! - A directory with a final name is complete: it was synced under another name before it was renamed.
+//! - A directory with a final name is complete: it was synced under another name before it was
+//!   renamed.
 //! - A directory that a crash left unfinished has another name, and is removed at start-up.
 
 use std::{
@@ -25,16 +27,19 @@ use crate::{
     },
 };
 
-/// Snapshots retained in addition to those in use. Each may pin a whole state's worth of files that the live state has replaced.
+/// Snapshots retained in addition to those in use. Each may pin a whole state's worth of files that
+/// the live state has replaced.
 const RETAINED_SNAPSHOTS: usize = 1;
 
-/// One finished snapshot. Its directory exists as long as this value does, except after [`LocalSnapshots::clear`].
+/// One finished snapshot. Its directory exists as long as this value does, except after
+/// [`LocalSnapshots::clear`].
 #[derive(Debug)]
 pub(crate) struct LocalSnapshot {
     pub(crate) meta: RaftSnapshotMeta,
     pub(crate) path: PathBuf,
     size_bytes: u64,
-    /// Set when a newer snapshot replaces it. The directory is then removed when the last reference is dropped.
+    /// Set when a newer snapshot replaces it. The directory is then removed when the last reference
+    /// is dropped.
     outdated: AtomicBool,
     /// The reason why it is damaged. A damaged snapshot must not be sent.
     damage: OnceLock<String>,
@@ -87,7 +92,8 @@ impl Drop for LocalSnapshot {
             return;
         }
         let path = std::mem::take(&mut self.path);
-        // Removing the last link of large files takes a while, and the last user may be an async task.
+        // Removing the last link of large files takes a while, and the last user may be an async
+        // task.
         spawn_cleanup(move || remove_dir(&path));
     }
 }
@@ -102,7 +108,8 @@ pub(crate) struct LocalSnapshots {
 }
 
 impl LocalSnapshots {
-    /// Finds the snapshots in `root`, and removes those that are unfinished, have unreadable metadata or are outdated. Their data is not verified.
+    /// Finds the snapshots in `root`, and removes those that are unfinished, have unreadable
+    /// metadata or are outdated. Their data is not verified.
     pub(crate) fn open(root: PathBuf, identity: &RaftIdentity) -> io::Result<Self> {
         let snapshots = Self {
             root,
@@ -165,7 +172,8 @@ impl LocalSnapshots {
         Ok(path)
     }
 
-    /// Registers the finished directory `from`, whose content is synced, and renames it to its final name. If a snapshot of the same entry exists, `from` is removed instead.
+    /// Registers the finished directory `from`, whose content is synced, and renames it to its
+    /// final name. If a snapshot of the same entry exists, `from` is removed instead.
     pub(crate) fn rename_and_register(
         &self,
         from: &Path,
@@ -181,7 +189,8 @@ impl LocalSnapshots {
         sync_dir(from)?;
 
         let path = self.root.join(snapshot_dir_name(meta));
-        // A directory with this name is not registered and so not in use: it is left from an unfinished removal.
+        // A directory with this name is not registered and so not in use: it is left from an
+        // unfinished removal.
         remove_dir(&path)?;
         fail::point("snapshot-before-rename");
         fs::rename(from, &path)?;

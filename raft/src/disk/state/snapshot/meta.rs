@@ -1,4 +1,5 @@
-//! The metadata file in a snapshot's directory. openraft requests the metadata at every start, and opening the database only for that would be slow.
+//! The metadata file in a snapshot's directory. openraft requests the metadata at every start, and
+//! opening the database only for that would be slow.
 //!
 //! Layout: `magic 8 | crc32c u32 BE over the body | body (prost)`.
 

@@ -1,13 +1,21 @@
-//! Snapshots: RocksDB checkpoints of the state (hard links), and the installation of one as a new *generation*, the database that holds the state.
+//! Snapshots: RocksDB checkpoints of the state (hard links), and the installation of one as a new
+//! *generation*, the database that holds the state.
 //!
-//! In: the live state, or a snapshot directory. Out: a snapshot directory, or a new generation of the state.
+//! In: the live state, or a snapshot directory. Out: a snapshot directory, or a new generation of
+//! the state.
 //!
 //! Invariants
 //! - A snapshot's metadata is read from the checkpoint itself, never from live memory.
-//! - Building does not pause apply: it is a flush and hard links, on a separate thread. If it fails, nothing has changed and the node continues.
-//! - Installing commits by one atomic rename of `CURRENT`: a crash leaves the old generation or the new one. Before that, the snapshot becomes this node's newest, so that the next start can finish the installation, and the log syncs all its changes, so that no entry that contradicts the snapshot reappears.
-//! - For a received snapshot, the slow steps (verifying, linking, opening, writing this node's identity into it) happen before openraft is notified; apply waits only for a few syncs.
-//! - Table files are linked, not copied. No snapshot becomes the state before all its block checksums are verified.
+//! - Building does not pause apply: it is a flush and hard links, on a separate thread. If it
+//!   fails, nothing has changed and the node continues.
+//! - Installing commits by one atomic rename of `CURRENT`: a crash leaves the old generation or the
+//!   new one. Before that, the snapshot becomes this node's newest, so that the next start can
+//!   finish the installation, and the log syncs all its changes, so that no entry that contradicts
+//!   the snapshot reappears.
+//! - For a received snapshot, the slow steps (verifying, linking, opening, writing this node's
+//!   identity into it) happen before openraft is notified; apply waits only for a few syncs.
+//! - Table files are linked, not copied. No snapshot becomes the state before all its block
+//!   checksums are verified.
 
 mod counters;
 mod local;
@@ -80,7 +88,8 @@ pub(crate) struct ReceivedSnapshot {
 }
 
 impl ReceivedSnapshot {
-    /// Takes ownership of the directory `path`, whose content is synced, and of the generation that was prepared from it.
+    /// Takes ownership of the directory `path`, whose content is synced, and of the generation that
+    /// was prepared from it.
     pub(crate) fn new(
         path: PathBuf,
         prepared: PreparedGeneration,
@@ -106,7 +115,8 @@ impl Drop for ReceivedSnapshot {
     }
 }
 
-/// A generation created from a snapshot, opened and marked with this node's identity. Unless it becomes the live one, it is removed when this is dropped.
+/// A generation created from a snapshot, opened and marked with this node's identity. Unless it
+/// becomes the live one, it is removed when this is dropped.
 pub(crate) struct PreparedGeneration {
     path: PathBuf,
     position: StatePosition,
@@ -178,7 +188,8 @@ pub(crate) async fn run_blocking_io<T: Send + 'static>(
     spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-/// Builds a snapshot of the live state and registers it as the newest, unless one exists at the applied index. Blocks.
+/// Builds a snapshot of the live state and registers it as the newest, unless one exists at the
+/// applied index. Blocks.
 pub(crate) fn build(state: &RaftState) -> io::Result<Arc<LocalSnapshot>> {
     let _build_guard = lock(&state.snapshot_build_lock);
     let applied = state.position.borrow().applied;
@@ -205,7 +216,8 @@ pub(crate) fn build(state: &RaftState) -> io::Result<Arc<LocalSnapshot>> {
 
 /// Creates a durable checkpoint of `db` in `path`.
 pub(super) fn link_live_files(db: &DB, path: &Path) -> io::Result<()> {
-    // Log size 0 forces a flush first. The WAL is off, so a checkpoint holds only what is in table files.
+    // Log size 0 forces a flush first. The WAL is off, so a checkpoint holds only what is in table
+    // files.
     Checkpoint::new(db)
         .and_then(|checkpoint| checkpoint.create_checkpoint_with_log_size(path, 0))
         .map_err(io::Error::other)?;
@@ -227,7 +239,8 @@ fn read_position_at(path: &Path) -> io::Result<StatePosition> {
 /// Creates a new generation from the snapshot in `from`, ready to become the live one. Blocks.
 ///
 /// # Errors
-/// When the snapshot is damaged, does not match `meta` or belongs to another cluster, or the disk fails. Nothing has changed then.
+/// When the snapshot is damaged, does not match `meta` or belongs to another cluster, or the disk
+/// fails. Nothing has changed then.
 pub(crate) fn prepare(
     state: &RaftState,
     meta: &RaftSnapshotMeta,
@@ -307,7 +320,8 @@ pub(super) async fn install(
     snapshot: SnapshotDir,
 ) -> io::Result<()> {
     let started = Instant::now();
-    // openraft has truncated the entries that contradict the snapshot. They must not reappear after a crash.
+    // openraft has truncated the entries that contradict the snapshot. They must not reappear after
+    // a crash.
     log.wait_all_durable().await?;
 
     let state = Arc::clone(state);
@@ -372,7 +386,8 @@ fn make_live(state: &RaftState, mut prepared: PreparedGeneration) -> io::Result<
             let damage = old.health.damage();
             drop(old);
             wait_and_close(db)?;
-            // Keep a state that differed from the majority's: it is evidence of tampering, or else the majority was wrong.
+            // Keep a state that differed from the majority's: it is evidence of tampering, or else
+            // the majority was wrong.
             if damage.is_some_and(|damage| damage.kind == DamageKind::Diverged) {
                 let diverged_path = path.with_file_name("diverged");
                 remove_dir(&diverged_path)?;
@@ -403,7 +418,8 @@ fn wait_and_close(db: Arc<DB>) -> io::Result<()> {
     Err(io::Error::other("the replaced state is still being read"))
 }
 
-/// Writes this node's identity into a database from any node of the same cluster, and records `last` as the installed log id.
+/// Writes this node's identity into a database from any node of the same cluster, and records
+/// `last` as the installed log id.
 fn write_identity_into_snapshot(db: &DB, state: &RaftState, last: Option<LogId>) -> io::Result<()> {
     let meta = cf(db, CF_META)?;
     let stored_format = db.get_cf(meta, META_FORMAT).map_err(io::Error::other)?;
@@ -425,7 +441,8 @@ fn write_identity_into_snapshot(db: &DB, state: &RaftState, last: Option<LogId>)
     flush(db, FlushMode::Wait)
 }
 
-/// Clones a database directory. Table files never change, so they are hard-linked; the few small files that RocksDB rewrites are copied.
+/// Clones a database directory. Table files never change, so they are hard-linked; the few small
+/// files that RocksDB rewrites are copied.
 fn link_dir(from: &Path, to: &Path) -> io::Result<()> {
     remove_dir(to)?;
     fs::create_dir_all(to)?;
@@ -472,7 +489,8 @@ fn spawn_cleanup(work: impl FnOnce() -> io::Result<()> + Send + 'static) {
     log_cleanup_result(spawned.map(drop));
 }
 
-/// Like [`spawn_cleanup`], for work that closes a database first, and so must be joined when the state closes.
+/// Like [`spawn_cleanup`], for work that closes a database first, and so must be joined when the
+/// state closes.
 fn spawn_tracked_cleanup(
     threads: &BackgroundThreads,
     work: impl FnOnce() -> io::Result<()> + Send + 'static,

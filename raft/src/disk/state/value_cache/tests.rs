@@ -199,7 +199,8 @@ const KEYS: usize = 100;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// By a reader that has learnt which family is live just now, or that a restore has overtaken since.
+    /// By a reader that has learnt which family is live just now, or that a restore has overtaken
+    /// since.
     Look(usize, bool),
     /// A reader that has looked, by number, reads the database …
     Read(usize),
@@ -254,7 +255,8 @@ enum Stage {
 }
 
 proptest! {
-    /// Readers and the writer in any order, one step at a time: what is here is what the database has at that moment.
+    /// Readers and the writer in any order, one step at a time: what is here is what the database
+    /// has at that moment.
     #[test]
     fn what_is_here_is_what_the_database_has(steps in vec(step(), 1..300)) {
         let rows = ValueCache::default();

@@ -1,10 +1,14 @@
 //! Operations on a managed AES-256 key inside the module: lookup, generation and AES-GCM.
 //!
-//! Ciphertext format: `length of the IV u8 | IV | ciphertext of (0 | plaintext) | tag 16`. The zero byte is for modules that reject empty input.
+//! Ciphertext format: `length of the IV u8 | IV | ciphertext of (0 | plaintext) | tag 16`. The zero
+//! byte is for modules that reject empty input.
 //!
 //! Invariants
-//! - A key is used only if it has the registered fingerprint, the SHA-256 of [`CHECK_BLOCK`] encrypted by it. No other node could decrypt what a different key with the same label encrypts.
-//! - The HSM's associated data begins with [`AAD_PREFIX`], and clients cannot choose an IV. So even a seal key, under any label, could neither decrypt nor forge a seal's values here.
+//! - A key is used only if it has the registered fingerprint, the SHA-256 of [`CHECK_BLOCK`]
+//!   encrypted by it. No other node could decrypt what a different key with the same label
+//!   encrypts.
+//! - The HSM's associated data begins with [`AAD_PREFIX`], and clients cannot choose an IV. So even
+//!   a seal key, under any label, could neither decrypt nor forge a seal's values here.
 
 use std::sync::OnceLock;
 
@@ -31,10 +35,12 @@ use crate::{
 
 /// Changing this makes all existing ciphertexts undecryptable.
 const AAD_PREFIX: &[u8] = b"strongroom-managed-key/1";
-/// Changing this invalidates the fingerprint of every registered key. It must not be all zeros, whose encryption is GCM's authentication key.
+/// Changing this invalidates the fingerprint of every registered key. It must not be all zeros,
+/// whose encryption is GCM's authentication key.
 const CHECK_BLOCK: &[u8; 16] = b"strongroom check";
 
-/// Maps a client's associated data of any length to the fixed-size value that the HSM authenticates.
+/// Maps a client's associated data of any length to the fixed-size value that the HSM
+/// authenticates.
 pub(crate) fn associated_data(data: &[u8]) -> Vec<u8> {
     // Use AWS-LC, the FIPS module of the `fips` build, because authentication depends on this hash.
     let hash = digest::digest(&digest::SHA256, data);
@@ -114,7 +120,8 @@ pub(super) fn encrypt_with_registered_key(
     Ok(sealed)
 }
 
-/// Decrypts with the registered key. If the HSM fails to decrypt, the ciphertext is reported as `Rejected` only if the key still has its fingerprint and decrypts a test ciphertext.
+/// Decrypts with the registered key. If the HSM fails to decrypt, the ciphertext is reported as
+/// `Rejected` only if the key still has its fingerprint and decrypts a test ciphertext.
 pub(super) fn decrypt_with_registered_key(
     conn: &HsmConnection,
     session: &Session,
@@ -124,7 +131,8 @@ pub(super) fn decrypt_with_registered_key(
 ) -> Result<SecretBytes, HsmFault> {
     let key = find_registered_key(session, name, public)?;
     match decrypt(session, key, aad, sealed) {
-        // Some modules return the same code for a wrong tag and a broken device. One client's invalid input must not break the shared connection.
+        // Some modules return the same code for a wrong tag and a broken device. One client's
+        // invalid input must not break the shared connection.
         Err(HsmFault::Module(error))
             if matches!(
                 classify(&error),

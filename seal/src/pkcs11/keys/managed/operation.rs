@@ -14,7 +14,8 @@ use crate::{
     secret::SecretBytes,
 };
 
-/// A request to a helper process to use a managed key. `public` is the public key, or the AES key's fingerprint, that was stored when the key was registered.
+/// A request to a helper process to use a managed key. `public` is the public key, or the AES key's
+/// fingerprint, that was stored when the key was registered.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum ManagedKeyOperation {
     /// Finds or generates the key. Returns a [`ManagedPublicKey`] in JSON.

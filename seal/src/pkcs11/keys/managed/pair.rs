@@ -1,8 +1,10 @@
-//! Operations on a managed key pair inside the module: lookup, generation and signing. Secret keys are in `aes.rs`.
+//! Operations on a managed key pair inside the module: lookup, generation and signing. Secret keys
+//! are in `aes.rs`.
 //!
 //! Invariants
 //! - Only private keys sign, and only digests: RSA never gets raw input.
-//! - Nothing on a token is changed or removed, and no key is generated with a label or ID that an object already has.
+//! - Nothing on a token is changed or removed, and no key is generated with a label or ID that an
+//!   object already has.
 //!
 //! Source: PKCS#11 3.1 §6.1 and §6.3; RFC 8017 §9.2; RFC 5480.
 
@@ -118,7 +120,8 @@ impl ManagedKeyCurve {
             .ok_or_else(unsupported_key_type)
     }
 
-    /// Truncates or left-pads `digest` to the length of the curve's own hash, which ECDSA treats as the same input.
+    /// Truncates or left-pads `digest` to the length of the curve's own hash, which ECDSA treats as
+    /// the same input.
     fn fit_digest(&self, digest: &[u8]) -> Vec<u8> {
         let len = self.hash.output_len();
         let used = digest.get(..len).unwrap_or(digest);
@@ -278,7 +281,8 @@ pub(super) fn sign(
     }
 }
 
-/// Returns `signature` only if the registered public key verifies it. A label does not prove which key signed, and a faulty RSA signature leaks the key.
+/// Returns `signature` only if the registered public key verifies it. A label does not prove which
+/// key signed, and a faulty RSA signature leaks the key.
 fn verify_signature(
     signature: Vec<u8>,
     public: &ManagedPublicKey,

@@ -120,7 +120,8 @@ impl Action {
         }
     }
 
-    /// Renders the form, filled from `given`, with the error in `refused`. `notice` is shown above the fields.
+    /// Renders the form, filled from `given`, with the error in `refused`. `notice` is shown above
+    /// the fields.
     pub(super) fn form(
         &self,
         address: &str,

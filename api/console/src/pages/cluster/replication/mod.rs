@@ -12,7 +12,8 @@ pub(crate) use self::{
 };
 
 pub(super) const TITLE: &str = "Disaster recovery";
-/// The heading and text that replace the status on a listener with `disable_replication_status_endpoints`.
+/// The heading and text that replace the status on a listener with
+/// `disable_replication_status_endpoints`.
 const WITHHELD: (&str, &str) = (
     "This listener does not show the replication status",
     "It has the setting disable_replication_status_endpoints. Open the console on another \

@@ -1,4 +1,5 @@
-//! The page of a secondary. Nobody can log in there: the status is public, and each form takes a token for its one request.
+//! The page of a secondary. Nobody can log in there: the status is public, and each form takes a
+//! token for its one request.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
 use http::{StatusCode, request::Parts};
@@ -137,7 +138,8 @@ pub(crate) async fn show(QueryParams(query): QueryParams, parts: Parts) -> PageR
     Ok(page::unauthenticated_page(TITLE, STANDING, &content).into_response())
 }
 
-/// Renders the page of one operation. `dr` is the replication status, and `refused` the error response of a failed attempt.
+/// Renders the page of one operation. `dr` is the replication status, and `refused` the error
+/// response of a failed attempt.
 fn form(
     action: &Action,
     dr: &ApiResponse,

@@ -1,6 +1,9 @@
-//! Renders `dr`, the response of `sys/replication/dr/status`: a summary with the next step, the peers, and the details.
+//! Renders `dr`, the response of `sys/replication/dr/status`: a summary with the next step, the
+//! peers, and the details.
 //!
-//! The states have Vault's names: `merkle-sync` is a full copy, and `stream-wals` is receiving changes. `superseded` means that another cluster has been promoted, and `drained` that this one has every write of its demoted primary.
+//! The states have Vault's names: `merkle-sync` is a full copy, and `stream-wals` is receiving
+//! changes. `superseded` means that another cluster has been promoted, and `drained` that this one
+//! has every write of its demoted primary.
 
 use maud::{Markup, html};
 use serde_json::Value;

@@ -1,6 +1,7 @@
 //! The stored certificates of a mount, loaded in bounded batches and ordered by expiry.
 //!
-//! The API lists certificates by serial number only. Sorting and filtering therefore cover one batch, and pages say so if there are more.
+//! The API lists certificates by serial number only. Sorting and filtering therefore cover one
+//! batch, and pages say so if there are more.
 
 use std::collections::BTreeSet;
 
@@ -64,7 +65,8 @@ pub(super) struct CertificateInventory {
 }
 
 impl CertificateInventory {
-    /// Loads the batch after the serial number `after`; `None` if the user cannot list certificates.
+    /// Loads the batch after the serial number `after`; `None` if the user cannot list
+    /// certificates.
     pub(super) async fn load(
         task: &TaskRequest,
         after: &str,
@@ -135,7 +137,8 @@ impl CertificateInventory {
     }
 }
 
-/// The revoked serial numbers after `after`, at least up to `last`; `None` if the user cannot list them.
+/// The revoked serial numbers after `after`, at least up to `last`; `None` if the user cannot list
+/// them.
 async fn load_revoked_serials(
     task: &TaskRequest,
     after: &str,

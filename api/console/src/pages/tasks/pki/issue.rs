@@ -60,7 +60,8 @@ pub(super) fn issue_url(task: &TaskRequest, role: &str) -> String {
     )
 }
 
-/// The button that leads to the form. It is shown to everyone: permission depends on the role, which is chosen there.
+/// The button that leads to the form. It is shown to everyone: permission depends on the role,
+/// which is chosen there.
 pub(super) fn render_issue_button(task: &TaskRequest) -> Markup {
     html! { a.button.main href=(issue_url(task, "")) { "Issue certificate" } }
 }

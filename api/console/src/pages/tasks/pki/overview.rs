@@ -1,4 +1,5 @@
-//! The first page of a PKI mount: the next setup step, its CAs, and the certificates that expire soon.
+//! The first page of a PKI mount: the next setup step, its CAs, and the certificates that expire
+//! soon.
 
 use maud::{Markup, html};
 

@@ -1,6 +1,7 @@
 //! Guided setup of a CA: a new root, a new intermediate, or an import.
 //!
-//! Keys are always generated with the type `internal`, so the server never returns a CA's private key.
+//! Keys are always generated with the type `internal`, so the server never returns a CA's private
+//! key.
 
 use maud::{Markup, html};
 use serde_json::{Value, json};
@@ -149,7 +150,8 @@ fn setup_url(task: &TaskRequest, action: &str) -> String {
 pub(super) async fn generate_root(task: &TaskRequest) -> PageResult {
     let root_fields = [VALIDITY.initial("315360000"), RAISE_MAX_TTL, ISSUER_NAME];
     let fields = [&SUBJECT_FIELDS[..], &root_fields, &CONSTRAINTS].concat();
-    // A mount without a CA has issued nothing yet, so raising its maximum TTL is selected by default.
+    // A mount without a CA has issued nothing yet, so raising its maximum TTL is selected by
+    // default.
     let is_first_ca = issuer_list::list_issuers(task).await?.keys.is_empty();
     let form = TaskForm {
         values: json!({ "raise_max_ttl": is_first_ca }),
@@ -305,8 +307,9 @@ pub(super) async fn sign_intermediate(task: &TaskRequest) -> PageResult {
 
 /// Posts a request for a CA certificate to `relative_path` of `mount`.
 ///
-/// The API shortens a validity above the mount's maximum TTL, with only a warning. This raises the maximum if the user has chosen that,
-/// and otherwise stops before anything is signed. If the user cannot read the maximum, the API's warning is shown afterwards.
+/// The API shortens a validity above the mount's maximum TTL, with only a warning. This raises the
+/// maximum if the user has chosen that, and otherwise stops before anything is signed. If the user
+/// cannot read the maximum, the API's warning is shown afterwards.
 async fn request_ca_certificate(
     form: &TaskForm<'_>,
     mount: &str,

@@ -27,7 +27,8 @@ fn compiled(policies: &[Rules]) -> Acl {
     nobody(&texts.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
-/// What OpenBao 2.7.2 said of random policies: `sys/capabilities`, and which of four mounts `sys/internal/ui/mounts` shows.
+/// What OpenBao 2.7.2 said of random policies: `sys/capabilities`, and which of four mounts
+/// `sys/internal/ui/mounts` shows.
 static RECORDED: LazyLock<Vec<Recorded>> =
     LazyLock::new(|| serde_json::from_str(include_str!("recorded.json")).unwrap());
 
@@ -60,8 +61,8 @@ fn the_real_server_says_the_same() {
     }
 }
 
-/// The documented rules, word by word: every rule is compared with the path, and the best of those that match is looked for. The path is
-/// one that is listed if it ends with a slash.
+/// The documented rules, word by word: every rule is compared with the path, and the best of those
+/// that match is looked for. The path is one that is listed if it ends with a slash.
 fn slow(policies: &[Rules], path: &str) -> String {
     let rules = || policies.iter().flatten();
     let exact = |path: &str| {

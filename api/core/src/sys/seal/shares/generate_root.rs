@@ -1,8 +1,13 @@
-//! `sys/generate-root-token/…` and the older `sys/generate-root/…`: generates a root token from key shares. On a DR secondary, the same steps at `sys/replication/dr/secondary/generate-operation-token/…` generate a DR operation token.
+//! `sys/generate-root-token/…` and the older `sys/generate-root/…`: generates a root token from key
+//! shares. On a DR secondary, the same steps at
+//! `sys/replication/dr/secondary/generate-operation-token/…` generate a DR operation token.
 //!
-//! In: shares, and a one-time password or an operator's PGP key. Out: a new root token, XORed with the password or encrypted with the PGP key, so that the response alone is useless.
+//! In: shares, and a one-time password or an operator's PGP key. Out: a new root token, XORed with
+//! the password or encrypted with the PGP key, so that the response alone is useless.
 //!
-//! With `revoke_others`, all other root tokens are revoked before the new token is returned, because one of them may be compromised. Their child tokens become invalid with them, and the expiry sweep then revokes their leases.
+//! With `revoke_others`, all other root tokens are revoked before the new token is returned,
+//! because one of them may be compromised. Their child tokens become invalid with them, and the
+//! expiry sweep then revokes their leases.
 
 use base64::{
     Engine as _,
@@ -28,14 +33,16 @@ use crate::{
     sys::{Sys, replication},
 };
 
-/// The path prefixes of these endpoints. The first responds with the result under `data`, as clients of OpenBao 2.6 and later expect, and the others with the result at the top level.
+/// The path prefixes of these endpoints. The first responds with the result under `data`, as
+/// clients of OpenBao 2.6 and later expect, and the others with the result at the top level.
 pub(super) const PATH_PREFIXES: &[&str] = &[
     "sys/generate-root-token/",
     "sys/generate-root/",
     "sys/replication/dr/secondary/generate-operation-token/",
 ];
 
-// Submitting a share is not idempotent: if a rejected share were submitted again, it would become the first of the next set.
+// Submitting a share is not idempotent: if a rejected share were submitted again, it would become
+// the first of the next set.
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::{Delete, Read, Write};
@@ -98,7 +105,8 @@ fn operation_name(cx: SysContext<'_>) -> &'static str {
     }
 }
 
-/// Like [`super::authorize_on_leader`], and also requires a DR secondary for a DR operation token. Returns whether the caller has a token that allows the request.
+/// Like [`super::authorize_on_leader`], and also requires a DR secondary for a DR operation token.
+/// Returns whether the caller has a token that allows the request.
 async fn authorize_attempt(cx: SysContext<'_>) -> Result<bool, Failure> {
     let has_token = super::authorize_on_leader(cx).await?;
     let role = cx.engine.core()?.storage().barrier().dr_role();
@@ -115,7 +123,8 @@ fn dr_generation(cx: SysContext<'_>) -> Result<u64, Failure> {
     Ok(cx.engine.core()?.storage().barrier().dr_role().generation)
 }
 
-/// Locks the attempt of the request's kind. One that began before a change of the DR replication state, such as a promotion, is cancelled.
+/// Locks the attempt of the request's kind. One that began before a change of the DR replication
+/// state, such as a promotion, is cancelled.
 async fn lock_attempt(
     cx: SysContext<'_>,
 ) -> Result<MutexGuard<'_, AttemptSlotState<GenerateTokenParams>>, Failure> {
@@ -229,7 +238,8 @@ async fn submit_share(
 
     let share = params.decode(threshold)?;
     let attempt = state.attempt_for_nonce(&params.nonce, operation_name(cx))?;
-    // `add_share` removes a complete set from the attempt, so the shares are used up even if the caller disconnects.
+    // `add_share` removes a complete set from the attempt, so the shares are used up even if the
+    // caller disconnects.
     let Some(shares) = attempt.collected_shares.add_share(share, threshold) else {
         return Ok(Data(RootGenerationResponse::from_state(&state, threshold)));
     };
@@ -258,20 +268,21 @@ async fn submit_share_legacy(
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct StartRootGenerationRequest {
-    /// The one-time password that encodes the new token, `otp_length` characters long. If both this and `pgp_key` are empty, the server
-    /// generates one.
+    /// The one-time password that encodes the new token, `otp_length` characters long. If both this
+    /// and `pgp_key` are empty, the server generates one.
     otp: Secret,
     /// A base64-encoded PGP public key that encrypts the new token. Ignored if `otp` is set.
     pgp_key: String,
-    /// Whether all other root tokens, and their child tokens and leases, are revoked when the new token is generated.
+    /// Whether all other root tokens, and their child tokens and leases, are revoked when the new
+    /// token is generated.
     revoke_others: bool,
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct StartDrTokenGenerationRequest {
-    /// The one-time password that encodes the new token, `otp_length` characters long. If both this and `pgp_key` are empty, the server
-    /// generates one.
+    /// The one-time password that encodes the new token, `otp_length` characters long. If both this
+    /// and `pgp_key` are empty, the server generates one.
     otp: Secret,
     /// A base64-encoded PGP public key that encrypts the new token. Ignored if `otp` is set.
     pgp_key: String,
@@ -282,7 +293,8 @@ struct StartDrTokenGenerationRequest {
 struct RootGenerationResponse {
     /// Whether a token generation is in progress.
     started: bool,
-    /// The nonce of the attempt, which must be sent with each share. Empty if no attempt is in progress.
+    /// The nonce of the attempt, which must be sent with each share. Empty if no attempt is in
+    /// progress.
     nonce: String,
     /// The number of shares submitted so far.
     progress: usize,
@@ -293,15 +305,18 @@ struct RootGenerationResponse {
     /// Older name of `encoded_token`, not returned by `sys/generate-root-token`.
     #[serde(skip_serializing_if = "Option::is_none")]
     encoded_root_token: Option<String>,
-    /// The new token, encoded with the one-time password or encrypted with the PGP key. Empty until the generation is complete.
+    /// The new token, encoded with the one-time password or encrypted with the PGP key. Empty until
+    /// the generation is complete.
     encoded_token: String,
     /// The fingerprint of the PGP key. Empty if a one-time password is used.
     pgp_fingerprint: String,
-    /// The one-time password that the server generated. Returned only once, when the attempt is started.
+    /// The one-time password that the server generated. Returned only once, when the attempt is
+    /// started.
     otp: Secret,
     /// The required length of a one-time password.
     otp_length: usize,
-    /// Whether all other root tokens, and their child tokens and leases, are revoked when the new token is generated.
+    /// Whether all other root tokens, and their child tokens and leases, are revoked when the new
+    /// token is generated.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     revoke_others: bool,
 }
@@ -357,7 +372,8 @@ async fn generate_token(
     let mut batch = Batch::default();
     let token = token::create_root_token(storage.barrier(), cx.request.now_ms, None, &mut batch)?;
     let encoded = params.encoding.encode_token(&token)?;
-    // Each token needs a unique request ID: with a reused one, storage would hold a different token than the one returned.
+    // Each token needs a unique request ID: with a reused one, storage would hold a different token
+    // than the one returned.
     let id = sys.request_id.derive_unique();
     storage.commit(batch, &id, sys.deadline).await?;
     tracing::info!("generated a root token from recovery shares");

@@ -1,13 +1,21 @@
-//! Operations that operators authorize together with shares of the recovery key: generating a root token, replacing the shares, and rotating the root key.
+//! Operations that operators authorize together with shares of the recovery key: generating a root
+//! token, replacing the shares, and rotating the root key.
 //!
-//! In: shares, one per request. Out: the progress, and with the last share the result of the operation. An *attempt* is one such operation from its start until its last share.
+//! In: shares, one per request. Out: the progress, and with the last share the result of the
+//! operation. An *attempt* is one such operation from its start until its last share.
 //!
-//! A caller whose token allows an endpoint may use it on any listener. A caller without a token needs a listener that accepts shares alone. Without that option, a lost root token could never be replaced.
+//! A caller whose token allows an endpoint may use it on any listener. A caller without a token
+//! needs a listener that accepts shares alone. Without that option, a lost root token could never
+//! be replaced.
 //!
 //! Invariants
-//! - There is one attempt of each kind at a time, in the leader's memory. It ends when that node learns of another leader.
-//! - Until the threshold is reached, nothing reveals whether a share is correct. After that, only whether all of them were.
-//! - A caller without a token cannot cancel or obstruct an attempt that was started with one (CVE-2026-5807), unless it has been inactive for [`ATTEMPT_PROTECTION_PERIOD`], because its token may no longer exist.
+//! - There is one attempt of each kind at a time, in the leader's memory. It ends when that node
+//!   learns of another leader.
+//! - Until the threshold is reached, nothing reveals whether a share is correct. After that, only
+//!   whether all of them were.
+//! - A caller without a token cannot cancel or obstruct an attempt that was started with one
+//!   (CVE-2026-5807), unless it has been inactive for [`ATTEMPT_PROTECTION_PERIOD`], because its
+//!   token may no longer exist.
 //! - Guessing keys costs the HSM at most one call per second for each kind of attempt.
 //! - Shares are zeroized when the attempt is dropped.
 
@@ -28,11 +36,13 @@ use crate::{
     sys::SysContext,
 };
 
-/// Set by a node on a request that it forwards to the leader, if its listener accepts shares without a token. Never accepted from a client.
+/// Set by a node on a request that it forwards to the leader, if its listener accepts shares
+/// without a token. Never accepted from a client.
 static SHARES_SUFFICE_HEADER: HeaderName = HeaderName::from_static("x-strongroom-shares-suffice");
 /// After a set of wrong shares, further shares are rejected for this long.
 const WRONG_SHARES_DELAY: Duration = Duration::from_secs(1);
-/// How long after its last share an attempt that was started with a token is protected from callers without one.
+/// How long after its last share an attempt that was started with a token is protected from callers
+/// without one.
 const ATTEMPT_PROTECTION_PERIOD: Duration = Duration::from_secs(10 * 60);
 /// The maximum wait for the voters to confirm that this node is the leader.
 const LEADER_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -79,7 +89,9 @@ pub(crate) fn is_share_endpoint(path: &str) -> bool {
     ShareOperation::from_path(path).is_some()
 }
 
-/// Whether the listener that received a request accepts shares without a token. `listener_setting` is set if it is this node's own listener, and the result is then recorded in a header for the leader. It is `None` for a forwarded request, where that header decides.
+/// Whether the listener that received a request accepts shares without a token. `listener_setting`
+/// is set if it is this node's own listener, and the result is then recorded in a header for the
+/// leader. It is `None` for a forwarded request, where that header decides.
 pub(crate) fn resolve_unauthenticated_access(
     path: &str,
     headers: &mut HeaderMap,
@@ -105,11 +117,14 @@ pub(crate) fn resolve_unauthenticated_access(
     is_allowed
 }
 
-/// Confirms that this node is the leader and that the caller may use the endpoint. Returns whether the caller has a token that allows the request, which is what `has_token` means throughout this folder.
+/// Confirms that this node is the leader and that the caller may use the endpoint. Returns whether
+/// the caller has a token that allows the request, which is what `has_token` means throughout this
+/// folder.
 async fn authorize_on_leader(cx: SysContext<'_>) -> Result<bool, Failure> {
     let sys = cx.engine;
     let core = sys.core()?;
-    // A leader that was deposed and does not know it yet must not collect shares, so a quorum has to confirm a read index.
+    // A leader that was deposed and does not know it yet must not collect shares, so a quorum has
+    // to confirm a read index.
     let deadline = sys.deadline.min(Instant::now() + LEADER_CONFIRM_TIMEOUT);
     core.storage().linearize(deadline).await?;
     if sys.node.role() != NodeRole::Leader {
@@ -195,7 +210,8 @@ pub(super) fn decode_share(text: &str, threshold: usize) -> Result<Zeroizing<Vec
         .or_else(|_| encoding::base64(text));
     let share =
         decoded.map_err(|_| Failure::bad_request("'key' must be a valid hex or base64 string"))?;
-    // A Shamir share has one more byte than the key. With a threshold of one, the share is the key itself.
+    // A Shamir share has one more byte than the key. With a threshold of one, the share is the key
+    // itself.
     let expected_len = RECOVERY_KEY_LEN + usize::from(threshold > 1);
     if share.len() != expected_len {
         let actual_len = share.len();
@@ -213,7 +229,8 @@ impl<P> OperatorAttempt<P> {
 }
 
 impl<P> AttemptSlotState<P> {
-    /// Rejects a caller without a token if the attempt was started with one and is still protected. `operation_name` is used in the error.
+    /// Rejects a caller without a token if the attempt was started with one and is still protected.
+    /// `operation_name` is used in the error.
     fn check_may_modify(&self, has_token: bool, operation_name: &str) -> Result<(), Failure> {
         match &self.attempt {
             Some(attempt) if attempt.requires_token() && !has_token => {
@@ -230,7 +247,8 @@ impl<P> AttemptSlotState<P> {
     /// Fails unless a new attempt can start now.
     fn check_may_begin(&self, has_token: bool, operation_name: &str) -> Result<(), Failure> {
         match &self.attempt {
-            // The current attempt can be replaced if anyone could have started it, or if its token may no longer exist.
+            // The current attempt can be replaced if anyone could have started it, or if its token
+            // may no longer exist.
             Some(attempt) if has_token && !attempt.was_started_with_token => Ok(()),
             Some(attempt) if attempt.was_started_with_token && !attempt.requires_token() => Ok(()),
             Some(_) => Err(Failure::BadRequest(format!(
@@ -247,7 +265,8 @@ impl<P> AttemptSlotState<P> {
             last_activity_at: Instant::now(),
             params,
         });
-        // The request must not be executed again, because it would then find an attempt in progress.
+        // The request must not be executed again, because it would then find an attempt in
+        // progress.
         cx.engine.mark_changed();
     }
 
@@ -281,7 +300,8 @@ impl<P> AttemptSlotState<P> {
         Ok(attempt)
     }
 
-    /// Records the outcome of the operation after the last share. `Ok(None)` means that the shares were wrong. After an error, all shares but the last are returned to the attempt.
+    /// Records the outcome of the operation after the last share. `Ok(None)` means that the shares
+    /// were wrong. After an error, all shares but the last are returned to the attempt.
     fn record_outcome<T>(
         &mut self,
         cx: SysContext<'_>,
@@ -293,7 +313,8 @@ impl<P> AttemptSlotState<P> {
             Ok(Some(value)) => Ok(value),
             Ok(None) => {
                 self.last_rejected_at = Some(Instant::now());
-                // The request must not be executed again, because this share would become the first of the next set.
+                // The request must not be executed again, because this share would become the first
+                // of the next set.
                 cx.engine.mark_changed();
                 tracing::warn!("the submitted shares do not reconstruct the recovery key");
                 Err(Failure::BadRequest(format!(

@@ -1,11 +1,16 @@
-//! `sys/rotate/recovery/…`, `sys/rotate/root/…`, and the older `sys/rekey-recovery-key/…` and `sys/rekey/…`: replaces the key shares or the root key, authorized by the current shares.
+//! `sys/rotate/recovery/…`, `sys/rotate/root/…`, and the older `sys/rekey-recovery-key/…` and
+//! `sys/rekey/…`: replaces the key shares or the root key, authorized by the current shares.
 //!
-//! In: the current shares, the number of new ones, and optionally a PGP key for each. Out: the new shares, returned once.
+//! In: the current shares, the number of new ones, and optionally a PGP key for each. Out: the new
+//! shares, returned once.
 //!
 //! Invariants
-//! - One command replaces the old key with the new one, so either the old or the new shares are valid.
-//! - With `require_verification`, that command waits until a threshold of new shares has been submitted, so they cannot be lost before they become valid.
-//! - Until then the new key is only in the leader's memory. A response contains only its shares; with a threshold of one, the single share is the key itself.
+//! - One command replaces the old key with the new one, so either the old or the new shares are
+//!   valid.
+//! - With `require_verification`, that command waits until a threshold of new shares has been
+//!   submitted, so they cannot be lost before they become valid.
+//! - Until then the new key is only in the leader's memory. A response contains only its shares;
+//!   with a threshold of one, the single share is the key itself.
 
 use std::collections::BTreeMap;
 
@@ -38,10 +43,12 @@ pub(super) const PATH_PREFIXES: &[&str] = &[
     "sys/rekey-recovery-key/",
     "sys/rekey/",
 ];
-/// How many times a key replacement is tried if it conflicts with a concurrent change of the seal keys or the barrier keys.
+/// How many times a key replacement is tried if it conflicts with a concurrent change of the seal
+/// keys or the barrier keys.
 const MAX_CONFLICT_ATTEMPTS: usize = 8;
 
-// Submitting a share is not idempotent: if a rejected share were submitted again, it would become the first of the next set.
+// Submitting a share is not idempotent: if a rejected share were submitted again, it would become
+// the first of the next set.
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use Placement::Leader;
@@ -89,7 +96,8 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 enum RekeyTarget {
     /// The recovery or unseal key, and its shares.
     Shares,
-    /// The key that encrypts the keyring. Operators hold no shares of it: theirs only authorize the rotation.
+    /// The key that encrypts the keyring. Operators hold no shares of it: theirs only authorize the
+    /// rotation.
     RootKey,
 }
 
@@ -108,7 +116,9 @@ fn is_legacy_path(path: &str) -> bool {
     path.starts_with("rekey")
 }
 
-/// Determines what the request's path replaces. With auto-unseal (`recovery_seal`), a path with `recovery` replaces the recovery key and any other the root key. With unseal keys, only the latter paths work, and replace the unseal key.
+/// Determines what the request's path replaces. With auto-unseal (`recovery_seal`), a path with
+/// `recovery` replaces the recovery key and any other the root key. With unseal keys, only the
+/// latter paths work, and replace the unseal key.
 fn rekey_context(cx: SysContext<'_>) -> Result<RekeyContext<'_>, Failure> {
     let path = cx.request.path;
     let status = cx.engine.node.seal_status();
@@ -132,7 +142,8 @@ fn rekey_context(cx: SysContext<'_>) -> Result<RekeyContext<'_>, Failure> {
     })
 }
 
-/// Builds the response: `response` is under `data` on OpenBao's paths, and at the top level on Vault's older ones.
+/// Builds the response: `response` is under `data` on OpenBao's paths, and at the top level on
+/// Vault's older ones.
 fn rekey_response<T: Serialize + JsonSchema + Send + 'static>(
     cx: SysContext<'_>,
     response: T,
@@ -149,13 +160,16 @@ fn rekey_response<T: Serialize + JsonSchema + Send + 'static>(
 struct StartRekeyRequest {
     /// The number of new shares to generate, from 1 to 255.
     secret_shares: u32,
-    /// The number of new shares required to reconstruct the key. At least 2 if there is more than one share.
+    /// The number of new shares required to reconstruct the key. At least 2 if there is more than
+    /// one share.
     secret_threshold: u32,
-    /// Base64-encoded PGP public keys, one for each new share. Each share is returned encrypted with its key.
+    /// Base64-encoded PGP public keys, one for each new share. Each share is returned encrypted
+    /// with its key.
     pgp_keys: Vec<String>,
     /// Whether the server stores a backup of the PGP-encrypted shares. Requires `pgp_keys`.
     backup: bool,
-    /// Whether the new shares must be verified. The old shares remain valid until a threshold of new ones has been submitted.
+    /// Whether the new shares must be verified. The old shares remain valid until a threshold of
+    /// new ones has been submitted.
     require_verification: bool,
     /// Ignored. Accepted for compatibility with older clients.
     #[serde(rename = "stored_shares")]
@@ -165,7 +179,8 @@ struct StartRekeyRequest {
 /// The status of a rekey, and the new shares once it is complete.
 #[derive(Default, Serialize, JsonSchema)]
 struct RekeyStatusResponse {
-    /// The nonce of the attempt, which must be sent with each share. Empty if no attempt is in progress.
+    /// The nonce of the attempt, which must be sent with each share. Empty if no attempt is in
+    /// progress.
     nonce: String,
     /// Whether a rekey is in progress.
     started: bool,
@@ -248,7 +263,8 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct CancelRekeyRequest {
-    /// The nonce of the attempt to cancel. If it is set, an attempt with another nonce is not canceled.
+    /// The nonce of the attempt to cancel. If it is set, an attempt with another nonce is not
+    /// canceled.
     nonce: String,
 }
 
@@ -279,7 +295,8 @@ async fn start_rekey(cx: SysContext<'_>, params: StartRekeyRequest) -> Result<Re
         RekeyTarget::RootKey => params.into_root_key_rekey()?,
     };
 
-    // A cluster can be initialized without recovery shares (threshold 0). Generating the first ones requires `sudo`, because their holder can generate root tokens.
+    // A cluster can be initialized without recovery shares (threshold 0). Generating the first ones
+    // requires `sudo`, because their holder can generate root tokens.
     let has_sudo = cx
         .request
         .rights
@@ -383,7 +400,8 @@ async fn submit_share(cx: SysContext<'_>, params: SubmitShareRequest) -> Result<
             unverified.collected_shares.nonce
         )));
     }
-    // `add_share` removes a complete set from the attempt, so the shares are used up even if the caller disconnects.
+    // `add_share` removes a complete set from the attempt, so the shares are used up even if the
+    // caller disconnects.
     let Some(shares) = attempt.collected_shares.add_share(share, threshold) else {
         return rekey_response(cx, RekeyStatusResponse::from_state(&state, threshold));
     };
@@ -439,7 +457,8 @@ async fn complete_rekey(
     rekey_response(cx, response)
 }
 
-/// Warns about nodes that have missed the new unseal keys. A sealed node knows only what is on its own disk, so operators must learn of these nodes before they destroy the old keys.
+/// Warns about nodes that have missed the new unseal keys. A sealed node knows only what is on its
+/// own disk, so operators must learn of these nodes before they destroy the old keys.
 async fn old_unseal_key_warnings(cx: SysContext<'_>) -> Vec<String> {
     let sys = cx.engine;
     let lagging_nodes = sys
@@ -466,7 +485,8 @@ struct IssuedShares {
     unverified: Option<UnverifiedKey>,
 }
 
-/// Generates a new key and its shares, and activates the key unless the shares have to be verified first.
+/// Generates a new key and its shares, and activates the key unless the shares have to be verified
+/// first.
 async fn issue_shares(
     cx: SysContext<'_>,
     nonce: &str,
@@ -499,7 +519,8 @@ async fn issue_shares(
     Ok(IssuedShares { keys, unverified })
 }
 
-/// Encrypts the hex form of each share with its owner's PGP key. Without PGP keys, returns the shares unchanged.
+/// Encrypts the hex form of each share with its owner's PGP key. Without PGP keys, returns the
+/// shares unchanged.
 pub(in crate::sys) async fn encrypt_shares_with_pgp(
     shares: Vec<Zeroizing<Vec<u8>>>,
     pgp_keys: &[PgpKey],
@@ -512,7 +533,8 @@ pub(in crate::sys) async fn encrypt_shares_with_pgp(
         let text = Zeroizing::new(hex::encode(&share));
         key.encrypt(text.as_bytes()).map(Zeroizing::new)
     });
-    // Unlike a request's job, a background job is not rejected when the CPU pool is full. After initialization, these are the only copies of the shares.
+    // Unlike a request's job, a background job is not rejected when the CPU pool is full. After
+    // initialization, these are the only copies of the shares.
     run_background(move || encrypted.collect()).await?
 }
 
@@ -643,7 +665,8 @@ async fn restart_verification(cx: SysContext<'_>, (): ()) -> Result<Response, Fa
     rekey_response(cx, RekeyVerificationResponse::from_rekey(&attempt.params))
 }
 
-/// Accepts a new share for verification. With the last required one, the new key replaces the old one.
+/// Accepts a new share for verification. With the last required one, the new key replaces the old
+/// one.
 async fn submit_verification_share(
     cx: SysContext<'_>,
     params: SubmitShareRequest,

@@ -184,7 +184,8 @@ pub(super) struct Fixture {
 }
 
 impl Fixture {
-    /// With the role `web`: `settings`, of type `ec2` and bound to the account unless they say otherwise.
+    /// With the role `web`: `settings`, of type `ec2` and bound to the account unless they say
+    /// otherwise.
     pub(super) async fn start(settings: Value) -> Self {
         let cloud = Arc::new(Mutex::new(Cloud {
             state: "running",
