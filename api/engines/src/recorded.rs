@@ -6,14 +6,14 @@ mod runner;
 
 use strongroom_kit::{Endpoints, testing::TestMount};
 
-use self::runner::answer;
+use self::runner::run_request_line;
 
 fn replay_recording(table: &Endpoints, recording: &str) {
     let mount = TestMount::new(table);
     let mut lines = recording.lines().filter(|line| !line.starts_with('#'));
     while let Some(request) = lines.next() {
         let expected = lines.next().unwrap().trim();
-        assert_eq!(answer(&mount, request), expected, "{request}");
+        assert_eq!(run_request_line(&mount, request), expected, "{request}");
     }
 }
 

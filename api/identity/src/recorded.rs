@@ -73,7 +73,7 @@ fn without_times(value: Value) -> Value {
             .map(|(name, value)| match value {
                 Value::String(time) if name.ends_with("_time") && !time.is_empty() => {
                     assert!(
-                        time.ends_with('Z') && strongroom_kit::time::parse_ms(time).is_some(),
+                        time.ends_with('Z') && strongroom_kit::time::parse_ms(&time).is_some(),
                         "{time}"
                     );
                     (name, "TIME".into())
