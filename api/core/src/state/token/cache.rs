@@ -2,7 +2,8 @@
 //!
 //! A cached service token authorizes a request only if the log index of its stored entry's last
 //! write is unchanged. So nothing has to be invalidated when a token changes, on any node. A batch
-//! token has no stored entry, and never changes.
+//! token has no stored entry and never changes, but is decrypted again when the keyring has
+//! changed, because its key may have been retired.
 
 use std::{
     collections::HashMap,
@@ -18,6 +19,7 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL
 use super::{BATCH_PREFIX, ENTRY_VERSION, TokenEntry, long_form::id_from_long_form, read};
 use crate::{
     message::error::ApiError,
+    ports::KeysInUse,
     state::effective_policies::EffectivePolicies,
     storage::{Storage, StorageError},
 };
@@ -50,6 +52,8 @@ pub(crate) struct CachedToken {
     pub(crate) stored_key: Option<Arc<[u8]>>,
     /// The log index of the entry's last write.
     pub(crate) mod_index: u64,
+    /// Identifies the keyring that the entry was decrypted with, or an earlier one.
+    pub(crate) keys_in_use: KeysInUse,
     pub(crate) entry: Arc<TokenEntry>,
     /// See [`LARGE_ENTRY_BYTES`].
     pub(crate) is_large: bool,
@@ -61,7 +65,7 @@ impl CachedToken {
     async fn is_current(&self, storage: &Storage) -> Result<bool, StorageError> {
         match &self.stored_key {
             Some(key) => Ok(storage.mod_index(key).await? == Some(self.mod_index)),
-            None => Ok(true),
+            None => Ok(storage.barrier().keys_in_use() == self.keys_in_use),
         }
     }
 }
@@ -120,6 +124,8 @@ impl TokenCache {
             return Ok(Some(cached));
         }
 
+        // Read before decrypting, so that a keyring change in between makes the entry stale.
+        let keys_in_use = storage.barrier().keys_in_use();
         let stored_id = hex::encode(id);
         let stored = match token.strip_prefix(BATCH_PREFIX) {
             Some(encoded) => {
@@ -145,6 +151,7 @@ impl TokenCache {
             id: stored_id.into(),
             stored_key,
             mod_index,
+            keys_in_use,
             is_large: strongroom_kit::response::to_json_bytes(&entry)?.len() > LARGE_ENTRY_BYTES,
             entry: Arc::new(entry),
             effective_policies: Arc::default(),

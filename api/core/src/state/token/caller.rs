@@ -30,6 +30,7 @@ impl AuthenticatedCaller {
                 id: salted_id(barrier, operation_token).into(),
                 stored_key: None,
                 mod_index: 0,
+                keys_in_use: barrier.keys_in_use(),
                 entry: Arc::new(entry),
                 is_large: false,
                 effective_policies: Arc::default(),
