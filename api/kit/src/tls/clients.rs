@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use rustls::{
-    DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    SignatureScheme,
     client::danger::HandshakeSignatureValid,
     server::{
         WebPkiClientVerifier,
@@ -18,8 +19,12 @@ use super::{CertificatePurpose, PROVIDER, TlsSetupError, legacy};
 /// it presents.
 #[derive(Debug)]
 pub struct ClientVerifier {
+    /// Whether any certificate is accepted, without verifying its chain.
+    accepts_any: bool,
     trusted: Vec<CertificateDer<'static>>,
-    /// `None` accepts any certificate without verifying its chain.
+    /// The subjects of `trusted`, which are sent to clients to help them choose a certificate.
+    subjects: Vec<DistinguishedName>,
+    /// `None` if none of `trusted` may issue certificates.
     chain_verifier: Option<Arc<dyn ClientCertVerifier>>,
     is_mandatory: bool,
 }
@@ -30,22 +35,42 @@ impl ClientVerifier {
     #[must_use]
     pub fn any() -> Self {
         Self {
+            accepts_any: true,
             trusted: Vec::new(),
+            subjects: Vec::new(),
             chain_verifier: None,
             is_mandatory: false,
         }
     }
 
     /// Requires a certificate that was issued by one of `trusted`, or is itself one of them.
+    /// A certificate with `CA:FALSE` admits only itself.
     pub fn issued_by(trusted: Vec<CertificateDer<'static>>) -> Result<Self, TlsSetupError> {
+        let mut parsable = RootCertStore::empty();
+        parsable.add_parsable_certificates(trusted.iter().cloned());
+        if parsable.is_empty() {
+            return Err(TlsSetupError::NoRoots);
+        }
+
+        // webpki lets every root issue certificates, so those with `CA:FALSE` must not become
+        // roots.
+        let cas = trusted
+            .iter()
+            .filter(|certificate| !legacy::has_ca_false(certificate));
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(trusted.iter().cloned());
-        let chain_verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&PROVIDER));
-        let chain_verifier = chain_verifier.build().map_err(|_| TlsSetupError::NoRoots)?;
+        roots.add_parsable_certificates(cas.cloned());
+        let chain_verifier = if roots.is_empty() {
+            None
+        } else {
+            let builder =
+                WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&PROVIDER));
+            Some(builder.build().map_err(|_| TlsSetupError::NoRoots)?)
+        };
         Ok(Self {
+            accepts_any: false,
             trusted,
-            chain_verifier: Some(chain_verifier),
+            subjects: parsable.subjects(),
+            chain_verifier,
             is_mandatory: true,
         })
     }
@@ -64,9 +89,7 @@ impl ClientCertVerifier for ClientVerifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chain_verifier
-            .as_ref()
-            .map_or(&[], |chain_verifier| chain_verifier.root_hint_subjects())
+        &self.subjects
     }
 
     fn verify_client_cert(
@@ -75,15 +98,16 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let Some(chain_verifier) = &self.chain_verifier else {
-            return Ok(ClientCertVerified::assertion());
-        };
-        if legacy::is_directly_trusted(end_entity, &self.trusted, now)
+        if self.accepts_any
+            || legacy::is_directly_trusted(end_entity, &self.trusted, now)
             || legacy::direct_issuer(end_entity, &self.trusted, CertificatePurpose::Client, now)
                 .is_some()
         {
             return Ok(ClientCertVerified::assertion());
         }
+        let Some(chain_verifier) = &self.chain_verifier else {
+            return Err(CertificateError::UnknownIssuer.into());
+        };
         chain_verifier.verify_client_cert(end_entity, intermediates, now)
     }
 

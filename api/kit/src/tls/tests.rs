@@ -225,6 +225,41 @@ async fn a_trusted_end_entity_certificate_signs_for_nobody() {
     assert!(!is_trusted_server(&server, ServerVerificationMode::Full, pinned.der()).await);
 }
 
+#[test]
+fn a_trusted_client_certificate_admits_only_itself() {
+    use rustls::server::danger::ClientCertVerifier as _;
+
+    let mut pinned = ca_params("pinned.test");
+    pinned.is_ca = IsCa::ExplicitNoCa;
+    pinned
+        .distinguished_name
+        .push(rcgen::DnType::CommonName, "pinned");
+    let (pinned, root) = (ca(pinned), ca(ca_params("root")));
+    let leaf = CertificateParams::new(["client.test".to_owned()]).unwrap();
+
+    for trusts_root in [false, true] {
+        let mut trusted = vec![pinned.der().clone()];
+        trusted.extend(trusts_root.then(|| root.der().clone()));
+        let verifier = ClientVerifier::issued_by(trusted.clone()).unwrap();
+        let admits = |certificate: &CertificateDer<'_>| {
+            let now = rustls_pki_types::UnixTime::now();
+            verifier.verify_client_cert(certificate, &[], now).is_ok()
+        };
+        assert_eq!(verifier.root_hint_subjects().len(), trusted.len());
+        assert!(admits(pinned.der()));
+        assert_eq!(admits(&issue(&leaf, &root).certificate), trusts_root);
+        assert!(!admits(&issue(&leaf, &pinned).certificate));
+        assert!(!admits(
+            &issue(&ca_params("client.test"), &pinned).certificate
+        ));
+        assert!(!admits(&version_1(&pinned, "491231000000Z").certificate));
+    }
+    assert_eq!(
+        ClientVerifier::issued_by(Vec::new()).err(),
+        Some(TlsSetupError::NoRoots)
+    );
+}
+
 fn with_critical(mut params: CertificateParams, oid: &[u64]) -> CertificateParams {
     let mut extension = CustomExtension::from_oid_content(oid, vec![5, 0]);
     extension.set_criticality(true);
