@@ -178,12 +178,52 @@ pub fn lock(cx: Cx<'_>, name: &str, last_failure_ms: u64) -> Result<(), Failure>
 }
 
 /// Lifts a user's lockout and resets the count of failed logins. The buckets of unknown usernames
-/// are not affected.
+/// are not affected: see [`unlock_with_bucket`].
 pub fn unlock(store: &Transaction<'_>, name: &str) {
     let folded = name.fold_case();
     let legacy = name.legacy_case();
     store.remove::<FailedLogins>(&legacy);
     if folded != legacy {
         store.remove::<FailedLogins>(&folded);
+    }
+}
+
+/// Like [`unlock`], but also resets the name's bucket, which applies while the auth method with
+/// `accessor` does not know the user. This undoes [`lock`], and unlocks the other unknown usernames
+/// in that bucket too.
+pub fn unlock_with_bucket(
+    store: &Transaction<'_>,
+    accessor: &str,
+    name: &str,
+) -> Result<(), Failure> {
+    unlock(store, name);
+    store.remove::<FailedLogins>(&unknown_user_bucket(accessor, &name.legacy_case())?);
+    store.remove::<FailedLogins>(&unknown_user_bucket(accessor, &name.fold_case())?);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Endpoints, RequestFields, testing::TestMount};
+
+    #[tokio::test]
+    async fn an_imported_lockout_of_an_unknown_user_can_be_lifted() {
+        let table = Endpoints::new("test", "", Vec::new());
+        let mount = TestMount::new(&table);
+        let fields = RequestFields::default();
+        let log_in = async |cx: Cx<'_>| LockoutAttempt::begin(cx, "bob", false).await.map(drop);
+
+        let import = async |cx: Cx<'_>| lock(cx, "Bob", cx.request.now_ms);
+        mount.with_transaction(&fields, import).await.unwrap();
+        assert_eq!(
+            mount.with_transaction(&fields, log_in).await,
+            Err(Failure::Denied)
+        );
+
+        let lift =
+            async |cx: Cx<'_>| unlock_with_bucket(cx.store, cx.request.mount.accessor, "Bob");
+        mount.with_transaction(&fields, lift).await.unwrap();
+        assert_eq!(mount.with_transaction(&fields, log_in).await, Ok(()));
     }
 }

@@ -113,7 +113,7 @@ async fn unlock_user(cx: SysContext<'_>, params: UnlockUserPath) -> Result<(), F
     };
     let mount_storage = MountStorage::new(core.storage(), mount);
     let store = Transaction::new(&mount_storage);
-    lockout::unlock(&store, &params.alias_identifier);
+    lockout::unlock_with_bucket(&store, &params.mount_accessor, &params.alias_identifier)?;
     cx.engine
         .commit_with_response(to_batch(&mount_storage, store.finish()));
     Ok(())
