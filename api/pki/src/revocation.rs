@@ -70,7 +70,8 @@ pub(crate) async fn revoke_and_commit(cx: Cx<'_>, serial: &str, der: &[u8]) -> R
     cx.store.commit_now().await
 }
 
-/// Revokes a certificate that an issuer of this mount has signed. It is idempotent.
+/// Revokes a certificate that an issuer of this mount has signed. If `serial` is already revoked,
+/// returns that revocation without verifying `der`.
 async fn revoke_certificate(
     cx: Cx<'_>,
     serial: &str,
@@ -300,7 +301,9 @@ async fn buffer_revocation(
     }
 
     let revocation = revoke_certificate(cx, &serial, &der).await?;
-    if cert_store::get(cx, &serial).await?.is_none() {
+    // Only a new revocation has verified the signature. Tidy trusts the expiry of a stored
+    // certificate, so a forged one could make it remove the revocation.
+    if is_new && cert_store::get(cx, &serial).await?.is_none() {
         // Store the certificate, so that it can be read like any other.
         let not_after = x509::not_after(&der)?;
         cert_store::put(cx, &serial, &der, not_after);

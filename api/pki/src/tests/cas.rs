@@ -354,6 +354,43 @@ fn a_cross_signature_with_constraints_leaves_the_other_path_open() {
 }
 
 #[test]
+fn a_forged_certificate_with_a_revoked_serial_number_is_not_stored() {
+    let table = endpoints();
+    let [mount, other] = [(); 2].map(|()| mount_of(&table));
+    let body = json!({ "common_name": "Root", "key_type": "ec", "ttl": "700h" });
+    let ca = write(&other, "root/generate/exported", body);
+    let body = json!({ "common_name": "I", "key_type": "ec" });
+    let csr = write(&other, "intermediate/generate/internal", body);
+    let body = json!({ "csr": csr["csr"], "ttl": "100h" });
+    let signed = write(&other, "root/sign-intermediate", body);
+
+    let bundle = [text(&ca, "private_key"), text(&ca, "certificate")].join("\n");
+    write(
+        &mount,
+        "issuers/import/bundle",
+        json!({ "pem_bundle": bundle }),
+    );
+    let bundle = json!({ "pem_bundle": signed["certificate"] });
+    let imported = write(&mount, "issuers/import/cert", bundle);
+    let id = imported["imported_issuers"][0].as_str().unwrap();
+    write(&mount, &format!("issuer/{id}/revoke"), json!({}));
+
+    let serial = text(&signed, "serial_number");
+    let hex = serial.replace(':', "");
+    let forged = Files::new().csr(&format!("-x509 -subj /CN=forged -set_serial 0x{hex}"));
+    let revoked = write(&mount, "revoke", json!({ "certificate": forged }));
+    assert_eq!(revoked["state"], "revoked");
+
+    let serial = crate::cert_store::normalize_serial(serial);
+    let stored = block_on(
+        mount.with_transaction(&RequestFields::default(), async |cx| {
+            crate::cert_store::get(cx, &serial).await
+        }),
+    );
+    assert!(stored.unwrap().is_none());
+}
+
+#[test]
 fn a_revoked_issuer_never_issues_again() {
     let table = endpoints();
     let mount = mount_of(&table);
