@@ -591,7 +591,7 @@ fn deleting_an_issuer_succeeds_only_if_it_is_gone() {
     }
 }
 
-/// A managed P-256 key that is found under every name, and cannot sign.
+/// A managed P-256 key that is found under every name, and whose signatures are not valid.
 #[derive(Clone)]
 struct FakeManagedKey {
     public_key_der: Vec<u8>,
@@ -619,12 +619,24 @@ impl ManagedKeys for FakeManagedKey {
 #[async_trait]
 impl ManagedKeySigner for FakeManagedKey {
     async fn sign(&self, _digest: &[u8], _pss: bool) -> Result<Vec<u8>, Failure> {
-        Err(Failure::Internal("the fake key cannot sign".to_owned()))
+        Ok(vec![1; 64])
     }
 }
 
 #[test]
 fn a_managed_key_is_linked_to_an_issuer_that_was_imported_before_it() {
+    assert_links_imported_issuer("keys/generate/kms", json!({ "managed_key_name": "hsm" }));
+}
+
+#[test]
+fn a_csr_for_a_managed_key_links_an_issuer_that_was_imported_before_it() {
+    let body = json!({ "managed_key_name": "hsm", "common_name": "I" });
+    assert_links_imported_issuer("intermediate/generate/kms", body);
+}
+
+/// Imports an issuer without its key, and checks that a write to `path`, which adds that key as a
+/// managed key, links the two.
+fn assert_links_imported_issuer(path: &str, body: Value) {
     let table = endpoints();
     let [mount, other] = [(); 2].map(|()| mount_of(&table));
     let ca = root(&other);
@@ -641,11 +653,10 @@ fn a_managed_key_is_linked_to_an_issuer_that_was_imported_before_it() {
     let managed_key = FakeManagedKey {
         public_key_der: certificate.public_key().raw.to_vec(),
     };
-    let body = json!({ "managed_key_name": "hsm" });
     let fields = RequestFields::from(body.as_object().unwrap().clone());
     let response = block_on(mount.with_transaction(&fields, async |cx| {
         let request = Request {
-            path: "keys/generate/kms",
+            path,
             managed_keys: &managed_key,
             ..*cx.request
         };
