@@ -113,6 +113,7 @@ pub(super) async fn derive_key(cx: Cx<'_>, params: DeriveTransitKeyRequest) -> R
             ));
         }
     };
+    key.check_not_soft_deleted()?;
     key.imported = true;
     key.add_version(cx, &params.name, encode_base64(&secret), String::new())
 }

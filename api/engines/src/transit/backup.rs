@@ -440,6 +440,7 @@ pub(super) async fn backup_key(
 ) -> Result<Data<TransitBackupResponse>, Failure> {
     let key = cx.store.get::<TransitKeyMetadata>(&name).await?;
     let key = key.ok_or_else(|| Failure::BadRequest(format!("key {name:?} not found")))?;
+    key.check_not_soft_deleted()?;
     if !key.exportable {
         return Err(Failure::bad_request(
             "exporting is disallowed on the policy",

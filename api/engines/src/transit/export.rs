@@ -59,6 +59,7 @@ pub(super) async fn export_key(
         .store
         .get_or_not_found::<TransitKeyMetadata>(&params.name)
         .await?;
+    key.check_not_soft_deleted()?;
 
     let kind = key.kind;
     let is_public = params.export_type == "public-key";

@@ -470,6 +470,7 @@ pub(super) async fn import_key_version(
             params.name
         )));
     };
+    key.check_not_soft_deleted()?;
     if !key.imported {
         return Err(Failure::bad_request(
             "import_version needs a key that was imported",

@@ -139,6 +139,14 @@ fn version_path(name: &str, version: u32) -> String {
 }
 
 impl TransitKeyMetadata {
+    /// Fails if the key is soft-deleted.
+    pub(super) fn check_not_soft_deleted(&self) -> Result<(), Failure> {
+        if self.soft_deleted {
+            return Err(Failure::bad_request("refusing to use soft-deleted key"));
+        }
+        Ok(())
+    }
+
     /// Returns the type name with which the key was created.
     pub(super) fn type_name(&self) -> &'static str {
         if self.has_parameter_set {
@@ -347,9 +355,7 @@ impl LoadedTransitKey {
         let Some(key) = cx.store.get_cached::<TransitKeyMetadata>(name).await? else {
             return Ok(None);
         };
-        if key.soft_deleted {
-            return Err(Failure::bad_request("refusing to use soft-deleted key"));
-        }
+        key.check_not_soft_deleted()?;
         Ok(Some(Self {
             metadata: key,
             is_cacheable: cx.store.may_cache_secrets(),

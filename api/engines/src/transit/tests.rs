@@ -706,3 +706,44 @@ fn the_public_key_of_ml_kem_encrypts_for_the_private_one() {
         assert_eq!(write("decrypt/private-again", sealed)["plaintext"], HELLO);
     }
 }
+
+#[test]
+fn a_soft_deleted_key_is_not_exported_backed_up_or_given_a_version() {
+    let mount = TestMount::new(&crate::tables::TRANSIT);
+    let write = |path: &str, body: Value| mount.data(Operation::Write, path, body).unwrap();
+    let mut settings =
+        json!({"type": "ecdsa-p256", "exportable": true, "allow_plaintext_backup": true});
+    write("keys/own", settings.clone());
+    let own = mount.data(Operation::Read, "export/public-key/own", json!({}));
+    let public_key = own.unwrap()["keys"]["1"].clone();
+    settings["public_key"] = public_key.clone();
+    write("keys/imported/import", settings);
+    let requests = [
+        (Operation::Read, "export/signing-key/own", json!({})),
+        (Operation::Read, "export/public-key/own", json!({})),
+        (Operation::Read, "backup/own", json!({})),
+        (
+            Operation::Write,
+            "keys/imported/import_version",
+            json!({"public_key": public_key}),
+        ),
+    ];
+
+    for name in ["own", "imported"] {
+        let path = format!("keys/{name}/soft-delete");
+        mount
+            .run_blocking(Operation::Delete, &path, json!({}))
+            .unwrap();
+    }
+    for (operation, path, body) in requests.clone() {
+        let reason = error(&mount, operation, path, body);
+        assert_eq!(reason, "refusing to use soft-deleted key", "{path}");
+    }
+
+    for name in ["own", "imported"] {
+        write(&format!("keys/{name}/soft-delete-restore"), json!({}));
+    }
+    for (operation, path, body) in requests {
+        mount.run_blocking(operation, path, body).unwrap();
+    }
+}
