@@ -229,6 +229,11 @@ impl CliClient {
         self.headers.remove(WRAP_TTL_HEADER);
     }
 
+    /// See [`HttpClient::forbid_remote_cleartext`].
+    pub fn forbid_remote_cleartext(&mut self) {
+        self.client.forbid_remote_cleartext();
+    }
+
     /// Sends later requests to the root namespace, regardless of `-namespace`.
     pub(crate) fn clear_namespace(&mut self) {
         self.headers.remove(NAMESPACE_HEADER);

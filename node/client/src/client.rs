@@ -104,6 +104,12 @@ impl HttpClient {
         self.follows_redirects = false;
     }
 
+    /// Makes later requests and their redirects fail if they would use plain HTTP to another
+    /// machine or through a proxy.
+    pub fn forbid_remote_cleartext(&mut self) {
+        self.transport.allows_remote_cleartext = false;
+    }
+
     /// Sends a request, follows redirects, and retries where that is safe.
     ///
     /// # Errors

@@ -52,6 +52,10 @@ pub enum HttpClientError {
     /// The redirect would send the token in the clear.
     #[error("refused a redirect from https to http")]
     InsecureRedirect,
+    /// The request to this destination was not sent, because the client allows plain HTTP only
+    /// directly to this machine.
+    #[error("refused to send a request without TLS to {0}; use an https:// address")]
+    RemoteCleartext(String),
 }
 
 impl HttpClientError {

@@ -13,7 +13,10 @@ use reqwest::{
     Body, Proxy,
     dns::{Addrs, Name, Resolve, Resolving},
 };
-use strongroom_kit::http_client::{self, EnvironmentProxies};
+use strongroom_kit::{
+    http_client::{self, EnvironmentProxies},
+    remote::is_loopback,
+};
 use url::Url;
 
 use super::{ClientTlsSettings, HttpClientError, OutboundProxies};
@@ -46,6 +49,7 @@ struct CachedClient {
 pub(super) struct HttpTransport {
     pub(super) proxies: OutboundProxies,
     pub(super) socket: Option<PathBuf>,
+    pub(super) allows_remote_cleartext: bool,
     tls: ClientTlsSettings,
     connect_timeout: Duration,
     /// The client that the last request used.
@@ -57,6 +61,7 @@ impl HttpTransport {
         Self {
             proxies: OutboundProxies::default(),
             socket: None,
+            allows_remote_cleartext: true,
             tls,
             // Expires before the request's deadline, so that an unsent request is not reported as
             // having an unknown outcome.
@@ -74,6 +79,11 @@ impl HttpTransport {
         body: Body,
     ) -> Result<reqwest::Response, HttpClientError> {
         let (route, target) = self.route(url)?;
+        if !self.allows_remote_cleartext && is_remote_cleartext(&route, url) {
+            let destination = describe_destination(&route, url);
+            return Err(HttpClientError::RemoteCleartext(destination));
+        }
+
         let mut headers = headers.clone();
         let host = &url[url::Position::BeforeHost..url::Position::AfterPort];
         let host = HeaderValue::from_str(host)
@@ -180,6 +190,12 @@ fn describe_destination(route: &ConnectionRoute, url: &Url) -> String {
     }
 }
 
+/// Whether a request could cross a network without TLS. A proxy can forward it anywhere, even if
+/// the proxy itself is on this machine.
+fn is_remote_cleartext(route: &ConnectionRoute, url: &Url) -> bool {
+    url.scheme() != "https" && (matches!(route, ConnectionRoute::Proxy(_)) || !is_loopback(url))
+}
+
 /// Resolves every name to the addresses of one host.
 struct FixedHostResolver(String);
 
@@ -191,5 +207,28 @@ impl Resolve for FixedHostResolver {
             let addresses: Addrs = Box::new(tokio::net::lookup_host((host, 0)).await?);
             Ok(addresses)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plain_http_is_remote_unless_it_goes_directly_to_this_machine() {
+        let direct = ConnectionRoute::Direct;
+        let proxy = ConnectionRoute::Proxy("http://127.0.0.1:3128".parse().unwrap());
+        let socket = ConnectionRoute::UnixSocket(PathBuf::from("socket"));
+        for (route, url, expected) in [
+            (&direct, "http://127.0.0.1:8200", false),
+            (&direct, "https://server.invalid", false),
+            (&direct, "http://server.invalid", true),
+            (&proxy, "http://127.0.0.1:8200", true),
+            (&proxy, "https://server.invalid", false),
+            (&socket, UNIX_SOCKET_URL, false),
+        ] {
+            let is_remote = is_remote_cleartext(route, &url.parse().unwrap());
+            assert_eq!(is_remote, expected, "{url}");
+        }
     }
 }

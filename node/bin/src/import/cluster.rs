@@ -17,6 +17,7 @@ use strongroom_cli::{
     CliError, CommandContext,
     api::{CliClient, CliRequestError},
 };
+use strongroom_client::HttpClientError;
 use strongroom_core::VERSION;
 use url::{Host, Url};
 
@@ -92,7 +93,8 @@ impl ImportClient {
         parse_status(&body)
     }
 
-    /// Fails if an import could not start.
+    /// Fails if an import could not start. From then on, no request leaves this machine without
+    /// TLS.
     pub(super) fn ensure_can_import(&mut self) -> Result<(), CliError> {
         if is_cleartext_remote(self.api.address()) {
             return Err(CliError::Local(
@@ -101,6 +103,8 @@ impl ImportClient {
                     .to_owned(),
             ));
         }
+        // A proxy or a redirect can lead away from a loopback address.
+        self.api.forbid_remote_cleartext();
 
         let status = self.status()?;
         let reason = if status.version != VERSION {
@@ -260,7 +264,10 @@ fn parse_status(body: &[u8]) -> Result<ClusterImportStatus, CliError> {
 
 fn is_transient(error: &CliRequestError) -> bool {
     match error {
-        CliRequestError::Client { source, .. } => !source.is_tls_handshake_failure(),
+        CliRequestError::Client { source, .. } => {
+            !source.is_tls_handshake_failure()
+                && !matches!(source, HttpClientError::RemoteCleartext(_))
+        }
         CliRequestError::Status { status, .. } => {
             status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS
         }
