@@ -6,7 +6,7 @@
 //! - A PIN reaches the module in one place, [`log_in`], and only if the [guard] allows it and the
 //!   token has not [rejected](RejectedPins) it.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use cryptoki::{
     context::{Function, Pkcs11},
@@ -20,6 +20,7 @@ use super::{
     guard::{self, HsmLoginOutcome, PinFlags, PinGuard},
     guard_file,
     rejected::RejectedPins,
+    token::token_info,
 };
 use crate::{
     error::{HsmError, into_hsm_error},
@@ -36,11 +37,11 @@ fn token_name(info: &TokenInfo) -> String {
 const LOGIN_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Opens the session that holds the login and logs in, if `guard` allows it. Calls `before_login`
-/// just before C_Login.
+/// just before C_Login. `lib` is the path that the module was loaded from.
 pub(crate) fn log_in(
     pkcs11: &Pkcs11,
-    slot: Slot,
-    info: &TokenInfo,
+    lib: &Path,
+    (slot, info): (Slot, &TokenInfo),
     config: &HsmConfig,
     pin: &SecretString,
     guard: &mut PinGuard,
@@ -77,7 +78,7 @@ pub(crate) fn log_in(
     let flags = if config.ignore_pin_flags {
         PinFlags::Good
     } else if lock.has_waited || rejected.login_lock.has_waited {
-        let current_info = pkcs11.get_token_info(slot);
+        let current_info = token_info(pkcs11, lib, slot);
         PinFlags::from_token_info(&current_info.map_err(|error| into_hsm_error(error.into()))?)
     } else {
         PinFlags::from_token_info(info)

@@ -59,7 +59,12 @@ pub(crate) fn find(
     }
 }
 
-fn token_info(pkcs11: &Pkcs11, lib: &Path, slot: Slot) -> Result<TokenInfo, Pkcs11Error> {
+/// Calls C_GetTokenInfo, and tolerates a token whose clock does not parse.
+pub(super) fn token_info(
+    pkcs11: &Pkcs11,
+    lib: &Path,
+    slot: Slot,
+) -> Result<TokenInfo, Pkcs11Error> {
     match pkcs11.get_token_info(slot) {
         Err(Pkcs11Error::ParseInt(_) | Pkcs11Error::Utf8(_)) => {
             strongroom_seal_ffi::token_info_without_clock(lib, slot)

@@ -330,8 +330,8 @@ impl HsmConnector {
             let mark_login_pending = || shared.set_login_pending(true);
             let session = session::log_in(
                 module,
-                slot,
-                &info,
+                &self.lib,
+                (slot, &info),
                 &shared.config,
                 pin,
                 &mut self.pin_guard,
