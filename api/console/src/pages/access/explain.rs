@@ -118,7 +118,8 @@ pub(super) async fn render_capabilities(
         }
 
         let explanations = response.parse_data::<CapabilityExplanations>().ok();
-        let Some(explanation) = explanations.and_then(|mut all| all.paths.remove(path)) else {
+        // The only entry is for `path`, but the server may have trimmed its key.
+        let Some(explanation) = explanations.and_then(|all| all.paths.into_values().next()) else {
             return page::alert(Severity::Error, &html! { (MalformedResponse::MESSAGE) });
         };
         rows.push((capability, name, explanation));
