@@ -307,3 +307,23 @@ async fn stored_values_follow_the_seal_wrap_of_their_mount() {
     assert_eq!(wrapped(), in_kv - 1);
     assert_eq!(convert(false, 20).await, (in_kv, Value::Null));
 }
+
+#[tokio::test]
+async fn a_cached_batch_token_stops_working_when_its_key_is_retired() {
+    let lab = Lab::new(1).await;
+    let parameters = json!({ "type": "batch", "policies": "default" });
+    let token = lab.token(parameters).await;
+    let lookup_status = async || {
+        let response = lab.ask(0, "GET auth/token/lookup-self", &token, Value::Null);
+        response.await.code()
+    };
+
+    lab.cluster.new_keys(2, 1);
+    while step(&lab, 0).await.unwrap() {}
+    assert_eq!(lookup_status().await, 200);
+
+    // Retiring a key writes the keyring again.
+    lab.cluster.retired.lock().unwrap().push(1);
+    lab.cluster.new_keys(2, 1);
+    assert_eq!(lookup_status().await, 403);
+}

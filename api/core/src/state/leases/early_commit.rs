@@ -1,7 +1,7 @@
 //! Commits part of a request before it changes an external system, so that the change can be undone
 //! after a crash.
 //!
-//! The part may include a *provisional lease* (the kit's "pending lease"): a short lease for a
+//! The part may include a *provisional lease*: a short lease for a
 //! credential that is about to be created. The request's final batch turns it into the issued
 //! lease.
 //!
