@@ -16,7 +16,6 @@ use std::{
 
 use strongroom_kit::{Cx, Failure};
 
-pub(crate) use self::postgresql::{split_keyword_value, split_user_info};
 use self::{mysql::MySqlDriver, postgresql::PostgresqlDriver, redis::RedisDriver};
 use crate::{
     driver_api::DatabaseDriver,

@@ -12,7 +12,6 @@ use postgres_protocol::{escape::escape_literal, password::scram_sha_256};
 use strongroom_kit::{Failure, Secret, cpu_pool::run_on_cpu_pool};
 use tokio_postgres::Client;
 
-pub(crate) use self::url::{split_keyword_value, split_user_info};
 use self::{
     client::{query_column, to_failure},
     connector::PostgresqlConnector,

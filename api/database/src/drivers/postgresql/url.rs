@@ -156,7 +156,7 @@ fn is_parameter_name(text: &str) -> bool {
 
 /// Splits what follows the scheme at the `@`. A password may have an unescaped `/` or `@`, and so
 /// may a value in the query.
-pub(crate) fn split_user_info(text: &str) -> (&str, &str) {
+fn split_user_info(text: &str) -> (&str, &str) {
     let is_in_query = |before: &str| {
         before
             .split_once('?')
@@ -183,7 +183,7 @@ pub(super) fn unescape(text: &str) -> Result<Zeroizing<String>, Failure> {
 }
 
 /// The value at the start of `text`, without its quotes and backslashes, and what follows it.
-pub(crate) fn split_keyword_value(text: &str) -> Option<(Zeroizing<String>, &str)> {
+pub(super) fn split_keyword_value(text: &str) -> Option<(Zeroizing<String>, &str)> {
     let quoted = text.strip_prefix('\'');
     let mut characters = quoted.unwrap_or(text).chars();
     let mut value = Zeroizing::new(String::with_capacity(text.len()));
