@@ -7,7 +7,7 @@
 //! - This crate knows neither `raft` nor `seal`; everything it needs of them is a trait in
 //!   [`ports`].
 //! - It depends on no engine but the identity store, and on no auth method or console;
-//!   `strongroom-api` registers them as a [`catalog::Catalog`].
+//!   `strongroom-api` registers them as an `EngineCatalog`.
 //! - Values are encrypted before they reach the store. Plaintext exists only in memory, in requests
 //!   and in caches such as those of tokens and policies, unless an audit device is configured to
 //!   record it.

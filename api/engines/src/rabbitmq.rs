@@ -100,7 +100,7 @@ impl RabbitMqConnection {
         (url, ServerTrust::from_ca_pem(&self.tls_ca))
     }
 
-    /// Sends `call` as the administrator and returns the status code. The response body is
+    /// Sends `request` as the administrator and returns the status code. The response body is
     /// discarded, because it may echo the request.
     async fn send(&self, request: OutboundRequest<'_>) -> Result<u16, Failure> {
         let pending_response = request

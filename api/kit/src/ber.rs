@@ -14,7 +14,7 @@ pub fn lengths_fit(encoded: &[u8]) -> bool {
     check_lengths(encoded, MAX_DEPTH).is_some()
 }
 
-/// `depth` is the number of nesting levels that are still allowed.
+/// `remaining_depth` is the number of nesting levels that are still allowed.
 fn check_lengths(mut rest: &[u8], remaining_depth: usize) -> Option<()> {
     while !rest.is_empty() {
         let (&[tag, first_length_byte], after) = rest.split_first_chunk()?;

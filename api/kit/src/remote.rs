@@ -69,7 +69,8 @@ pub enum OutboundError {
     /// A name in [`ServerTrust::server_names`] is neither a DNS name nor an IP address.
     #[error("an allowed server name is not valid")]
     ServerName,
-    /// The connection failed or was interrupted, or the server's certificate is not trusted.
+    /// The connection failed or was interrupted, the server's certificate is not trusted, or the
+    /// response is unusable.
     #[error("{0}")]
     Broken(String),
     /// The connection or the response timed out.

@@ -256,7 +256,7 @@ pub(crate) fn reject_unknown_bounds<R: CloudRole>(
     cx.request.fields.reject_unsupported(is_unknown)
 }
 
-/// Whether `bound` is empty, or contains the non-empty `value` ignoring case.
+/// Whether `allowed_values` is empty, or contains the non-empty `value` ignoring case.
 pub(crate) fn satisfies_bound(allowed_values: &[String], value: &str) -> bool {
     allowed_values.is_empty()
         || (!value.is_empty()

@@ -429,7 +429,7 @@ impl CliClient {
         check_status(Method::POST, url.clone(), response.clone()).map(|()| response)
     }
 
-    /// Like [`CliClient::upload`], for a stream that `open` starts on the runtime. Calls
+    /// Like [`CliClient::upload`], for a stream that `open_body` starts on the runtime. Calls
     /// `on_progress` periodically and at the end.
     pub(crate) fn upload_stream(
         &mut self,

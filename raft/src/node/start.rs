@@ -193,7 +193,7 @@ async fn start(
     Ok(Raft(node))
 }
 
-/// Starts openraft on `stores`. Its tasks that use them are tracked by `store_users`.
+/// Starts openraft on `stores`. Its tasks that use them are tracked by `store_tasks`.
 async fn start_openraft(
     raft_id: u64,
     config: openraft::Config,

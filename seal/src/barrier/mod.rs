@@ -69,7 +69,8 @@ pub struct ActiveBarrierKey {
     pub term: u32,
     /// When the key was installed, in milliseconds since the Unix epoch.
     pub install_time_ms: u64,
-    /// The cluster's write count (the number of values ever put) when the key was installed.
+    /// The cluster's write count when the key was installed. It counts the values ever put, stored
+    /// responses, and values encrypted for commands that were never applied (`lost_puts`).
     pub puts_at_install: u64,
 }
 

@@ -107,6 +107,8 @@ impl Hsm {
     /// Wraps a data key. Returns the part of an envelope that precedes the nonce.
     pub(crate) async fn wrap_dek(&self, dek: Arc<DataKey>) -> Result<Vec<u8>, HsmError> {
         let opened = self.opened().ok_or_else(keys_not_loaded_error)?;
+        // The unseal trial is the server's periodic decryption of the stored keys, as at startup.
+        // After a failed one, a newly wrapped value might be unreadable.
         self.require_passed_unseal_trial(&opened.config)?;
         let key = opened.key(None)?;
         if opened.needs_slots(key) {

@@ -190,9 +190,9 @@ fn require_target<'a>(routed: &RoutedRequest<'a>) -> Result<RouteTarget<'a>, Api
     Ok(target)
 }
 
-/// Whether the caller has the capabilities that the endpoint requires. `allowed` holds the
-/// capabilities on the path, if a policy allows the operation with these parameters. `exists` is
-/// the result of the existence check.
+/// Whether the caller has the capabilities that the endpoint requires. `granted_by_policies` holds
+/// the capabilities on the path, if a policy allows the operation with these parameters. `exists`
+/// is the result of the existence check.
 fn is_permitted(
     routed: &RoutedRequest<'_>,
     granted_by_policies: Option<Capabilities>,

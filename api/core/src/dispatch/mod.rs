@@ -17,6 +17,8 @@
 //!   `sys/` handlers that work in steps.
 //! - The response is committed with the command, unless it is too long, so a retry gets the same
 //!   one. A stored copy has the encryption layer of its [`origin`], unless it is only metadata.
+//!   The empty response of an engine's write that read nothing is not stored, unless the command
+//!   also counts a use of the token.
 //! - A use of the caller's token is in that command, or is committed before the handler runs if the
 //!   handler has other effects.
 //! - With audit devices, no handler starts and no response leaves before a device has its record.

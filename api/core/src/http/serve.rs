@@ -126,7 +126,7 @@ impl HttpServer {
     }
 
     /// Reads the body if the operation has one, and returns it with the request's fields. Refreshes
-    /// `facts` if admission has waited.
+    /// `endpoint` if admission has waited.
     async fn read_body_and_fields<B: RequestBody>(
         &self,
         head: &RequestHead,

@@ -35,8 +35,9 @@ impl HttpServer {
     /// Executes a write on the leader, and waits for one if there is none.
     ///
     /// The write is sent again after a loss of leadership, or of the connection to the leader: its
-    /// ID ensures that it is applied at most once. `maybe_applied` means that an earlier attempt
-    /// may have been applied.
+    /// ID ensures that it is applied at most once. After an unknown outcome, it is sent again only
+    /// if the endpoint is idempotent. `maybe_applied` means that an earlier attempt may have been
+    /// applied.
     pub(super) async fn execute_write(
         &self,
         core: &Arc<Core>,

@@ -25,8 +25,8 @@ struct LegacyPolicyListing {
 pub(super) struct LegacyPolicyNames(Mutex<HashMap<String, LegacyPolicyListing>>);
 
 impl LegacyPolicyNames {
-    /// The stored name in `folder` whose loose form is `loose`, other than `loose` itself.
-    /// `policy_version` must have been read before the call.
+    /// The stored name in `folder` whose loose form is `loose_name`, other than `loose_name`
+    /// itself. `policy_version` must have been read before the call.
     pub(super) async fn find(
         &self,
         storage: &Storage,

@@ -17,6 +17,8 @@ pub enum Layer {
     /// The barrier, plus the seal key itself, in a single call. For short values that the server
     /// chooses, such as root tokens, independently of any mount's settings. A data key from a
     /// node's memory does not suffice to create such a value. Costs an HSM call for each write.
+    ///
+    /// With RSA-OAEP, or above 8 KiB, the seal key wraps a single-use data key instead.
     HsmSealed,
     /// Direct seal wrap, which a mount can choose instead of envelopes: the barrier, plus the seal
     /// key itself, in chunks and so for values of any size. Its stored format differs from that of

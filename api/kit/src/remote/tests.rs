@@ -82,7 +82,7 @@ async fn only_web_addresses_are_called() {
     assert!(!refused.contains("secret"), "{refused}");
 }
 
-/// A server for `localhost` with a certificate that `sign` makes; answers `hello`.
+/// A server for `localhost` with `certificate`; responds with `hello`.
 async fn secure_server(certificate: rcgen::Certificate, key: &KeyPair) -> String {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let config = ServerConfig::builder_with_provider(provider)

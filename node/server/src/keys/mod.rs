@@ -51,7 +51,7 @@ pub(crate) struct NodeKeys {
     pub(crate) barrier: Arc<Barrier>,
     pub(crate) seal_wrapper: Arc<SealWrapper>,
     raft: Raft,
-    /// Identifies the keys that `barrier` and `wrapper` use.
+    /// Identifies the keys that `barrier` and `seal_wrapper` use.
     in_use: watch::Sender<KeysInUse>,
     replication: ArcSwap<VersionedReplicationState>,
     /// Notified when a request is waiting for newer keys.

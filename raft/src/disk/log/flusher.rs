@@ -149,6 +149,9 @@ pub(crate) struct Flusher {
 
 impl Flusher {
     /// Starts the thread. `durable` is the summary of the log that is already on disk.
+    ///
+    /// `witness` is a file with the number of the last synced change, used to detect a lost log
+    /// tail. It is unrelated to Raft's witness members.
     pub(super) fn start(
         persist: PersistFn,
         witness: Witness,

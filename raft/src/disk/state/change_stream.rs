@@ -47,6 +47,9 @@ const ENTRY_OVERHEAD_BYTES: usize = 32;
 
 /// Adds the markers and their range to `batch`, which moves the state from `old` to `new`. `purged`
 /// is the log's last purged index.
+///
+/// A marker is a row in `meta` for the log index of a command that had no effect, or of a restore.
+/// The range is the span of indexes for which the markers are complete.
 pub(super) fn write_tracking_rows(
     db: &DB,
     batch: &mut WriteBatch,

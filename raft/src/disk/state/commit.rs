@@ -74,6 +74,7 @@ impl RaftState {
         let before = applied_index(&old);
         let after = applied_index(&position);
         idempotency::delete_expired(db, &mut batch, before, after)?;
+        // Marks the commands without effect and the restores, for the change stream.
         change_stream::write_tracking_rows(db, &mut batch, changes, &old, &mut position, purged)?;
 
         let restored = position.last_restore != old.last_restore;

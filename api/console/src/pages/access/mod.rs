@@ -15,7 +15,8 @@ pub(crate) use self::{
 use super::access_tabs::{render_access_tabs, visible_tabs};
 use crate::request::{page_result::PageResult, user::ConsoleUser};
 
-/// `/ui/access/`
+/// `/ui/access/`: redirects to the first visible tab. If there is none, falls back to the
+/// capability check, `/ui/access/ask`.
 pub(crate) async fn redirect_to_first_tab(user: ConsoleUser) -> PageResult {
     let url = visible_tabs(&user)
         .next()

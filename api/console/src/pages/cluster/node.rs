@@ -27,6 +27,7 @@ struct NodeAction {
 }
 
 const STEP_DOWN: NodeAction = NodeAction {
+    // The form action for a step-down.
     name: "hand-over",
     label: "Step down",
     description: "Transfers leadership to another node. Requests are delayed briefly and do not \

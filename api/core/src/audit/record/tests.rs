@@ -179,7 +179,7 @@ fn again(recorded: &Value) -> [Value; 2] {
     [&PLAIN, &hashing].map(|format| write(format, &record, answer))
 }
 
-/// Without what is meant to differ: `hashes` are by another salt, times are to the millisecond
+/// Without what is meant to differ: hashes use another salt, times are to the millisecond
 /// here, and `secret` is left out when it is empty.
 fn comparable(mut value: Value) -> Value {
     fn walk(value: &mut Value) {

@@ -113,6 +113,9 @@ impl Acl {
     /// The token's capabilities on `path`, before parameter constraints are checked. `path` is
     /// everything after `/v1/`, with a trailing slash for a list. Returns exactly
     /// [`Capabilities::DENY`] if a rule denies the path.
+    ///
+    /// `operation` affects only which rules match: for [`Operation::List`], a path with a trailing
+    /// slash also matches rules for the path without it. The result is not limited to `operation`.
     #[must_use]
     pub fn capabilities_for<'p>(
         &self,
@@ -149,6 +152,7 @@ impl Acl {
         if self.is_root {
             return vec!["root"];
         }
+        // With `List`, a path with a trailing slash is matched as it would be in a list request.
         capability_names(self.capabilities_for(path, Operation::List))
     }
 

@@ -47,6 +47,7 @@ impl Acl {
         if self.is_root() {
             return self.capability_names(path);
         }
+        // With `List`, a path with a trailing slash is matched as it would be in a list request.
         let capabilities = self.capabilities_for(path, Operation::List);
         capability_names(self.without_unmet_equivalents(capabilities, path, added_endpoint))
     }

@@ -29,6 +29,7 @@ const FILTERS: [(&str, &str); 7] = [
 ];
 
 pub(super) async fn list(task: &TaskRequest) -> PageResult {
+    // `open` is the serial number typed into the form that is shown when listing is denied.
     if let Some(serial) = task.query.get_non_empty("open") {
         return Ok(Redirect::to(&task.section_url("certificates", serial)).into_response());
     }

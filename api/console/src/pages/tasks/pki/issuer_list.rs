@@ -16,7 +16,7 @@ pub(super) async fn list_issuers(task: &TaskRequest) -> Result<IssuerList, Early
     Ok(response.parse_data()?)
 }
 
-/// One page of the issuers in `listed`, the default first.
+/// One page of the issuers in `listing_data`, the default first.
 pub(super) async fn render_table(
     task: &TaskRequest,
     listing_data: &IssuerList,
