@@ -66,6 +66,11 @@ pub enum Feature {
     StrictPolicies,
     /// Names are stored in Vault's lower case: see [`case`](crate::case).
     FoldedNames,
+    /// A restore leaves the cluster paused, as an import does.
+    PausedRestore,
+    /// Snapshots are loaded for reading and recovering secrets, and policies have the `recover`
+    /// capability.
+    LoadedSnapshots,
 }
 
 impl Feature {
@@ -89,7 +94,9 @@ impl Feature {
             | Self::ReplicationGuards
             | Self::SealWrappedResponses
             | Self::StrictPolicies
-            | Self::FoldedNames => 3,
+            | Self::FoldedNames
+            | Self::PausedRestore
+            | Self::LoadedSnapshots => 3,
         }
     }
 
@@ -111,6 +118,8 @@ impl Feature {
             Self::SealWrappedResponses => "seal-wrapping stored responses",
             Self::FoldedNames => "storing names in Vault's lower case",
             Self::StrictPolicies => "strict policies",
+            Self::PausedRestore => "restoring into the paused state",
+            Self::LoadedSnapshots => "recovering secrets from a snapshot",
             Self::ConsoleSessions => "storing console sessions",
         }
     }
