@@ -1,1 +1,30 @@
 //! Internal. The role of a site in DR replication, as a state machine without I/O.
+//!
+//! In: a state and an event. Out: the next state and its effects, or a typed refusal. The server
+//! makes every decision about a role here, so the model checker in `src/model` explores the code
+//! that runs. No key, certificate or address reaches this crate.
+//!
+//! - [`Role`]: the stored role, and the [`Event`]s that change it.
+//! - [`Promotion`]: whether a promotion without `force` may proceed.
+//! - [`Fence`]: whether a primary may act, which is kept in memory.
+//! - [`Observation`]: what the status reports and recommends.
+
+mod fence;
+mod health;
+#[cfg(test)]
+mod model;
+mod promotion;
+mod role;
+mod safeguard;
+
+pub use self::{
+    fence::{Fence, FenceCause, FenceEvent, VersionedFence},
+    health::{Health, Observation, PrimaryLink, Problem, Remedy, SecondaryLink},
+    promotion::{
+        Obstacle, Progress, Promotion, PromotionPlan, PromotionRefusal, PromotionStep, Response,
+        Service, Stream,
+    },
+    role::{
+        Call, Confirmation, Effect, Event, Issuer, LocalCopy, Mode, Role, RoleError, Transition,
+    },
+};

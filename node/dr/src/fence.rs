@@ -1,0 +1,247 @@
+//! Keeps a primary from acting while another site may have taken over.
+//!
+//! The fence is in memory, so it needs neither a quorum nor the seal. Every node starts with it
+//! closed, and adopts the fence of the members that kept running. So only a start of the whole
+//! cluster, which includes every quorum recovery, waits for the secondaries.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    role::{Mode, Role},
+    safeguard::Safeguard,
+};
+
+/// One node's fence. Later variants are more restrictive.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum Fence {
+    /// The site may act.
+    Lifted,
+    /// See [`FenceCause::Starting`].
+    #[default]
+    Starting,
+    /// See [`FenceCause::DemotionNotStored`].
+    DemotionNotStored {
+        /// The epoch that was to end. A node with outdated state cannot stop a later one.
+        epoch: u64,
+    },
+    /// See [`FenceCause::SecondaryAhead`].
+    SecondaryAhead,
+}
+
+/// Why a primary serves no clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FenceCause {
+    /// It has just started.
+    #[error(
+        "this DR primary has started, and serves no clients until each of its secondaries has \
+         connected, because one may have been promoted"
+    )]
+    Starting,
+    /// It has started with less data than it had sent to a secondary.
+    #[error(
+        "this DR primary serves no clients, because a secondary has writes that it has lost in a \
+         quorum recovery or a revert of its storage"
+    )]
+    SecondaryAhead,
+    /// An operator or a promoted secondary has told it to stop.
+    #[error(
+        "this DR primary serves no clients, because it was demoted and could not store the demotion"
+    )]
+    DemotionNotStored,
+}
+
+/// What changes a [`Fence`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FenceEvent {
+    /// The leader has read its current state.
+    Checked {
+        /// The site's role.
+        role: Role,
+        /// The number of activated secondaries.
+        secondaries: usize,
+        /// How many of them are replicating from this leader, or have just asked to.
+        connected: usize,
+        /// `dr_startup_wait` has passed.
+        is_overdue: bool,
+    },
+    /// A secondary has changes of this site that the site itself has lost.
+    SecondaryAhead,
+    /// Storing a demotion has failed.
+    DemotionNotStored {
+        /// The site's epoch.
+        epoch: u64,
+    },
+    /// A member runs a version without a fence, so it serves clients anyway.
+    MemberWithoutFence,
+    /// `primary/resume`, or [`Effect::LiftFence`](crate::Effect::LiftFence).
+    Lift,
+}
+
+impl Fence {
+    /// The fence after `event`.
+    #[must_use]
+    pub fn apply(self, event: FenceEvent) -> Self {
+        match (self, event) {
+            (_, FenceEvent::Lift) | (Self::Starting, FenceEvent::MemberWithoutFence) => {
+                Self::Lifted
+            }
+            (_, FenceEvent::DemotionNotStored { epoch }) => {
+                self.max(Self::DemotionNotStored { epoch })
+            }
+            // A primary that has served since may have writes of its own.
+            (Self::Starting | Self::DemotionNotStored { .. }, FenceEvent::SecondaryAhead)
+                if Safeguard::KeepBetterCopy.is_enabled() =>
+            {
+                Self::SecondaryAhead
+            }
+            (
+                _,
+                FenceEvent::Checked {
+                    mut role,
+                    secondaries,
+                    connected,
+                    is_overdue,
+                },
+            ) => {
+                // A demoted primary keeps its fence: it still sends its data, and can be promoted.
+                let is_overdue = is_overdue && !role.is_demoted();
+                if role.is_demoted() {
+                    role.mode = Mode::Primary;
+                }
+                match self.cause(role, secondaries) {
+                    None => Self::Lifted,
+                    Some(FenceCause::Starting) if connected >= secondaries || is_overdue => {
+                        Self::Lifted
+                    }
+                    Some(_) => self,
+                }
+            }
+            (_, FenceEvent::SecondaryAhead | FenceEvent::MemberWithoutFence) => self,
+        }
+    }
+
+    /// Why a site with this many activated `secondaries` must not act. `None`: the fence does not
+    /// stop it.
+    #[must_use]
+    pub fn cause(self, role: Role, secondaries: usize) -> Option<FenceCause> {
+        match self {
+            _ if role.mode != Mode::Primary => None,
+            Self::Starting if secondaries > 0 && Safeguard::FenceAtStartup.is_enabled() => {
+                Some(FenceCause::Starting)
+            }
+            Self::SecondaryAhead if secondaries > 0 => Some(FenceCause::SecondaryAhead),
+            Self::DemotionNotStored { epoch } if role.epoch <= epoch => {
+                Some(FenceCause::DemotionNotStored)
+            }
+            Self::Lifted
+            | Self::Starting
+            | Self::SecondaryAhead
+            | Self::DemotionNotStored { .. } => None,
+        }
+    }
+
+    /// Whether a full copy may replace the data of a secondary that is ahead of this site.
+    #[must_use]
+    pub fn allows_overwriting(self) -> bool {
+        self != Self::SecondaryAhead
+    }
+}
+
+/// A fence as the members of a cluster exchange it. The greater one wins: the later change, or else
+/// the more restrictive one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct VersionedFence {
+    /// 0 on a node that has just started.
+    version: u64,
+    fence: Fence,
+}
+
+impl VersionedFence {
+    /// The current fence.
+    #[must_use]
+    pub fn fence(self) -> Fence {
+        self.fence
+    }
+
+    /// The fence after `event`. The clock orders it after changes that this node has missed.
+    #[must_use]
+    pub fn apply(self, event: FenceEvent, now_ms: u64) -> Self {
+        match self.fence.apply(event) {
+            fence if fence == self.fence => self,
+            // An old member says nothing about what the others have decided.
+            fence if event == FenceEvent::MemberWithoutFence => Self { version: 1, fence },
+            fence => Self {
+                version: now_ms.max(self.version.saturating_add(1)),
+                fence,
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const PRIMARY: Role = Role {
+        mode: Mode::Primary,
+        epoch: 2,
+        superseded_by: 0,
+        has_ca: true,
+        has_primary: false,
+        former_primary: None,
+    };
+
+    fn checked(connected: usize, is_overdue: bool) -> FenceEvent {
+        FenceEvent::Checked {
+            role: PRIMARY,
+            secondaries: 2,
+            connected,
+            is_overdue,
+        }
+    }
+
+    #[test]
+    fn only_the_startup_fence_is_lifted_without_an_operator() {
+        let not_stored = |epoch| Fence::DemotionNotStored { epoch };
+        for (fence, event, is_lifted) in [
+            (Fence::Starting, checked(1, false), false),
+            (Fence::Starting, checked(2, false), true),
+            (Fence::Starting, checked(0, true), true),
+            (Fence::Starting, FenceEvent::MemberWithoutFence, true),
+            (Fence::SecondaryAhead, checked(2, true), false),
+            (Fence::SecondaryAhead, FenceEvent::Lift, true),
+            (not_stored(2), checked(2, true), false),
+            (not_stored(2), FenceEvent::MemberWithoutFence, false),
+            (not_stored(2), FenceEvent::Lift, true),
+            (not_stored(1), checked(0, false), true),
+        ] {
+            let actual = fence.apply(event) == Fence::Lifted;
+            assert_eq!(actual, is_lifted, "{fence:?}, {event:?}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_change_wins_over_its_past_and_over_a_restarted_member_whatever_the_clock(
+            steps in prop::collection::vec((0..4_usize, 0..5_u64), 1..12),
+        ) {
+            let events = [
+                FenceEvent::Lift,
+                FenceEvent::SecondaryAhead,
+                FenceEvent::MemberWithoutFence,
+                FenceEvent::DemotionNotStored { epoch: 2 },
+            ];
+            let mut current = VersionedFence::default();
+            for (event, now_ms) in steps {
+                let next = current.apply(events[event], now_ms);
+                prop_assert_eq!(next.max(current).max(VersionedFence::default()), next);
+                current = next;
+            }
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! What the status of a site reports, and the one command that it recommends.
+
+use std::fmt;
+
+use crate::{
+    fence::{Fence, FenceCause},
+    role::{Call, LocalCopy, Mode, Role},
+};
+
+/// An activated secondary, as its primary sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct SecondaryLink<'a> {
+    /// The operator's name for it.
+    pub id: &'a str,
+    /// It has a session.
+    pub is_connected: bool,
+    /// It has confirmed a complete copy of the current history.
+    pub has_copy: bool,
+    /// It has confirmed the current recovery keys.
+    pub has_recovery_keys: bool,
+    /// It has recently called as a primary.
+    pub is_promoted: bool,
+}
+
+/// A secondary's link to its primary.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PrimaryLink {
+    /// There is no session.
+    #[default]
+    Disconnected,
+    /// It is receiving a full copy.
+    Copying,
+    /// It is receiving changes.
+    Streaming,
+    /// It is connected to a demoted primary.
+    Demoted,
+}
+
+/// What a site's leader knows.
+#[derive(Clone, Copy, Debug)]
+pub struct Observation<'a> {
+    /// The stored role.
+    pub role: Role,
+    /// The leader's fence.
+    pub fence: Fence,
+    /// On a secondary, whose data it has.
+    pub copy: LocalCopy,
+    /// On a secondary, its link.
+    pub primary: PrimaryLink,
+    /// On a primary or a demoted primary, its secondaries.
+    pub secondaries: &'a [SecondaryLink<'a>],
+}
+
+/// Why replication is not healthy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Problem<'a> {
+    /// See [`Fence`].
+    #[error(transparent)]
+    Fenced(FenceCause),
+    /// Two sites may serve.
+    #[error("the former primary has not confirmed that it has stopped serving clients")]
+    FormerPrimaryUnconfirmed,
+    /// Two sites serve.
+    #[error("the secondaries {0:?} and {1:?} have both been promoted")]
+    TwoPromoted(&'a str, &'a str),
+    /// See [`Role::is_superseded`].
+    #[error("another cluster has been promoted, and the secondary does not have its data yet")]
+    Superseded,
+    /// The site is a demoted primary.
+    #[error("the secondary has no primary")]
+    NoPrimary,
+    /// See [`PrimaryLink::Demoted`].
+    #[error("the primary is demoted")]
+    PrimaryDemoted,
+    /// See [`PrimaryLink::Disconnected`].
+    #[error("the primary is disconnected")]
+    PrimaryDisconnected,
+    /// See [`LocalCopy::Missing`].
+    #[error("the secondary has no complete copy of the data")]
+    NoCopy,
+    /// The secondary's copy is outdated.
+    #[error("the secondary is receiving a full copy")]
+    Copying,
+    /// Nothing protects the primary.
+    #[error("the primary has no activated secondary")]
+    NoSecondary,
+    /// See [`SecondaryLink::is_connected`].
+    #[error("the secondary {0:?} is disconnected")]
+    SecondaryDisconnected(&'a str),
+    /// See [`SecondaryLink::has_copy`].
+    #[error("the secondary {0:?} has no complete copy of the current data")]
+    SecondaryWithoutCopy(&'a str),
+    /// See [`SecondaryLink::has_recovery_keys`].
+    #[error(
+        "the secondary {0:?} has not confirmed the current recovery keys; keep the previous ones \
+         until it has"
+    )]
+    SecondaryWithoutRecoveryKeys(&'a str),
+}
+
+/// The command that resolves a [`Problem`]. A site cannot see through a broken link, so each text
+/// names the condition that the operator must check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Remedy {
+    /// `primary/resume` on this site.
+    Resume,
+    /// `secondary/promote` on this site.
+    Promote,
+    /// `secondary/promote` with `force` on the secondary; failing that, `primary/resume` here.
+    PromoteSecondary,
+    /// `secondary/update-primary` on this site; failing that, `secondary/promote` with `force`.
+    FollowNewPrimary,
+    /// `primary/demote` on the former primary; failing that, on this site.
+    DemoteFormerPrimary,
+    /// `primary/demote` on one of the promoted secondaries.
+    DemoteOneSecondary,
+    /// `primary/secondary-token` on this site.
+    AddSecondary,
+}
+
+impl fmt::Display for Remedy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Resume => {
+                "if no other cluster serves clients, write to sys/replication/dr/primary/resume on \
+                 this cluster"
+            }
+            Self::Promote => {
+                "if no other cluster serves clients, write to \
+                 sys/replication/dr/secondary/promote on this cluster"
+            }
+            Self::PromoteSecondary => {
+                "write force=true to sys/replication/dr/secondary/promote on the secondary; to \
+                 discard its extra writes instead, write to sys/replication/dr/primary/resume on \
+                 this cluster"
+            }
+            Self::FollowNewPrimary => {
+                "write an activation token of the new primary to \
+                 sys/replication/dr/secondary/update-primary on this cluster; only if no cluster \
+                 can serve clients, promote this one with force=true"
+            }
+            Self::DemoteFormerPrimary => {
+                "write to sys/replication/dr/primary/demote on the former primary, or on this \
+                 cluster if clients use another; if the former primary is demoted or lost \
+                 permanently, write to sys/replication/dr/primary/clear-former-primary"
+            }
+            Self::DemoteOneSecondary => {
+                "write to sys/replication/dr/primary/demote on the promoted cluster that clients \
+                 do not use"
+            }
+            Self::AddSecondary => {
+                "write to sys/replication/dr/primary/secondary-token on this cluster, and activate \
+                 a secondary with the token"
+            }
+        })
+    }
+}
+
+/// The verdict on an [`Observation`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Health<'a> {
+    /// The site is a primary that serves no clients.
+    pub is_fenced: bool,
+    /// See [`Role::is_superseded`].
+    pub is_superseded: bool,
+    /// The site is a secondary with a complete copy, and is not superseded.
+    pub is_promotable: bool,
+    /// The loss of the primary would leave no promotable copy, as far as this site knows.
+    pub is_unprotected: bool,
+    /// The most urgent first. Empty: healthy.
+    pub problems: Vec<Problem<'a>>,
+    /// For the most urgent problem that a command resolves.
+    pub remedy: Option<Remedy>,
+}
+
+impl<'a> Observation<'a> {
+    /// Judges the observation.
+    #[must_use]
+    pub fn health(&self) -> Health<'a> {
+        let mut health = Health::default();
+        if let Some(cause) = self.fence.cause(self.role, self.secondaries.len()) {
+            health.is_fenced = true;
+            health.problems.push(Problem::Fenced(cause));
+        }
+        if self.role.call_to_former_primary() == Some(Call::Report) {
+            health.problems.push(Problem::FormerPrimaryUnconfirmed);
+        }
+        match self.role.mode {
+            Mode::Disabled => {}
+            Mode::Primary => self.judge_primary(&mut health),
+            Mode::Secondary => self.judge_secondary(&mut health),
+        }
+        health.remedy = health.problems.iter().find_map(|it| self.remedy(*it));
+        health
+    }
+
+    fn judge_primary(&self, health: &mut Health<'a>) {
+        health.is_unprotected = !self.secondaries.iter().any(|link| link.has_copy);
+        if self.secondaries.is_empty() {
+            health.problems.push(Problem::NoSecondary);
+        }
+        for link in self.secondaries {
+            if !link.is_connected {
+                let problem = Problem::SecondaryDisconnected(link.id);
+                health.problems.push(problem);
+                // A connected secondary receives them within a second.
+                if link.has_copy && !link.has_recovery_keys {
+                    let problem = Problem::SecondaryWithoutRecoveryKeys(link.id);
+                    health.problems.push(problem);
+                }
+            } else if !link.has_copy {
+                health.problems.push(Problem::SecondaryWithoutCopy(link.id));
+            }
+        }
+    }
+
+    fn judge_secondary(&self, health: &mut Health<'a>) {
+        health.is_superseded = self.role.is_superseded(self.copy);
+        health.is_promotable = self.copy != LocalCopy::Missing && !health.is_superseded;
+        health.is_unprotected = !self.role.has_primary || !health.is_promotable;
+
+        let mut promoted = self.secondaries.iter().filter(|link| link.is_promoted);
+        if let (Some(one), Some(other)) = (promoted.next(), promoted.next()) {
+            health.problems.push(Problem::TwoPromoted(one.id, other.id));
+        }
+        if health.is_superseded {
+            health.problems.push(Problem::Superseded);
+        }
+        if self.copy == LocalCopy::Missing {
+            health.problems.push(Problem::NoCopy);
+        }
+        health.problems.extend(match self.primary {
+            _ if !self.role.has_primary => Some(Problem::NoPrimary),
+            PrimaryLink::Disconnected => Some(Problem::PrimaryDisconnected),
+            PrimaryLink::Demoted => Some(Problem::PrimaryDemoted),
+            PrimaryLink::Copying => Some(Problem::Copying),
+            PrimaryLink::Streaming => None,
+        });
+    }
+
+    fn remedy(&self, problem: Problem<'_>) -> Option<Remedy> {
+        match problem {
+            Problem::Fenced(FenceCause::SecondaryAhead) => Some(Remedy::PromoteSecondary),
+            Problem::Fenced(FenceCause::Starting | FenceCause::DemotionNotStored) => {
+                Some(Remedy::Resume)
+            }
+            Problem::FormerPrimaryUnconfirmed if self.role.mode == Mode::Primary => {
+                Some(Remedy::DemoteFormerPrimary)
+            }
+            Problem::TwoPromoted(..) => Some(Remedy::DemoteOneSecondary),
+            Problem::Superseded => match self.primary {
+                // The new primary's data is arriving.
+                PrimaryLink::Copying | PrimaryLink::Streaming => None,
+                PrimaryLink::Disconnected | PrimaryLink::Demoted => Some(Remedy::FollowNewPrimary),
+            },
+            Problem::NoPrimary | Problem::PrimaryDemoted | Problem::PrimaryDisconnected => {
+                (self.copy != LocalCopy::Missing).then_some(Remedy::Promote)
+            }
+            Problem::NoSecondary => Some(Remedy::AddSecondary),
+            Problem::FormerPrimaryUnconfirmed
+            | Problem::NoCopy
+            | Problem::Copying
+            | Problem::SecondaryDisconnected(_)
+            | Problem::SecondaryWithoutCopy(_)
+            | Problem::SecondaryWithoutRecoveryKeys(_) => None,
+        }
+    }
+}

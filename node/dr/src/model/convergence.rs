@@ -1,0 +1,82 @@
+//! Checks that sites which can reach each other end with exactly one that serves.
+
+use super::world::{Command, SiteId, World};
+use crate::{LocalCopy, Mode, Remedy};
+
+/// Whether, once the network is repaired, the protocol and the recommended commands get there.
+pub(super) fn converges(world: &World) -> bool {
+    let mut world = world.clone();
+    world.heal();
+    world.settle();
+    // Each command demotes or promotes one site.
+    let commands = world.ids().len();
+    let mut sites = world.ids();
+    sites.all(|id| group_converges(&world, id, commands))
+}
+
+/// Every recommended command that a site accepts must get there, and there must be one.
+fn group_converges(world: &World, id: SiteId, commands: usize) -> bool {
+    let group = world.group_of(id);
+    let serving = group.iter().filter(|id| world.serves(**id)).count();
+    let has_copy =
+        |id: &SiteId| world.mode(*id) == Mode::Primary || world.copy(*id) != LocalCopy::Missing;
+    if serving == 1 || !group.iter().any(has_copy) {
+        return true;
+    }
+    let outcomes = |is_last_resort| {
+        let recommended = group.iter().flat_map(|id| {
+            let remedy = world.with_health(*id, |health| health.remedy);
+            remedy.map_or(Vec::new(), |it| {
+                commands_for(world, *id, it, is_last_resort)
+            })
+        });
+        let outcomes = recommended.filter_map(|(site, command)| {
+            let mut next = world.clone();
+            next.command(site, command)?;
+            next.settle();
+            (next != *world).then_some(next)
+        });
+        Vec::from_iter(outcomes)
+    };
+    let mut next = outcomes(false);
+    if next.is_empty() {
+        next = outcomes(true);
+    }
+    commands > 0 && !next.is_empty() && next.iter().all(|it| group_converges(it, id, commands - 1))
+}
+
+/// What an operator may do after reading `remedy` in the status of `id`.
+fn commands_for(
+    world: &World,
+    id: SiteId,
+    remedy: Remedy,
+    is_last_resort: bool,
+) -> Vec<(SiteId, Command)> {
+    let group = world.group_of(id);
+    let none_serves = !group.iter().any(|id| world.serves(*id));
+    let others = group.iter().copied().filter(|other| *other != id);
+    let forced = Command::Promote { force: true };
+    match (remedy, is_last_resort) {
+        (Remedy::Resume, false) | (Remedy::PromoteSecondary, true) if none_serves => {
+            vec![(id, Command::Resume)]
+        }
+        (Remedy::Promote, false) if none_serves => vec![(id, Command::Promote { force: false })],
+        (Remedy::FollowNewPrimary, true) if none_serves => vec![(id, forced)],
+        (Remedy::PromoteSecondary, false) => {
+            let secondaries = others.filter(|other| world.primary_of(*other) == Some(id));
+            secondaries.map(|other| (other, forced)).collect()
+        }
+        (Remedy::DemoteFormerPrimary, false) => {
+            Vec::from_iter(world.former_primary_of(id).map(|it| (it, Command::Demote)))
+        }
+        (Remedy::DemoteFormerPrimary, true) if others.clone().any(|it| world.serves(it)) => {
+            vec![(id, Command::Demote)]
+        }
+        (Remedy::DemoteOneSecondary, false) => {
+            let promoted = others.filter(|other| world.former_primary_of(*other) == Some(id));
+            promoted.map(|other| (other, Command::Demote)).collect()
+        }
+        // Following a primary and adding a secondary do not change who serves.
+        _ => Vec::new(),
+    }
+}

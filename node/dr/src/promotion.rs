@@ -1,0 +1,472 @@
+//! Decides whether a promotion without `force` may proceed.
+//!
+//! `P` is a point in a primary's history, which is only compared for equality.
+//!
+//! Invariants
+//! - A promotion proceeds only if the site has the primary's last change, or nothing more can be
+//!   received.
+//! - A serving primary is asked to step aside only by a secondary that has stored every change from
+//!   before the request. If the promotion then fails, the primary is asked to resume.
+
+use crate::{
+    role::{LocalCopy, Mode, Role, RoleError},
+    safeguard::Safeguard,
+};
+
+/// A stream that has been silent for this long delivers nothing more: two heartbeats.
+const SILENCE_MS: u64 = 2000;
+
+/// A primary's response to a request.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Response<P> {
+    /// It has executed the request. To a probe: it is a primary.
+    Accepted,
+    /// To a probe: it is demoted.
+    Demoted {
+        /// Where its history ends.
+        end: P,
+        /// Its [`Role::superseded_by`]. Version 0.2.0 does not send it.
+        superseded_by: Option<u64>,
+    },
+    /// It does not accept this site, and says why.
+    Refusing(String),
+    /// One of its nodes has authenticated itself, but has not executed the request.
+    Failing(String),
+    /// No node responds. A sealed node counts too, because its cluster port is closed.
+    Unreachable,
+}
+
+/// What must happen before [`Event::Promote`](crate::Event::Promote).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PromotionPlan {
+    /// Nothing.
+    Forced,
+    /// The site is a demoted primary. Wait for its secondaries to call, in case one has been
+    /// promoted, and [check](PromotionPlan::check_former_primary) its former primary.
+    Reinstate,
+    /// Run a [`Promotion`].
+    Drain,
+}
+
+impl PromotionPlan {
+    /// The plan for `secondary/promote`.
+    ///
+    /// # Errors
+    /// If the site is not a secondary with a complete copy.
+    pub fn new(role: Role, copy: LocalCopy, force: bool) -> Result<Self, RoleError> {
+        role.require(Mode::Secondary)?;
+        match copy {
+            LocalCopy::Missing => Err(RoleError::NoCopy),
+            LocalCopy::Own | LocalCopy::Replicated if force => Ok(Self::Forced),
+            LocalCopy::Own | LocalCopy::Replicated if role.is_demoted() => Ok(Self::Reinstate),
+            LocalCopy::Own | LocalCopy::Replicated => Ok(Self::Drain),
+        }
+    }
+
+    /// Judges the former primary's response to a probe.
+    ///
+    /// # Errors
+    /// If it has not yielded to a promotion, and so may have taken writes since.
+    pub fn check_former_primary<P>(response: &Response<P>) -> Result<(), PromotionRefusal> {
+        match response {
+            Response::Accepted
+            | Response::Refusing(_)
+            | Response::Failing(_)
+            | Response::Demoted {
+                superseded_by: Some(0),
+                ..
+            } => Err(PromotionRefusal {
+                obstacle: Obstacle::FormerPrimary,
+                service: Service::Unchanged,
+            }),
+            Response::Demoted { .. } | Response::Unreachable => Ok(()),
+        }
+    }
+}
+
+/// The state of the stream from the primary. Times are milliseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Stream {
+    /// There is a session.
+    pub is_connected: bool,
+    /// It has reported an error, or is receiving a full copy.
+    pub is_stalled: bool,
+    /// The primary has announced that its changes will end.
+    pub will_end: bool,
+    /// The time through which all changes are stored, by the slower of the two sites' clocks.
+    pub stored_through_ms: Option<u64>,
+    /// Since when the site has been waiting for a message. `None`: it is storing one.
+    pub waiting_since_ms: Option<u64>,
+}
+
+/// What a secondary knows at one moment of a promotion.
+#[derive(Clone, Copy, Debug)]
+pub struct Progress<'a, P> {
+    /// The site's role.
+    pub role: Role,
+    /// Whose data it has.
+    pub copy: LocalCopy,
+    /// The point that its data equals.
+    pub position: &'a P,
+    /// The primary was demoted at `position`. It may have been promoted again since.
+    pub is_final: bool,
+    /// See [`Stream`].
+    pub stream: Stream,
+    /// When the request began.
+    pub began_ms: u64,
+    /// The current time.
+    pub now_ms: u64,
+    /// The time to wait has run out.
+    pub is_overdue: bool,
+}
+
+/// What to do next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PromotionStep {
+    /// Promote the site.
+    Promote {
+        /// The primary has confirmed that the site has all its writes. Otherwise, warn.
+        is_drained: bool,
+    },
+    /// Ask the primary to step aside, pass its response to [`Promotion::record_step_aside`], and
+    /// probe again.
+    RequestStepAside,
+    /// Probe again after a pause.
+    Wait,
+    /// Ask the primary to resume, probe it, and call [`Promotion::after_resume`].
+    RequestResume(Obstacle),
+    /// Fail the request.
+    Refuse(PromotionRefusal),
+}
+
+/// Why a promotion would lose writes. Each text ends with the remedy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    /// See [`Role::is_superseded`].
+    #[error(
+        "another cluster has been promoted, and may have writes that this one lacks; use \
+         update-primary to follow it, and wait until the status has promotable=true"
+    )]
+    Superseded,
+    /// See [`Response::Refusing`].
+    #[error(
+        "the primary is running, and may have writes that this cluster lacks ({0}); give this \
+         cluster a new activation token at update-primary"
+    )]
+    Rejected(String),
+    /// See [`Response::Failing`].
+    #[error(
+        "the primary is running, and may have writes that this cluster lacks ({0}); repair or \
+         stop the primary, and try again"
+    )]
+    PrimaryFailing(String),
+    /// The stream has not reached the beginning of the request.
+    #[error(
+        "the primary serves clients, and this cluster has not caught up with it; try again when \
+         the status has the state stream-wals and a low lag_ms"
+    )]
+    Behind,
+    /// The position is not the end of the primary's history.
+    #[error("the demoted primary has changes that this cluster lacks; try again")]
+    NotDrained,
+    /// The primary is unreachable, but its stream is still open.
+    #[error("the primary's changes are still being received; try again")]
+    Receiving,
+    /// See [`PromotionPlan::check_former_primary`].
+    #[error(
+        "this cluster's former primary is running, and may have writes that this one lacks; use \
+         update-primary with force=true to follow it"
+    )]
+    FormerPrimary,
+}
+
+/// Whether the primary serves clients after a refused promotion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Service {
+    /// It was not asked to step aside.
+    Unchanged,
+    /// It has resumed, or never stopped.
+    Resumed,
+    /// It was asked to resume, and has not responded since.
+    Unknown,
+    /// It may have stepped aside.
+    Stopped,
+}
+
+/// A refused promotion.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{obstacle}, or set force=true to lose the missing writes{}", .service.explanation())]
+pub struct PromotionRefusal {
+    /// See [`Obstacle`].
+    pub obstacle: Obstacle,
+    /// See [`Service`].
+    pub service: Service,
+}
+
+impl Service {
+    fn explanation(self) -> &'static str {
+        match self {
+            Self::Unchanged => "",
+            Self::Resumed => ". The primary serves clients",
+            Self::Unknown => {
+                ". The primary was asked to serve clients again, and has not responded since; \
+                 check its status"
+            }
+            Self::Stopped => {
+                ". The primary was asked to step aside, so neither cluster may be serving clients. \
+                 To undo that without a loss, promote the former primary with force=true"
+            }
+        }
+    }
+}
+
+/// A promotion that waits for the last changes of its primary.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Promotion<P> {
+    last_probe: Response<P>,
+    /// `Some` once the primary has been asked to step aside.
+    step_aside: Option<Response<P>>,
+}
+
+impl<P> Default for Promotion<P> {
+    fn default() -> Self {
+        Self {
+            last_probe: Response::Unreachable,
+            step_aside: None,
+        }
+    }
+}
+
+impl<P: PartialEq> Promotion<P> {
+    /// Decides the next step, from the response to a probe and what was read after it.
+    pub fn step(&mut self, probe: Response<P>, progress: &Progress<'_, P>) -> PromotionStep {
+        // A demoted primary that is restarting is waited for.
+        let is_restarting =
+            matches!(self.last_probe, Response::Demoted { .. }) && probe == Response::Unreachable;
+        if !is_restarting {
+            self.last_probe = probe;
+        }
+
+        let is_superseded = progress.role.is_superseded(progress.copy);
+        let obstacle = match &self.last_probe {
+            // The primary's data may be about to arrive.
+            Response::Accepted | Response::Demoted { .. } if is_superseded => Obstacle::Superseded,
+            _ if is_superseded => return self.refuse(Obstacle::Superseded),
+            Response::Accepted if !Safeguard::DrainServingPrimary.is_enabled() => {
+                return PromotionStep::Promote { is_drained: false };
+            }
+            Response::Accepted if !progress.has_caught_up() => Obstacle::Behind,
+            Response::Accepted => match &self.step_aside {
+                Some(Response::Refusing(why) | Response::Failing(why)) if progress.is_overdue => {
+                    Obstacle::PrimaryFailing(why.clone())
+                }
+                Some(_) if progress.is_overdue => Obstacle::NotDrained,
+                Some(_) | None => return PromotionStep::RequestStepAside,
+            },
+            // The stream has not delivered the promotion of another secondary yet.
+            Response::Demoted {
+                superseded_by: Some(epoch),
+                ..
+            } if *epoch > progress.role.epoch => Obstacle::Superseded,
+            Response::Demoted { end, .. } if end == progress.position => {
+                return PromotionStep::Promote { is_drained: true };
+            }
+            Response::Demoted { .. } => Obstacle::NotDrained,
+            Response::Refusing(why) => return self.refuse(Obstacle::Rejected(why.clone())),
+            Response::Failing(why) => Obstacle::PrimaryFailing(why.clone()),
+            Response::Unreachable if !progress.is_final && progress.is_receiving() => {
+                Obstacle::Receiving
+            }
+            Response::Unreachable => return PromotionStep::Promote { is_drained: false },
+        };
+        if !progress.is_overdue {
+            PromotionStep::Wait
+        } else if self.has_requested_step_aside() {
+            PromotionStep::RequestResume(obstacle)
+        } else {
+            self.refuse(obstacle)
+        }
+    }
+
+    /// Completes [`PromotionStep::RequestStepAside`]. The next probe shows the result.
+    pub fn record_step_aside(&mut self, response: Response<P>) {
+        self.step_aside = Some(response);
+    }
+
+    /// Whether the primary may have stopped serving clients because of this promotion.
+    #[must_use]
+    pub fn has_requested_step_aside(&self) -> bool {
+        self.step_aside.is_some()
+    }
+
+    /// Completes [`PromotionStep::RequestResume`]. `resume` is `Unreachable` if the feature level
+    /// does not allow the request. `Ok`: the primary is lost, so promote the site, with a warning.
+    ///
+    /// # Errors
+    /// If the primary responds, or may have resumed.
+    pub fn after_resume(
+        obstacle: Obstacle,
+        resume: &Response<P>,
+        probe: &Response<P>,
+    ) -> Result<(), PromotionRefusal> {
+        let service = match probe {
+            Response::Unreachable if *resume != Response::Unreachable => Service::Unknown,
+            Response::Unreachable if obstacle != Obstacle::Superseded => return Ok(()),
+            Response::Accepted | Response::Refusing(_) => Service::Resumed,
+            Response::Demoted { .. } | Response::Failing(_) | Response::Unreachable => {
+                Service::Stopped
+            }
+        };
+        Err(PromotionRefusal { obstacle, service })
+    }
+
+    fn refuse(&self, obstacle: Obstacle) -> PromotionStep {
+        let service = if self.has_requested_step_aside() {
+            Service::Stopped
+        } else {
+            Service::Unchanged
+        };
+        PromotionStep::Refuse(PromotionRefusal { obstacle, service })
+    }
+}
+
+impl<P> Progress<'_, P> {
+    /// Whether the stream works, and has passed the beginning of the request.
+    fn has_caught_up(&self) -> bool {
+        let stream = self.stream;
+        stream.is_connected && !stream.is_stalled && stream.stored_through_ms > Some(self.began_ms)
+    }
+
+    /// Whether changes may still arrive, as from the socket's buffer after the primary has crashed.
+    fn is_receiving(&self) -> bool {
+        // Not from before the request: this node may have been frozen.
+        let waited_ms = self.stream.waiting_since_ms.map_or(0, |since_ms| {
+            self.now_ms.saturating_sub(since_ms.max(self.began_ms))
+        });
+        self.stream.is_connected && (self.stream.will_end || waited_ms < SILENCE_MS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STREAMING: Stream = Stream {
+        is_connected: true,
+        is_stalled: false,
+        will_end: false,
+        stored_through_ms: Some(10_100),
+        waiting_since_ms: None,
+    };
+
+    /// A secondary at the point 7, whose request began at 10 s and is overdue.
+    fn progress(stream: Stream) -> Progress<'static, u64> {
+        Progress {
+            role: Role {
+                mode: Mode::Secondary,
+                epoch: 1,
+                has_primary: true,
+                ..Role::default()
+            },
+            copy: LocalCopy::Replicated,
+            position: &7,
+            is_final: false,
+            stream,
+            began_ms: 10_000,
+            now_ms: 11_000,
+            is_overdue: true,
+        }
+    }
+
+    fn step(probe: Response<u64>, progress: &Progress<'_, u64>) -> PromotionStep {
+        Promotion::default().step(probe, progress)
+    }
+
+    fn refused(obstacle: Obstacle) -> PromotionStep {
+        let service = Service::Unchanged;
+        PromotionStep::Refuse(PromotionRefusal { obstacle, service })
+    }
+
+    fn demoted(end: u64, superseded_by: Option<u64>) -> Response<u64> {
+        Response::Demoted { end, superseded_by }
+    }
+
+    #[test]
+    fn only_a_secondary_that_has_caught_up_asks_a_serving_primary_to_step_aside() {
+        let serving = |change: fn(&mut Stream)| {
+            let mut stream = STREAMING;
+            change(&mut stream);
+            step(Response::Accepted, &progress(stream))
+        };
+        assert_eq!(serving(|_| ()), PromotionStep::RequestStepAside);
+        for (case, step) in [
+            ("backlog", serving(|it| it.stored_through_ms = Some(9_000))),
+            ("nothing stored", serving(|it| it.stored_through_ms = None)),
+            ("closed", serving(|it| it.is_connected = false)),
+            ("stalled", serving(|it| it.is_stalled = true)),
+        ] {
+            assert_eq!(step, refused(Obstacle::Behind), "{case}");
+        }
+    }
+
+    #[test]
+    fn a_primary_that_responds_must_confirm_the_position() {
+        let why = || "why".to_owned();
+        let drained = PromotionStep::Promote { is_drained: true };
+        for (probe, expected) in [
+            (demoted(7, None), drained.clone()),
+            (demoted(7, Some(1)), drained),
+            (demoted(7, Some(2)), refused(Obstacle::Superseded)),
+            (demoted(8, None), refused(Obstacle::NotDrained)),
+            (
+                Response::Refusing(why()),
+                refused(Obstacle::Rejected(why())),
+            ),
+            (
+                Response::Failing(why()),
+                refused(Obstacle::PrimaryFailing(why())),
+            ),
+        ] {
+            assert_eq!(step(probe, &progress(Stream::default())), expected);
+        }
+    }
+
+    #[test]
+    fn an_earlier_demotion_does_not_count_as_drained() {
+        let mut progress = progress(Stream::default());
+        progress.is_final = true;
+        let expected = PromotionStep::Promote { is_drained: false };
+        assert_eq!(step(Response::Unreachable, &progress), expected);
+    }
+
+    #[test]
+    fn a_superseded_site_never_proceeds() {
+        let mut progress = progress(STREAMING);
+        progress.copy = LocalCopy::Own;
+        for probe in [Response::Accepted, demoted(7, None), Response::Unreachable] {
+            assert_eq!(step(probe, &progress), refused(Obstacle::Superseded));
+        }
+    }
+
+    #[test]
+    fn only_a_closed_or_silent_stream_is_not_waited_for() {
+        for (case, is_connected, will_end, waiting_since_ms, now_ms, waits) in [
+            ("closed", false, false, None, 10_000, false),
+            ("a slow write", true, false, None, 15_000, true),
+            ("between messages", true, false, Some(14_000), 15_000, true),
+            ("after a freeze", true, false, Some(1), 10_010, true),
+            ("a partition", true, false, Some(1), 13_000, false),
+            ("known to be demoted", true, true, Some(1), 13_000, true),
+        ] {
+            let mut progress = progress(Stream {
+                is_connected,
+                will_end,
+                waiting_since_ms,
+                ..Stream::default()
+            });
+            (progress.now_ms, progress.is_overdue) = (now_ms, false);
+            let step = step(Response::Unreachable, &progress);
+            assert_eq!(step == PromotionStep::Wait, waits, "{case}");
+        }
+    }
+}
