@@ -34,6 +34,22 @@ impl Raft {
         self.0.state.changes(&cluster.log, after, max_bytes).await
     }
 
+    /// Identifies the history through log index `index`: two logs with the same hash there have the
+    /// same entries, even if one comes from storage that was reverted to an earlier copy. `None` if
+    /// this node has not applied that entry, or has purged those that the hash covers.
+    ///
+    /// # Errors
+    /// `Failed` if the log cannot be read.
+    pub async fn log_hash(&self, index: u64) -> Result<Option<[u8; 32]>, ChangesError> {
+        let cluster = &self.0.cluster;
+        let applied = self.wait_applied(index, now() + cluster.timing.election_max);
+        if applied.await.is_err() {
+            return Ok(None);
+        }
+        let hash = cluster.log.hash_through(index).await;
+        hash.map_err(|error| ChangesError::Failed(error.to_string()))
+    }
+
     /// Keeps the log entries after index `after` from being purged on this node, within the limit
     /// for lagging members and while the disk has space; `None` releases this hold. There is only
     /// one hold, and it does not survive a restart.

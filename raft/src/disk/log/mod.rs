@@ -22,6 +22,7 @@ pub(crate) mod existence;
 mod flusher;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
+mod hash;
 mod offline;
 mod reader;
 mod record;

@@ -180,3 +180,22 @@ async fn a_log_that_lacks_the_applied_entry_is_not_used() {
     assert_eq!(found, Err(ChangesError::Unavailable));
     stores.close().await;
 }
+
+#[tokio::test]
+async fn the_hash_of_a_log_covers_the_last_command_and_the_entries_after_it() {
+    let blank = |index| RaftEntry {
+        log_id: log_id(1, 1, index),
+        payload: EntryPayload::Blank,
+    };
+    let mut hashes = Vec::new();
+    for second in [entry(2, deletion(None)), failing(2), blank(2), blank(2)] {
+        let dir = tempfile::tempdir().unwrap();
+        let stores = Stores::open(dir.path(), &identity(1)).unwrap();
+        run(&stores, vec![entry(1, deletion(None)), second, blank(3)]).await;
+        hashes.push(stores.log.hash_through(3).await.unwrap().unwrap());
+        assert_eq!(stores.log.hash_through(4).await.unwrap(), None);
+        stores.close().await;
+    }
+    assert!(hashes[0] != hashes[1] && hashes[0] != hashes[2] && hashes[1] != hashes[2]);
+    assert_eq!(hashes[2], hashes[3]);
+}
