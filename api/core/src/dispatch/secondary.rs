@@ -40,6 +40,8 @@ const OPERATOR_PATTERNS: &[&str] = &[
     "key-status",
     "loggers",
     "loggers/{name}",
+    "managed-keys/pkcs11/{name}/test/encrypt",
+    "managed-keys/pkcs11/{name}/test/sign",
     "metrics",
     "monitor",
     "nodes",
@@ -49,7 +51,9 @@ const OPERATOR_PATTERNS: &[&str] = &[
     "replication/dr/secondary/disable",
     "replication/dr/secondary/generate-public-key",
     "replication/dr/secondary/merkle-check",
+    "replication/dr/secondary/operation-token/accessors",
     "replication/dr/secondary/operation-token/delete",
+    "replication/dr/secondary/operation-token/revoke",
     "replication/dr/secondary/promote",
     "replication/dr/secondary/recover",
     "replication/dr/secondary/reindex",
@@ -159,9 +163,11 @@ pub(crate) async fn authenticate_operator(
     client: IpAddr,
 ) -> Result<Option<AuthenticatedCaller>, ApiError> {
     if is_operation_token(node, token) {
+        let accessor = node.dr().and_then(|dr| dr.operation_token_accessor(token));
         return Ok(Some(AuthenticatedCaller::dr_operator(
             core.storage().barrier(),
             token,
+            accessor.unwrap_or_default(),
         )));
     }
     if !token::is_batch(token) {

@@ -1,7 +1,7 @@
 //! Disaster recovery (DR) replication: the cluster's role, its status, and the operations that
 //! change them.
 
-use std::time::Instant;
+use std::{collections::BTreeMap, time::Instant};
 
 use async_trait::async_trait;
 use schemars::JsonSchema;
@@ -123,6 +123,9 @@ pub struct DrPeer {
     /// cannot. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_weaker_seal: bool,
+    /// When the secondary's data was last found equal to the primary's, in RFC 3339 format. Empty
+    /// if that is unknown.
+    pub last_verified: String,
 }
 
 /// The status of DR replication.
@@ -175,11 +178,59 @@ pub struct DrStatus {
     /// Whether this cluster was promoted and its former primary has not confirmed that it has
     /// stopped serving.
     pub former_primary_unconfirmed: bool,
-    /// Why replication is not making progress. Empty if it is.
+    /// Why replication is not making progress, or that the data of the clusters has differed. Empty
+    /// if neither is the case.
     pub last_error: String,
     /// What can open this cluster's data.
     #[serde(skip_serializing_if = "DrSealProtection::is_unknown")]
     pub seal_protection: DrSealProtection,
+    /// When the secondary's data was last found equal to the primary's, in RFC 3339 format. On a
+    /// primary, the earliest time of its secondaries. Empty if a copy has not been verified, or if
+    /// a secondary has not reported to this cluster's leader.
+    pub last_verified: String,
+    /// When a secondary's data was last found to differ from the primary's, in RFC 3339 format.
+    /// Empty if that is not known to have happened.
+    pub last_mismatch: String,
+    /// Whether a comparison of the data is requested or in progress.
+    pub verifying: bool,
+    /// Why the last comparison of the data had no result. Empty if it had one.
+    pub verification_error: String,
+    /// The number of valid DR operation tokens of a secondary.
+    pub operation_tokens: u64,
+}
+
+/// The result of comparing a secondary's data with its primary's.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DrVerificationResult {
+    /// The data is equal.
+    Equal,
+    /// The data differs, and the secondary gets a full copy.
+    Different,
+    /// The comparison continues in the background.
+    InProgress,
+    /// The data could not be compared, for this reason.
+    Failed(String),
+}
+
+/// A valid DR operation token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DrOperationToken {
+    /// Identifies the token, but cannot authenticate.
+    pub accessor: String,
+    /// When it expires, in milliseconds since the Unix epoch. `None` below feature level 3.
+    pub expires_ms: Option<u64>,
+}
+
+impl DrOperationToken {
+    /// Describes a token.
+    #[must_use]
+    pub fn new(accessor: String, expires_ms: Option<u64>) -> Self {
+        Self {
+            accessor,
+            expires_ms,
+        }
+    }
 }
 
 /// The parameters of a new activation token.
@@ -248,8 +299,8 @@ pub trait DrReplication: Send + Sync {
     ) -> Result<Vec<String>, ClusterError>;
     /// Disables replication on a secondary, which then serves the data that it has.
     async fn disable_secondary(&self, deadline: Instant) -> Result<Vec<String>, ClusterError>;
-    /// Makes `token` a DR operation token of this secondary, until it is deleted or the cluster
-    /// stops being a secondary.
+    /// Makes `token` a DR operation token of this secondary, until it expires or is revoked, the
+    /// recovery keys change, or the cluster stops being a secondary.
     async fn add_operation_token(&self, token: &str, deadline: Instant)
     -> Result<(), ClusterError>;
     /// Invalidates a DR operation token. An unknown token is not an error.
@@ -261,4 +312,46 @@ pub trait DrReplication: Send + Sync {
     /// Whether `token` is a DR operation token, according to the keyring that this node uses.
     /// Cheap, on any node.
     fn is_operation_token(&self, token: &str) -> bool;
+    /// The accessor of `token`, if it is a DR operation token. Cheap, on any node.
+    fn operation_token_accessor(&self, _token: &str) -> Option<String> {
+        None
+    }
+    /// Lists the valid DR operation tokens.
+    async fn operation_tokens(
+        &self,
+        _deadline: Instant,
+    ) -> Result<Vec<DrOperationToken>, ClusterError> {
+        Err(unsupported("listing DR operation tokens"))
+    }
+    /// Revokes the DR operation token with this accessor, or all for `None`. Returns their number.
+    async fn revoke_operation_tokens(
+        &self,
+        _accessor: Option<&str>,
+        _deadline: Instant,
+    ) -> Result<usize, ClusterError> {
+        Err(unsupported("revoking DR operation tokens"))
+    }
+    /// Compares the data of this secondary, or of each secondary of this primary, with the
+    /// primary's. Joins a comparison in progress. Waits a limited time, and returns the results by
+    /// secondary ID.
+    async fn verify(
+        &self,
+        _deadline: Instant,
+    ) -> Result<Vec<(String, DrVerificationResult)>, ClusterError> {
+        Err(unsupported("comparing the data of DR clusters"))
+    }
+    /// Tests that this primary reaches the cluster port of the secondary `id` at each of
+    /// `addresses`. Returns the cause for each address at which it does not.
+    async fn check_secondary(
+        &self,
+        _id: &str,
+        _addresses: &[String],
+        _deadline: Instant,
+    ) -> Result<BTreeMap<String, String>, ClusterError> {
+        Err(unsupported("testing the link to a DR secondary"))
+    }
+}
+
+fn unsupported(operation: &str) -> ClusterError {
+    ClusterError::Refused(format!("this node does not support {operation}"))
 }

@@ -6,11 +6,16 @@ use std::{sync::Mutex, time::Instant};
 use async_trait::async_trait;
 use strongroom_api::ports::{
     ClusterError,
-    replication::{DrMode, DrReplication, DrRole, DrStatus, SecondaryTokenRequest},
+    replication::{
+        DrMode, DrOperationToken, DrReplication, DrRole, DrStatus, DrVerificationResult,
+        SecondaryTokenRequest,
+    },
 };
 use zeroize::Zeroizing;
 
 pub(crate) const ACTIVATION_TOKEN: &str = "activation-0f6c2b7e9d1a4853";
+/// The accessor of every operation token.
+pub(crate) const ACCESSOR: &str = "accessor-of-an-operator";
 
 #[derive(Clone, Default)]
 struct Keyring {
@@ -31,6 +36,8 @@ struct Keyrings {
 pub(crate) struct TestDr {
     keyrings: Mutex<Keyrings>,
     calls: Mutex<Vec<String>>,
+    /// The results of a verification, by secondary ID.
+    pub(crate) verifications: Mutex<Vec<(String, DrVerificationResult)>>,
 }
 
 impl TestDr {
@@ -166,5 +173,33 @@ impl DrReplication for TestDr {
         let keyrings = self.keyrings.lock().unwrap();
         let mut tokens = keyrings.used.operation_tokens.iter();
         tokens.any(|known| known == token)
+    }
+
+    fn operation_token_accessor(&self, token: &str) -> Option<String> {
+        self.is_operation_token(token).then(|| ACCESSOR.to_owned())
+    }
+
+    async fn operation_tokens(&self, _: Instant) -> Result<Vec<DrOperationToken>, ClusterError> {
+        let keyrings = self.keyrings.lock().unwrap();
+        let tokens = keyrings.used.operation_tokens.iter();
+        Ok(tokens
+            .map(|_| DrOperationToken::new(ACCESSOR.to_owned(), Some(1000)))
+            .collect())
+    }
+
+    async fn revoke_operation_tokens(
+        &self,
+        accessor: Option<&str>,
+        _: Instant,
+    ) -> Result<usize, ClusterError> {
+        self.record(&format!("revoke_operation_tokens {accessor:?}"));
+        Ok(accessor.is_none_or(|accessor| accessor == ACCESSOR).into())
+    }
+
+    async fn verify(
+        &self,
+        _: Instant,
+    ) -> Result<Vec<(String, DrVerificationResult)>, ClusterError> {
+        Ok(self.verifications.lock().unwrap().clone())
     }
 }

@@ -7,7 +7,7 @@ use http::HeaderValue;
 use serde_json::{Value, json};
 use strongroom_api::{
     HttpSettings, Service, UnauthenticatedShareAccess,
-    ports::replication::{DISABLED_ON_SECONDARY, DrMode},
+    ports::replication::{DISABLED_ON_SECONDARY, DrMode, DrVerificationResult},
 };
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::support::{
     Answer,
-    dr::ACTIVATION_TOKEN,
+    dr::{ACCESSOR, ACTIVATION_TOKEN},
     lab::{Lab, may},
     repeated, request, settings,
 };
@@ -33,7 +33,8 @@ const SERVED: &str = "
     GET replication/status, GET replication/dr/status, GET replication/performance/status,
     GET replication/dr/secondary/generate-operation-token/attempt, DELETE replication/dr/secondary/generate-operation-token/attempt,
     POST replication/dr/secondary/generate-*, POST replication/dr/secondary/promote, POST replication/dr/secondary/update-primary,
-    POST replication/dr/secondary/disable, POST replication/dr/secondary/operation-token/delete,
+    POST replication/dr/secondary/disable, POST replication/dr/secondary/operation-token/*,
+    LIST replication/dr/secondary/operation-token/accessors, POST managed-keys/pkcs11/{name}/test/*,
     POST replication/dr/secondary/reindex, POST replication/dr/secondary/recover, POST replication/dr/secondary/merkle-check,
     POST rotate/cluster-ca, POST rotate/root, POST rotate/seal, DELETE rotate/seal,
     GET sealwrap/keys, GET sealwrap/rewrap, POST sealwrap/rewrap,
@@ -263,6 +264,59 @@ async fn only_operation_tokens_and_permitted_batch_tokens_are_accepted() {
     assert_eq!(lab.ask(1, delete, &token, Value::Null).await.code(), 204);
     let deleted = lab.ask(1, "GET sys/loggers", &token, Value::Null).await;
     assert_eq!(deleted.code(), 403);
+}
+
+#[tokio::test]
+async fn operation_tokens_are_listed_revoked_and_audited_by_their_accessor() {
+    const REVOKE: &str = "sys/replication/dr/secondary/operation-token/revoke";
+    let (lab, folder) = (Lab::new(2).await, tempfile::tempdir().unwrap());
+    let file = folder.path().join("audit.log");
+    let options = json!({ "file_path": file, "hmac_accessor": "false" });
+    let device = json!({ "type": "file", "options": options });
+    lab.set("sys/audit/file", device).await;
+    let token = become_secondary(&lab).await;
+
+    let list = "LIST sys/replication/dr/secondary/operation-token/accessors";
+    let listed = lab.ask(1, list, &token, Value::Null).await.json();
+    assert_eq!(listed["data"]["keys"], json!([ACCESSOR]));
+    let expiry = listed["data"]["key_info"][ACCESSOR]["expire_time"].as_str();
+    assert!(expiry.unwrap().starts_with("1970-01-01T00:00:01"));
+    let either = || json!("set either accessor or all=true");
+    #[rustfmt::skip]
+    check(&lab.nodes[1], &token, &[
+        ("POST", REVOKE, json!({}), 400, either()),
+        ("POST", REVOKE, json!({ "accessor": ACCESSOR, "all": true }), 400, either()),
+        ("POST", REVOKE, json!({ "accessor": "x" }), 400, json!("no DR operation token has this accessor")),
+        ("POST", REVOKE, json!({ "all": true }), 204, Value::Null),
+    ]).await;
+    assert_eq!(
+        lab.cluster.dr.take_calls(),
+        ["Some(\"x\")", "None"].map(|it| format!("revoke_operation_tokens {it}"))
+    );
+    let text = fs::read_to_string(file).unwrap();
+    let record = text.lines().find(|line| line.contains(REVOKE));
+    let record: Value = serde_json::from_str(record.unwrap()).unwrap();
+    assert_eq!(record["auth"]["accessor"], ACCESSOR);
+}
+
+#[tokio::test]
+async fn merkle_check_reports_the_worst_result_and_fails_without_one() {
+    use DrVerificationResult::{Different, Equal, Failed, InProgress};
+    let lab = Lab::new(1).await;
+    lab.cluster.dr.set_mode(DrMode::Primary);
+    for (other, code, result) in [
+        (Equal, 200, json!("equal")),
+        (InProgress, 200, json!("in-progress")),
+        (Different, 200, json!("different")),
+        (Failed("unreadable".to_owned()), 503, Value::Null),
+    ] {
+        let results = vec![("b".to_owned(), other), ("c".to_owned(), Equal)];
+        *lab.cluster.dr.verifications.lock().unwrap() = results;
+        let what = "POST sys/replication/merkle-check";
+        let response = lab.ask(0, what, &lab.root, Value::Null).await;
+        assert_eq!(response.code(), code, "{response:?}");
+        assert_eq!(response.json()["data"]["result"], result);
+    }
 }
 
 #[tokio::test]

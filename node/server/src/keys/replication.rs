@@ -36,6 +36,10 @@ pub(crate) struct ReplicationState {
     pub(crate) former: Option<FormerPrimary>,
     /// SHA-256 of each DR operation token, the oldest first.
     pub(crate) operation_tokens: Vec<String>,
+    /// When each of them expires, in milliseconds since the Unix epoch. Empty below feature level
+    /// 3.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) operation_token_expiries: BTreeMap<String, u64>,
     /// The private key for the next activation, as PKCS#8 in base64, or empty.
     pub(crate) pending_key: Secret,
 }

@@ -1,19 +1,19 @@
 //! Implements the API's trait for DR replication.
 
-use std::{sync::Arc, time::Instant};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use async_trait::async_trait;
+use strongroom_base::clock;
 use strongroom_core::ports::{
     ClusterError,
-    replication::{DrReplication, DrStatus, SecondaryTokenRequest},
+    replication::{
+        DrOperationToken, DrReplication, DrStatus, DrVerificationResult, SecondaryTokenRequest,
+    },
 };
 use zeroize::Zeroizing;
 
 use super::NodePort;
-use crate::replication::{
-    operations::{self, Operation},
-    status,
-};
+use crate::replication::{operation_tokens, operations::Operation, status};
 
 impl NodePort {
     async fn operation(&self, deadline: Instant) -> Result<Operation, ClusterError> {
@@ -130,10 +130,44 @@ impl DrReplication for NodePort {
     }
 
     fn is_operation_token(&self, token: &str) -> bool {
-        let active_core = self
-            .0
-            .unsealed()
-            .and_then(|unsealed| unsealed.serving.active_core());
-        active_core.is_some_and(|active_core| operations::is_operation_token(&active_core, token))
+        self.operation_token_accessor(token).is_some()
+    }
+
+    fn operation_token_accessor(&self, token: &str) -> Option<String> {
+        let state = self.0.unsealed()?.serving.active_core()?.keys.replication();
+        operation_tokens::look_up(&state, token, clock::now_ms())
+    }
+
+    async fn operation_tokens(
+        &self,
+        deadline: Instant,
+    ) -> Result<Vec<DrOperationToken>, ClusterError> {
+        self.operation(deadline).await?.operation_tokens()
+    }
+
+    async fn revoke_operation_tokens(
+        &self,
+        accessor: Option<&str>,
+        deadline: Instant,
+    ) -> Result<usize, ClusterError> {
+        let operation = self.operation(deadline).await?;
+        operation.revoke_operation_tokens(accessor).await
+    }
+
+    async fn verify(
+        &self,
+        deadline: Instant,
+    ) -> Result<Vec<(String, DrVerificationResult)>, ClusterError> {
+        self.operation(deadline).await?.verify().await
+    }
+
+    async fn check_secondary(
+        &self,
+        id: &str,
+        addresses: &[String],
+        deadline: Instant,
+    ) -> Result<BTreeMap<String, String>, ClusterError> {
+        let operation = self.operation(deadline).await?;
+        operation.check_secondary(id, addresses).await
     }
 }

@@ -180,7 +180,7 @@ impl Operation {
                 is_final: false,
                 ..position.point.clone()
             };
-            let put = position::put(&point, self.dr.cluster.raft.state().last_restore());
+            let put = position::put(&point, self.dr.cluster.raft.state().last_restore(), level);
             ops = vec![position.unchanged(), put.map_err(ClusterError::Failed)?];
         }
         self.change(DrMode::Secondary, |state, keyring| {
@@ -212,6 +212,7 @@ impl Operation {
                 epoch: token.epoch,
                 upstream: Some(token.upstream.clone()),
                 operation_tokens: std::mem::take(&mut state.operation_tokens),
+                operation_token_expiries: std::mem::take(&mut state.operation_token_expiries),
                 former: state
                     .former
                     .take()

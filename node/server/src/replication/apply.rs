@@ -13,6 +13,7 @@ use strongroom_raft::{Command, KeyEffect, KeyPrecondition, Op, ProposeError, fai
 use strongroom_seal::barrier::core_key;
 
 use super::{
+    operation_tokens,
     position::{self, Position},
     primary_keys::{PrimaryKeys, terms},
     rows::{Layers, LocalKeys, into_op, is_partial, size_of},
@@ -82,6 +83,9 @@ impl<'a> Applier<'a> {
                     return Err(KEYS_DIFFER.into());
                 }
                 keys.note(state);
+                if !recovery.is_empty() {
+                    operation_tokens::revoke_all(state);
+                }
                 Ok(recovery.clone())
             });
             changed.await.map_err(error_text)?;
@@ -138,7 +142,7 @@ impl<'a> Applier<'a> {
                 timeline: through.timeline.clone(),
                 index,
                 time_ms,
-                is_final: false,
+                ..Point::default()
             });
         }
         let stored = &self.position.point;
@@ -161,13 +165,14 @@ impl<'a> Applier<'a> {
         keyring_at: u64,
     ) -> Result<(), Stop> {
         let raft = &self.dr.cluster.raft;
+        let level = self.served.core.storage().feature_level();
         let mut ops = vec![
             self.position.unchanged(),
             Op::Check {
                 key: core_key(KEYRING).into(),
                 expect: KeyPrecondition::ModIndex(keyring_at),
             },
-            position::put(&point, raft.state().last_restore())?,
+            position::put(&point, raft.state().last_restore(), level)?,
         ];
         if effects.iter().any(is_partial) {
             ops.push(layers.partly_wrapped()?);

@@ -34,7 +34,7 @@ use crate::{
 /// The DNS name in the certificate of every node of a primary.
 pub(super) const PRIMARY_NAME: &str = "primary.dr.strongroom";
 const SECONDARY_NAME: &str = "secondary.dr.strongroom";
-const TOKEN_PREFIX: &str = "dra.";
+pub(super) const TOKEN_PREFIX: &str = "dra.";
 const SECRET_LEN: usize = 43;
 
 /// What an activation token says.

@@ -4,11 +4,13 @@
 use std::{sync::Arc, time::Duration};
 
 use strongroom_base::clock;
+use strongroom_kit::Feature;
 
 use super::{
     apply::{Applier, NOT_FOLLOWING},
     dial::{self, Connection},
     full_copy::FullCopy,
+    history,
     links::Uplink,
     measure,
     position::Position,
@@ -16,6 +18,8 @@ use super::{
     replaced,
     state::Replication,
     state_change::served,
+    verification::{self, SecondaryVerifier},
+    verification_state::Comparison,
     wire::{self, Ack, Down, Hello, Purpose, Stop},
 };
 use crate::{
@@ -41,6 +45,8 @@ struct Following<'f> {
     has_progressed: bool,
     /// What the primary was told of this cluster's seal.
     has_hsm: bool,
+    /// The stored result of the last verification has been read.
+    has_loaded_verification: bool,
 }
 
 impl Drop for Following<'_> {
@@ -57,6 +63,7 @@ pub(super) async fn run(dr: Arc<Replication>, upstream: Upstream) {
         wants_full_copy: false,
         has_progressed: false,
         has_hsm: false,
+        has_loaded_verification: false,
     };
     let mut pause = FIRST_PAUSE;
     loop {
@@ -110,17 +117,31 @@ impl Following<'_> {
             .as_ref()
             .filter(|_| state.follows(self.upstream));
         let upstream = upstream.ok_or(NOT_FOLLOWING)?;
-        let position = Position::load(&dr.cluster.raft).await?;
+        if !std::mem::replace(&mut self.has_loaded_verification, true) {
+            Box::pin(verification::load(dr, &served, upstream)).await;
+        }
+        let verification = dr.links.primary().verification.clone();
+        let mut position = Position::load(&dr.cluster.raft).await?;
+        if let Some(Position { point, .. }) = &mut position {
+            history::add_hash(&dr.cluster.raft, point)
+                .await
+                .map_err(error_text)?;
+        }
         let hello = Hello {
             position: position.as_ref().map(|position| position.point.clone()),
-            wants_full_copy: self.wants_full_copy,
+            wants_full_copy: self.wants_full_copy || verification.needs_full_copy,
             ..dial::hello(dr, upstream, Purpose::Replicate, state.epoch)
         };
         self.has_hsm = hello.has_hsm;
         let (mut connection, welcome) = dial::dial(upstream, &hello).await?;
         dr.links.primary().node = welcome.node.unwrap_or_default();
-        let name = replaced::name_of(position.as_ref(), upstream);
-        if welcome.has_diverged && !replaced::is_saved(&dr.host, &name)? {
+        let mut name = replaced::name_of(position.as_ref(), upstream);
+        if verification.needs_full_copy {
+            // Other data may have been saved at the same position.
+            name = format!("{name}-{}", verification.report.mismatch_ms);
+        }
+        let has_diverged = welcome.has_diverged || verification.needs_full_copy;
+        if has_diverged && !replaced::is_saved(&dr.host, &name)? {
             drop(connection);
             dr.links.primary().copied_rows = Some(0);
             Box::pin(replaced::save(&dr.snapshots, &name)).await?;
@@ -131,29 +152,66 @@ impl Following<'_> {
             measure::full_copy();
             Box::pin(self.copy(&mut connection)).await?;
             self.wants_full_copy = false;
-            dr.links.primary().reached = None;
+            let mut link = dr.links.primary();
+            link.reached = None;
+            link.verification.note_full_copy();
             return Ok(());
         }
         let position = position.ok_or(UNEXPECTED)?;
-        let mut applier = Applier::new(dr, served, self.upstream, position)?;
+        let applier = Applier::new(dr, Arc::clone(&served), self.upstream, position)?;
+        let verifier = SecondaryVerifier::new(dr, served, self.upstream);
+        Box::pin(self.stream(&mut connection, applier, verifier)).await
+    }
+
+    /// Stores the primary's changes until that fails, or the data turns out to differ.
+    async fn stream(
+        &mut self,
+        connection: &mut Connection,
+        mut applier: Applier<'_>,
+        mut verifier: SecondaryVerifier<'_>,
+    ) -> Result<(), Stop> {
         let mut index = 0;
         loop {
-            let message = self.next(&mut connection, index).await?;
-            if let Down::Keys(keys) = message {
-                Box::pin(applier.keys(self.open(keys, &connection)?)).await?;
-                continue;
+            let mut wants_verification = false;
+            match self.next(connection, index).await? {
+                Down::Keys(keys) => {
+                    Box::pin(applier.keys(self.open(keys, connection)?)).await?;
+                    continue;
+                }
+                Down::Changes(changes) => {
+                    wants_verification = changes.wants_verification;
+                    let reached = Box::pin(applier.changes(changes)).await?;
+                    index = reached.index;
+                    let mut link = self.dr.links.primary();
+                    if !std::mem::take(&mut link.error).is_empty() {
+                        tracing::info!("DR replication has resumed");
+                    }
+                    link.reached = Some((reached, clock::now_ms()));
+                    self.has_progressed = true;
+                }
+                Down::Verify(point) => Box::pin(verifier.start_scan(&point)).await,
+                Down::Digest(digest) => verifier.receive_digest(digest),
+                Down::Welcome(_)
+                | Down::Refused(_)
+                | Down::Failed(_)
+                | Down::NeedsFullCopy(_)
+                | Down::Rows(_)
+                | Down::Copied(_)
+                | Down::Busy(_)
+                | Down::NotLeader(_) => return Err(UNEXPECTED.into()),
             }
-            let Down::Changes(changes) = message else {
-                return Err(UNEXPECTED.into());
-            };
-            let reached = Box::pin(applier.changes(changes)).await?;
-            index = reached.index;
-            let mut link = dr.links.primary();
-            if !std::mem::take(&mut link.error).is_empty() {
-                tracing::info!("DR replication has resumed");
+            if Box::pin(verifier.poll(wants_verification)).await == Some(Comparison::Different) {
+                // Tells the primary now, because saving the data may take long.
+                return Ok(wire::send(connection, self.ack(index), SILENCE).await?);
             }
-            link.reached = Some((reached, clock::now_ms()));
-            self.has_progressed = true;
+        }
+    }
+
+    fn ack(&self, index: u64) -> Ack {
+        let report = self.dr.links.primary().verification.report.clone();
+        Ack {
+            index,
+            verification: Some(report),
         }
     }
 
@@ -182,12 +240,13 @@ impl Following<'_> {
         loop {
             dial::check_seal(&self.dr.key_store, self.has_hsm)?;
             // What has arrived may say why the primary has closed the connection.
-            let sent = wire::send(connection, Ack { index }, SILENCE).await;
+            let sent = wire::send(connection, self.ack(index), SILENCE).await;
             let message = dial::receive(connection, SILENCE).await?;
             let mut link = self.dr.links.primary();
             (link.is_connected, link.heard_ms) = (sent.is_ok(), clock::now_ms());
             if let Down::Keys(keys) = &message {
                 link.is_demoted = keys.is_demoted;
+                link.verification.is_supported = keys.level >= Feature::ReplicationGuards.level();
             }
             if !matches!(message, Down::Busy(_)) {
                 link.waiting_since_ms = None;

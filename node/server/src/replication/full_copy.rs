@@ -18,6 +18,7 @@ use strongroom_seal::barrier::Barrier;
 
 use super::{
     apply::NOT_FOLLOWING,
+    operation_tokens,
     position::{self, Position},
     primary_keys::PrimaryKeys,
     rows::{Layers, LocalKeys, into_op, is_partial, size_of},
@@ -190,7 +191,9 @@ impl<'c> FullCopy<'c> {
             puts.extend(rows.require(name).ok().map(|value| (name, value.to_vec())));
         }
         // A later put replaces an earlier one.
-        puts.extend(self.keys.recovery_rows(&dr.key_store, &rows).await?);
+        let recovery = self.keys.recovery_rows(&dr.key_store, &rows).await?;
+        let is_rekeyed = !recovery.is_empty();
+        puts.extend(recovery);
         let _turn = dr.key_store.update_lock.lock().await;
         let (_, root_key, own) = rotation::decrypt_stored_keys(&dr.cluster.raft, &dr.host.hsm)
             .await
@@ -201,9 +204,9 @@ impl<'c> FullCopy<'c> {
         }
         self.keys.note(&mut state);
         let keyring = self.keys.keyring()?;
-        if is_first || !keyring.has_same_origin(&own) {
+        if is_first || is_rekeyed || !keyring.has_same_origin(&own) {
             // The shares of the replaced data have generated them.
-            state.operation_tokens.clear();
+            operation_tokens::revoke_all(&mut state);
         }
         let mut keyring = keyring.with_ca_of(&own);
         state.store(&mut keyring).map_err(error_text)?;
@@ -223,7 +226,8 @@ impl<'c> FullCopy<'c> {
             puts,
             deletes: Vec::new(),
         });
-        ops.push(position::put(at, Some(self.turn.id))?);
+        let level = self.served.core.storage().feature_level();
+        ops.push(position::put(at, Some(self.turn.id), level)?);
         Ok(ops)
     }
 

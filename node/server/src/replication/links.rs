@@ -5,11 +5,15 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
+use strongroom_base::clock;
 use strongroom_core::ports::replication::DrSealProtection;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::wire::{Addresses, Point};
+use super::{
+    verification_state::VerificationState,
+    wire::{Ack, Addresses, Point, VerificationReport},
+};
 
 /// See the module's description.
 #[derive(Default)]
@@ -41,6 +45,10 @@ pub(super) struct Downlink {
     pub(super) copied_at: u64,
     /// What it had confirmed when a later change was first seen, and that change's time.
     pub(super) behind: Option<(u64, u64)>,
+    /// What it last reported.
+    pub(super) verification: VerificationReport,
+    /// An operator has requested a verification that it has not begun yet.
+    pub(super) wants_verification: bool,
 }
 
 impl Downlink {
@@ -48,6 +56,13 @@ impl Downlink {
         self.session
             .as_ref()
             .is_some_and(|session| !session.is_cancelled())
+    }
+
+    pub(super) fn acknowledge(&mut self, ack: Ack) {
+        self.heard_ms = clock::now_ms();
+        self.confirmed = self.confirmed.max(ack.index);
+        self.verification = ack.verification.unwrap_or_default();
+        self.wants_verification &= !self.verification.is_verifying;
     }
 
     /// Forgets the indexes of any other timeline.
@@ -74,6 +89,7 @@ pub(super) struct Uplink {
     /// write.
     pub(super) reached: Option<(Point, u64)>,
     pub(super) error: String,
+    pub(super) verification: VerificationState,
 }
 
 impl Links {

@@ -14,6 +14,8 @@ const LAG: &str = "strongroom.replication.lag_seconds";
 const DISCONNECTED: &str = "strongroom.replication.disconnected";
 const UNPROTECTED: &str = "strongroom.replication.unprotected";
 const FULL_COPIES: &str = "strongroom.replication.full_copies_total";
+const LAST_VERIFIED: &str = "strongroom.replication.last_verified_timestamp_seconds";
+const MISMATCHES: &str = "strongroom.replication.mismatches_total";
 
 pub(super) fn describe() {
     describe_gauge!(PRIMARY, "1 if the cluster is a DR primary");
@@ -39,14 +41,29 @@ pub(super) fn describe() {
         FULL_COPIES,
         "Full copies that this node has started to send or to receive"
     );
+    describe_gauge!(
+        LAST_VERIFIED,
+        "On the leader, the Unix time at which the DR secondary's data last equaled the primary's; 0 if unknown"
+    );
+    describe_counter!(
+        MISMATCHES,
+        "Verifications in which this DR secondary's data differed from its primary's"
+    );
     counter!(FULL_COPIES).increment(0);
+    counter!(MISMATCHES).increment(0);
+}
+
+pub(super) fn mismatch() {
+    counter!(MISMATCHES).increment(1);
 }
 
 pub(super) fn full_copy() {
     counter!(FULL_COPIES).increment(1);
 }
 
-pub(super) fn record(status: &DrStatus, leads: bool) {
+pub(super) fn record(status: &DrStatus, verified_ms: u64, leads: bool) {
+    gauge!(LAST_VERIFIED)
+        .set(Duration::from_millis(if leads { verified_ms } else { 0 }).as_secs_f64());
     let flag = |is_set: bool| f64::from(u8::from(is_set));
     gauge!(PRIMARY).set(flag(status.mode == DrMode::Primary));
     gauge!(SECONDARY).set(flag(status.mode == DrMode::Secondary));

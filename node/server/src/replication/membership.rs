@@ -56,7 +56,7 @@ impl Proof {
     /// Starts a replication session, and closes it after the keys. Nothing is stored.
     pub(super) async fn request(upstream: &Upstream, hello: &Hello) -> Result<Self, Stop> {
         let (mut connection, _) = dial::dial(upstream, hello).await?;
-        wire::send(&mut connection, Ack { index: 0 }, COMMIT_TIMEOUT).await?;
+        wire::send(&mut connection, Ack::default(), COMMIT_TIMEOUT).await?;
         let mut message = Down::Busy(true);
         while matches!(message, Down::Busy(_)) {
             message = dial::receive(&mut connection, COMMIT_TIMEOUT).await?;

@@ -3,7 +3,7 @@
 //!
 //! A secondary's leader ([`follow`]) connects to its primary's leader ([`source`]), which sends
 //! barrier ciphertext without the seal's layer ([`rows`]). [`operations`] change the
-//! [state](crate::keys::replication).
+//! [state](crate::keys::replication). [`verification`] compares the data of the two clusters.
 //!
 //! Invariants
 //! - A secondary's replicated values equal the primary's at its [`position`], which is written in
@@ -15,14 +15,19 @@ mod activation;
 mod apply;
 mod credentials;
 mod dial;
+mod digest;
 mod drain;
 mod follow;
 mod full_copy;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
+mod history;
 mod lag;
 pub(crate) mod links;
 mod measure;
 mod membership;
 mod old_secondary;
+pub(crate) mod operation_tokens;
 pub(crate) mod operations;
 mod position;
 mod primary_keys;
@@ -30,6 +35,7 @@ mod probe;
 mod promotion;
 mod protection;
 mod replaced;
+mod reverse_link;
 mod rows;
 mod send;
 mod source;
@@ -38,6 +44,8 @@ mod state_change;
 pub(crate) mod status;
 pub(crate) mod takeover;
 mod verdict;
+mod verification;
+mod verification_state;
 mod wire;
 
 use std::{sync::Arc, time::Duration};
@@ -47,7 +55,10 @@ use tokio::{sync::mpsc, task::JoinSet};
 
 use self::state::Replication;
 use crate::{
-    keys::replication::{ReplicationState, Upstream},
+    keys::{
+        core_parameters::error_text,
+        replication::{ReplicationState, Upstream},
+    },
     log_hold::ChangeStreamConsumer,
 };
 
@@ -92,7 +103,12 @@ fn reap(tasks: &mut JoinSet<()>) {
 pub(crate) async fn run(dr: Arc<Replication>) {
     measure::describe();
     let (guests, incoming) = mpsc::channel(MAX_SESSIONS);
-    tokio::join!(accept(&dr, incoming), supervise(&dr, &guests), observe(&dr));
+    tokio::join!(
+        accept(&dr, incoming),
+        supervise(&dr, &guests),
+        observe(&dr),
+        operation_tokens::expire(&dr)
+    );
 }
 
 async fn accept(dr: &Arc<Replication>, mut incoming: mpsc::Receiver<PeerStream>) {
@@ -130,27 +146,36 @@ async fn supervise(dr: &Arc<Replication>, guests: &mpsc::Sender<PeerStream>) {
     }
 }
 
-/// Has the cluster port accept the secondaries of the cluster's CA, if it has one. `current`: the
-/// CA that it accepts.
+/// Has the cluster port accept the secondaries of the cluster's CA, if it has one, or else its
+/// primary's [check](reverse_link). `current`: the certificate that it uses for that.
 fn listen(
     raft: &Raft,
     state: &ReplicationState,
     guests: &mpsc::Sender<PeerStream>,
     current: &mut Option<String>,
 ) {
-    let authority = state.authority.as_ref();
+    let (authority, upstream) = (state.authority.as_ref(), state.upstream.as_ref());
     let wanted = authority.map(|authority| &authority.ca_certificate);
+    let wanted = wanted.or(upstream.map(|upstream| &upstream.certificate));
     if current.as_ref() == wanted {
         return;
     }
     *current = wanted.cloned();
-    let tls = authority.map(credentials::server_tls).transpose();
-    let tls = tls.unwrap_or_else(|error| {
-        tracing::error!(%error, "secondaries cannot connect to this node");
-        None
-    });
-    let protocol = tls.map(|tls| GuestProtocol::new(wire::ALPN, tls, guests.clone()));
-    raft.set_guest_protocol(protocol);
+    let (alpn, tls) = match (authority, upstream) {
+        (Some(authority), _) => (wire::ALPN, credentials::server_tls(authority)),
+        // `source::serve` closes the connection, which has no client certificate.
+        (None, Some(upstream)) => (
+            reverse_link::ALPN,
+            reverse_link::server_tls(upstream).map_err(error_text),
+        ),
+        (None, None) => return raft.set_guest_protocol(None),
+    };
+    let tls =
+        tls.inspect_err(|error| tracing::error!(%error, "DR peers cannot connect to this node"));
+    raft.set_guest_protocol(
+        tls.ok()
+            .map(|tls| GuestProtocol::new(alpn, tls, guests.clone())),
+    );
 }
 
 /// Keeps the log hold, the lag and the metrics current.
@@ -167,7 +192,10 @@ async fn observe(dr: &Replication) {
             Err(error) => tracing::debug!(%error, "reading the secondaries' positions failed"),
         }
         if let Ok(status) = status::of(dr, &served).await {
-            measure::record(&status, dr.cluster.raft.role().is_ready_leader);
+            let reports = verification::reports(dr, &served.keys.replication());
+            let verified_ms = reports.iter().map(|(_, report)| report.verified_ms).min();
+            let leads = dr.cluster.raft.role().is_ready_leader;
+            measure::record(&status, verified_ms.unwrap_or_default(), leads);
         }
     }
 }

@@ -18,7 +18,7 @@ use strongroom_seal::keyring::Keyring;
 use zeroize::Zeroizing;
 
 use super::{
-    credentials::{self, ActivationToken, fingerprint},
+    credentials::{self, ActivationToken},
     position, primary_keys,
     state::Replication,
     state_change::{self, ChangeError},
@@ -34,7 +34,6 @@ use crate::{
 
 /// The keyring holds them all.
 pub(super) const MAX_SECONDARIES: usize = 16;
-const MAX_OPERATION_TOKENS: usize = 16;
 const MAX_ID: usize = 128;
 
 /// One request on the leader.
@@ -236,29 +235,4 @@ impl Operation {
         tracing::info!(secondary = id, "revoked a DR secondary");
         Ok(())
     }
-
-    pub(crate) async fn add_operation_token(&self, token: &str) -> Result<(), ClusterError> {
-        self.change(DrMode::Secondary, |state, _| {
-            let tokens = &mut state.operation_tokens;
-            tokens.push(fingerprint(token));
-            tokens.drain(..tokens.len().saturating_sub(MAX_OPERATION_TOKENS));
-            Ok(Vec::new())
-        })
-        .await
-    }
-
-    pub(crate) async fn delete_operation_token(&self, token: &str) -> Result<(), ClusterError> {
-        let deleted = fingerprint(token);
-        self.change(DrMode::Secondary, |state, _| {
-            state.operation_tokens.retain(|known| *known != deleted);
-            Ok(Vec::new())
-        })
-        .await
-    }
-}
-
-/// See [`strongroom_core::ports::replication::DrReplication::is_operation_token`].
-pub(crate) fn is_operation_token(served: &ActiveCore, token: &str) -> bool {
-    let state = served.keys.replication();
-    state.is_secondary() && state.operation_tokens.contains(&fingerprint(token))
 }

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use strongroom_base::clock;
+use strongroom_kit::Feature;
 use strongroom_raft::{KeyPrecondition, Op, Raft};
 use strongroom_seal::barrier::core_key;
 
@@ -14,8 +15,6 @@ use super::wire::Point;
 use crate::keys::{core_parameters::error_text, replication::ReplicationState};
 
 const PATH: &str = "core/replication-position";
-/// How many log entries are searched for the last change before a point.
-const LOOK_BACK: u64 = 16;
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -28,6 +27,9 @@ struct StoredPosition {
     /// ID of the restore that the row was written with or after. A row that comes with a snapshot
     /// has another one, and is void.
     restore: String,
+    /// See [`Point::log_hash`]. Empty below feature level 3, and for the cluster's own demotion.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    log_hash: String,
 }
 
 /// See the module's description.
@@ -67,6 +69,7 @@ impl Position {
                 index: stored.index.unwrap_or(written_at),
                 time_ms: stored.time_ms,
                 is_final: stored.is_final,
+                log_hash: stored.log_hash,
             },
         }))
     }
@@ -109,14 +112,20 @@ pub(super) fn is_superseded(
     state.superseded_by > 0 || (state.upstream.is_some() && has_own_data)
 }
 
-/// Stores `point` in the data that `restore` has brought.
-pub(super) fn put(point: &Point, restore: Option<[u8; 16]>) -> Result<Op, String> {
+/// Stores `point` in the data that `restore` has brought, in the format of feature level `level`.
+pub(super) fn put(point: &Point, restore: Option<[u8; 16]>, level: u32) -> Result<Op, String> {
+    let has_hash = level >= Feature::ReplicationGuards.level();
     put_stored(&StoredPosition {
         timeline: point.timeline.clone(),
         index: Some(point.index),
         time_ms: point.time_ms,
         is_final: point.is_final,
         restore: restore_name(restore),
+        log_hash: if has_hash {
+            point.log_hash.clone()
+        } else {
+            String::new()
+        },
     })
 }
 
@@ -129,6 +138,7 @@ pub(super) fn put_demotion(raft: &Raft) -> Result<Op, String> {
         time_ms: clock::now_ms(),
         is_final: true,
         restore: restore_name(state.last_restore()),
+        log_hash: String::new(),
     })
 }
 
@@ -161,32 +171,37 @@ pub(super) fn relate(theirs: Option<&Point>, head: &Point, fork: Option<&Positio
         return Relation::At(theirs.index);
     }
     match fork.filter(|fork| fork.point.timeline == theirs.timeline) {
-        Some(fork) if theirs.index == fork.point.index => Relation::At(fork.written_at),
+        Some(fork) if theirs.index == fork.point.index => {
+            let (own, other) = (&fork.point.log_hash, &theirs.log_hash);
+            if own.is_empty() || other.is_empty() || own == other {
+                Relation::At(fork.written_at)
+            } else {
+                Relation::Diverged
+            }
+        }
         Some(fork) if theirs.index < fork.point.index => Relation::Behind,
         Some(_) | None => Relation::Diverged,
     }
 }
 
-/// Whether this cluster wrote its log at `point` after a secondary had reached that point. Storage
-/// that is reverted to an earlier copy, such as a disk snapshot, keeps its timeline and uses the
-/// same indexes again.
-pub(super) async fn is_rewritten(raft: &Raft, point: &Point) -> bool {
-    for after in (point.index.saturating_sub(LOOK_BACK)..point.index).rev() {
-        let Ok(entry) = raft.changes(after, 0).await else {
-            return false;
-        };
-        if let Some(change) = entry.changes.first().filter(|change| change.time_ms > 0) {
-            // A time in the future is from a wrong clock, and would cause one full copy after
-            // another.
-            return change.time_ms > point.time_ms && change.time_ms <= clock::now_ms();
-        }
-    }
-    false
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_hash_is_stored_only_from_feature_level_3() {
+        let point = Point {
+            log_hash: "01".to_owned(),
+            ..Point::default()
+        };
+        for (level, is_stored) in [(2, false), (3, true)] {
+            let Ok(Op::Put { value, .. }) = put(&point, None, level) else {
+                panic!("not a put");
+            };
+            let json = String::from_utf8_lossy(&value);
+            assert_eq!(json.contains("log_hash"), is_stored);
+        }
+    }
 
     #[test]
     fn a_secondary_continues_on_the_same_timeline_or_exactly_at_the_fork() {
@@ -195,8 +210,12 @@ mod tests {
             index,
             ..Point::default()
         };
+        let hashed = |hash: &str| Point {
+            log_hash: hash.to_owned(),
+            ..point("old", 50)
+        };
         let fork = Position {
-            point: point("old", 50),
+            point: hashed("01"),
             written_at: 7,
             is_own: false,
         };
@@ -206,6 +225,8 @@ mod tests {
             (Some(point("new", 21)), Relation::Diverged),
             (Some(point("old", 49)), Relation::Behind),
             (Some(point("old", 50)), Relation::At(7)),
+            (Some(hashed("01")), Relation::At(7)),
+            (Some(hashed("02")), Relation::Diverged),
             (Some(point("old", 51)), Relation::Diverged),
             (Some(point("other", 7)), Relation::Diverged),
         ] {

@@ -4,18 +4,21 @@
 //! Invariant: names and barrier ciphertext stay as they are, and no value gets a weaker layer than
 //! it had.
 
+use std::{io, sync::Arc};
+
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use strongroom_base::errors::format_chain;
 use strongroom_core::storage::{LOCAL_PATHS, PARTLY_WRAPPED};
-use strongroom_raft::{KeyEffect, Op};
+use strongroom_raft::{Checkpoint, KeyEffect, Op};
 use strongroom_seal::{
     barrier::{Barrier, core_key},
     hsm::HsmError,
     wrap::{self, SealWrapper},
 };
+use tokio::{sync::mpsc, task::JoinHandle};
 
-use super::wire::{Form, Row};
+use super::wire::{BATCH_BYTES, Form, Row};
 use crate::{cluster::candidate::is_transient, keys::core_parameters::error_text};
 
 /// Values that the HSM is given at a time.
@@ -157,6 +160,42 @@ impl Layers<'_> {
                 .into(),
         })
     }
+}
+
+/// Reads the replicated values of `checkpoint` in the order of their keys, one batch ahead of the
+/// receiver. The batches are complete only if the task succeeds. It ends when the receiver is
+/// dropped.
+pub(super) fn read_batches(
+    checkpoint: Checkpoint,
+    local: Arc<LocalKeys>,
+) -> (mpsc::Receiver<Vec<KeyEffect>>, JoinHandle<io::Result<()>>) {
+    let (sender, batches) = mpsc::channel(1);
+    let task = tokio::task::spawn_blocking(move || {
+        let send = |batch| {
+            sender
+                .blocking_send(batch)
+                .map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
+        };
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for row in checkpoint.rows()? {
+            let (key, _, value) = row?;
+            if local.contains(&key) {
+                continue;
+            }
+            let effect = KeyEffect::Put {
+                key: Bytes::from(key),
+                value: value.into(),
+            };
+            if !batch.is_empty() && bytes + size_of(&effect) > BATCH_BYTES {
+                bytes = 0;
+                send(std::mem::take(&mut batch))?;
+            }
+            bytes += size_of(&effect);
+            batch.push(effect);
+        }
+        send(batch)
+    });
+    (batches, task)
 }
 
 pub(super) fn key_of(effect: &KeyEffect) -> &[u8] {

@@ -6,18 +6,16 @@
 //! - Keys are sent before the values that need them. A value whose key is gone ends the changes; a
 //!   full copy does not need it.
 //! - A demoted primary sends nothing past its demotion.
-//! - A point's time is not before that of its last change; see
-//!   [`is_rewritten`](super::position::is_rewritten).
+//! - A point's time is not before that of its last change; see [`history`].
 
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_base::clock;
-use strongroom_raft::{AppliedChange, ChangesError, Checkpoint, KeyEffect};
+use strongroom_raft::{AppliedChange, ChangesError};
 use strongroom_seal::{
     barrier::{core_key, term_of},
     keyring::RootKey,
@@ -26,11 +24,12 @@ use tokio::sync::mpsc;
 
 use super::{
     credentials::known,
-    dial,
+    dial, history,
     position::{self, Position},
     primary_keys, protection,
-    rows::{Layers, LocalKeys, OpenError, key_of, size_of},
+    rows::{Layers, LocalKeys, OpenError, key_of, read_batches},
     state::Replication,
+    verification::PrimaryVerifier,
     wire::{BATCH_BYTES, Changes, Copied, Down, HEARTBEAT, Point, Rows, Stop},
 };
 use crate::{
@@ -51,7 +50,7 @@ pub(super) fn head(timeline: [u8; 16], index: u64) -> Point {
         timeline: hex::encode(timeline),
         index,
         time_ms: clock::now_ms(),
-        is_final: false,
+        ..Point::default()
     }
 }
 
@@ -181,6 +180,7 @@ impl<'s> Sender<'s> {
     async fn changes(&mut self, mut after: u64) -> Result<(), Stop> {
         let raft = &self.dr.cluster.raft;
         let mut sent_at: Option<Instant> = None;
+        let mut verifier = PrimaryVerifier::default();
         loop {
             let (now_ms, applied) = (clock::now_ms(), raft.state().applied());
             // Earlier than the writer would report that nothing comes.
@@ -209,6 +209,10 @@ impl<'s> Sender<'s> {
                     }
                 },
             };
+            if let Some(boundary) = verifier.boundary().filter(|index| *index < read.through) {
+                read.changes.retain(|change| change.index <= boundary);
+                read.through = boundary;
+            }
             let mut through = Point {
                 time_ms: match read.changes.last() {
                     Some(last) if read.through < applied => last.time_ms,
@@ -225,8 +229,16 @@ impl<'s> Sender<'s> {
                 through.time_ms = through.time_ms.max(last.time_ms);
             }
             self.keys().await?;
-            self.send_changes(read.changes, through).await?;
+            self.send_changes(read.changes, through.clone()).await?;
             (after, sent_at) = (read.through, Some(Instant::now()));
+            let request_id = self
+                .dr
+                .links
+                .secondary(self.certificate, |link| link.verification.request_id);
+            let next = verifier.next_message(self.dr, &self.served, request_id, (after, through));
+            if let Some(message) = Box::pin(next).await {
+                self.send(message).await?;
+            }
             if after >= applied {
                 tokio::time::sleep(COLLECT).await;
             }
@@ -236,8 +248,11 @@ impl<'s> Sender<'s> {
     async fn send_changes(
         &self,
         mut changes: Vec<AppliedChange>,
-        through: Point,
+        mut through: Point,
     ) -> Result<(), Stop> {
+        history::add_hash(&self.dr.cluster.raft, &mut through)
+            .await
+            .map_err(error_text)?;
         let (mut effects, mut counts) = (Vec::new(), Vec::new());
         for change in &mut changes {
             change
@@ -277,6 +292,10 @@ impl<'s> Sender<'s> {
         let changes = Changes {
             commands: commands.collect(),
             through: Some(through),
+            wants_verification: self
+                .dr
+                .links
+                .secondary(self.certificate, |link| link.wants_verification),
         };
         self.send(Down::Changes(changes)).await
     }
@@ -297,10 +316,10 @@ impl<'s> Sender<'s> {
             at = final_point(&demotion, at.time_ms);
         }
         let puts = checkpoint.put_count();
-        let (batches, mut read) = mpsc::channel(1);
-        let local = Arc::clone(&self.local);
-        let reading =
-            tokio::task::spawn_blocking(move || read_batches(&checkpoint, &local, &batches));
+        history::add_hash(&self.dr.cluster.raft, &mut at)
+            .await
+            .map_err(error_text)?;
+        let (mut read, reading) = read_batches(checkpoint, Arc::clone(&self.local));
         let mut count = 0;
         while let Some(batch) = read.recv().await {
             count += batch.len() as u64;
@@ -317,7 +336,7 @@ impl<'s> Sender<'s> {
             }))
             .await?;
         }
-        reading.await.map_err(error_text)??;
+        reading.await.map_err(error_text)?.map_err(error_text)?;
         let copied = Copied {
             at: Some(at),
             rows: count,
@@ -332,32 +351,4 @@ fn final_point(demotion: &Position, now_ms: u64) -> Point {
         time_ms: now_ms,
         ..demotion.point.clone()
     }
-}
-
-/// Blocks.
-fn read_batches(
-    checkpoint: &Checkpoint,
-    local: &LocalKeys,
-    batches: &mpsc::Sender<Vec<KeyEffect>>,
-) -> Result<(), String> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
-    for row in checkpoint.rows().map_err(error_text)? {
-        let (key, _, value) = row.map_err(error_text)?;
-        if local.contains(&key) {
-            continue;
-        }
-        let effect = KeyEffect::Put {
-            key: Bytes::from(key),
-            value: value.into(),
-        };
-        if !batch.is_empty() && bytes + size_of(&effect) > BATCH_BYTES {
-            bytes = 0;
-            batches
-                .blocking_send(std::mem::take(&mut batch))
-                .map_err(|_| GONE)?;
-        }
-        bytes += size_of(&effect);
-        batch.push(effect);
-    }
-    batches.blocking_send(batch).map_err(|_| GONE.to_owned())
 }

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     credentials::{fingerprint, known},
     dial::own_addresses,
-    measure,
+    history, measure,
     operations::Operation,
     position::{self, Position, Relation},
     protection,
@@ -207,7 +207,10 @@ async fn replicate(
     let mut relation = position::relate(hello.position.as_ref(), &head, fork.as_ref());
     if let Some(theirs) = &hello.position
         && theirs.timeline == head.timeline
-        && (theirs.index > head.index || position::is_rewritten(&dr.cluster.raft, theirs).await)
+        && (theirs.index > head.index
+            || history::has_diverged(&dr.cluster.raft, theirs)
+                .await
+                .map_err(error_text)?)
     {
         tracing::warn!(
             secondary = id,
@@ -227,14 +230,14 @@ async fn replicate(
     });
     wire::send(connection, DownMessage::from(welcome), STEP).await?;
     // It disconnects instead if it has to save its data first.
-    wire::receive::<Ack>(connection, STEP).await?;
+    let ack = wire::receive::<Ack>(connection, STEP).await?;
 
     let session = CancellationToken::new();
     let _ends = session.clone().drop_guard();
     dr.links.secondary(certificate, |link| {
         link.enter(timeline);
         link.node = hello.node.clone().unwrap_or_default();
-        link.heard_ms = clock::now_ms();
+        link.acknowledge(ack);
         link.confirmed = after.unwrap_or_default();
         link.session
             .replace(session.clone())
@@ -294,10 +297,9 @@ async fn carry(
     let read = async {
         loop {
             match wire::receive::<Ack>(&mut acks, SILENCE).await {
-                Ok(ack) => dr.links.secondary(certificate, |link| {
-                    link.heard_ms = clock::now_ms();
-                    link.confirmed = link.confirmed.max(ack.index);
-                }),
+                Ok(ack) => dr
+                    .links
+                    .secondary(certificate, |link| link.acknowledge(ack)),
                 Err(why) => return why,
             }
         }

@@ -4,14 +4,17 @@ use std::time::{Duration, Instant};
 
 use strongroom_base::clock;
 use strongroom_core::ports::replication::{DrConnection, DrMode, DrPeer, DrState, DrStatus};
+use strongroom_kit::time::format_timestamp;
 
 use super::{
     links::Uplink,
+    operation_tokens,
     position::{self, Position},
     protection,
     state::Replication,
     state_change::served,
-    wire::{Addresses, HEARTBEAT},
+    verification,
+    wire::{Addresses, HEARTBEAT, VerificationReport},
 };
 use crate::{
     handles::ActiveCore,
@@ -84,10 +87,12 @@ pub(super) async fn of(dr: &Replication, served: &ActiveCore) -> Result<DrStatus
     if let Some(authority) = &state.authority {
         add_secondaries(&mut status, dr, authority);
     }
+    add_verification(&mut status, &verification::reports(dr, &state));
     if !state.is_secondary() {
         status.state = DrState::Running;
         return Ok(status);
     }
+    status.operation_tokens = operation_tokens::list(&state, clock::now_ms()).len() as u64;
     // Before the position, which must be at least as new as the state that is reported.
     let link = dr.links.primary().clone();
     let position = Position::load(&dr.cluster.raft).await?;
@@ -95,7 +100,8 @@ pub(super) async fn of(dr: &Replication, served: &ActiveCore) -> Result<DrStatus
     if let Some(position) = &position {
         status.promotable = !status.superseded;
         status.last_remote_wal = position.point.index;
-        status.drained = position.point.is_final && !position.is_own;
+        status.drained =
+            position.point.is_final && !position.is_own && !link.verification.needs_full_copy;
         if position.is_own {
             status.last_wal = position.written_at;
         }
@@ -105,6 +111,30 @@ pub(super) async fn of(dr: &Replication, served: &ActiveCore) -> Result<DrStatus
         add_primary(&mut status, link, upstream, position.as_ref());
     }
     Ok(status)
+}
+
+/// With several secondaries, the cluster's own fields show the worst of their reports.
+fn add_verification(status: &mut DrStatus, reports: &[(String, VerificationReport)]) {
+    let time = |ms: Option<u64>| ms.and_then(format_timestamp).unwrap_or_default();
+    status.last_verified = time(reports.iter().map(|(_, it)| it.verified_ms).min());
+    status.last_mismatch = time(reports.iter().map(|(_, it)| it.mismatch_ms).max());
+    for (id, report) in reports {
+        status.verifying |= report.is_verifying;
+        if !report.error.is_empty() {
+            status.verification_error = format!(
+                "comparing the data of the secondary {id:?} failed: {}",
+                report.error
+            );
+        }
+        if report.is_different {
+            status.last_error = format!(
+                "the data of the secondary {id:?} differed from the primary's; a full copy replaces it, and is then verified"
+            );
+        }
+        if let Some(peer) = status.secondaries.iter_mut().find(|it| it.node_id == *id) {
+            peer.last_verified = time(Some(report.verified_ms));
+        }
+    }
 }
 
 fn peer(node: Addresses, is_connected: bool, heard_ms: u64) -> DrPeer {
@@ -192,6 +222,9 @@ fn add_primary(
     status.known_primary_cluster_addrs = addresses
         .map(|address| format!("https://{address}"))
         .collect();
+    peer.last_verified.clone_from(&status.last_verified);
     status.primaries.push(peer);
-    status.last_error = link.error;
+    if !link.error.is_empty() {
+        status.last_error = link.error;
+    }
 }

@@ -4,6 +4,8 @@
 //! secondary  Hello ─►          Ack ─►                        Ack ─► for each message
 //! primary          ◄─ Welcome        ◄─ Keys, then Changes … or Rows … Copied
 //! ```
+//!
+//! [`verification`](super::verification) adds its messages to the changes.
 
 use std::time::Duration;
 
@@ -61,6 +63,9 @@ pub(super) struct Point {
     /// The primary was demoted at this point.
     #[prost(bool, tag = "4")]
     pub(super) is_final: bool,
+    /// Hex of [`strongroom_raft::Raft::log_hash`] at `index`. Empty if unknown.
+    #[prost(string, tag = "5")]
+    pub(super) log_hash: String,
 }
 
 /// How a node is reached.
@@ -105,6 +110,53 @@ pub(super) struct Ack {
     /// It has stored all changes through this index; 0: none in this session.
     #[prost(uint64, tag = "1")]
     pub(super) index: u64,
+    /// `None` from version 0.2.0.
+    #[prost(message, optional, tag = "2")]
+    pub(super) verification: Option<VerificationReport>,
+}
+
+/// The state of a secondary's verifications. Times are its clock's, in milliseconds since the Unix
+/// epoch; 0: never.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct VerificationReport {
+    /// A new value asks the primary to start a verification in this session; 0: none.
+    #[prost(uint64, tag = "1")]
+    pub(super) request_id: u64,
+    /// One is requested or in progress.
+    #[prost(bool, tag = "2")]
+    pub(super) is_verifying: bool,
+    /// When the current copy was last found equal.
+    #[prost(uint64, tag = "3")]
+    pub(super) verified_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub(super) mismatch_ms: u64,
+    /// The data has not been found equal since the last mismatch.
+    #[prost(bool, tag = "5")]
+    pub(super) is_different: bool,
+    /// Why the last verification had no result.
+    #[prost(string, tag = "6")]
+    pub(super) error: String,
+}
+
+/// The result of a [scan](super::digest).
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct DataDigest {
+    #[prost(uint64, tag = "1")]
+    pub(super) records: u64,
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) sha256: Vec<u8>,
+    /// Why the scan has failed; empty if it is complete.
+    #[prost(string, tag = "3")]
+    pub(super) error: String,
+}
+
+impl DataDigest {
+    pub(super) fn failed(error: String) -> Self {
+        Self {
+            error,
+            ..Self::default()
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -200,6 +252,9 @@ pub(super) struct Changes {
     pub(super) commands: Vec<Rows>,
     #[prost(message, optional, tag = "2")]
     pub(super) through: Option<Point>,
+    /// An operator of the primary has requested a verification.
+    #[prost(bool, tag = "3")]
+    pub(super) wants_verification: bool,
 }
 
 /// The end of a full copy.
@@ -242,12 +297,19 @@ pub(super) enum Down {
     Busy(bool),
     #[prost(bool, tag = "10")]
     NotLeader(bool),
+    /// The changes so far end at the checkpoint of a verification. Only if the secondary has
+    /// requested one.
+    #[prost(message, tag = "11")]
+    Verify(Point),
+    /// The digest of that checkpoint. A failure may come without a [`Down::Verify`].
+    #[prost(message, tag = "12")]
+    Digest(DataDigest),
 }
 
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub(super) struct DownMessage {
-    #[prost(oneof = "Down", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "Down", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub(super) down: Option<Down>,
 }
 
@@ -347,7 +409,9 @@ pub(super) async fn receive_large<M: Message + Default>(
     }
 }
 
-fn message_in<M: Message + Default>(next: Option<std::io::Result<BytesMut>>) -> Result<M, String> {
+pub(super) fn message_in<M: Message + Default>(
+    next: Option<std::io::Result<BytesMut>>,
+) -> Result<M, String> {
     match next {
         Some(Ok(frame)) => {
             M::decode(frame.freeze()).map_err(|error| format!("a message is malformed: {error}"))
@@ -375,7 +439,11 @@ mod tests {
         let limit = Duration::from_secs(10);
         let (near, mut far) = tokio::io::duplex(64);
         let mut near = framed(near);
-        let body = Ack { index: u64::MAX }.encode_to_vec();
+        let ack = Ack {
+            index: u64::MAX,
+            verification: None,
+        };
+        let body = ack.encode_to_vec();
         let length = u32::try_from(body.len()).unwrap().to_be_bytes();
         let trickle = async {
             far.write_all(&length).await.unwrap();

@@ -4,9 +4,11 @@
 //! serves, and to whom, is decided in `dispatch/secondary.rs`. Operation tokens are generated in
 //! `seal/shares/generate_root.rs`.
 
+mod operation_tokens;
 mod primary;
 mod secondary;
 mod status;
+mod verification;
 
 use strongroom_kit::{Endpoint, Failure, Operation, Response, UntypedParams, read, write};
 
@@ -33,15 +35,16 @@ pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
     let absent = [
         write("replication/reindex",                   no_index,       NO_INDEX).sudo(),
         write("replication/recover",                   no_index,       NO_INDEX),
-        write("replication/merkle-check",              no_index,       NO_INDEX),
         write("replication/dr/secondary/reindex",      no_index,       NO_INDEX),
         write("replication/dr/secondary/recover",      no_index,       NO_INDEX),
-        write("replication/dr/secondary/merkle-check", no_index,       NO_INDEX),
         read ("replication/performance/{+path}",       no_performance, NO_PERFORMANCE),
         write("replication/performance/{+path}",       no_performance, NO_PERFORMANCE).sudo(),
     ];
     let absent = absent.into_iter().map(Endpoint::undocumented).collect();
-    let parts = [status::endpoints(), primary::endpoints(), secondary::endpoints(), absent];
+    let parts = [
+        status::endpoints(), primary::endpoints(), secondary::endpoints(),
+        operation_tokens::endpoints(), verification::endpoints(), absent,
+    ];
     parts.into_iter().flatten().collect()
 }
 
@@ -62,7 +65,7 @@ fn changed(sys: &Sys, warnings: Vec<String>) -> Response {
 
 async fn no_index(_: SysContext<'_>, _: UntypedParams) -> Result<(), Failure> {
     Err(Failure::bad_request(
-        "replication has no Merkle index to check or rebuild: a secondary that cannot resume gets a full copy automatically; see sys/replication/dr/status",
+        "replication has no Merkle index to rebuild: a secondary that cannot resume, or whose data differs, gets a full copy automatically; to compare the data, use merkle-check",
     ))
 }
 

@@ -1,8 +1,12 @@
 //! `sys/replication/dr/primary/…`.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Endpoint, Failure, Placement, Response, Seconds, Secret, encoding, write};
+use strongroom_kit::{
+    Data, Endpoint, Failure, Placement, Response, Seconds, Secret, encoding, write,
+};
 
 use super::{COPIES_DATA, REMOVES_REPLICA, SHARED, STOPS_SERVING, changed, dr};
 use crate::{
@@ -32,6 +36,8 @@ pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
             .vault_equivalents(SHARED, COPIES_DATA),
         write("replication/dr/primary/revoke-secondary", revoke,          "Disconnects a secondary, and invalidates its credentials or its activation token")
             .vault_equivalents(SHARED, REMOVES_REPLICA),
+        write("replication/dr/primary/check-secondary",  check_secondary, "Tests that the leader reaches the cluster port of a secondary, as it must after a switchover")
+            .vault_equivalents(SHARED, STOPS_SERVING),
     ];
     all.into_iter().map(|endpoint| endpoint.runs_on(Placement::Leader).sudo().not_idempotent()).collect()
 }
@@ -149,4 +155,31 @@ async fn revoke(cx: SysContext<'_>, request: RevokeRequest) -> Result<Response, 
     let sys = cx.engine;
     dr(sys)?.revoke_secondary(&request.id, sys.deadline).await?;
     Ok(changed(sys, Vec::new()))
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(extend("required" = ["id", "addresses"]))]
+struct CheckSecondaryRequest {
+    /// The name that the secondary's activation token was issued for.
+    id: String,
+    /// The secondary's cluster addresses, as `https://host:port` or `host:port`.
+    addresses: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct CheckSecondaryResponse {
+    /// The cause for each address at which no node of this secondary responded.
+    unreachable: BTreeMap<String, String>,
+}
+
+async fn check_secondary(
+    cx: SysContext<'_>,
+    request: CheckSecondaryRequest,
+) -> Result<Data<CheckSecondaryResponse>, Failure> {
+    let sys = cx.engine;
+    let unreachable = dr(sys)?
+        .check_secondary(&request.id, &request.addresses, sys.deadline)
+        .await?;
+    Ok(Data(CheckSecondaryResponse { unreachable }))
 }

@@ -32,14 +32,13 @@ pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
             .vault_equivalents(SHARED, REPLACES_DATA),
         write("replication/dr/secondary/disable",                disable,        "Ends DR replication on a secondary, which then serves the data that it has")
             .vault_equivalents(SHARED, REMOVES_REPLICA),
-        write("replication/dr/secondary/operation-token/delete", delete_token,   "Invalidates the DR operation token that authorizes this request"),
     ];
     all.into_iter().map(|endpoint| endpoint.runs_on(Placement::Leader).not_idempotent()).collect()
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct OperatorRequest {
+pub(super) struct OperatorRequest {
     /// On a DR secondary, a DR operation token or a batch token of the primary. Defaults to the
     /// request's token.
     #[serde(rename = "dr_operation_token")]
@@ -129,16 +128,4 @@ async fn disable(cx: SysContext<'_>, _: OperatorRequest) -> Result<Response, Fai
     let sys = cx.engine;
     let warnings = dr(sys)?.disable_secondary(sys.deadline).await?;
     Ok(changed(sys, warnings))
-}
-
-async fn delete_token(cx: SysContext<'_>, _: OperatorRequest) -> Result<Response, Failure> {
-    let sys = cx.engine;
-    let token = sys.token.as_ref().map_or("", |token| token.as_str());
-    if !dr(sys)?.is_operation_token(token) {
-        return Err(Failure::bad_request(
-            "the request's token is not a DR operation token of this cluster, so it cannot be deleted here",
-        ));
-    }
-    dr(sys)?.delete_operation_token(token, sys.deadline).await?;
-    Ok(changed(sys, Vec::new()))
 }

@@ -172,6 +172,7 @@ fn verdict(dr: &ApiResponse) -> Verdict {
 pub(super) fn summary(dr: &ApiResponse, now_ms: u64) -> Markup {
     let (mood, heading, next) = verdict(dr);
     let error = word(dr, "last_error");
+    let verification_error = word(dr, "verification_error");
     html! {
         div.head {
             div { h1 { (heading) } p.soft { "Disaster recovery, " (text::render_unix_ms(now_ms)) } }
@@ -185,6 +186,9 @@ pub(super) fn summary(dr: &ApiResponse, now_ms: u64) -> Markup {
         }
         @if !error.is_empty() {
             (page::alert(Severity::Error, &html! { b { "Last error: " } (error) }))
+        }
+        @if !verification_error.is_empty() {
+            (page::alert(Severity::Error, &html! { b { "Not verified: " } (verification_error) }))
         }
         (page::alert(mood, &page::inline_code(next)))
     }
@@ -248,6 +252,8 @@ pub(super) fn facts(dr: &ApiResponse) -> Markup {
         other => other,
     };
     let records = number(dr.data_field("synced_records"));
+    let verified = word(dr, "last_verified");
+    let tokens = number(dr.data_field("operation_tokens"));
     let addresses = json_strings(dr.data_field("known_primary_cluster_addrs")).join(", ");
     let optional = [
         ("Replication set", word(dr, "cluster_id")),
@@ -270,6 +276,13 @@ pub(super) fn facts(dr: &ApiResponse) -> Markup {
                     dt { "Epoch" } dd { (number(dr.data_field("epoch"))) }
                     dt { "Last log index" }
                     dd { (text::format_number(number(dr.data_field("last_wal")))) }
+                    dt { "Data last verified" }
+                    dd {
+                        @if verified.is_empty() { "Unknown" } @else { (text::render_time(verified)) }
+                    }
+                }
+                @if tokens > 0 {
+                    dt { "Operation tokens" } dd { (tokens) }
                 }
                 @for (label, value) in optional {
                     @if !value.is_empty() { dt { (label) } dd.path { (value) } }

@@ -1,0 +1,151 @@
+//! Hashes a cluster's replicated data as of one checkpoint, in the background.
+//!
+//! The digest covers stored names and barrier ciphertext, which are the same at both sites. It does
+//! not cover local values or the seal's layer, so a rewrap on one site does not change it.
+//!
+//! Invariants
+//! - A value that cannot be read or unwrapped fails the scan; none is skipped.
+//! - Memory does not grow with the data.
+
+use std::{io, sync::Arc};
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use strongroom_kit::crypto::Sha256;
+use strongroom_raft::{Checkpoint, Raft, StateError};
+use tokio::{
+    task::{JoinError, JoinSet, spawn_blocking},
+    time::Instant,
+};
+
+use super::{
+    rows::{Layers, LocalKeys, read_batches},
+    wire::{DataDigest, Row},
+};
+use crate::handles::ActiveCore;
+
+/// Values that are unwrapped at a time. Few, so that clients and replication keep most of the HSM.
+const CONCURRENT_UNWRAPS: usize = 4;
+
+/// Why the data has no digest.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ScanError {
+    #[error("creating a checkpoint failed")]
+    Checkpoint(#[from] StateError),
+    #[error("reading the data failed")]
+    Read(#[from] io::Error),
+    #[error("deriving the names of the local values failed: {0}")]
+    LocalKeys(String),
+    #[error("unwrapping a value failed: {0}")]
+    Unwrap(String),
+    #[error("the scan was interrupted")]
+    Task(#[from] JoinError),
+}
+
+/// A scan in progress. Dropping it stops the scan and removes its checkpoint.
+pub(super) struct DigestScan {
+    /// The checkpoint's index in this cluster's log.
+    pub(super) index: u64,
+    task: JoinSet<Result<DataDigest, ScanError>>,
+}
+
+impl DigestScan {
+    /// Returns once the checkpoint exists, which takes one flush of the state.
+    pub(super) async fn start(raft: &Raft, served: &Arc<ActiveCore>) -> Result<Self, ScanError> {
+        let state = raft.state();
+        let checkpoint = spawn_blocking(move || state.checkpoint()).await??;
+        let (index, mut task) = (checkpoint.index(), JoinSet::new());
+        task.spawn(Box::pin(scan(checkpoint, Arc::clone(served))));
+        Ok(Self { index, task })
+    }
+
+    /// Returns the result once, when the scan has ended.
+    pub(super) fn try_finish(&mut self) -> Option<Result<DataDigest, ScanError>> {
+        let ended = self.task.try_join_next()?;
+        Some(ended.unwrap_or_else(|error| Err(error.into())))
+    }
+}
+
+async fn scan(checkpoint: Checkpoint, served: Arc<ActiveCore>) -> Result<DataDigest, ScanError> {
+    let layers = Layers {
+        barrier: &served.keys.barrier,
+        wrapper: &served.keys.seal_wrapper,
+    };
+    let local = LocalKeys::new(layers.barrier).map_err(ScanError::LocalKeys)?;
+    let (mut batches, reader) = read_batches(checkpoint, Arc::new(local));
+    let mut hasher = RowHasher::default();
+    loop {
+        let began = Instant::now();
+        let Some(batch) = batches.recv().await else {
+            break;
+        };
+        let unwraps: Vec<_> = batch.into_iter().map(|row| layers.open(row)).collect();
+        let rows = stream::iter(unwraps).buffered(CONCURRENT_UNWRAPS);
+        let rows: Result<Vec<Row>, _> = rows.try_collect().await;
+        for row in rows.map_err(|error| ScanError::Unwrap(error.why))? {
+            hasher.add(&row);
+        }
+        // Works half of the time at most, and slows down with a busy disk, processor or HSM.
+        tokio::time::sleep(began.elapsed()).await;
+    }
+    // The batches also end if reading has failed.
+    reader.await??;
+    Ok(hasher.finish())
+}
+
+/// Hashes rows, which must come in the order of their keys.
+#[derive(Default)]
+struct RowHasher {
+    hash: Sha256,
+    records: u64,
+}
+
+impl RowHasher {
+    fn add(&mut self, row: &Row) {
+        for part in [&row.key, &row.value] {
+            self.hash.update((part.len() as u64).to_be_bytes());
+            self.hash.update(part);
+        }
+        self.records += 1;
+    }
+
+    fn finish(self) -> DataDigest {
+        DataDigest {
+            records: self.records,
+            sha256: self.hash.finalize().to_vec(),
+            error: String::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::wire::Form, *};
+
+    fn digest(rows: &[(&'static str, &'static str)], form: Form) -> DataDigest {
+        let mut hasher = RowHasher::default();
+        for &(key, value) in rows {
+            hasher.add(&Row {
+                key: key.into(),
+                value: value.into(),
+                form: form.into(),
+            });
+        }
+        hasher.finish()
+    }
+
+    #[test]
+    fn the_digest_covers_names_and_values_but_not_the_seals_layer() {
+        let rows = [("a", "bc"), ("d", "e")];
+        let expected = digest(&rows, Form::Barrier);
+        assert_eq!(digest(&rows, Form::Direct), expected);
+        for other in [
+            &[("a", "bc")][..],
+            &[("a", "bc"), ("d", "f")],
+            &[("a", "bc"), ("f", "e")],
+            &[("ab", "c"), ("d", "e")],
+            &[("a", "e"), ("d", "bc")],
+        ] {
+            assert_ne!(digest(other, Form::Barrier).sha256, expected.sha256);
+        }
+    }
+}

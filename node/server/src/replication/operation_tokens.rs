@@ -1,0 +1,237 @@
+//! A secondary's DR operation tokens, which the replication state holds as hashes.
+//!
+//! Below feature level 3, no expiry can be stored. A token from then, or from version 0.2.0, gets
+//! its [`TTL_MS`] when the cluster reaches that level, so that it outlasts the upgrade.
+
+use std::time::{Duration, Instant};
+
+use strongroom_base::clock;
+use strongroom_core::ports::{
+    ClusterError,
+    replication::{DrMode, DrOperationToken},
+};
+use strongroom_kit::Feature;
+
+use super::{
+    credentials::fingerprint,
+    operations::{Operation, require},
+    state::Replication,
+    state_change::change,
+};
+use crate::{
+    handles::ActiveCore,
+    keys::{core_parameters::COMMIT_TIMEOUT, replication::ReplicationState},
+};
+
+const TTL_MS: u64 = 24 * 3600 * 1000;
+const MAX_TOKENS: usize = 16;
+/// As that of other tokens.
+const ACCESSOR_LEN: usize = 24;
+const TIDY_INTERVAL: Duration = Duration::from_secs(1);
+/// A change of the state needs the HSM.
+const TIDY_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// Derived from the stored hash, so that every token has one.
+fn accessor(hash: &str) -> String {
+    let mut accessor = fingerprint(format!("accessor {hash}"));
+    accessor.truncate(ACCESSOR_LEN);
+    accessor
+}
+
+fn can_store_expiry(served: &ActiveCore) -> bool {
+    served.core.storage().feature_level() >= Feature::ReplicationGuards.level()
+}
+
+/// The valid tokens, the oldest first.
+pub(super) fn list(state: &ReplicationState, now_ms: u64) -> Vec<DrOperationToken> {
+    let hashes = state.operation_tokens.iter();
+    hashes
+        .filter(|hash| is_unexpired(state, hash, now_ms))
+        .map(|hash| {
+            let expires_ms = state.operation_token_expiries.get(hash).copied();
+            DrOperationToken::new(accessor(hash), expires_ms)
+        })
+        .collect()
+}
+
+/// The accessor of `token`, if it is valid.
+pub(crate) fn look_up(state: &ReplicationState, token: &str, now_ms: u64) -> Option<String> {
+    let hash = state.is_secondary().then(|| fingerprint(token))?;
+    let is_valid = state.operation_tokens.contains(&hash) && is_unexpired(state, &hash, now_ms);
+    is_valid.then(|| accessor(&hash))
+}
+
+fn is_unexpired(state: &ReplicationState, hash: &str, now_ms: u64) -> bool {
+    let expires_ms = state.operation_token_expiries.get(hash);
+    expires_ms.is_none_or(|expires_ms| now_ms < *expires_ms)
+}
+
+/// Removes the tokens whose hash `is_revoked`, and returns their number.
+fn revoke(state: &mut ReplicationState, is_revoked: impl Fn(&str) -> bool) -> usize {
+    let before = state.operation_tokens.len();
+    state.operation_tokens.retain(|hash| !is_revoked(hash));
+    let expiries = &mut state.operation_token_expiries;
+    expiries.retain(|hash, _| !is_revoked(hash));
+    before - state.operation_tokens.len()
+}
+
+/// Revokes all tokens, because the keys that generated them have been replaced.
+pub(super) fn revoke_all(state: &mut ReplicationState) {
+    revoke(state, |_| true);
+}
+
+fn needs_tidy(state: &ReplicationState, now_ms: u64) -> bool {
+    state.operation_tokens.iter().any(|hash| {
+        let expires_ms = state.operation_token_expiries.get(hash);
+        expires_ms.is_none_or(|expires_ms| now_ms >= *expires_ms)
+    })
+}
+
+/// Gives every token an expiry, and removes those that have expired, so that a clock that steps
+/// back does not revive them. Needs feature level 3.
+fn tidy(state: &mut ReplicationState, now_ms: u64) {
+    let mut expiries = std::mem::take(&mut state.operation_token_expiries);
+    state.operation_tokens.retain(|hash| {
+        let expires_ms = expiries.remove(hash);
+        let expires_ms = expires_ms.unwrap_or(now_ms.saturating_add(TTL_MS));
+        if now_ms < expires_ms {
+            let kept = &mut state.operation_token_expiries;
+            kept.insert(hash.clone(), expires_ms);
+        }
+        now_ms < expires_ms
+    });
+}
+
+fn add(state: &mut ReplicationState, token: &str, now_ms: u64, can_store_expiry: bool) {
+    state.operation_tokens.push(fingerprint(token));
+    if can_store_expiry {
+        tidy(state, now_ms);
+    }
+    let excess = state.operation_tokens.len().saturating_sub(MAX_TOKENS);
+    for hash in state.operation_tokens.drain(..excess) {
+        state.operation_token_expiries.remove(&hash);
+    }
+}
+
+/// Runs as long as the node, and [tidies](tidy) the tokens while it leads.
+pub(super) async fn expire(dr: &Replication) {
+    loop {
+        tokio::time::sleep(TIDY_INTERVAL).await;
+        let is_due = dr.serving.active_core().is_some_and(|served| {
+            can_store_expiry(&served) && needs_tidy(&served.keys.replication(), clock::now_ms())
+        });
+        if !is_due || !dr.cluster.raft.role().is_ready_leader {
+            continue;
+        }
+        let changed = change(dr, Instant::now() + COMMIT_TIMEOUT, |state, _| {
+            tidy(state, clock::now_ms());
+            Ok(Vec::new())
+        });
+        if let Err(error) = Box::pin(changed).await {
+            tracing::warn!(%error, "updating the expiry of DR operation tokens failed");
+            tokio::time::sleep(TIDY_RETRY_DELAY).await;
+        }
+    }
+}
+
+impl Operation {
+    pub(crate) fn operation_tokens(&self) -> Result<Vec<DrOperationToken>, ClusterError> {
+        let state = self.served.keys.replication();
+        require(&state, DrMode::Secondary).map_err(ClusterError::Refused)?;
+        Ok(list(&state, clock::now_ms()))
+    }
+
+    pub(crate) async fn add_operation_token(&self, token: &str) -> Result<(), ClusterError> {
+        self.change(DrMode::Secondary, |state, _| {
+            add(
+                state,
+                token,
+                clock::now_ms(),
+                can_store_expiry(&self.served),
+            );
+            Ok(Vec::new())
+        })
+        .await?;
+        let accessor = accessor(&fingerprint(token));
+        tracing::info!(accessor, "stored a DR operation token");
+        Ok(())
+    }
+
+    pub(crate) async fn delete_operation_token(&self, token: &str) -> Result<(), ClusterError> {
+        let accessor = accessor(&fingerprint(token));
+        let revoked = self.revoke_operation_tokens(Some(&accessor)).await;
+        revoked.map(drop)
+    }
+
+    /// Revokes the token with the accessor `wanted`, or all. Returns their number.
+    pub(crate) async fn revoke_operation_tokens(
+        &self,
+        wanted: Option<&str>,
+    ) -> Result<usize, ClusterError> {
+        let mut count = 0;
+        self.change(DrMode::Secondary, |state, _| {
+            count = revoke(state, |hash| wanted.is_none_or(|it| it == accessor(hash)));
+            Ok(Vec::new())
+        })
+        .await?;
+        tracing::info!(count, "revoked DR operation tokens");
+        Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn secondary() -> ReplicationState {
+        ReplicationState {
+            mode: DrMode::Secondary,
+            ..ReplicationState::default()
+        }
+    }
+
+    #[test]
+    fn a_token_expires_after_a_day_and_an_earlier_clock_does_not_revive_it() {
+        let mut state = secondary();
+        add(&mut state, "token", 5, true);
+        let accessor = look_up(&state, "token", 4 + TTL_MS).unwrap();
+        assert_eq!(look_up(&state, &accessor, 5), None);
+        let listed = DrOperationToken::new(accessor, Some(5 + TTL_MS));
+        assert_eq!(list(&state, 5), [listed]);
+        assert!(!needs_tidy(&state, 4 + TTL_MS));
+
+        assert_eq!(look_up(&state, "token", 5 + TTL_MS), None);
+        assert_eq!(list(&state, 5 + TTL_MS), []);
+        assert!(needs_tidy(&state, 5 + TTL_MS));
+        tidy(&mut state, 5 + TTL_MS);
+        assert_eq!(look_up(&state, "token", 5), None);
+        assert!(state.operation_token_expiries.is_empty());
+    }
+
+    #[test]
+    fn a_token_from_level_2_keeps_its_format_and_expires_a_day_after_finalizing() {
+        let mut state = secondary();
+        add(&mut state, "token", 5, false);
+        let json = serde_json::to_string(&state).unwrap();
+        assert!(!json.contains("expiries"), "{json}");
+        let finalized_ms = 100 * TTL_MS;
+        let accessor = look_up(&state, "token", finalized_ms);
+        assert!(accessor.is_some() && needs_tidy(&state, finalized_ms));
+        tidy(&mut state, finalized_ms);
+        tidy(&mut state, finalized_ms + 1);
+        let after = |ms| look_up(&state, "token", finalized_ms + ms);
+        assert_eq!((after(TTL_MS - 1), after(TTL_MS)), (accessor, None));
+    }
+
+    #[test]
+    fn the_oldest_token_gives_way_and_leaves_no_expiry_behind() {
+        let mut state = secondary();
+        for number in 0..=MAX_TOKENS {
+            add(&mut state, &number.to_string(), 5, true);
+        }
+        assert!(look_up(&state, "0", 5).is_none() && look_up(&state, "1", 5).is_some());
+        assert_eq!(state.operation_token_expiries.len(), MAX_TOKENS);
+        revoke_all(&mut state);
+        assert!(state.operation_tokens.is_empty() && state.operation_token_expiries.is_empty());
+    }
+}
