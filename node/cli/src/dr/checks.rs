@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::StatusCode;
 use serde_json::{Value, json};
 use strongroom_core::ports::replication::{
-    DrConnection, DrMode, DrSealProtection, DrState, DrStatus,
+    DISABLED_ON_SECONDARY, DrConnection, DrMode, DrSealProtection, DrState, DrStatus,
 };
 use url::Url;
 
@@ -77,6 +77,12 @@ impl Findings {
             }
         }
         let is_streaming = self.problems.len() == before;
+        if !new.verification_error.is_empty() {
+            self.problems.push(format!(
+                "{}; correct that, and compare the data again at sys/replication/merkle-check",
+                new.verification_error
+            ));
+        }
         let lag = own.first().map_or(0, |peer| peer.lag_ms).max(new.lag_ms);
         if Duration::from_millis(lag) > max_lag {
             self.problems.push(format!(
@@ -287,16 +293,69 @@ impl Findings {
         }
     }
 
-    /// Names the managed keys, which replication does not copy.
-    pub(super) fn managed_keys(&mut self, primary: &mut Site, token: &str) {
-        let names = retry(ELECTION, || primary.list(token, site::MANAGED_KEYS));
-        let names = self.optional("primary", names).unwrap_or_default();
-        if !names.is_empty() {
-            self.warnings.push(format!(
-                "managed keys stay in their HSM; these work after the switchover only if the secondary's nodes can reach them: {}",
-                names.join(", ")
-            ));
+    /// Tests on the secondary each managed key, whose key material replication does not copy. A key
+    /// that fails on the primary too does not prevent the switchover.
+    pub(super) fn managed_keys(&mut self, old: (&mut Site, &str), new: (&mut Site, &str)) {
+        let ((primary, reader), (secondary, operator)) = (old, new);
+        let names = retry(ELECTION, || primary.list(reader, site::MANAGED_KEYS));
+        for name in self.optional("primary", names).unwrap_or_default() {
+            let Err(error) = test_managed_key(secondary, operator, &name) else {
+                continue;
+            };
+            // Version 0.2.0 does not serve the tests on a secondary.
+            if error.is_denied() || error.to_string().contains(DISABLED_ON_SECONDARY) {
+                self.warnings.push(format!(
+                    "the test of the managed key {name:?} on the secondary was skipped: {error}"
+                ));
+            } else if test_managed_key(primary, reader, &name).is_err_and(|it| !it.is_denied()) {
+                self.warnings.push(format!(
+                    "the managed key {name:?} works on neither cluster: {error}"
+                ));
+            } else {
+                self.problems.push(format!(
+                    "the managed key {name:?} does not work on the secondary: {error}"
+                ));
+            }
         }
+    }
+
+    /// Checks that the primary reaches the secondary `id` at the cluster addresses that it will
+    /// follow after the switchover.
+    pub(super) fn reverse_link(
+        &mut self,
+        (primary, token): (&mut Site, &str),
+        id: &str,
+        addresses: &[String],
+    ) {
+        let request = json!({ "id": id, "addresses": addresses });
+        match retry(ELECTION, || primary.put(token, site::CHECK_SECONDARY, &request)) {
+            Ok(response) => {
+                for (address, why) in members(response.get("data"), "unreachable") {
+                    self.problems.push(format!(
+                        "the primary could not follow the secondary after the switchover, because it does not reach {address}: {}",
+                        why.as_str().unwrap_or_default()
+                    ));
+                }
+            }
+            // By the token's policies, or below feature level 3.
+            Err(error) if error.is_rejected() => self.warnings.push(format!(
+                "the check that the primary reaches the secondary's cluster port was skipped: {error}"
+            )),
+            Err(error) => self
+                .problems
+                .push(format!("a check of the primary failed: {error}")),
+        }
+    }
+
+    /// The cluster addresses of the secondary's nodes. Empty if `token` may not read them.
+    pub(super) fn cluster_addresses(&mut self, secondary: &mut Site, token: &str) -> Vec<String> {
+        let response = retry(ELECTION, || secondary.get(Some(token), site::HA_STATUS));
+        let response = self.optional("secondary", response).unwrap_or_default();
+        let nodes = response.pointer("/data/nodes").and_then(Value::as_array);
+        let nodes = nodes.into_iter().flatten();
+        nodes
+            .filter_map(|node| Some(node.get("cluster_address")?.as_str()?.to_owned()))
+            .collect()
     }
 
     /// The response to a request that the operator's own token need not allow.
@@ -329,6 +388,18 @@ pub(super) fn probe(secondary: &mut Site, operator: &str) -> Result<(), Error> {
             Ok(())
         }
         response => response.map(drop),
+    }
+}
+
+/// Not retried, because the HSM may have rejected the key's PIN.
+fn test_managed_key(cluster: &mut Site, token: &str, name: &str) -> Result<(), Error> {
+    let mut test = |path: &str| cluster.put(token, &path.replace('+', name), &json!({}));
+    match test(site::TEST_ENCRYPT) {
+        // The server rejects a key pair before it uses the HSM.
+        Err(error) if error.to_string().contains("use test/sign") => {
+            test(site::TEST_SIGN).map(drop)
+        }
+        tested => tested.map(drop),
     }
 }
 

@@ -28,6 +28,9 @@ const RULES: &[(&str, &[&str])] = &[
     (site::EACH_NODE, &["read"]),
     (site::REWRAP, &["read", "sudo"]),
     (site::MANAGED_KEYS, &["list"]),
+    (site::TEST_SIGN, &["update"]),
+    (site::TEST_ENCRYPT, &["update"]),
+    (site::CHECK_SECONDARY, &["update", "sudo"]),
 ];
 
 /// A new name for the policy.

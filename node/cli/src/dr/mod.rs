@@ -23,7 +23,8 @@ pub enum Dr {
     /// Print the status of disaster recovery (DR) replication.
     ///
     /// No token is required. The exit code is 0 if replication is healthy or disabled. It is 2 if a
-    /// peer is disconnected, there is no peer or no complete copy, or replication reports an error.
+    /// peer is disconnected, there is no peer or no complete copy, or replication or the
+    /// comparison of the data reports an error.
     #[command(after_help = "Example:\n  $ strongroom operator dr status")]
     Status(WithServer<WithFormat<Status>>),
     /// Swap the roles of the primary and a secondary without losing a write.

@@ -240,7 +240,6 @@ impl Session<'_, '_> {
             findings.direct_address(&mut self.old, &reader);
         }
         let level = findings.health(&mut self.old, "primary", &reader);
-        findings.managed_keys(&mut self.old, &reader);
         if !old.primary_cluster_addr.is_empty() && self.flags.primary_cluster_addr.is_none() {
             let warning = "the primary has a primary_cluster_addr; without -primary-cluster-addr, it must be able to reach the cluster_addr of \
                 the secondary's nodes";
@@ -262,6 +261,20 @@ impl Session<'_, '_> {
             findings.problems.push(format!(
                 "the primary is at feature level {level}, and the secondary at {other}; finalize the upgrade of both first"
             ));
+        }
+        if let Some(token) = accepted {
+            findings.managed_keys((&mut self.old, &reader), (&mut self.new, token));
+            let mut addresses = match &self.flags.primary_cluster_addr {
+                Some(address) => vec![address.clone()],
+                None => findings.cluster_addresses(&mut self.new, token),
+            };
+            if addresses.is_empty() {
+                // The primary knows at least that of the secondary's leader.
+                let peers = old.secondaries.iter();
+                let own = peers.filter(|peer| peer.node_id == new.secondary_id);
+                addresses.extend(own.map(|peer| peer.cluster_address.clone()));
+            }
+            findings.reverse_link((&mut self.old, &reader), &new.secondary_id, &addresses);
         }
         if !self.flags.allow_without_hsm {
             findings.break_glass(old, new);

@@ -22,6 +22,7 @@ pub(super) const STATUS: &str = "sys/replication/dr/status";
 pub(super) const DEMOTE: &str = "sys/replication/dr/primary/demote";
 pub(super) const SECONDARY_TOKEN: &str = "sys/replication/dr/primary/secondary-token";
 pub(super) const REVOKE_SECONDARY: &str = "sys/replication/dr/primary/revoke-secondary";
+pub(super) const CHECK_SECONDARY: &str = "sys/replication/dr/primary/check-secondary";
 pub(super) const PROMOTE: &str = "sys/replication/dr/secondary/promote";
 pub(super) const PUBLIC_KEY: &str = "sys/replication/dr/secondary/generate-public-key";
 pub(super) const UPDATE_PRIMARY: &str = "sys/replication/dr/secondary/update-primary";
@@ -35,6 +36,8 @@ pub(super) const EACH_NODE: &str = "sys/nodes/+";
 pub(super) const HA_STATUS: &str = "sys/ha-status";
 pub(super) const REWRAP: &str = "sys/sealwrap/rewrap";
 pub(super) const MANAGED_KEYS: &str = "sys/managed-keys/pkcs11";
+pub(super) const TEST_SIGN: &str = "sys/managed-keys/pkcs11/+/test/sign";
+pub(super) const TEST_ENCRYPT: &str = "sys/managed-keys/pkcs11/+/test/encrypt";
 pub(super) const SEAL_STATUS: &str = "sys/seal-status";
 
 /// The usual cause of a 404 from [`STATUS`].

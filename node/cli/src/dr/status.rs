@@ -23,6 +23,9 @@ const SUMMARY: &[(&str, &str)] = &[
     ("Seal Protection", "seal_protection"),
     ("Last WAL", "last_wal"),
     ("Lag (ms)", "lag_ms"),
+    ("Last Verified", "last_verified"),
+    ("Last Mismatch", "last_mismatch"),
+    ("Verifying", "verifying"),
 ];
 const OF_SECONDARY: &[(&str, &str)] = &[
     ("Secondary ID", "secondary_id"),
@@ -31,6 +34,7 @@ const OF_SECONDARY: &[(&str, &str)] = &[
     ("Drained", "drained"),
     ("Superseded", "superseded"),
     ("Synced Records", "synced_records"),
+    ("Operation Tokens", "operation_tokens"),
 ];
 const OF_PEER: &[(&str, &str)] = &[
     ("ID", "node_id"),
@@ -40,6 +44,7 @@ const OF_PEER: &[(&str, &str)] = &[
     ("Last Remote WAL", "last_remote_wal"),
     ("Lag (ms)", "lag_ms"),
     ("Seal Protection", "seal_protection"),
+    ("Last Verified", "last_verified"),
 ];
 
 /// `operator dr status`.
@@ -163,8 +168,7 @@ fn problems(status: &DrStatus) -> Vec<String> {
             problems.extend(why_not_promotable(status).map(str::to_owned));
         }
     }
-    if !status.last_error.is_empty() {
-        problems.push(status.last_error.clone());
-    }
+    let errors = [&status.last_error, &status.verification_error];
+    problems.extend(errors.into_iter().filter(|it| !it.is_empty()).cloned());
     problems
 }
