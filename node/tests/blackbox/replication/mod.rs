@@ -11,6 +11,7 @@ mod secondary;
 mod storage;
 mod switchover;
 mod trust;
+mod verification;
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 

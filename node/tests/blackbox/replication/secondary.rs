@@ -51,11 +51,9 @@ fn a_secondary_serves_only_its_operators() {
     let old_shares = sites.primary.recovery_keys();
     assert!(!accepts_shares(&sites.secondary, old_shares));
     use_primary_credentials(&mut sites, &shares);
+    assert_not_operator(&sites.secondary, "a token of the old shares", &first);
+    assert_tokens_are_listed_and_revoked(&sites.secondary);
     let second = dr::operation_token(&sites.secondary);
-
-    let body = json!({ "dr_operation_token": first });
-    ok(call(&anonymous, "secondary/operation-token/delete", &body));
-    assert_not_operator(&sites.secondary, "a deleted token", &first);
     join_restart_and_promote(&mut sites, &second);
     assert_no_panics(&sites);
 }
@@ -138,6 +136,32 @@ fn assert_only_batch_tokens_with_the_policy_work(sites: &Sites) {
     ok(root.delete("sys/policies/acl/dr-operator"));
     sites.wait_caught_up();
     assert_not_operator(&sites.secondary, "a deleted policy", &allowed);
+}
+
+fn assert_tokens_are_listed_and_revoked(secondary: &Cluster) {
+    const ACCESSORS: &str = "sys/replication/dr/secondary/operation-token/accessors";
+    const REVOKE: &str = "secondary/operation-token/revoke";
+    let revoked = dr::operation_token(secondary);
+    let client = secondary.anonymous(1).with_token(&revoked);
+    let listed = ok(client.get(&format!("{ACCESSORS}?list=true")))["data"].take();
+    let accessor = text(&listed["keys"][0]);
+    assert!(listed["key_info"][&accessor]["expire_time"].is_string());
+
+    let [deleted, own, other] = [(); 3].map(|()| dr::operation_token(secondary));
+    assert_eq!(status(secondary)["operation_tokens"], 4);
+    let client = secondary.anonymous(1).with_token(&own);
+    let body = json!({ "accessor": accessor });
+    ok(call(&client, REVOKE, &body));
+    rejected("an unknown accessor", call(&client, REVOKE, &body));
+    assert_not_operator(secondary, "a revoked token", &revoked);
+    let body = json!({ "dr_operation_token": deleted });
+    ok(call(&client, "secondary/operation-token/delete", &body));
+    assert_not_operator(secondary, "a deleted token", &deleted);
+    assert_eq!(client.list(ACCESSORS).len(), 2);
+
+    ok(call(&client, REVOKE, &json!({ "all": true })));
+    assert_not_operator(secondary, "a token that was revoked with all", &other);
+    assert_eq!(status(secondary)["operation_tokens"], 0);
 }
 
 fn accepts_shares(secondary: &Cluster, shares: &[String]) -> bool {

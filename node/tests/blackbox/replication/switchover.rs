@@ -1,7 +1,7 @@
 //! `strongroom operator dr status` and `switchover`. `jepsen-tests/src/dr` runs the switchover
 //! under load.
 
-use std::mem;
+use std::{fs, mem, process::Command};
 
 use serde_json::json;
 use strongroom_jepsen_tests::{
@@ -10,7 +10,7 @@ use strongroom_jepsen_tests::{
     cluster::{read, write},
     dr::{self, Sites},
     haproxy::Haproxy,
-    machine::wait_for,
+    machine::{softhsm_module, wait_for},
 };
 
 use super::{
@@ -216,6 +216,70 @@ fn failed_checks_are_reported_together_and_change_nothing() {
     assert_eq!(status(&sites.primary)["mode"], "primary");
     assert_eq!(status(&sites.primary)["epoch"], 1);
     assert_no_temporary_policy(&sites.primary);
+    assert_no_panics(&sites);
+}
+
+#[test]
+fn the_checks_test_managed_keys_and_the_reverse_link() {
+    let mut sites = prepare();
+    let library = softhsm_module();
+    let stanza = format!(
+        "kms_library \"pkcs11\" {{\n name = \"hsm\"\n library = \"{}\"\n}}",
+        library.display()
+    );
+    for cluster in [&mut sites.primary, &mut sites.secondary] {
+        cluster.configure(1, |config| config.extra.push_str(&stanza));
+    }
+    let tokens_of = |cluster: &Cluster| cluster.token(1).conf().with_file_name("tokens");
+    let list_tokens = |cluster: &Cluster| -> Vec<_> {
+        let entries = fs::read_dir(tokens_of(cluster)).unwrap();
+        entries.map(|entry| entry.unwrap().path()).collect()
+    };
+    let of_seal = list_tokens(&sites.primary);
+    let created = Command::new("softhsm2-util")
+        .args("--init-token --free --label keys --so-pin so-pin --pin user-pin".split(' '))
+        .env("SOFTHSM2_CONF", sites.primary.token(1).conf())
+        .output();
+    assert!(created.unwrap().status.success());
+    sites.bring_up();
+    let root = sites.primary.client(1);
+    for (name, mechanism, curve) in [("ca", "CKM_ECDSA", "P256"), ("aes", "CKM_AES_GCM", "")] {
+        let mut key = json!({
+            "library": "hsm", "token_label": "keys", "pin": "user-pin", "key_label": name,
+            "mechanism": mechanism, "allow_generate_key": true,
+        });
+        if !curve.is_empty() {
+            key["curve"] = curve.into();
+        }
+        ok(root.put(&format!("sys/managed-keys/pkcs11/{name}"), &key));
+    }
+    sites.replicate();
+
+    // The primary's own cluster port is open too, but is not the secondary's.
+    let wrong = format!("-primary-cluster-addr={}", sites.primary.cluster_socket(1));
+    let refused = switchover(&sites.primary, &sites.secondary, &[&wrong]).expect(2);
+    let parts = [
+        r#""ca" does not work on the secondary"#,
+        r#""aes" does not work on the secondary"#,
+        "not the cluster port of a node of this secondary",
+        "The roles are unchanged",
+    ];
+    assert_says(&refused, &parts);
+
+    assert!(sites.secondary.terminate(1).success());
+    let mut with_keys = list_tokens(&sites.primary);
+    with_keys.retain(|token| !of_seal.contains(token));
+    let mut copy = Command::new("cp");
+    copy.arg("-a")
+        .args(with_keys)
+        .arg(tokens_of(&sites.secondary));
+    assert!(copy.status().unwrap().success());
+    sites.secondary.start_node(1);
+    sites.wait_caught_up();
+    let checked = switchover(&sites.primary, &sites.secondary, &["-check"]).ok();
+    for part in ["managed key", "skipped"] {
+        assert!(!checked.all().contains(part), "{}", checked.all());
+    }
     assert_no_panics(&sites);
 }
 
