@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    role::{Mode, Role},
+    role::{Event, Mode, Role},
     safeguard::Safeguard,
 };
 
@@ -33,24 +33,34 @@ pub enum Fence {
 
 /// Why a primary serves no clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.message())]
 pub enum FenceCause {
     /// It has just started.
-    #[error(
-        "this DR primary has started, and serves no clients until each of its secondaries has \
-         connected, because one may have been promoted"
-    )]
     Starting,
     /// It has started with less data than it had sent to a secondary.
-    #[error(
-        "this DR primary serves no clients, because a secondary has writes that it has lost in a \
-         quorum recovery or a revert of its storage"
-    )]
     SecondaryAhead,
     /// An operator or a promoted secondary has told it to stop.
-    #[error(
-        "this DR primary serves no clients, because it was demoted and could not store the demotion"
-    )]
     DemotionNotStored,
+}
+
+impl FenceCause {
+    /// The text for clients, the status and the log.
+    #[must_use]
+    pub const fn message(self) -> &'static str {
+        match self {
+            Self::Starting => {
+                "this DR primary is fenced: it has started, and waits for its secondaries, because \
+                 one may have been promoted"
+            }
+            Self::SecondaryAhead => {
+                "this DR primary is fenced: a secondary has writes that it has lost in a quorum \
+                 recovery or a revert of its storage"
+            }
+            Self::DemotionNotStored => {
+                "this DR primary is fenced: it was demoted, and could not store the demotion"
+            }
+        }
+    }
 }
 
 /// What changes a [`Fence`].
@@ -78,6 +88,16 @@ pub enum FenceEvent {
     MemberWithoutFence,
     /// `primary/resume`, or [`Effect::LiftFence`](crate::Effect::LiftFence).
     Lift,
+}
+
+impl FenceEvent {
+    /// What to do after `event` could not be stored: a site that it would have demoted stops anyway.
+    #[must_use]
+    pub fn after_failure_to_store(role: Role, event: Event) -> Option<Self> {
+        let next = role.apply(event).ok()?.role;
+        let is_demotion = role.mode == Mode::Primary && next.mode == Mode::Secondary;
+        is_demotion.then_some(Self::DemotionNotStored { epoch: role.epoch })
+    }
 }
 
 impl Fence {

@@ -266,3 +266,32 @@ impl<'a> Observation<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Event;
+
+    #[test]
+    fn a_primary_is_unprotected_until_the_first_copy_is_complete() {
+        for has_copy in [false, true] {
+            let observation = Observation {
+                role: Role::default().apply(Event::EnablePrimary).unwrap().role,
+                fence: Fence::Lifted,
+                copy: LocalCopy::Missing,
+                primary: PrimaryLink::Disconnected,
+                secondaries: &[SecondaryLink {
+                    id: "b",
+                    is_connected: true,
+                    has_copy,
+                    has_recovery_keys: has_copy,
+                    is_promoted: false,
+                }],
+            };
+            let health = observation.health();
+            let expected = (!has_copy).then_some(Problem::SecondaryWithoutCopy("b"));
+            assert_eq!(health.problems, Vec::from_iter(expected));
+            assert_eq!(health.is_unprotected, !has_copy);
+        }
+    }
+}

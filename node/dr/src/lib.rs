@@ -14,6 +14,7 @@ mod health;
 #[cfg(test)]
 mod model;
 mod promotion;
+mod response;
 mod role;
 mod safeguard;
 
@@ -21,9 +22,10 @@ pub use self::{
     fence::{Fence, FenceCause, FenceEvent, VersionedFence},
     health::{Health, Observation, PrimaryLink, Problem, Remedy, SecondaryLink},
     promotion::{
-        Obstacle, Progress, Promotion, PromotionPlan, PromotionRefusal, PromotionStep, Response,
-        Service, Stream,
+        Obstacle, Progress, Promotion, PromotionPlan, PromotionRefusal, PromotionStep, Service,
+        Stream,
     },
+    response::Response,
     role::{
         Call, Confirmation, Effect, Event, Issuer, LocalCopy, Mode, Role, RoleError, Transition,
     },

@@ -9,32 +9,13 @@
 //!   before the request. If the promotion then fails, the primary is asked to resume.
 
 use crate::{
-    role::{LocalCopy, Mode, Role, RoleError},
+    response::Response,
+    role::{LocalCopy, Mode, Role, RoleError, SUPERSEDED},
     safeguard::Safeguard,
 };
 
 /// A stream that has been silent for this long delivers nothing more: two heartbeats.
 const SILENCE_MS: u64 = 2000;
-
-/// A primary's response to a request.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Response<P> {
-    /// It has executed the request. To a probe: it is a primary.
-    Accepted,
-    /// To a probe: it is demoted.
-    Demoted {
-        /// Where its history ends.
-        end: P,
-        /// Its [`Role::superseded_by`]. Version 0.2.0 does not send it.
-        superseded_by: Option<u64>,
-    },
-    /// It does not accept this site, and says why.
-    Refusing(String),
-    /// One of its nodes has authenticated itself, but has not executed the request.
-    Failing(String),
-    /// No node responds. A sealed node counts too, because its cluster port is closed.
-    Unreachable,
-}
 
 /// What must happen before [`Event::Promote`](crate::Event::Promote).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,10 +124,7 @@ pub enum PromotionStep {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     /// See [`Role::is_superseded`].
-    #[error(
-        "another cluster has been promoted, and may have writes that this one lacks; use \
-         update-primary to follow it, and wait until the status has promotable=true"
-    )]
+    #[error("{SUPERSEDED}")]
     Superseded,
     /// See [`Response::Refusing`].
     #[error(

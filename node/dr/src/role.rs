@@ -7,7 +7,10 @@
 
 use std::fmt;
 
-use crate::{promotion::Response, safeguard::Safeguard};
+use crate::{response::Response, safeguard::Safeguard};
+
+pub(crate) const SUPERSEDED: &str = "another cluster has been promoted, and may have writes that \
+    this one lacks; use update-primary to follow it, and wait until the status has promotable=true";
 
 /// A site's part in DR replication.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -196,10 +199,7 @@ pub enum RoleError {
     #[error("this secondary has no complete copy of the data yet, so it cannot be promoted")]
     NoCopy,
     /// A promotion would discard the writes of another promoted site.
-    #[error(
-        "{}, or set force=true to lose the missing writes",
-        crate::promotion::Obstacle::Superseded
-    )]
+    #[error("{SUPERSEDED}, or set force=true to lose the missing writes")]
     Superseded,
     /// Following the token's issuer would discard the writes of a later primary.
     #[error(

@@ -445,10 +445,9 @@ impl World {
     /// Stores an event that demotes the site, or else fences it.
     fn demote(&mut self, id: SiteId, event: Event) -> Option<()> {
         let role = self.disk(id).role;
-        role.apply(event).ok()?;
         let stored = self.store(id, event, None);
-        if stored.is_none() {
-            self.fence(id, FenceEvent::DemotionNotStored { epoch: role.epoch });
+        if let (None, Some(event)) = (stored, FenceEvent::after_failure_to_store(role, event)) {
+            self.fence(id, event);
         }
         stored
     }
