@@ -4,7 +4,8 @@
 //! - An endpoint is refused, whatever the token, unless it is listed here, works on a sealed node,
 //!   or saves a snapshot.
 //! - Only a DR operation token or a batch token authenticates. An operation token has no stored
-//!   entry: every request checks it against the current keyring.
+//!   entry: every request checks it against the current keyring. The exception is
+//!   [`accepts_service_token`].
 
 use std::net::IpAddr;
 
@@ -48,6 +49,7 @@ const OPERATOR_PATTERNS: &[&str] = &[
     "nodes/{name}",
     "nodes/{name}/restart-check",
     "nodes/{name}/unseal-trial",
+    "replication/dr/primary/demote",
     "replication/dr/secondary/disable",
     "replication/dr/secondary/generate-public-key",
     "replication/dr/secondary/merkle-check",
@@ -85,6 +87,10 @@ const OPERATOR_PATTERNS: &[&str] = &[
     "storage/raft/verify",
     "version-history",
 ];
+
+const DEMOTE: &str = "sys/replication/dr/primary/demote";
+const GENERATE_PUBLIC_KEY: &str = "sys/replication/dr/secondary/generate-public-key";
+const UPDATE_PRIMARY: &str = "sys/replication/dr/secondary/update-primary";
 
 /// Which callers may use an endpoint on a secondary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -177,6 +183,32 @@ pub(crate) async fn authenticate_operator(
     Ok(caller.filter(|caller| {
         caller.cached_token.entry.is_batch && caller.cached_token.entry.allows_address(client)
     }))
+}
+
+/// Whether the request may use a service token. Scripts written for Vault send one to a demoted
+/// primary at two endpoints, neither of which changes the cluster's role or returns its data.
+pub(super) fn accepts_service_token(routed: &RoutedRequest<'_>) -> bool {
+    [DEMOTE, GENERATE_PUBLIC_KEY].contains(&routed.request.path.as_str())
+        && routed.node.dr().is_some_and(|dr| dr.is_demoted())
+}
+
+/// A caller who may use `update-primary` may also generate the key for it, unless a rule for that
+/// path says otherwise.
+pub(super) fn implied_capabilities(
+    routed: &RoutedRequest<'_>,
+    caller: &AuthenticatedCaller,
+) -> Option<Capabilities> {
+    if !routed.is_dr_secondary || routed.request.path != GENERATE_PUBLIC_KEY {
+        return None;
+    }
+    let policies = &caller.effective_policies;
+    let granted_at = |path| {
+        let path = policies.request_path(routed.namespace, path)?;
+        Some(policies.acl.capabilities_for(&path, Operation::Write))
+    };
+    let is_implied = granted_at(GENERATE_PUBLIC_KEY)? == Capabilities::default()
+        && granted_at(UPDATE_PRIMARY)?.contains(Capabilities::UPDATE);
+    is_implied.then_some(Capabilities::UPDATE)
 }
 
 /// The error for a token that a secondary does not accept.

@@ -126,6 +126,10 @@ pub struct DrPeer {
     /// When the secondary's data was last found equal to the primary's, in RFC 3339 format. Empty
     /// if that is unknown.
     pub last_verified: String,
+    /// Whether the secondary has not confirmed the primary's current recovery keys, and so may
+    /// require the previous ones. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub recovery_keys_unconfirmed: bool,
 }
 
 /// The status of DR replication.
@@ -197,6 +201,17 @@ pub struct DrStatus {
     pub verification_error: String,
     /// The number of valid DR operation tokens of a secondary.
     pub operation_tokens: u64,
+    /// Whether this primary serves no clients, because another cluster may have taken over.
+    pub fenced: bool,
+    /// Why replication is not healthy, the most urgent first. Empty if it is healthy. Omitted if
+    /// that is unknown, as when the leader runs version 0.2.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problems: Option<Vec<String>>,
+    /// The command that resolves the most urgent problem. Empty if none is needed or known.
+    pub recommended_action: String,
+    /// The number of snapshots in `replaced/` on the leader. Each has data that a full copy has
+    /// replaced, and that the primary may lack.
+    pub replaced_snapshots: u64,
 }
 
 /// The result of comparing a secondary's data with its primary's.
@@ -267,7 +282,7 @@ pub trait DrReplication: Send + Sync {
     /// Disables replication on a primary, and removes its secondaries.
     async fn disable_primary(&self, deadline: Instant) -> Result<(), ClusterError>;
     /// Makes a primary a secondary without a primary. Its secondaries can still fetch what they
-    /// lack.
+    /// lack. If the change cannot be stored, the cluster is fenced instead.
     async fn demote(&self, deadline: Instant) -> Result<(), ClusterError>;
     /// Issues a single-use activation token, which grants a copy of all data.
     async fn secondary_token(
@@ -312,6 +327,38 @@ pub trait DrReplication: Send + Sync {
     /// Whether `token` is a DR operation token, according to the keyring that this node uses.
     /// Cheap, on any node.
     fn is_operation_token(&self, token: &str) -> bool;
+    /// Like [`DrReplication::update_primary`], but accepts a primary at an earlier epoch, and
+    /// addresses at which the primary does not respond.
+    async fn force_update_primary(
+        &self,
+        _token: &str,
+        _addresses: &[String],
+        _deadline: Instant,
+    ) -> Result<(), ClusterError> {
+        Err(unsupported("forcing a change of the DR primary"))
+    }
+    /// Lifts the fence of a primary.
+    async fn resume(&self, _deadline: Instant) -> Result<(), ClusterError> {
+        Err(unsupported("resuming a DR primary"))
+    }
+    /// Stops reporting this primary's promotion to its former primary.
+    async fn clear_former_primary(&self, _deadline: Instant) -> Result<(), ClusterError> {
+        Err(unsupported("clearing a former DR primary"))
+    }
+    /// Whether the cluster is a demoted primary without a new primary. Cheap, on any node.
+    fn is_demoted(&self) -> bool {
+        false
+    }
+    /// Whether the cluster is a primary that must not serve clients, because another cluster may
+    /// have taken over. Cheap, on any node.
+    fn is_fenced(&self) -> bool {
+        false
+    }
+    /// Returns at once unless the cluster [is fenced](DrReplication::is_fenced). Waits briefly if
+    /// the fence may be about to lift. The error is the message for clients.
+    async fn wait_for_fence(&self, _deadline: Instant) -> Result<(), &'static str> {
+        Ok(())
+    }
     /// The accessor of `token`, if it is a DR operation token. Cheap, on any node.
     fn operation_token_accessor(&self, _token: &str) -> Option<String> {
         None

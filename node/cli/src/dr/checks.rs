@@ -44,6 +44,9 @@ impl Findings {
             self.problem("the secondary belongs to another replication set");
             return false;
         }
+        if old.fenced {
+            self.problem("the primary is fenced; see \"strongroom operator dr status\"");
+        }
         let (own, others): (Vec<_>, Vec<_>) = old
             .secondaries
             .iter()

@@ -67,6 +67,10 @@ fn phase(old: &DrStatus, new: &DrStatus) -> Phase {
     }
 }
 
+fn serves(status: &DrStatus) -> bool {
+    status.mode == DrMode::Primary && !status.fenced
+}
+
 /// One run. Errors are complete messages for the operator.
 pub(super) struct Session<'s, 'c> {
     pub(super) cx: &'s mut CommandContext<'c>,
@@ -130,10 +134,10 @@ impl Session<'_, '_> {
         let old = retry(ELECTION, || self.old.status());
         let new = retry(ELECTION, || self.new.status());
         let serving = match (&old, &new) {
-            (Ok(status), _) if status.mode == DrMode::Primary => {
+            (Ok(status), _) if serves(status) => {
                 format!("{} serves clients.", self.old.address)
             }
-            (_, Ok(status)) if status.mode == DrMode::Primary => {
+            (_, Ok(status)) if serves(status) => {
                 format!("{} serves clients.", self.new.address)
             }
             _ => "It is unknown which cluster serves clients.".to_owned(),
@@ -157,21 +161,13 @@ impl Session<'_, '_> {
         for warning in &warnings {
             self.warn(warning);
         }
-        let are_rivals = new.mode == DrMode::Primary
-            && old.cluster_id == new.cluster_id
-            && old.epoch != new.epoch;
-        let unchanged = if old.mode == DrMode::Primary && are_rivals {
-            let former = if old.epoch < new.epoch {
-                &self.old
-            } else {
-                &self.new
-            };
+        let unchanged = if serves(old) && serves(new) && old.cluster_id == new.cluster_id {
             format!(
-                "Both clusters are primaries and serve clients. {} has the lower epoch; demote it at {}.",
-                former.address,
+                "Both clusters are primaries and serve clients. Demote the one that clients do not \
+                 use at {}; its writes since the split leave service.",
                 site::DEMOTE
             )
-        } else if old.mode == DrMode::Primary {
+        } else if serves(old) {
             format!(
                 "The roles are unchanged: {} serves clients.",
                 self.old.address
@@ -203,6 +199,11 @@ impl Session<'_, '_> {
         );
         match demoted {
             Ok(_) => self.promote(&operator, Some(demoted_at)),
+            Err(failed) if self.old.status().is_ok_and(|status| status.fenced) => Err(format!(
+                "Error demoting the primary: {}\n{} is fenced, so no cluster serves clients. To \
+                 have it serve again, write to sys/replication/dr/primary/resume there.",
+                failed.error, self.old.address
+            )),
             Err(failed) if failed.is_certain => Err(format!(
                 "Error demoting the primary: {}\n{unchanged} Correct this, and run the command again.",
                 failed.error
@@ -415,10 +416,17 @@ impl Session<'_, '_> {
 
     fn roll_back(&mut self, operator: &str) -> Result<(), String> {
         self.say(&format!("Promoting {} again.", self.old.address));
+        // A promotion without the address would remove it.
+        let body = match retry(ELECTION, || self.old.status()) {
+            Ok(status) if !status.primary_cluster_addr.is_empty() => {
+                json!({ "primary_cluster_addr": status.primary_cluster_addr })
+            }
+            Ok(_) | Err(_) => json!({}),
+        };
         let promoted = steps::change_mode(
             &mut self.old,
             operator,
-            (site::PROMOTE, &json!({})),
+            (site::PROMOTE, &body),
             DrMode::Primary,
             self.flags.timeout,
         );

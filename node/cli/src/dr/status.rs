@@ -75,10 +75,12 @@ impl RunCommand for Status {
         } else {
             response::print_structured(cx, data)?;
         }
-        if status.former_primary_unconfirmed {
-            cx.print_stderr(
-                "Warning: the former primary has not confirmed that it has stopped serving clients.",
-            );
+        if status.replaced_snapshots > 0 {
+            cx.print_stderr(&format!(
+                "Warning: the leader has {} snapshot(s) in replaced/ in its data directory, with \
+                 data that a full copy has replaced. Recover what you need, and delete them.",
+                status.replaced_snapshots
+            ));
         }
         for peer in status.secondaries.iter().filter(|it| it.has_weaker_seal) {
             cx.print_stderr(&format!(
@@ -86,12 +88,17 @@ impl RunCommand for Status {
                 peer.node_id
             ));
         }
-        let problems = problems(&status);
+        let problems = status.problems.clone();
+        let problems = problems.unwrap_or_else(|| derive_problems(&status));
         if problems.is_empty() {
             return Ok(());
         }
+        let action = match status.recommended_action.as_str() {
+            "" => String::new(),
+            action => format!("\nNext step: {action}."),
+        };
         Err(CliError::Remote(format!(
-            "DR replication is not healthy:\n  * {}",
+            "DR replication is not healthy:\n  * {}{action}",
             problems.join("\n  * ")
         )))
     }
@@ -107,7 +114,7 @@ fn render(mode: DrMode, data: &Value) -> String {
     };
     let more: &[(&str, &str)] = match mode {
         DrMode::Disabled => return "DR replication is disabled.\n".to_owned(),
-        DrMode::Primary => &[],
+        DrMode::Primary => &[("Fenced", "fenced")],
         DrMode::Secondary => OF_SECONDARY,
     };
     let summary = SUMMARY.iter().chain(more);
@@ -142,9 +149,12 @@ pub(super) fn why_not_promotable(secondary: &DrStatus) -> Option<&'static str> {
     }
 }
 
-/// Why replication is not healthy.
-fn problems(status: &DrStatus) -> Vec<String> {
+/// Why replication is not healthy, for a status without `problems`, as from version 0.2.0.
+fn derive_problems(status: &DrStatus) -> Vec<String> {
     let mut problems = Vec::new();
+    if status.former_primary_unconfirmed {
+        problems.push("the former primary may still serve clients".to_owned());
+    }
     match status.mode {
         DrMode::Disabled => {}
         DrMode::Primary => {
@@ -154,6 +164,13 @@ fn problems(status: &DrStatus) -> Vec<String> {
             for peer in &status.secondaries {
                 if peer.connection_status == DrConnection::Disconnected {
                     problems.push(format!("the secondary {:?} is disconnected", peer.node_id));
+                } else if peer.connection_status == DrConnection::Connected
+                    && peer.last_remote_wal == 0
+                {
+                    problems.push(format!(
+                        "the secondary {:?} has no complete copy",
+                        peer.node_id
+                    ));
                 }
             }
         }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use strongroom_core::{ports::replication::DrMode, storage::StorageError};
+use strongroom_dr::{Confirmation, Mode, Role};
 use strongroom_kit::Secret;
 use strongroom_seal::keyring::Keyring;
 use zeroize::Zeroizing;
@@ -32,7 +33,7 @@ pub(crate) struct ReplicationState {
     pub(crate) authority: Option<Authority>,
     /// Set on a secondary that has a primary.
     pub(crate) upstream: Option<Upstream>,
-    /// The primary before this cluster's promotion, until it has acknowledged the promotion.
+    /// The primary before this cluster's promotion, until it follows this cluster.
     pub(crate) former: Option<FormerPrimary>,
     /// SHA-256 of each DR operation token, the oldest first.
     pub(crate) operation_tokens: Vec<String>,
@@ -93,13 +94,16 @@ pub(crate) struct Upstream {
     pub(crate) secret: Secret,
 }
 
-/// A primary that may still serve clients.
+/// The primary that a promotion has replaced.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct FormerPrimary {
     pub(crate) upstream: Upstream,
-    /// When to stop trying to reach it, in milliseconds since the Unix epoch.
+    /// When to stop probing it, once it has confirmed, in milliseconds since the Unix epoch.
     pub(crate) until_ms: u64,
+    /// It has confirmed that it has stopped serving. Below feature level 3, it is forgotten then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_confirmed: bool,
 }
 
 impl ReplicationState {
@@ -133,6 +137,51 @@ impl ReplicationState {
         let json = json.map_err(|_| StorageError::Malformed(NAME))?;
         keyring.set_replication(Zeroizing::new(json));
         Ok(())
+    }
+
+    /// The state without its credentials.
+    pub(crate) fn role(&self) -> Role {
+        Role {
+            mode: match self.mode {
+                DrMode::Disabled => Mode::Disabled,
+                DrMode::Primary => Mode::Primary,
+                DrMode::Secondary => Mode::Secondary,
+            },
+            epoch: self.epoch,
+            superseded_by: self.superseded_by,
+            has_ca: self.authority.is_some(),
+            has_primary: self.upstream.is_some(),
+            former_primary: self.former.as_ref().map(|former| {
+                if former.is_confirmed {
+                    Confirmation::Received
+                } else {
+                    Confirmation::Missing
+                }
+            }),
+        }
+    }
+
+    /// Stores `role`, and deletes the credentials that it does not have.
+    pub(crate) fn set_role(&mut self, role: Role) {
+        self.mode = match role.mode {
+            Mode::Disabled => DrMode::Disabled,
+            Mode::Primary => DrMode::Primary,
+            Mode::Secondary => DrMode::Secondary,
+        };
+        (self.epoch, self.superseded_by) = (role.epoch, role.superseded_by);
+        self.authority.take_if(|_| !role.has_ca);
+        self.upstream.take_if(|_| !role.has_primary);
+        self.former.take_if(|_| role.former_primary.is_none());
+        if let Some(former) = &mut self.former {
+            former.is_confirmed = role.former_primary == Some(Confirmation::Received);
+        }
+    }
+
+    /// The secondaries that have redeemed their activation token, by ID.
+    pub(crate) fn activated(&self) -> impl Iterator<Item = (&str, &KnownSecondary)> {
+        let all = self.authority.iter().flat_map(|it| &it.secondaries);
+        let activated = all.filter(|(_, known)| known.is_active());
+        activated.map(|(id, known)| (id.as_str(), known))
     }
 
     pub(crate) fn is_secondary(&self) -> bool {

@@ -13,12 +13,12 @@ use strongroom_core::ports::{
 use zeroize::Zeroizing;
 
 use super::NodePort;
-use crate::replication::{operation_tokens, operations::Operation, status};
+use crate::replication::{fence, operation_tokens, operations::Operation, status};
 
 impl NodePort {
     async fn operation(&self, deadline: Instant) -> Result<Operation, ClusterError> {
         let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
-        Operation::begin(&unsealed.replication, deadline).await
+        Ok(Operation::begin(&unsealed.replication, deadline).await?)
     }
 }
 
@@ -81,8 +81,44 @@ impl DrReplication for NodePort {
     ) -> Result<(), ClusterError> {
         self.operation(deadline)
             .await?
-            .update_primary(token, addresses)
+            .update_primary(token, addresses, false)
             .await
+    }
+
+    async fn force_update_primary(
+        &self,
+        token: &str,
+        addresses: &[String],
+        deadline: Instant,
+    ) -> Result<(), ClusterError> {
+        let operation = self.operation(deadline).await?;
+        operation.update_primary(token, addresses, true).await
+    }
+
+    async fn resume(&self, deadline: Instant) -> Result<(), ClusterError> {
+        self.operation(deadline).await?.resume().await
+    }
+
+    async fn clear_former_primary(&self, deadline: Instant) -> Result<(), ClusterError> {
+        self.operation(deadline).await?.clear_former_primary().await
+    }
+
+    fn is_demoted(&self) -> bool {
+        let active = self.0.unsealed().and_then(|it| it.serving.active_core());
+        active.is_some_and(|active| active.keys.replication().role().is_demoted())
+    }
+
+    fn is_fenced(&self) -> bool {
+        let unsealed = self.0.unsealed();
+        unsealed.is_some_and(|unsealed| fence::cause(&unsealed.replication).is_some())
+    }
+
+    async fn wait_for_fence(&self, deadline: Instant) -> Result<(), &'static str> {
+        let Some(unsealed) = self.0.unsealed() else {
+            return Ok(());
+        };
+        let cause = fence::wait(&unsealed.replication, deadline).await;
+        cause.map_or(Ok(()), |cause| Err(cause.message()))
     }
 
     async fn promote(

@@ -2,17 +2,24 @@
 
 use std::time::{Duration, Instant};
 
+use strongroom_base::errors::format_chain;
 use strongroom_client::address::host_and_port;
-use strongroom_core::ports::{ClusterError, replication::DrMode};
+use strongroom_core::ports::ClusterError;
+use strongroom_dr::{Event, Issuer, Mode, Response};
 use strongroom_kit::Feature;
+use strongroom_raft::Op;
+use strongroom_seal::keyring::Keyring;
 
 use super::{
     credentials::{self, ActivationToken},
     dial::{self, MAX_ADDRESSES},
-    membership::{MembershipError, Proof, is_current_primary},
-    operations::{Operation, require},
+    error::{MembershipError, Refusal, ReplicationError},
+    membership::{Proof, is_current_primary},
+    operations::Operation,
     position::{self, Position},
-    wire::{Hello, Point, Purpose, Stop},
+    probe::{self, PROBE_TIMEOUT},
+    transition::EventContext,
+    wire::{Hello, Point, Purpose},
 };
 use crate::{
     keys::replication::{ReplicationState, Upstream},
@@ -20,16 +27,15 @@ use crate::{
 };
 
 /// How long an activation waits for the primary's leader.
-const PATIENCE: Duration = Duration::from_secs(10);
-const REDIAL: Duration = Duration::from_millis(250);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 impl Operation {
     pub(crate) async fn generate_public_key(&self) -> Result<String, ClusterError> {
-        let (key, public_key) = credentials::generate_key().map_err(ClusterError::Failed)?;
-        let mode = self.served.keys.replication().mode;
-        if mode == DrMode::Primary {
-            let why = "this is a DR primary; generate the key on the cluster that is to follow it";
-            return Err(ClusterError::Refused(why.to_owned()));
+        let (key, public_key) = credentials::generate_key()?;
+        let mode = self.active.keys.replication().role().mode;
+        if mode == Mode::Primary {
+            return Err(Refusal::KeyOnPrimary.into());
         }
         self.change(mode, |state, _| {
             state.pending_key = key.clone();
@@ -39,33 +45,31 @@ impl Operation {
         Ok(public_key)
     }
 
-    /// Uses up the token at its primary, and completes it with this cluster's key and secret.
-    /// `addresses` replace its own.
+    /// Redeems the token at its primary, and adds this cluster's secret to it. `addresses` replace
+    /// its own.
     async fn redeem(
         &self,
-        text: &str,
-        mode: DrMode,
+        mut token: ActivationToken,
         addresses: &[String],
     ) -> Result<ActivationToken, ClusterError> {
-        let state = self.served.keys.replication();
-        let mut token = self
-            .check_token(text, mode, &state)
-            .map_err(ClusterError::Refused)?;
+        let state = self.active.keys.replication();
         let upstream = &mut token.upstream;
-        upstream.secret = credentials::generate_secret().map_err(ClusterError::Failed)?;
+        upstream.secret = credentials::generate_secret()?;
         if !addresses.is_empty() {
             (upstream.addresses, upstream.is_pinned) = (addresses.to_vec(), true);
         }
         let hello = dial::hello(&self.dr, upstream, Purpose::Activate, state.epoch);
-        let until = self.deadline.min(Instant::now() + PATIENCE);
+        let until = self.deadline.min(Instant::now() + LEADER_TIMEOUT);
         loop {
             match Box::pin(dial::dial(upstream, &hello)).await {
                 Ok(_) => return Ok(token),
-                Err(Stop::Failed(_)) if Instant::now() < until => tokio::time::sleep(REDIAL).await,
-                Err(stop) => {
+                Err(error) if error.is_transient() && Instant::now() < until => {
+                    tokio::time::sleep(RETRY_DELAY).await
+                }
+                Err(error) => {
                     return Err(ClusterError::Refused(format!(
                         "{}; nothing was changed",
-                        stop.why()
+                        format_chain(&error)
                     )));
                 }
             }
@@ -75,30 +79,30 @@ impl Operation {
     /// Has the primary of a redeemed token prove its membership. `None`: this cluster already
     /// follows it.
     async fn request_proof(&self, upstream: &Upstream) -> Result<Option<Proof>, ClusterError> {
-        let state = self.served.keys.replication();
+        let state = self.active.keys.replication();
         if is_current_primary(&state, upstream) {
             return Ok(None);
         }
         let position = Position::load(&self.dr.cluster.raft).await;
-        let position = position.map_err(ClusterError::Unavailable)?;
+        let position = position?;
         let purpose = Purpose::Replicate;
         let mut hello = Hello {
             // Without it, the primary would start a full copy.
             position: position.map(|position| position.point),
             ..dial::hello(&self.dr, upstream, purpose, state.epoch)
         };
-        let until = self.deadline.min(Instant::now() + PATIENCE);
+        let until = self.deadline.min(Instant::now() + LEADER_TIMEOUT);
         let why = loop {
             let request = Box::pin(Proof::request(upstream, &hello));
             match tokio::time::timeout_at(self.deadline.into(), request).await {
                 Ok(Ok(proof)) => return Ok(Some(proof)),
-                Ok(Err(Stop::NeedsFullCopy(_))) if !hello.wants_full_copy => {
+                Ok(Err(ReplicationError::NeedsFullCopy(_))) if !hello.wants_full_copy => {
                     hello.wants_full_copy = true;
                 }
-                Ok(Err(Stop::Failed(_))) if Instant::now() < until => {
-                    tokio::time::sleep(REDIAL).await;
+                Ok(Err(error)) if error.is_transient() && Instant::now() < until => {
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
-                Ok(Err(stop)) => break stop.why().to_owned(),
+                Ok(Err(error)) => break format_chain(&error),
                 Err(_elapsed) => break "the request timed out".to_owned(),
             }
         };
@@ -107,45 +111,32 @@ impl Operation {
         )))
     }
 
-    fn check_token(
-        &self,
-        text: &str,
-        mode: DrMode,
-        state: &ReplicationState,
-    ) -> Result<ActivationToken, String> {
-        require(state, mode)?;
+    /// Decodes the token for a cluster in `mode`, and adds this cluster's key to it if it has none.
+    fn decode_token(&self, text: &str, mode: Mode) -> Result<ActivationToken, Refusal> {
+        let state = self.active.keys.replication();
+        state.role().require(mode)?;
         let mut token = ActivationToken::decode(text)?;
         if token.upstream.primary_id == cluster_uuid(&self.dr.cluster.id) {
-            return Err("the activation token was issued by this cluster".to_owned());
-        } else if mode == DrMode::Secondary && token.set_id != state.set_id {
-            return Err(MembershipError::OtherSet.to_string());
-        } else if token.epoch < state.epoch {
-            return Err(format!(
-                "the activation token is from a primary at epoch {}, and this cluster has followed epoch {}",
-                token.epoch, state.epoch
-            ));
+            return Err(Refusal::OwnToken);
+        } else if mode == Mode::Secondary && token.set_id != state.set_id {
+            return Err(MembershipError::OtherSet.into());
         }
         if token.upstream.key.reveal().is_empty() {
             token.upstream.key = state.pending_key.clone();
-            credentials::client_tls(&token.upstream)
-                .map_err(|_| "the activation token is for another public key than the last one that this cluster has generated")?;
+            credentials::client_tls(&token.upstream).map_err(|_| Refusal::TokenForOtherKey)?;
         }
         Ok(token)
     }
 
     pub(crate) async fn enable_secondary(&self, token: &str) -> Result<(), ClusterError> {
-        let token = self.redeem(token, DrMode::Disabled, &[]).await?;
-        self.change(DrMode::Disabled, |state, _| {
-            *state = ReplicationState {
-                mode: DrMode::Secondary,
-                set_id: token.set_id.clone(),
-                epoch: token.epoch,
-                upstream: Some(token.upstream.clone()),
-                ..ReplicationState::default()
-            };
-            Ok(vec![position::delete()])
-        })
-        .await?;
+        let token = self.decode_token(token, Mode::Disabled)?;
+        let token = self.redeem(token, &[]).await?;
+        let context = EventContext {
+            token: Some(&token),
+            ..EventContext::default()
+        };
+        let event = Event::EnableSecondary { epoch: token.epoch };
+        self.commit(event, context).await?;
         tracing::warn!("this cluster is a DR secondary; the primary's data will replace its own");
         Ok(())
     }
@@ -154,89 +145,111 @@ impl Operation {
         &self,
         token: &str,
         addresses: &[String],
+        force: bool,
     ) -> Result<(), ClusterError> {
         let addresses: Result<Vec<_>, _> = addresses.iter().map(|it| host_and_port(it)).collect();
-        let addresses = addresses
-            .map_err(|why| ClusterError::Refused(format!("update_primary_addrs: {why}")))?;
+        let field = "update_primary_addrs";
+        let addresses = addresses.map_err(|reason| Refusal::Address { field, reason })?;
         if addresses.len() > MAX_ADDRESSES {
-            return Err(ClusterError::Refused(format!(
-                "update_primary_addrs has more than {MAX_ADDRESSES} addresses"
-            )));
+            return Err(Refusal::TooManyAddresses(MAX_ADDRESSES).into());
         } else if token.is_empty() {
-            return self.update_addresses(&addresses).await;
+            return Box::pin(self.update_addresses(&addresses, force)).await;
         }
-        let token = self.redeem(token, DrMode::Secondary, &addresses).await?;
+        let token = self.decode_token(token, Mode::Secondary)?;
+        let state = self.active.keys.replication();
+        let issuer = issuer_of(&token, &state);
+        let event = Event::UpdatePrimary {
+            epoch: token.epoch,
+            issuer,
+            force,
+        };
+        // A refusal must not use up the token.
+        state.role().apply(event).map_err(Refusal::from)?;
+        let token = self.redeem(token, &addresses).await?;
         let proof = self.request_proof(&token.upstream).await?;
-        let level = self.served.core.storage().feature_level();
-        let accepts_old_primary = Feature::ReplicationGuards.require(level).is_err();
-        // The position of a secondary that is receiving changes is not final, and must not be a
-        // condition.
-        let position = Position::load(&self.dr.cluster.raft)
-            .await
-            .map_err(ClusterError::Unavailable)?;
-        let mut ops = Vec::new();
-        if let Some(position) = position.filter(|position| position.point.is_final) {
-            let point = Point {
-                is_final: false,
-                ..position.point.clone()
-            };
-            let put = position::put(&point, self.dr.cluster.raft.state().last_restore(), level);
-            ops = vec![position.unchanged(), put.map_err(ClusterError::Failed)?];
-        }
-        self.change(DrMode::Secondary, |state, keyring| {
-            // Against the keys that this change is conditional on: a full copy may have replaced
-            // them during the request.
+
+        let accepts_old_primary = self.require_feature(Feature::ReplicationGuards).is_err();
+        // A full copy may have replaced the keys during the request.
+        let is_member = |state: &ReplicationState, keyring: &Keyring| {
             let verified = match &proof {
+                _ if issuer_of(&token, state) != issuer => Err(MembershipError::PrimaryChanged),
                 Some(proof) => proof.verify(state, keyring, accepts_old_primary),
                 None if is_current_primary(state, &token.upstream) => Ok(()),
                 None => Err(MembershipError::PrimaryChanged),
             };
             verified.map_err(|error| {
                 tracing::warn!(%error, "refused a new DR primary");
-                error.to_string()
-            })?;
-            let primary = state
-                .upstream
-                .as_ref()
-                .map(|it| (&it.primary_id, state.epoch));
-            let is_same = primary == Some((&token.upstream.primary_id, token.epoch));
-            // The new primary's keys clear it, and are stored only with data that belongs to its
-            // history.
-            let superseded_by = state
-                .superseded_by
-                .max(if is_same { 0 } else { token.epoch });
-            *state = ReplicationState {
-                superseded_by,
-                mode: DrMode::Secondary,
-                set_id: token.set_id.clone(),
-                epoch: token.epoch,
-                upstream: Some(token.upstream.clone()),
-                operation_tokens: std::mem::take(&mut state.operation_tokens),
-                operation_token_expiries: std::mem::take(&mut state.operation_token_expiries),
-                former: state
-                    .former
-                    .take()
-                    .filter(|former| former.upstream.primary_id != token.upstream.primary_id),
-                ..ReplicationState::default()
-            };
-            Ok(ops.clone())
-        })
-        .await?;
+                ReplicationError::from(Refusal::from(error))
+            })
+        };
+        let ops = self.reopen_position().await?;
+        let context = EventContext {
+            token: Some(&token),
+            precondition: Some(&is_member),
+            ops: &ops,
+            ..EventContext::default()
+        };
+        self.commit(event, context).await?;
         tracing::info!(epoch = token.epoch, "this DR secondary has a new primary");
         Ok(())
     }
 
-    async fn update_addresses(&self, addresses: &[String]) -> Result<(), ClusterError> {
-        self.change(DrMode::Secondary, |state, _| {
-            if addresses.is_empty() {
-                return Err("token or update_primary_addrs is required".into());
+    /// The operations that let the new primary continue from a final position. Any other position
+    /// may be advancing, and must not be a condition.
+    async fn reopen_position(&self) -> Result<Vec<Op>, ReplicationError> {
+        let raft = &self.dr.cluster.raft;
+        let Some(position) = Position::load(raft).await?.filter(|it| it.point.is_final) else {
+            return Ok(Vec::new());
+        };
+        let point = Point {
+            is_final: false,
+            ..position.point.clone()
+        };
+        let level = self.active.core.storage().feature_level();
+        let put = position::put(&point, raft.state().last_restore(), level)?;
+        Ok(vec![position.unchanged(), put])
+    }
+
+    async fn update_addresses(
+        &self,
+        addresses: &[String],
+        force: bool,
+    ) -> Result<(), ClusterError> {
+        let state = self.active.keys.replication();
+        state
+            .role()
+            .require(Mode::Secondary)
+            .map_err(Refusal::from)?;
+        if addresses.is_empty() {
+            return Err(Refusal::NothingToUpdate.into());
+        }
+        // The current session would hide a wrong address until the next one, or a promotion.
+        if !force {
+            let upstream = Upstream {
+                addresses: addresses.to_vec(),
+                ..state.upstream.clone().ok_or(Refusal::NoPrimary)?
+            };
+            let hello = probe::hello(&self.dr, &upstream, Purpose::Probe, state.epoch);
+            if probe::request(&upstream, &hello, PROBE_TIMEOUT).await == Response::Unreachable {
+                return Err(Refusal::UnreachableAddresses.into());
             }
-            let upstream = state.upstream.as_mut();
-            let upstream =
-                upstream.ok_or("this cluster has no primary; provide an activation token")?;
+        }
+        self.change(Mode::Secondary, |state, _| {
+            let upstream = state.upstream.as_mut().ok_or(Refusal::NoPrimary)?;
             (upstream.addresses, upstream.is_pinned) = (addresses.to_vec(), true);
             Ok(Vec::new())
         })
         .await
+    }
+}
+
+fn issuer_of(token: &ActivationToken, state: &ReplicationState) -> Issuer {
+    let is_issuer = |upstream: &Upstream| upstream.primary_id == token.upstream.primary_id;
+    if state.upstream.as_ref().is_some_and(is_issuer) {
+        Issuer::Primary
+    } else if state.former.iter().any(|it| is_issuer(&it.upstream)) {
+        Issuer::FormerPrimary
+    } else {
+        Issuer::Other
     }
 }

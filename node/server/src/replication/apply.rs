@@ -8,36 +8,30 @@
 
 use std::{sync::Arc, time::Instant};
 
-use strongroom_core::{ports::ClusterError, rewrap};
+use strongroom_core::rewrap;
 use strongroom_raft::{Command, KeyEffect, KeyPrecondition, Op, ProposeError, fail_point};
 use strongroom_seal::barrier::core_key;
 
 use super::{
+    error::{FullCopyReason, ProtocolError, ReplicationError, internal},
     operation_tokens,
     position::{self, Position},
     primary_keys::{PrimaryKeys, terms},
     rows::{Layers, LocalKeys, into_op, is_partial, size_of},
     state::Replication,
-    state_change::{ChangeError, change},
-    wire::{BATCH_BYTES, Changes, Form, Point, Stop},
+    transition::change,
+    wire::{BATCH_BYTES, Changes, Form, Point},
 };
 use crate::{
     handles::ActiveCore,
-    keys::{
-        bundle::KEYRING,
-        core_parameters::{COMMIT_TIMEOUT, error_text},
-        replication::Upstream,
-    },
+    keys::{bundle::KEYRING, core_parameters::COMMIT_TIMEOUT, replication::Upstream},
     rotation,
 };
-
-pub(super) const NOT_FOLLOWING: &str = "the cluster no longer follows this primary";
-const KEYS_DIFFER: &str = "the barrier keys of the two clusters have diverged";
 
 /// One session's changes.
 pub(super) struct Applier<'a> {
     dr: &'a Replication,
-    served: Arc<ActiveCore>,
+    active: Arc<ActiveCore>,
     upstream: &'a Upstream,
     local: LocalKeys,
     position: Position,
@@ -47,14 +41,14 @@ pub(super) struct Applier<'a> {
 impl<'a> Applier<'a> {
     pub(super) fn new(
         dr: &'a Replication,
-        served: Arc<ActiveCore>,
+        active: Arc<ActiveCore>,
         upstream: &'a Upstream,
         position: Position,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ReplicationError> {
         Ok(Self {
-            local: LocalKeys::new(&served.keys.barrier)?,
+            local: LocalKeys::new(&active.keys.barrier)?,
             dr,
-            served,
+            active,
             upstream,
             position,
             keys: None,
@@ -62,48 +56,50 @@ impl<'a> Applier<'a> {
     }
 
     /// Takes over what is new in the primary's keys.
-    pub(super) async fn keys(&mut self, keys: PrimaryKeys) -> Result<(), Stop> {
+    pub(super) async fn keys(&mut self, keys: PrimaryKeys) -> Result<(), ReplicationError> {
         let dr = self.dr;
         let opened = {
-            let _turn = dr.key_store.update_lock.lock().await;
+            let _guard = dr.key_store.update_lock.lock().await;
             rotation::decrypt_stored_keys(&dr.cluster.raft, &dr.host.hsm).await
         };
-        let (_, _, mut own) = opened.map_err(error_text)?;
+        let (_, _, mut own) = opened.map_err(internal)?;
         let before = terms(&own);
         if !own.adopt_terms(keys.keyring()?) {
-            return Err(Stop::NeedsFullCopy(KEYS_DIFFER.to_owned()));
+            return Err(FullCopyReason::KeysDiverged.into());
         }
         let recovery = keys.recovery_ops(&dr.key_store).await?;
-        let mut state = (*self.served.keys.replication()).clone();
-        if keys.note(&mut state) || terms(&own) != before || !recovery.is_empty() {
+        let mut state = (*self.active.keys.replication()).clone();
+        if keys.update(&mut state)? || terms(&own) != before || !recovery.is_empty() {
             let changed = change(dr, Instant::now() + COMMIT_TIMEOUT, |state, keyring| {
                 if !state.follows(self.upstream) {
-                    return Err(NOT_FOLLOWING.into());
+                    return Err(ReplicationError::NotFollowing);
                 } else if !keyring.adopt_terms(keys.keyring()?) {
-                    return Err(KEYS_DIFFER.into());
+                    return Err(FullCopyReason::KeysDiverged.into());
                 }
-                keys.note(state);
+                keys.update(state)?;
                 if !recovery.is_empty() {
                     operation_tokens::revoke_all(state);
                 }
                 Ok(recovery.clone())
             });
-            changed.await.map_err(error_text)?;
+            changed.await?;
         }
         self.keys = Some(keys);
         Ok(())
     }
 
     /// Stores `changes`, and returns the point that the copy has reached.
-    pub(super) async fn changes(&mut self, changes: Changes) -> Result<Point, Stop> {
-        let through = changes.through.filter(|_| self.keys.is_some());
-        let through = through.ok_or("the primary sent changes without keys or a position")?;
-        let served = Arc::clone(&self.served);
-        served.keys.catch_up().await.map_err(error_text)?;
+    pub(super) async fn changes(&mut self, changes: Changes) -> Result<Point, ReplicationError> {
+        if self.keys.is_none() {
+            return Err(ProtocolError::ChangesBeforeKeys.into());
+        }
+        let through = changes.through.ok_or(ProtocolError::MissingPosition)?;
+        let active = Arc::clone(&self.active);
+        active.keys.catch_up().await.map_err(internal)?;
         // Before the state is read and anything is wrapped.
-        let in_use = served.keys.in_use();
-        if !served.keys.replication().follows(self.upstream) {
-            return Err(NOT_FOLLOWING.into());
+        let in_use = active.keys.in_use();
+        if !active.keys.replication().follows(self.upstream) {
+            return Err(ReplicationError::NotFollowing);
         }
         let (mut rows, mut commands) = (Vec::new(), Vec::new());
         for mut command in changes.commands {
@@ -111,21 +107,21 @@ impl<'a> Applier<'a> {
             rows.append(&mut command.rows);
         }
         if rows.iter().any(|row| self.local.contains(&row.key)) {
-            return Err("the primary sent a value that is local to each cluster".into());
+            return Err(ProtocolError::LocalValue.into());
         }
         let layers = Layers {
-            barrier: &served.keys.barrier,
-            wrapper: &served.keys.seal_wrapper,
+            barrier: &active.keys.barrier,
+            wrapper: &active.keys.seal_wrapper,
         };
         let has_direct = rows.iter().any(|row| row.form == i32::from(Form::Direct));
         let mut effects = match layers.wrap_all(rows, in_use.seal_key).await {
             Ok(effects) => effects.into_iter(),
             // The primary's log keeps the value in this form, even after its mount has been
             // converted.
-            Err(why) if has_direct && layers.wrapper.direct_refusal().is_some() => {
-                return Err(Stop::NeedsFullCopy(why));
+            Err(error) if has_direct && layers.wrapper.direct_refusal().is_some() => {
+                return Err(FullCopyReason::DirectSealWrap(error.into()).into());
             }
-            Err(why) => return Err(why.into()),
+            Err(error) => return Err(error),
         };
         let (mut batch, mut bytes, mut last) = (Vec::new(), 0, None);
         for (count, index, time_ms) in commands {
@@ -163,9 +159,9 @@ impl<'a> Applier<'a> {
         effects: Vec<KeyEffect>,
         point: Point,
         keyring_at: u64,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), ReplicationError> {
         let raft = &self.dr.cluster.raft;
-        let level = self.served.core.storage().feature_level();
+        let level = self.active.core.storage().feature_level();
         let mut ops = vec![
             self.position.unchanged(),
             Op::Check {
@@ -179,7 +175,7 @@ impl<'a> Applier<'a> {
         }
         ops.extend(effects.into_iter().map(into_op));
         let command = Command {
-            restores: self.served.restores,
+            restores: self.active.restores,
             ops,
             ..Command::default()
         };
@@ -188,12 +184,11 @@ impl<'a> Applier<'a> {
             .await
         {
             Ok(applied) if applied.is_applied() => applied,
-            Ok(_) => return Err("this cluster's keys or position changed during a write".into()),
+            Ok(_) => return Err(ReplicationError::WriteConflict),
             Err(ProposeError::TooLarge { .. }) => {
-                let why = "a change is too large for one Raft entry with this cluster's seal wrap";
-                return Err(Stop::NeedsFullCopy(why.to_owned()));
+                return Err(FullCopyReason::ChangeTooLarge.into());
             }
-            Err(error) => return Err(error_text(error).into()),
+            Err(error) => return Err(internal(error)),
         };
         fail_point("dr-applied");
         self.position = Position {
@@ -205,7 +200,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Forgets the barrier keys that the primary had retired when it was at `reached`.
-    async fn retire(&self, reached: &Point) -> Result<(), String> {
+    async fn retire(&self, reached: &Point) -> Result<(), ReplicationError> {
         let Some(keys) = self
             .keys
             .as_ref()
@@ -213,7 +208,7 @@ impl<'a> Applier<'a> {
         else {
             return Ok(());
         };
-        let own = self.served.keys.barrier.terms();
+        let own = self.active.keys.barrier.terms();
         let retired: Vec<_> = own
             .iter()
             .map(|it| it.term)
@@ -222,9 +217,9 @@ impl<'a> Applier<'a> {
         if retired.is_empty() {
             return Ok(());
         }
-        let rewrap = rewrap::status(self.served.core.storage())
+        let rewrap = rewrap::status(self.active.core.storage())
             .await
-            .map_err(error_text)?;
+            .map_err(internal)?;
         if !rewrap.is_complete {
             return Ok(());
         }
@@ -233,15 +228,13 @@ impl<'a> Applier<'a> {
             Instant::now() + COMMIT_TIMEOUT,
             |state, keyring| {
                 if !state.follows(self.upstream) {
-                    return Err(ChangeError::from(NOT_FOLLOWING));
+                    return Err(ReplicationError::NotFollowing);
                 }
                 keyring.retire(&retired);
                 Ok(Vec::new())
             },
         );
-        changed
-            .await
-            .map_err(|error: ClusterError| error_text(error))?;
+        changed.await?;
         tracing::info!(terms = ?retired, "removed the barrier keys that the primary has retired");
         Ok(())
     }

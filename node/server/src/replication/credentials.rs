@@ -22,12 +22,12 @@ use sha2::{Digest as _, Sha256};
 use strongroom_kit::{Secret, encoding, random};
 use zeroize::Zeroizing;
 
-use super::wire::{ALPN, Stop};
+use super::{
+    error::{Refusal, ReplicationError, internal},
+    wire::ALPN,
+};
 use crate::{
-    keys::{
-        core_parameters::error_text,
-        replication::{Authority, KnownSecondary, ReplicationState, Upstream},
-    },
+    keys::replication::{Authority, KnownSecondary, ReplicationState, Upstream},
     net::cluster_tls,
 };
 
@@ -37,7 +37,7 @@ const SECONDARY_NAME: &str = "secondary.dr.strongroom";
 pub(super) const TOKEN_PREFIX: &str = "dra.";
 const SECRET_LEN: usize = 43;
 
-/// What an activation token says.
+/// The contents of an activation token.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ActivationToken {
     pub(super) set_id: String,
@@ -47,18 +47,17 @@ pub(super) struct ActivationToken {
 }
 
 impl ActivationToken {
-    pub(super) fn encode(&self) -> Result<Zeroizing<String>, String> {
-        let json = Zeroizing::new(serde_json::to_vec(self).map_err(error_text)?);
+    pub(super) fn encode(&self) -> Result<Zeroizing<String>, ReplicationError> {
+        let json = Zeroizing::new(serde_json::to_vec(self).map_err(internal)?);
         let text = Zeroizing::new(URL_SAFE_NO_PAD.encode(&*json));
         Ok(Zeroizing::new([TOKEN_PREFIX, &text].concat()))
     }
 
-    pub(super) fn decode(text: &str) -> Result<Self, String> {
+    pub(super) fn decode(text: &str) -> Result<Self, Refusal> {
         let text = encoding::trimmed(text).strip_prefix(TOKEN_PREFIX);
         let json = text.and_then(|text| encoding::base64_url(text).ok());
-        json.and_then(|json| serde_json::from_slice(&json).ok()).ok_or_else(|| {
-            "the token is not an activation token from sys/replication/dr/primary/secondary-token, or is incomplete".to_owned()
-        })
+        json.and_then(|json| serde_json::from_slice(&json).ok())
+            .ok_or(Refusal::InvalidToken)
     }
 }
 
@@ -67,13 +66,13 @@ pub(super) fn fingerprint(bytes: impl AsRef<[u8]>) -> String {
     hex::encode(Sha256::digest(bytes))
 }
 
-pub(super) fn generate_secret() -> Result<Secret, String> {
-    Ok(random::base62(SECRET_LEN).map_err(error_text)?.into())
+pub(super) fn generate_secret() -> Result<Secret, ReplicationError> {
+    Ok(random::base62(SECRET_LEN).map_err(internal)?.into())
 }
 
 /// A new CA without secondaries.
-pub(super) fn generate_authority() -> Result<Authority, String> {
-    let ca = cluster_tls::generate_named_ca("strongroom DR replication").map_err(error_text)?;
+pub(super) fn generate_authority() -> Result<Authority, ReplicationError> {
+    let ca = cluster_tls::generate_named_ca("strongroom DR replication").map_err(internal)?;
     Ok(Authority {
         ca_certificate: BASE64.encode(&ca.certificate),
         ca_key: BASE64.encode(&*ca.key).into(),
@@ -83,8 +82,8 @@ pub(super) fn generate_authority() -> Result<Authority, String> {
 }
 
 /// A new private key and its public key, both in base64.
-pub(super) fn generate_key() -> Result<(Secret, String), String> {
-    let pair = KeyPair::generate().map_err(error_text)?;
+pub(super) fn generate_key() -> Result<(Secret, String), ReplicationError> {
+    let pair = KeyPair::generate().map_err(internal)?;
     let private = BASE64.encode(pair.serialized_der()).into();
     Ok((private, BASE64.encode(pair.subject_public_key_info())))
 }
@@ -93,12 +92,10 @@ pub(super) fn generate_key() -> Result<(Secret, String), String> {
 pub(super) fn issue_secondary(
     authority: &Authority,
     public_key: &str,
-) -> Result<(String, String), String> {
+) -> Result<(String, String), ReplicationError> {
     let der = encoding::base64(encoding::trimmed(public_key)).ok();
     let key = der.and_then(|der| SubjectPublicKeyInfo::from_der(&der).ok());
-    let key = key.ok_or(
-        "secondary_public_key is not a key from sys/replication/dr/secondary/generate-public-key",
-    )?;
+    let key = key.ok_or(Refusal::InvalidPublicKey)?;
     let certificate = issue(
         authority,
         SECONDARY_NAME,
@@ -113,24 +110,24 @@ fn issue(
     name: &str,
     purpose: ExtendedKeyUsagePurpose,
     subject: &impl PublicKeyData,
-) -> Result<CertificateDer<'static>, String> {
+) -> Result<CertificateDer<'static>, ReplicationError> {
     let (certificate, key) = (
         der(&authority.ca_certificate)?,
         der(authority.ca_key.reveal())?,
     );
     cluster_tls::issue_certificate((&certificate, &key), name, vec![purpose], subject)
-        .map_err(error_text)
+        .map_err(internal)
 }
 
-fn der(text: &str) -> Result<Zeroizing<Vec<u8>>, String> {
-    encoding::base64(text).map_err(|_| "a replication certificate or key is not base64".to_owned())
+fn der(text: &str) -> Result<Zeroizing<Vec<u8>>, ReplicationError> {
+    encoding::base64(text).map_err(|_| ReplicationError::DamagedCredentials)
 }
 
-fn roots(ca_certificate: &str) -> Result<RootCertStore, String> {
+fn roots(ca_certificate: &str) -> Result<RootCertStore, ReplicationError> {
     let mut roots = RootCertStore::empty();
     roots
         .add(der(ca_certificate)?.to_vec().into())
-        .map_err(error_text)?;
+        .map_err(internal)?;
     Ok(roots)
 }
 
@@ -139,8 +136,8 @@ fn private_key(der: &[u8]) -> PrivateKeyDer<'static> {
 }
 
 /// The primary's side, with a certificate that exists only in memory.
-pub(super) fn server_tls(authority: &Authority) -> Result<Arc<ServerConfig>, String> {
-    let own = KeyPair::generate().map_err(error_text)?;
+pub(super) fn server_tls(authority: &Authority) -> Result<Arc<ServerConfig>, ReplicationError> {
+    let own = KeyPair::generate().map_err(internal)?;
     let certificate = issue(
         authority,
         PRIMARY_NAME,
@@ -149,21 +146,21 @@ pub(super) fn server_tls(authority: &Authority) -> Result<Arc<ServerConfig>, Str
     )?;
     let verifier = WebPkiClientVerifier::builder(Arc::new(roots(&authority.ca_certificate)?));
     let mut config = ServerConfig::builder_with_protocol_versions(&[&TLS13])
-        .with_client_cert_verifier(verifier.build().map_err(error_text)?)
+        .with_client_cert_verifier(verifier.build().map_err(internal)?)
         .with_single_cert(vec![certificate], private_key(own.serialized_der()))
-        .map_err(error_text)?;
+        .map_err(internal)?;
     config.alpn_protocols = vec![ALPN.into()];
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
 }
 
 /// The secondary's side. Fails if its key is not that of its certificate.
-pub(super) fn client_tls(upstream: &Upstream) -> Result<Arc<ClientConfig>, String> {
+pub(super) fn client_tls(upstream: &Upstream) -> Result<Arc<ClientConfig>, ReplicationError> {
     let chain = vec![der(&upstream.certificate)?.to_vec().into()];
     let mut config = ClientConfig::builder_with_protocol_versions(&[&TLS13])
         .with_root_certificates(roots(&upstream.ca_certificate)?)
         .with_client_auth_cert(chain, private_key(&der(upstream.key.reveal())?))
-        .map_err(error_text)?;
+        .map_err(internal)?;
     config.alpn_protocols = vec![ALPN.into()];
     Ok(Arc::new(config))
 }
@@ -172,16 +169,14 @@ pub(super) fn client_tls(upstream: &Upstream) -> Result<Arc<ClientConfig>, Strin
 pub(super) fn known<'s>(
     state: &'s ReplicationState,
     certificate: &str,
-) -> Result<(&'s str, &'s KnownSecondary), Stop> {
+) -> Result<(&'s str, &'s KnownSecondary), Refusal> {
     let mut all = state
         .authority
         .iter()
         .flat_map(|authority| &authority.secondaries);
     match all.find(|(_, known)| known.certificate == certificate) {
         Some((id, known)) => Ok((id, known)),
-        None => Err(Stop::Refused(
-            "this secondary was revoked, or its activation token has expired".to_owned(),
-        )),
+        None => Err(Refusal::Revoked),
     }
 }
 

@@ -10,19 +10,21 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use rustls::ClientConfig;
+use strongroom_base::errors::format_chain;
 use strongroom_core::ports::replication::DrSealProtection;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::{
     credentials::{self, PRIMARY_NAME},
+    error::{FullCopyReason, ProtocolError, Refusal, ReplicationError, internal},
     protection::{self, has_hsm},
     state::Replication,
-    wire::{self, Addresses, Down, DownMessage, Hello, Purpose, Stop, Welcome},
+    wire::{self, Addresses, Down, DownMessage, Hello, Purpose, Welcome},
 };
 use crate::{
     handles::{HostHandle, KeyStore},
-    keys::{core_parameters::error_text, replication::Upstream},
+    keys::replication::Upstream,
     process::options::{cluster_uuid, peer_info},
 };
 
@@ -35,11 +37,11 @@ pub(super) type Connection = wire::Connection<TlsStream<TcpStream>>;
 
 /// Ends a session after a seal migration to or from an HSM: the primary must decide again whether
 /// the secondary's seal is acceptable.
-pub(super) fn check_seal(key_store: &KeyStore, had_hsm: bool) -> Result<(), &'static str> {
+pub(super) fn check_seal(key_store: &KeyStore, had_hsm: bool) -> Result<(), ReplicationError> {
     if has_hsm(&key_store.bundle.load().config) == had_hsm {
         return Ok(());
     }
-    Err("the cluster has migrated to another type of seal")
+    Err(ReplicationError::SealMigrated)
 }
 
 pub(super) fn own_addresses(host: &HostHandle) -> Addresses {
@@ -66,6 +68,7 @@ pub(super) fn hello(dr: &Replication, upstream: &Upstream, purpose: Purpose, epo
         node: Some(own_addresses(&dr.host)),
         position: None,
         wants_full_copy: false,
+        is_primary: false,
     }
 }
 
@@ -74,7 +77,7 @@ pub(super) fn hello(dr: &Replication, upstream: &Upstream, purpose: Purpose, epo
 pub(super) async fn dial(
     upstream: &Upstream,
     hello: &Hello,
-) -> Result<(Connection, Welcome), Stop> {
+) -> Result<(Connection, Welcome), ReplicationError> {
     dial_observed(upstream, hello, &AtomicBool::new(false)).await
 }
 
@@ -83,62 +86,69 @@ pub(super) async fn dial_observed(
     upstream: &Upstream,
     hello: &Hello,
     has_connected: &AtomicBool,
-) -> Result<(Connection, Welcome), Stop> {
-    let tls = credentials::client_tls(upstream).map_err(Stop::Refused)?;
+) -> Result<(Connection, Welcome), ReplicationError> {
+    let tls =
+        credentials::client_tls(upstream).map_err(|error| Refusal::Credentials(error.into()))?;
     let mut attempts = FuturesUnordered::new();
     for address in upstream.addresses.iter().take(MAX_ADDRESSES) {
         let tls = Arc::clone(&tls);
         attempts.push(Box::pin(async move {
-            (address, greet(address, tls, hello, has_connected).await)
+            (
+                address,
+                send_hello(address, tls, hello, has_connected).await,
+            )
         }));
     }
     let mut failures = Vec::new();
     while let Some((address, outcome)) = attempts.next().await {
         match outcome {
-            Err(Stop::Failed(why)) => failures.push(format!("{address}: {why}")),
+            Err(error) if error.is_transient() => {
+                failures.push(format!("{address}: {}", format_chain(&error)));
+            }
             outcome => return outcome,
         }
     }
     failures.sort_unstable();
-    Err(format!("connecting to the primary failed: {}", failures.join("; ")).into())
+    Err(ReplicationError::Dial(failures))
 }
 
-async fn greet(
+async fn send_hello(
     address: &str,
     tls: Arc<ClientConfig>,
     hello: &Hello,
     has_connected: &AtomicBool,
-) -> Result<(Connection, Welcome), Stop> {
+) -> Result<(Connection, Welcome), ReplicationError> {
     let connect = async {
-        let tcp = TcpStream::connect(address).await.map_err(error_text)?;
-        tcp.set_nodelay(true).map_err(error_text)?;
-        let name = PRIMARY_NAME.try_into().map_err(error_text)?;
+        let tcp = TcpStream::connect(address).await.map_err(internal)?;
+        tcp.set_nodelay(true).map_err(internal)?;
+        let name = PRIMARY_NAME.try_into().map_err(internal)?;
         let stream = TlsConnector::from(tls).connect(name, tcp).await;
-        stream.map_err(|error| {
-            format!("it is not the cluster port of a node of this primary ({error})")
-        })
+        stream.map_err(ReplicationError::Handshake)
     };
     let stream = timeout(CONNECT_TIMEOUT, connect)
         .await
-        .map_err(|_| "the connection timed out")??;
+        .map_err(|_| ReplicationError::ConnectTimeout)??;
     has_connected.store(true, Ordering::Relaxed);
     let mut connection = wire::framed(stream);
     wire::send(&mut connection, hello.clone(), CONNECT_TIMEOUT).await?;
     let Down::Welcome(welcome) = receive(&mut connection, WELCOME_TIMEOUT).await? else {
-        return Err("it sent an unexpected message".into());
+        return Err(ProtocolError::UnexpectedMessage.into());
     };
     Ok((connection, welcome))
 }
 
 /// The primary's next message, unless that ends the session.
-pub(super) async fn receive(connection: &mut Connection, limit: Duration) -> Result<Down, Stop> {
+pub(super) async fn receive(
+    connection: &mut Connection,
+    limit: Duration,
+) -> Result<Down, ReplicationError> {
     let message: DownMessage = wire::receive_large(connection, limit).await?;
     match message.down {
-        None => Err("the primary sent an unknown message; upgrade this cluster".into()),
-        Some(Down::NotLeader(_)) => Err("it is not the leader".into()),
-        Some(Down::Refused(why)) => Err(Stop::Refused(format!("the primary refused: {why}"))),
-        Some(Down::Failed(why)) => Err(format!("on the primary: {why}").into()),
-        Some(Down::NeedsFullCopy(why)) => Err(Stop::NeedsFullCopy(why)),
+        None => Err(ProtocolError::UnknownMessage.into()),
+        Some(Down::NotLeader(_)) => Err(ReplicationError::PeerNotLeader),
+        Some(Down::Refused(why)) => Err(Refusal::ByPrimary(why).into()),
+        Some(Down::Failed(why)) => Err(ReplicationError::OnPrimary(why)),
+        Some(Down::NeedsFullCopy(why)) => Err(FullCopyReason::ByPrimary(why).into()),
         Some(down) => Ok(down),
     }
 }

@@ -18,6 +18,7 @@ use tokio::{
 };
 
 use super::{
+    error::ReplicationError,
     rows::{Layers, LocalKeys, read_batches},
     wire::{DataDigest, Row},
 };
@@ -33,10 +34,10 @@ pub(super) enum ScanError {
     Checkpoint(#[from] StateError),
     #[error("reading the data failed")]
     Read(#[from] io::Error),
-    #[error("deriving the names of the local values failed: {0}")]
-    LocalKeys(String),
-    #[error("unwrapping a value failed: {0}")]
-    Unwrap(String),
+    #[error("deriving the names of the local values failed")]
+    LocalKeys(#[source] ReplicationError),
+    #[error("unwrapping a value failed")]
+    Unwrap(#[source] ReplicationError),
     #[error("the scan was interrupted")]
     Task(#[from] JoinError),
 }
@@ -50,11 +51,11 @@ pub(super) struct DigestScan {
 
 impl DigestScan {
     /// Returns once the checkpoint exists, which takes one flush of the state.
-    pub(super) async fn start(raft: &Raft, served: &Arc<ActiveCore>) -> Result<Self, ScanError> {
+    pub(super) async fn start(raft: &Raft, active: &Arc<ActiveCore>) -> Result<Self, ScanError> {
         let state = raft.state();
         let checkpoint = spawn_blocking(move || state.checkpoint()).await??;
         let (index, mut task) = (checkpoint.index(), JoinSet::new());
-        task.spawn(Box::pin(scan(checkpoint, Arc::clone(served))));
+        task.spawn(Box::pin(scan(checkpoint, Arc::clone(active))));
         Ok(Self { index, task })
     }
 
@@ -65,10 +66,10 @@ impl DigestScan {
     }
 }
 
-async fn scan(checkpoint: Checkpoint, served: Arc<ActiveCore>) -> Result<DataDigest, ScanError> {
+async fn scan(checkpoint: Checkpoint, active: Arc<ActiveCore>) -> Result<DataDigest, ScanError> {
     let layers = Layers {
-        barrier: &served.keys.barrier,
-        wrapper: &served.keys.seal_wrapper,
+        barrier: &active.keys.barrier,
+        wrapper: &active.keys.seal_wrapper,
     };
     let local = LocalKeys::new(layers.barrier).map_err(ScanError::LocalKeys)?;
     let (mut batches, reader) = read_batches(checkpoint, Arc::new(local));
@@ -81,7 +82,7 @@ async fn scan(checkpoint: Checkpoint, served: Arc<ActiveCore>) -> Result<DataDig
         let unwraps: Vec<_> = batch.into_iter().map(|row| layers.open(row)).collect();
         let rows = stream::iter(unwraps).buffered(CONCURRENT_UNWRAPS);
         let rows: Result<Vec<Row>, _> = rows.try_collect().await;
-        for row in rows.map_err(|error| ScanError::Unwrap(error.why))? {
+        for row in rows.map_err(ScanError::Unwrap)? {
             hasher.add(&row);
         }
         // Works half of the time at most, and slows down with a busy disk, processor or HSM.

@@ -1,14 +1,15 @@
-//! A secondary's leader: connects to the primary again and again, and hands its messages to
+//! A secondary's leader: keeps a session with the primary, and passes its messages to
 //! [`apply`](super::apply) or [`full_copy`](super::full_copy).
 
 use std::{sync::Arc, time::Duration};
 
-use strongroom_base::clock;
+use strongroom_base::{clock, errors::format_chain};
 use strongroom_kit::Feature;
 
 use super::{
-    apply::{Applier, NOT_FOLLOWING},
+    apply::Applier,
     dial::{self, Connection},
+    error::{ProtocolError, ReplicationError, internal},
     full_copy::FullCopy,
     history,
     links::Uplink,
@@ -17,26 +18,22 @@ use super::{
     primary_keys::PrimaryKeys,
     replaced,
     state::Replication,
-    state_change::served,
+    transition::active_core,
     verification::{self, SecondaryVerifier},
     verification_state::Comparison,
-    wire::{self, Ack, Down, Hello, Purpose, Stop},
+    wire::{self, Ack, Down, Hello, Purpose},
 };
-use crate::{
-    keys::{core_parameters::error_text, replication::Upstream},
-    process::jittered,
-};
+use crate::{keys::replication::Upstream, process::jittered};
 
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A full copy that fails is costly for both clusters.
-const LONGEST_COPY_PAUSE: Duration = Duration::from_secs(60);
+const MAX_COPY_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Several [heartbeats](wire::HEARTBEAT).
 const SILENCE: Duration = Duration::from_secs(10);
-const UNEXPECTED: &str = "the primary sent an unexpected message";
 
 /// Clears the status when the task is stopped.
-struct Following<'f> {
+struct Follower<'f> {
     dr: &'f Replication,
     /// Identifies the primary; the addresses are those in the current state.
     upstream: &'f Upstream,
@@ -49,7 +46,7 @@ struct Following<'f> {
     has_loaded_verification: bool,
 }
 
-impl Drop for Following<'_> {
+impl Drop for Follower<'_> {
     fn drop(&mut self) {
         *self.dr.links.primary() = Uplink::default();
     }
@@ -57,7 +54,7 @@ impl Drop for Following<'_> {
 
 /// Runs until it is dropped.
 pub(super) async fn run(dr: Arc<Replication>, upstream: Upstream) {
-    let mut following = Following {
+    let mut follower = Follower {
         dr: &dr,
         upstream: &upstream,
         wants_full_copy: false,
@@ -65,12 +62,12 @@ pub(super) async fn run(dr: Arc<Replication>, upstream: Upstream) {
         has_hsm: false,
         has_loaded_verification: false,
     };
-    let mut pause = FIRST_PAUSE;
+    let mut pause = MIN_RETRY_DELAY;
     loop {
-        let ended = Box::pin(following.session()).await;
-        let longest = following.record(&ended);
-        pause = if ended.is_ok() || std::mem::take(&mut following.has_progressed) {
-            FIRST_PAUSE
+        let ended = Box::pin(follower.session()).await;
+        let longest = follower.record(&ended);
+        pause = if ended.is_ok() || std::mem::take(&mut follower.has_progressed) {
+            MIN_RETRY_DELAY
         } else {
             (pause * 2).min(longest)
         };
@@ -78,54 +75,55 @@ pub(super) async fn run(dr: Arc<Replication>, upstream: Upstream) {
     }
 }
 
-impl Following<'_> {
-    /// Takes note of how a session has ended. Returns the longest pause before the next one.
-    fn record(&mut self, ended: &Result<(), Stop>) -> Duration {
+impl Follower<'_> {
+    /// Records how a session has ended. Returns the maximum delay before the next one.
+    fn record(&mut self, ended: &Result<(), ReplicationError>) -> Duration {
         let mut link = self.dr.links.primary();
         link.is_connected = false;
         let was_copying = link.copied_rows.take().is_some_and(|rows| rows > 0);
         match ended {
             Ok(()) => {}
-            Err(Stop::NeedsFullCopy(why)) => {
-                tracing::warn!("DR replication needs a full copy: {why}");
+            Err(ReplicationError::NeedsFullCopy(reason)) => {
+                tracing::warn!("DR replication needs a full copy: {}", format_chain(reason));
                 self.wants_full_copy = true;
             }
             // The keys of a full copy are being opened.
             Err(_) if self.dr.serving.active_core().is_none() => {}
-            Err(Stop::Failed(why) | Stop::Refused(why)) => {
-                if link.error != *why {
+            Err(error) => {
+                let why = format_chain(error);
+                if link.error != why {
                     tracing::warn!("DR replication is interrupted: {why}");
                 }
-                link.error.clone_from(why);
+                link.error = why;
             }
         }
         if was_copying {
-            LONGEST_COPY_PAUSE
+            MAX_COPY_RETRY_DELAY
         } else {
-            LONGEST_PAUSE
+            MAX_RETRY_DELAY
         }
     }
 
     /// `Ok`: a step is done, and the next one needs a new connection.
-    async fn session(&mut self) -> Result<(), Stop> {
+    async fn session(&mut self) -> Result<(), ReplicationError> {
         let dr = self.dr;
-        let served = served(&dr.serving)?;
-        served.keys.catch_up().await.map_err(error_text)?;
-        let state = served.keys.replication();
+        let active = active_core(&dr.serving)?;
+        active.keys.catch_up().await.map_err(internal)?;
+        let state = active.keys.replication();
         let upstream = state
             .upstream
             .as_ref()
             .filter(|_| state.follows(self.upstream));
-        let upstream = upstream.ok_or(NOT_FOLLOWING)?;
+        let upstream = upstream.ok_or(ReplicationError::NotFollowing)?;
         if !std::mem::replace(&mut self.has_loaded_verification, true) {
-            Box::pin(verification::load(dr, &served, upstream)).await;
+            Box::pin(verification::load(dr, &active, upstream)).await;
         }
         let verification = dr.links.primary().verification.clone();
         let mut position = Position::load(&dr.cluster.raft).await?;
         if let Some(Position { point, .. }) = &mut position {
             history::add_hash(&dr.cluster.raft, point)
                 .await
-                .map_err(error_text)?;
+                .map_err(internal)?;
         }
         let hello = Hello {
             position: position.as_ref().map(|position| position.point.clone()),
@@ -157,9 +155,9 @@ impl Following<'_> {
             link.verification.note_full_copy();
             return Ok(());
         }
-        let position = position.ok_or(UNEXPECTED)?;
-        let applier = Applier::new(dr, Arc::clone(&served), self.upstream, position)?;
-        let verifier = SecondaryVerifier::new(dr, served, self.upstream);
+        let position = position.ok_or(ProtocolError::UnexpectedMessage)?;
+        let applier = Applier::new(dr, Arc::clone(&active), self.upstream, position)?;
+        let verifier = SecondaryVerifier::new(dr, active, self.upstream);
         Box::pin(self.stream(&mut connection, applier, verifier)).await
     }
 
@@ -169,7 +167,7 @@ impl Following<'_> {
         connection: &mut Connection,
         mut applier: Applier<'_>,
         mut verifier: SecondaryVerifier<'_>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), ReplicationError> {
         let mut index = 0;
         loop {
             let mut wants_verification = false;
@@ -198,11 +196,11 @@ impl Following<'_> {
                 | Down::Rows(_)
                 | Down::Copied(_)
                 | Down::Busy(_)
-                | Down::NotLeader(_) => return Err(UNEXPECTED.into()),
+                | Down::NotLeader(_) => return Err(ProtocolError::UnexpectedMessage.into()),
             }
             if Box::pin(verifier.poll(wants_verification)).await == Some(Comparison::Different) {
                 // Tells the primary now, because saving the data may take long.
-                return Ok(wire::send(connection, self.ack(index), SILENCE).await?);
+                return wire::send(connection, self.ack(index), SILENCE).await;
             }
         }
     }
@@ -215,19 +213,19 @@ impl Following<'_> {
         }
     }
 
-    async fn copy(&self, connection: &mut Connection) -> Result<(), Stop> {
+    async fn copy(&self, connection: &mut Connection) -> Result<(), ReplicationError> {
         let Down::Keys(keys) = self.next(connection, 0).await? else {
-            return Err(UNEXPECTED.into());
+            return Err(ProtocolError::UnexpectedMessage.into());
         };
         let keys = self.open(keys, connection)?;
         let mut copy = FullCopy::begin(self.dr, self.upstream, keys).await?;
         loop {
             let message = self.next(connection, 0).await?;
             if let Down::Copied(copied) = message {
-                return Ok(Box::pin(copy.commit(copied)).await?);
+                return Box::pin(copy.commit(copied)).await;
             }
             let Down::Rows(rows) = message else {
-                return Err(UNEXPECTED.into());
+                return Err(ProtocolError::UnexpectedMessage.into());
             };
             let staged = Box::pin(copy.stage(rows.rows)).await?;
             self.dr.links.primary().copied_rows = Some(staged);
@@ -235,7 +233,11 @@ impl Following<'_> {
     }
 
     /// Acknowledges the last message, and returns the next one.
-    async fn next(&self, connection: &mut Connection, index: u64) -> Result<Down, Stop> {
+    async fn next(
+        &self,
+        connection: &mut Connection,
+        index: u64,
+    ) -> Result<Down, ReplicationError> {
         self.dr.links.primary().waiting_since_ms = Some(clock::now_ms());
         loop {
             dial::check_seal(&self.dr.key_store, self.has_hsm)?;
@@ -255,9 +257,13 @@ impl Following<'_> {
         }
     }
 
-    fn open(&self, keys: wire::Keys, connection: &Connection) -> Result<PrimaryKeys, String> {
+    fn open(
+        &self,
+        keys: wire::Keys,
+        connection: &Connection,
+    ) -> Result<PrimaryKeys, ReplicationError> {
         let key = wire::transit_key(connection.get_ref().get_ref().1)?;
-        let state = served(&self.dr.serving)?.keys.replication();
+        let state = active_core(&self.dr.serving)?.keys.replication();
         PrimaryKeys::accept(keys, key, &self.dr.key_store, &state)
     }
 }

@@ -17,13 +17,13 @@ use strongroom_raft::{KeyEffect, KeyPrecondition, Op, RestoreStep, RowSum, fail_
 use strongroom_seal::barrier::Barrier;
 
 use super::{
-    apply::NOT_FOLLOWING,
+    error::{ProtocolError, ReplicationError, internal},
     operation_tokens,
     position::{self, Position},
     primary_keys::PrimaryKeys,
     rows::{Layers, LocalKeys, into_op, is_partial, size_of},
     state::Replication,
-    state_change::served,
+    transition::active_core,
     wire::{BATCH_BYTES, Copied, Point, Row},
 };
 use crate::{
@@ -32,7 +32,7 @@ use crate::{
     handles::ActiveCore,
     keys::{
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT},
-        core_parameters::{CoreParameterChange, CoreParameters, error_text},
+        core_parameters::{CoreParameterChange, CoreParameters},
         replication::{ReplicationState, Upstream},
     },
     rotation::{self, RequiredSeals},
@@ -52,7 +52,7 @@ const COMMIT_ATTEMPTS: usize = 8;
 /// A copy in progress. If it is dropped, the leader's cleanup forgets what was staged.
 pub(super) struct FullCopy<'c> {
     dr: &'c Replication,
-    served: Arc<ActiveCore>,
+    active: Arc<ActiveCore>,
     upstream: &'c Upstream,
     keys: PrimaryKeys,
     /// By the primary's keys.
@@ -60,7 +60,7 @@ pub(super) struct FullCopy<'c> {
     local: LocalKeys,
     /// Version of the seal key that was active at the beginning.
     seal_key: u32,
-    turn: RestorePermit,
+    permit: RestorePermit,
     chunks: u64,
     sum: RowSum,
     has_partial: bool,
@@ -71,17 +71,17 @@ impl<'c> FullCopy<'c> {
         dr: &'c Replication,
         upstream: &'c Upstream,
         keys: PrimaryKeys,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ReplicationError> {
         let barrier = Barrier::new(keys.keyring()?);
-        let served = served(&dr.serving)?;
+        let active = active_core(&dr.serving)?;
         let copy = Self {
-            seal_key: served.keys.in_use().seal_key,
-            served,
+            seal_key: active.keys.in_use().seal_key,
+            active,
             local: LocalKeys::new(&barrier)?,
-            turn: dr
+            permit: dr
                 .restorer
                 .try_acquire(RestoreKind::Restore)
-                .map_err(error_text)?,
+                .map_err(internal)?,
             dr,
             upstream,
             keys,
@@ -90,7 +90,7 @@ impl<'c> FullCopy<'c> {
             sum: RowSum::default(),
             has_partial: false,
         };
-        copy.step(RestoreStep::Begin { id: copy.turn.id }, Vec::new())
+        copy.step(RestoreStep::Begin { id: copy.permit.id }, Vec::new())
             .await?;
         tracing::info!("receiving a full copy from the DR primary");
         Ok(copy)
@@ -99,26 +99,30 @@ impl<'c> FullCopy<'c> {
     fn layers(&self) -> Layers<'_> {
         Layers {
             barrier: &self.barrier,
-            wrapper: &self.served.keys.seal_wrapper,
+            wrapper: &self.active.keys.seal_wrapper,
         }
     }
 
-    fn check_seal_key(&self) -> Result<(), String> {
-        if self.served.keys.in_use().seal_key == self.seal_key {
+    fn check_seal_key(&self) -> Result<(), ReplicationError> {
+        if self.active.keys.in_use().seal_key == self.seal_key {
             return Ok(());
         }
-        Err("this cluster's seal key was replaced, so the full copy starts again".to_owned())
+        Err(ReplicationError::SealKeyReplaced)
     }
 
-    async fn step(&self, step: RestoreStep, more: Vec<Op>) -> Result<RestoreStepOutcome, String> {
+    async fn step(
+        &self,
+        step: RestoreStep,
+        more: Vec<Op>,
+    ) -> Result<RestoreStepOutcome, ReplicationError> {
         let stepped = propose_step(&self.dr.cluster.raft, step, more, || Ok(())).await;
-        stepped.map_err(|error| format!("storing a full copy failed: {error}"))
+        stepped.map_err(|error| ReplicationError::StoreCopy(error.into()))
     }
 
     /// Returns the number of rows so far.
-    pub(super) async fn stage(&mut self, rows: Vec<Row>) -> Result<u64, String> {
+    pub(super) async fn stage(&mut self, rows: Vec<Row>) -> Result<u64, ReplicationError> {
         if rows.iter().any(|row| self.local.contains(&row.key)) {
-            return Err("the primary sent a value that is local to each cluster".to_owned());
+            return Err(ProtocolError::LocalValue.into());
         }
         self.check_seal_key()?;
         let effects = self.layers().wrap_all(rows, self.seal_key).await?;
@@ -127,7 +131,7 @@ impl<'c> FullCopy<'c> {
             self.has_partial |= is_partial(&effect);
             let more = size_of(&effect);
             let KeyEffect::Put { key, value } = effect else {
-                return Err("the primary sent a deletion in a full copy".to_owned());
+                return Err(ProtocolError::DeletionInCopy.into());
             };
             if !chunk.is_empty() && bytes + more > 2 * BATCH_BYTES {
                 self.stage_chunk(std::mem::take(&mut chunk)).await?;
@@ -142,11 +146,11 @@ impl<'c> FullCopy<'c> {
         Ok(self.sum.rows)
     }
 
-    async fn stage_chunk(&mut self, rows: Vec<(Bytes, Bytes)>) -> Result<(), String> {
+    async fn stage_chunk(&mut self, rows: Vec<(Bytes, Bytes)>) -> Result<(), ReplicationError> {
         for (key, value) in &rows {
             self.sum.add(key, value);
         }
-        let (id, seq) = (self.turn.id, self.chunks);
+        let (id, seq) = (self.permit.id, self.chunks);
         self.chunks += 1;
         self.step(RestoreStep::Chunk { id, seq, rows }, Vec::new())
             .await?;
@@ -154,13 +158,13 @@ impl<'c> FullCopy<'c> {
         Ok(())
     }
 
-    pub(super) async fn commit(self, copied: Copied) -> Result<(), String> {
+    pub(super) async fn commit(self, copied: Copied) -> Result<(), ReplicationError> {
         let at = copied.at.filter(|_| copied.rows == self.sum.rows);
-        let at = at.ok_or("the full copy is incomplete")?;
+        let at = at.ok_or(ProtocolError::IncompleteCopy)?;
         Box::pin(continuous::flush(&self.dr.backup)).await;
         for _ in 0..COMMIT_ATTEMPTS {
             let step = RestoreStep::Commit {
-                id: self.turn.id,
+                id: self.permit.id,
                 rows: self.sum.rows,
                 checksum: self.sum.checksum,
                 puts: copied.puts,
@@ -175,15 +179,15 @@ impl<'c> FullCopy<'c> {
                 return Ok(());
             }
         }
-        Err("this cluster's keys keep changing".to_owned())
+        Err(ReplicationError::KeysChanging)
     }
 
     /// The core parameters of the new data, on the condition that the current ones stay.
-    async fn core_parameters(&self, at: &Point) -> Result<Vec<Op>, String> {
+    async fn core_parameters(&self, at: &Point) -> Result<Vec<Op>, ReplicationError> {
         let dr = self.dr;
         // First: whatever is read later is as old, or the command fails.
-        let rows = CoreParameters::read(&dr.cluster.raft).map_err(error_text)?;
-        self.served.keys.catch_up().await.map_err(error_text)?;
+        let rows = CoreParameters::read(&dr.cluster.raft).map_err(internal)?;
+        self.active.keys.catch_up().await.map_err(internal)?;
         self.check_seal_key()?;
         let is_first = Position::load(&dr.cluster.raft).await?.is_none();
         let mut puts = Vec::new();
@@ -194,22 +198,22 @@ impl<'c> FullCopy<'c> {
         let recovery = self.keys.recovery_rows(&dr.key_store, &rows).await?;
         let is_rekeyed = !recovery.is_empty();
         puts.extend(recovery);
-        let _turn = dr.key_store.update_lock.lock().await;
+        let _guard = dr.key_store.update_lock.lock().await;
         let (_, root_key, own) = rotation::decrypt_stored_keys(&dr.cluster.raft, &dr.host.hsm)
             .await
-            .map_err(error_text)?;
-        let mut state = ReplicationState::of(&own).map_err(error_text)?;
-        if !state.follows(self.upstream) || !self.served.matches_state(&dr.cluster.raft.state()) {
-            return Err(NOT_FOLLOWING.to_owned());
+            .map_err(internal)?;
+        let mut state = ReplicationState::of(&own).map_err(internal)?;
+        if !state.follows(self.upstream) || !self.active.matches_state(&dr.cluster.raft.state()) {
+            return Err(ReplicationError::NotFollowing);
         }
-        self.keys.note(&mut state);
+        self.keys.update(&mut state)?;
         let keyring = self.keys.keyring()?;
         if is_first || is_rekeyed || !keyring.has_same_origin(&own) {
             // The shares of the replaced data have generated them.
             operation_tokens::revoke_all(&mut state);
         }
         let mut keyring = keyring.with_ca_of(&own);
-        state.store(&mut keyring).map_err(error_text)?;
+        state.store(&mut keyring).map_err(internal)?;
         puts.push((
             KEYRING,
             rotation::wrap_keyring(
@@ -219,47 +223,44 @@ impl<'c> FullCopy<'c> {
                 RequiredSeals::AvailableSeals,
             )
             .await
-            .map_err(error_text)?,
+            .map_err(internal)?,
         ));
         let mut ops = rows.to_raft_ops(CoreParameterChange {
             checks: vec![SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY, KEYRING],
             puts,
             deletes: Vec::new(),
         });
-        let level = self.served.core.storage().feature_level();
-        ops.push(position::put(at, Some(self.turn.id), level)?);
+        let level = self.active.core.storage().feature_level();
+        ops.push(position::put(at, Some(self.permit.id), level)?);
         Ok(ops)
     }
 
     /// The cluster's local values under the primary's keys, on the condition that they stay.
-    async fn local_values(&self) -> Result<Vec<Op>, String> {
-        let (raft, restores) = (&self.dr.cluster.raft, self.served.restores);
+    async fn local_values(&self) -> Result<Vec<Op>, ReplicationError> {
+        let (raft, restores) = (&self.dr.cluster.raft, self.active.restores);
         let old = Layers {
-            barrier: &self.served.keys.barrier,
-            wrapper: &self.served.keys.seal_wrapper,
+            barrier: &self.active.keys.barrier,
+            wrapper: &self.active.keys.seal_wrapper,
         };
         let mut keys: Vec<Bytes> = Vec::new();
         for path in LOCAL_PATHS
             .into_iter()
             .filter(|path| !NOT_CARRIED.contains(path))
         {
-            keys.push(old.barrier.key(path).map_err(error_text)?.into());
-            let prefix = old.barrier.prefix(path).map_err(error_text)?;
+            keys.push(old.barrier.key(path).map_err(internal)?.into());
+            let prefix = old.barrier.prefix(path).map_err(internal)?;
             keys.extend(
                 raft.keys_at(restores, &prefix, None, MAX_LOCAL_VALUES)
                     .await
-                    .map_err(error_text)?,
+                    .map_err(internal)?,
             );
         }
         if keys.len() >= MAX_LOCAL_VALUES {
-            return Err(format!(
-                "this cluster has more than {MAX_LOCAL_VALUES} local settings"
-            ));
+            return Err(ReplicationError::TooManyLocalValues(MAX_LOCAL_VALUES));
         }
         let (mut ops, mut rows) = (Vec::new(), Vec::new());
         for key in keys {
-            let Some((index, value)) = raft.get_at(restores, &key).await.map_err(error_text)?
-            else {
+            let Some((index, value)) = raft.get_at(restores, &key).await.map_err(internal)? else {
                 continue;
             };
             let path = old.path(&key)?;
@@ -267,17 +268,14 @@ impl<'c> FullCopy<'c> {
                 key: key.clone(),
                 expect: KeyPrecondition::ModIndex(index),
             });
-            let row = old
-                .open(KeyEffect::Put { key, value })
-                .await
-                .map_err(|error| error.why)?;
-            let plaintext = old.barrier.decrypt(&path, &row.value).map_err(error_text)?;
+            let row = old.open(KeyEffect::Put { key, value }).await?;
+            let plaintext = old.barrier.decrypt(&path, &row.value).map_err(internal)?;
             rows.push(Row {
-                key: self.barrier.key(&path).map_err(error_text)?.into(),
+                key: self.barrier.key(&path).map_err(internal)?.into(),
                 value: self
                     .barrier
                     .encrypt(&path, &plaintext, 0)
-                    .map_err(error_text)?
+                    .map_err(internal)?
                     .into(),
                 form: row.form,
             });

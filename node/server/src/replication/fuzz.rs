@@ -90,6 +90,7 @@ fn transit_key() -> RootKey {
 
 fn hello_seeds() -> Vec<Vec<u8>> {
     let hello = |purpose| Hello {
+        is_primary: false,
         purpose,
         secret: "secret".to_owned(),
         cluster_id: "cluster".to_owned(),

@@ -39,6 +39,22 @@ pub(super) async fn has_diverged(raft: &Raft, point: &Point) -> Result<bool, Cha
     Ok(own != point.log_hash)
 }
 
+/// Whether this cluster's log has `point`, which is on an earlier timeline. The secondary then has
+/// nothing that a quorum recovery has lost.
+pub(super) async fn is_in_log(raft: &Raft, point: &Point) -> bool {
+    if point.index >= raft.state().applied() {
+        return false;
+    }
+    let is_on_timeline = match raft.changes(point.index, 0).await {
+        Ok(next) => hex::encode(next.timeline) == point.timeline,
+        // The next entry starts a timeline.
+        Err(ChangesError::Forked) => true,
+        Err(ChangesError::Unavailable | ChangesError::Failed(_)) => false,
+    };
+    let own = hash_at(raft, point.index).await.unwrap_or_default();
+    is_on_timeline && (own.is_empty() || point.log_hash.is_empty() || own == point.log_hash)
+}
+
 /// Whether the last change through `point` is newer than the point itself.
 async fn was_written_later(raft: &Raft, point: &Point) -> bool {
     for after in (point.index.saturating_sub(LOOK_BACK)..point.index).rev() {

@@ -1,7 +1,7 @@
 //! How far a primary's secondaries are behind, and how much of its log they need.
 //!
-//! The leader stores their positions now and then, so that every node holds the log for a secondary
-//! that is away.
+//! The leader stores their positions periodically, so that every node holds the log for a secondary
+//! that is disconnected.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -13,11 +13,12 @@ use strongroom_core::{
 };
 use strongroom_raft::Raft;
 
-use super::{position::Position, state::Replication};
-use crate::{
-    handles::ActiveCore,
-    keys::core_parameters::{COMMIT_TIMEOUT, error_text},
+use super::{
+    error::{ReplicationError, internal},
+    position::Position,
+    state::Replication,
 };
+use crate::{handles::ActiveCore, keys::core_parameters::COMMIT_TIMEOUT};
 
 const PATH: &str = "core/replication/confirmed";
 /// A position is stored again when it has advanced by this many log entries.
@@ -35,34 +36,38 @@ struct Confirmed {
     indexes: BTreeMap<String, u64>,
 }
 
-async fn load(storage: &Storage, timeline: &str) -> Result<BTreeMap<String, u64>, String> {
-    let Some(stored) = storage
-        .get(PATH, Layer::Barrier)
-        .await
-        .map_err(error_text)?
-    else {
+async fn load(
+    storage: &Storage,
+    timeline: &str,
+) -> Result<BTreeMap<String, u64>, ReplicationError> {
+    let Some(stored) = storage.get(PATH, Layer::Barrier).await.map_err(internal)? else {
         return Ok(BTreeMap::new());
     };
-    let confirmed: Confirmed = serde_json::from_slice(&stored.value).map_err(error_text)?;
+    let confirmed: Confirmed = serde_json::from_slice(&stored.value).map_err(internal)?;
     Ok(Some(confirmed.indexes)
         .filter(|_| confirmed.timeline == timeline)
         .unwrap_or_default())
 }
 
+/// Whether a secondary has been sent data of the current timeline.
+pub(super) async fn has_replicated(
+    raft: &Raft,
+    storage: &Storage,
+) -> Result<bool, ReplicationError> {
+    let indexes = load(storage, &hex::encode(raft.state().timeline())).await?;
+    Ok(!indexes.is_empty())
+}
+
 /// Updates the links to the secondaries. Returns the index after which they need the log.
-pub(super) async fn update(dr: &Replication, served: &ActiveCore) -> Result<Option<u64>, String> {
-    let (raft, state) = (&dr.cluster.raft, served.keys.replication());
-    let all = state
-        .authority
-        .iter()
-        .flat_map(|it| it.secondaries.values());
-    let active: Vec<_> = all
-        .filter(|known| known.is_active())
-        .map(|known| &known.certificate)
-        .collect();
+pub(super) async fn update(
+    dr: &Replication,
+    active: &ActiveCore,
+) -> Result<Option<u64>, ReplicationError> {
+    let (raft, state) = (&dr.cluster.raft, active.keys.replication());
+    let certificates: Vec<_> = state.activated().map(|(_, it)| &it.certificate).collect();
     dr.links
         .secondaries()
-        .retain(|certificate, _| active.contains(&certificate));
+        .retain(|certificate, _| certificates.contains(&certificate));
     if state.authority.is_none() {
         return Ok(None);
     }
@@ -73,15 +78,15 @@ pub(super) async fn update(dr: &Replication, served: &ActiveCore) -> Result<Opti
         .as_ref()
         .filter(is_recent)
         .map(|fork| fork.written_at);
-    let (storage, timeline) = (served.core.storage(), raft.state().timeline());
+    let (storage, timeline) = (active.core.storage(), raft.state().timeline());
     let stored = load(storage, &hex::encode(timeline)).await?;
     let last = match position.filter(|_| state.is_secondary()) {
         Some(demotion) => demotion.written_at,
         None => raft.state().applied(),
     };
-    let leads = raft.role().is_ready_leader;
+    let is_leader = raft.role().is_ready_leader;
     let (mut needed, mut is_due) = (BTreeMap::new(), false);
-    for certificate in active {
+    for certificate in certificates {
         let known = stored.get(certificate).copied().unwrap_or_default();
         let link = dr.links.secondary(certificate, |link| {
             link.enter(timeline);
@@ -97,7 +102,7 @@ pub(super) async fn update(dr: &Replication, served: &ActiveCore) -> Result<Opti
             is_due |= known == 0 || index >= known + STORED_EVERY;
         }
         let behind = match link.behind {
-            _ if !leads || link.confirmed >= last => None,
+            _ if !is_leader || link.confirmed >= last => None,
             Some(behind) if link.confirmed <= behind.0 => Some(behind),
             Some(_) | None => oldest_change(&dr.cluster.raft, link.confirmed)
                 .await
@@ -106,7 +111,7 @@ pub(super) async fn update(dr: &Replication, served: &ActiveCore) -> Result<Opti
         dr.links.secondary(certificate, |link| link.behind = behind);
     }
     let held = needed.values().copied().chain(fork).min();
-    if leads && is_due {
+    if is_leader && is_due {
         let confirmed = Confirmed {
             timeline: hex::encode(timeline),
             indexes: needed,
@@ -114,13 +119,13 @@ pub(super) async fn update(dr: &Replication, served: &ActiveCore) -> Result<Opti
         let mut batch = Batch::default();
         batch.put(
             PATH,
-            serde_json::to_vec(&confirmed).map_err(error_text)?,
+            serde_json::to_vec(&confirmed).map_err(internal)?,
             Layer::Barrier,
         );
         storage
             .commit(batch, &RequestId::random(), Instant::now() + COMMIT_TIMEOUT)
             .await
-            .map_err(error_text)?;
+            .map_err(internal)?;
     }
     Ok(held)
 }

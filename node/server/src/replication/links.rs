@@ -2,12 +2,14 @@
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Instant,
 };
 
 use strongroom_base::clock;
 use strongroom_core::ports::replication::DrSealProtection;
-use tokio::sync::Notify;
+use strongroom_dr::{Stream, VersionedFence};
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -15,16 +17,28 @@ use super::{
     wire::{Ack, Addresses, Point, VerificationReport},
 };
 
-/// See the module's description.
+/// How long a secondary's request counts as current: several of its retries.
+const RECENT_MS: u64 = 10_000;
+
+/// This node's connections to other clusters, and its fence.
 #[derive(Default)]
 pub(crate) struct Links {
     /// The replication state has changed.
     pub(super) changed: Notify,
     /// Held while the leader is asked for the status, which anybody may request.
-    pub(super) asking: tokio::sync::Mutex<()>,
+    pub(super) status_request: tokio::sync::Mutex<()>,
+    pub(super) fence: NodeFence,
     /// By the fingerprint of the secondary's certificate.
     secondaries: Mutex<HashMap<String, Downlink>>,
     primary: Mutex<Uplink>,
+}
+
+/// This node's fence.
+#[derive(Default)]
+pub(super) struct NodeFence {
+    pub(super) current: watch::Sender<VersionedFence>,
+    /// When this node, while fenced, first saw that its cluster has a replication CA and a leader.
+    pub(super) waiting_since: OnceLock<Instant>,
 }
 
 /// A primary's view of one secondary.
@@ -37,6 +51,10 @@ pub(super) struct Downlink {
     pub(super) session: Option<CancellationToken>,
     /// When its last message came, milliseconds since the Unix epoch; 0: never.
     pub(super) heard_ms: u64,
+    /// When it last asked to replicate, as `heard_ms`.
+    pub(super) requested_ms: u64,
+    /// When it last called as a primary, as `heard_ms`.
+    pub(super) promoted_ms: u64,
     /// The timeline that `confirmed` and `copied_at` belong to.
     pub(super) timeline: [u8; 16],
     /// It has all changes through this index; 0: unknown.
@@ -56,6 +74,18 @@ impl Downlink {
         self.session
             .as_ref()
             .is_some_and(|session| !session.is_cancelled())
+    }
+
+    /// Whether it is known to be a secondary still.
+    pub(super) fn is_following(&self, now_ms: u64) -> bool {
+        let is_recent = |ms: u64| now_ms.saturating_sub(ms) < RECENT_MS;
+        let is_streaming = self.is_connected() && is_recent(self.heard_ms);
+        (is_streaming || is_recent(self.requested_ms)) && !self.is_promoted(now_ms)
+    }
+
+    /// Whether it has recently called as a primary.
+    pub(super) fn is_promoted(&self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.promoted_ms) < RECENT_MS
     }
 
     pub(super) fn acknowledge(&mut self, ack: Ack) {
@@ -90,6 +120,21 @@ pub(super) struct Uplink {
     pub(super) reached: Option<(Point, u64)>,
     pub(super) error: String,
     pub(super) verification: VerificationState,
+}
+
+impl Uplink {
+    pub(super) fn stream(&self) -> Stream {
+        let reached = self.reached.as_ref();
+        Stream {
+            is_connected: self.is_connected,
+            is_stalled: !self.error.is_empty()
+                || self.copied_rows.is_some()
+                || self.verification.needs_full_copy,
+            will_end: self.is_demoted,
+            stored_through_ms: reached.map(|(point, at_ms)| point.time_ms.min(*at_ms)),
+            waiting_since_ms: self.waiting_since_ms,
+        }
+    }
 }
 
 impl Links {

@@ -13,6 +13,7 @@ const LAST_REMOTE_WAL: &str = "vault.replication.fsm.last_remote_wal";
 const LAG: &str = "strongroom.replication.lag_seconds";
 const DISCONNECTED: &str = "strongroom.replication.disconnected";
 const UNPROTECTED: &str = "strongroom.replication.unprotected";
+const FENCED: &str = "strongroom.replication.fenced";
 const FULL_COPIES: &str = "strongroom.replication.full_copies_total";
 const LAST_VERIFIED: &str = "strongroom.replication.last_verified_timestamp_seconds";
 const MISMATCHES: &str = "strongroom.replication.mismatches_total";
@@ -35,7 +36,11 @@ pub(super) fn describe() {
     );
     describe_gauge!(
         UNPROTECTED,
-        "1 on the leader of a DR primary without a secondary, or of a DR secondary without a primary or a complete copy"
+        "1 on the leader of a DR primary without a secondary that has a complete copy, or of a DR secondary without a primary or a complete copy"
+    );
+    describe_gauge!(
+        FENCED,
+        "1 if this node of a DR primary serves no clients, because another cluster may have taken over"
     );
     describe_counter!(
         FULL_COPIES,
@@ -61,9 +66,9 @@ pub(super) fn full_copy() {
     counter!(FULL_COPIES).increment(1);
 }
 
-pub(super) fn record(status: &DrStatus, verified_ms: u64, leads: bool) {
+pub(super) fn record(status: &DrStatus, is_unprotected: bool, verified_ms: u64, is_leader: bool) {
     gauge!(LAST_VERIFIED)
-        .set(Duration::from_millis(if leads { verified_ms } else { 0 }).as_secs_f64());
+        .set(Duration::from_millis(if is_leader { verified_ms } else { 0 }).as_secs_f64());
     let flag = |is_set: bool| f64::from(u8::from(is_set));
     gauge!(PRIMARY).set(flag(status.mode == DrMode::Primary));
     gauge!(SECONDARY).set(flag(status.mode == DrMode::Secondary));
@@ -71,13 +76,9 @@ pub(super) fn record(status: &DrStatus, verified_ms: u64, leads: bool) {
     gauge!(LAST_REMOTE_WAL).set(status.last_remote_wal as f64);
     let peers = status.secondaries.iter().chain(&status.primaries);
     let disconnected =
-        peers.filter(|peer| leads && peer.connection_status == DrConnection::Disconnected);
+        peers.filter(|peer| is_leader && peer.connection_status == DrConnection::Disconnected);
     gauge!(DISCONNECTED).set(disconnected.count() as f64);
-    gauge!(LAG).set(Duration::from_millis(if leads { status.lag_ms } else { 0 }).as_secs_f64());
-    let is_unprotected = match status.mode {
-        DrMode::Disabled => false,
-        DrMode::Primary => status.known_secondaries.is_empty(),
-        DrMode::Secondary => status.primaries.is_empty() || !status.promotable,
-    };
-    gauge!(UNPROTECTED).set(flag(leads && is_unprotected));
+    gauge!(LAG).set(Duration::from_millis(if is_leader { status.lag_ms } else { 0 }).as_secs_f64());
+    gauge!(FENCED).set(flag(status.fenced));
+    gauge!(UNPROTECTED).set(flag(is_leader && is_unprotected));
 }

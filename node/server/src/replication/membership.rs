@@ -11,10 +11,11 @@ use strongroom_seal::keyring::Keyring;
 
 use super::{
     dial,
-    wire::{self, Ack, Down, Hello, Stop},
+    error::{MembershipError, ProtocolError, ReplicationError, internal},
+    wire::{self, Ack, Down, Hello},
 };
 use crate::keys::{
-    core_parameters::{COMMIT_TIMEOUT, error_text},
+    core_parameters::COMMIT_TIMEOUT,
     replication::{ReplicationState, Upstream},
 };
 
@@ -23,26 +24,6 @@ pub(super) struct Proof {
     keyring: Keyring,
     /// Empty from version 0.2.0.
     set_id: String,
-}
-
-/// Why a secondary does not follow a primary.
-#[derive(Debug, PartialEq, thiserror::Error)]
-pub(super) enum MembershipError {
-    #[error(
-        "the activation token is from a primary of another replication set; disable this secondary first"
-    )]
-    OtherSet,
-    #[error(
-        "the activation token is from a primary that does not have this cluster's data; to replace the data, disable this secondary, \
-         and use a new token at secondary/enable"
-    )]
-    OtherData,
-    #[error(
-        "the primary does not report its replication set; upgrade it, and use a new activation token"
-    )]
-    UnknownSet,
-    #[error("this cluster's primary has changed during the request; use a new activation token")]
-    PrimaryChanged,
 }
 
 /// Whether `upstream` is the primary that this cluster already follows, with other credentials or
@@ -54,7 +35,10 @@ pub(super) fn is_current_primary(state: &ReplicationState, upstream: &Upstream) 
 
 impl Proof {
     /// Starts a replication session, and closes it after the keys. Nothing is stored.
-    pub(super) async fn request(upstream: &Upstream, hello: &Hello) -> Result<Self, Stop> {
+    pub(super) async fn request(
+        upstream: &Upstream,
+        hello: &Hello,
+    ) -> Result<Self, ReplicationError> {
         let (mut connection, _) = dial::dial(upstream, hello).await?;
         wire::send(&mut connection, Ack::default(), COMMIT_TIMEOUT).await?;
         let mut message = Down::Busy(true);
@@ -62,11 +46,11 @@ impl Proof {
             message = dial::receive(&mut connection, COMMIT_TIMEOUT).await?;
         }
         let Down::Keys(keys) = message else {
-            return Err("the primary did not send its keys".into());
+            return Err(ProtocolError::UnexpectedMessage.into());
         };
         let transit_key = wire::transit_key(connection.get_ref().get_ref().1)?;
         Ok(Self {
-            keyring: Keyring::decrypt(&transit_key, &keys.keyring).map_err(error_text)?,
+            keyring: Keyring::decrypt(&transit_key, &keys.keyring).map_err(internal)?,
             set_id: keys.set_id,
         })
     }

@@ -4,19 +4,22 @@
 //! A secondary's leader ([`follow`]) connects to its primary's leader ([`source`]), which sends
 //! barrier ciphertext without the seal's layer ([`rows`]). [`operations`] change the
 //! [state](crate::keys::replication). [`verification`] compares the data of the two clusters.
+//! Every decision about the cluster's role is made in [`strongroom_dr`], and stored by
+//! [`transition`].
 //!
 //! Invariants
 //! - A secondary's replicated values equal the primary's at its [`position`], which is written in
 //!   the same command.
 //! - Every command of a secondary is conditional on its keyring, so none follows a promotion.
-//! - A primary never waits for a secondary.
+//! - A primary waits for a secondary only when it starts: see [`fence`].
 
 mod activation;
 mod apply;
 mod credentials;
 mod dial;
 mod digest;
-mod drain;
+mod error;
+pub(crate) mod fence;
 mod follow;
 mod full_copy;
 #[cfg(any(test, feature = "fuzz"))]
@@ -40,10 +43,9 @@ mod rows;
 mod send;
 mod source;
 pub(crate) mod state;
-mod state_change;
 pub(crate) mod status;
 pub(crate) mod takeover;
-mod verdict;
+mod transition;
 mod verification;
 mod verification_state;
 mod wire;
@@ -55,10 +57,7 @@ use tokio::{sync::mpsc, task::JoinSet};
 
 use self::state::Replication;
 use crate::{
-    keys::{
-        core_parameters::error_text,
-        replication::{ReplicationState, Upstream},
-    },
+    keys::replication::{ReplicationState, Upstream},
     log_hold::ChangeStreamConsumer,
 };
 
@@ -90,7 +89,7 @@ impl Worker {
     }
 }
 
-/// Forgets the tasks that have ended, and passes on a panic.
+/// Removes the tasks that have ended, and propagates a panic.
 fn reap(tasks: &mut JoinSet<()>) {
     while let Some(ended) = tasks.try_join_next() {
         if let Some(panic) = ended.err().and_then(|error| error.try_into_panic().ok()) {
@@ -107,6 +106,7 @@ pub(crate) async fn run(dr: Arc<Replication>) {
         accept(&dr, incoming),
         supervise(&dr, &guests),
         observe(&dr),
+        Box::pin(fence::run(&dr)),
         operation_tokens::expire(&dr)
     );
 }
@@ -124,24 +124,25 @@ async fn accept(dr: &Arc<Replication>, mut incoming: mpsc::Receiver<PeerStream>)
 
 async fn supervise(dr: &Arc<Replication>, guests: &mpsc::Sender<PeerStream>) {
     let (mut follower, mut announcer) = (Worker::default(), Worker::default());
-    let mut listens_under = None;
+    let mut accepted_ca = None;
     loop {
         // Whichever comes first.
         let _ = tokio::time::timeout(POLL, dr.links.changed.notified()).await;
-        let leads = dr.cluster.raft.role().is_ready_leader;
+        let is_leader = dr.cluster.raft.role().is_ready_leader;
         let state = match dr.serving.active_core() {
-            Some(served) => served.keys.replication(),
+            Some(active) => active.keys.replication(),
             // A full copy has just replaced the data; the tasks wait for its keys.
-            None if leads => continue,
+            None if is_leader => continue,
             None => Arc::default(),
         };
-        listen(&dr.cluster.raft, &state, guests, &mut listens_under);
-        follower.keep(state.upstream.as_ref().filter(|_| leads), |upstream| {
+        listen(&dr.cluster.raft, &state, guests, &mut accepted_ca);
+        follower.keep(state.upstream.as_ref().filter(|_| is_leader), |upstream| {
             follow::run(Arc::clone(dr), upstream)
         });
-        let former = state.former.as_ref().filter(|_| leads);
+        let is_called = is_leader && state.role().call_to_former_primary().is_some();
+        let former = state.former.as_ref().filter(|_| is_called);
         announcer.keep(former.map(|former| &former.upstream), |upstream| {
-            takeover::announce(Arc::clone(dr), upstream)
+            takeover::call_former_primary(Arc::clone(dr), upstream)
         });
     }
 }
@@ -166,7 +167,7 @@ fn listen(
         // `source::serve` closes the connection, which has no client certificate.
         (None, Some(upstream)) => (
             reverse_link::ALPN,
-            reverse_link::server_tls(upstream).map_err(error_text),
+            reverse_link::server_tls(upstream).map_err(error::internal),
         ),
         (None, None) => return raft.set_guest_protocol(None),
     };
@@ -182,20 +183,25 @@ fn listen(
 async fn observe(dr: &Replication) {
     loop {
         tokio::time::sleep(POLL).await;
-        let Some(served) = dr.serving.active_core() else {
+        let Some(active) = dr.serving.active_core() else {
             continue;
         };
-        match Box::pin(lag::update(dr, &served)).await {
+        match Box::pin(lag::update(dr, &active)).await {
             Ok(held) => dr
                 .log_hold
                 .set(&dr.cluster.raft, ChangeStreamConsumer::Replication, held),
             Err(error) => tracing::debug!(%error, "reading the secondaries' positions failed"),
         }
-        if let Ok(status) = status::of(dr, &served).await {
-            let reports = verification::reports(dr, &served.keys.replication());
+        if let Ok(report) = status::report(dr, &active).await {
+            let reports = verification::reports(dr, &active.keys.replication());
             let verified_ms = reports.iter().map(|(_, report)| report.verified_ms).min();
-            let leads = dr.cluster.raft.role().is_ready_leader;
-            measure::record(&status, verified_ms.unwrap_or_default(), leads);
+            let is_leader = dr.cluster.raft.role().is_ready_leader;
+            measure::record(
+                &report.status,
+                report.is_unprotected,
+                verified_ms.unwrap_or_default(),
+                is_leader,
+            );
         }
     }
 }

@@ -5,8 +5,16 @@
 
 use std::time::{Duration, Instant};
 
-use super::{operations::Operation, position, probe::PAUSE, wire::Point};
-use crate::keys::core_parameters::error_text;
+use strongroom_dr::Event;
+
+use super::{
+    error::{ReplicationError, internal},
+    operations::Operation,
+    position,
+    probe::POLL_INTERVAL,
+    transition::EventContext,
+    wire::Point,
+};
 
 /// Half of the time that the secondary waits for the response.
 const CATCH_UP: Duration = Duration::from_millis(1500);
@@ -15,7 +23,10 @@ impl Operation {
     /// The point that the secondary must reach: this cluster's demotion, if the secondary keeps up.
     /// Otherwise this cluster keeps serving, and returns a point on no timeline, so that the
     /// promotion fails.
-    pub(super) async fn end_for_old_secondary(&self, certificate: &str) -> Result<Point, String> {
+    pub(super) async fn end_for_old_secondary(
+        &self,
+        certificate: &str,
+    ) -> Result<Point, ReplicationError> {
         let (raft, links) = (&self.dr.cluster.raft, &self.dr.links);
         let (applied, until) = (raft.state().applied(), Instant::now() + CATCH_UP);
         while !links.secondary(certificate, |it| {
@@ -25,14 +36,14 @@ impl Operation {
                 tracing::warn!("prevented the promotion of a DR secondary that has not caught up");
                 return Ok(Point::default());
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         // The state shows the result, also if a concurrent probe has demoted the cluster.
-        if let Err(error) = self.demote().await {
+        if let Err(error) = self.commit(Event::Demote, EventContext::default()).await {
             tracing::warn!(%error, "stepping aside for a DR secondary failed");
         }
-        self.served.keys.catch_up().await.map_err(error_text)?;
-        let demotion = position::demotion(raft, &self.served.keys.replication()).await?;
+        self.active.keys.catch_up().await.map_err(internal)?;
+        let demotion = position::demotion(raft, &self.active.keys.replication()).await?;
         Ok(demotion.map(|position| position.point).unwrap_or_default())
     }
 }

@@ -6,17 +6,13 @@
 use std::time::{Duration, Instant};
 
 use strongroom_base::clock;
-use strongroom_core::ports::{
-    ClusterError,
-    replication::{DrMode, DrOperationToken},
-};
+use strongroom_core::ports::{ClusterError, replication::DrOperationToken};
+use strongroom_dr::Mode;
 use strongroom_kit::Feature;
 
 use super::{
-    credentials::fingerprint,
-    operations::{Operation, require},
-    state::Replication,
-    state_change::change,
+    credentials::fingerprint, error::Refusal, operations::Operation, state::Replication,
+    transition::change,
 };
 use crate::{
     handles::ActiveCore,
@@ -38,8 +34,8 @@ fn accessor(hash: &str) -> String {
     accessor
 }
 
-fn can_store_expiry(served: &ActiveCore) -> bool {
-    served.core.storage().feature_level() >= Feature::ReplicationGuards.level()
+fn can_store_expiry(active: &ActiveCore) -> bool {
+    active.core.storage().feature_level() >= Feature::ReplicationGuards.level()
 }
 
 /// The valid tokens, the oldest first.
@@ -117,8 +113,8 @@ fn add(state: &mut ReplicationState, token: &str, now_ms: u64, can_store_expiry:
 pub(super) async fn expire(dr: &Replication) {
     loop {
         tokio::time::sleep(TIDY_INTERVAL).await;
-        let is_due = dr.serving.active_core().is_some_and(|served| {
-            can_store_expiry(&served) && needs_tidy(&served.keys.replication(), clock::now_ms())
+        let is_due = dr.serving.active_core().is_some_and(|active| {
+            can_store_expiry(&active) && needs_tidy(&active.keys.replication(), clock::now_ms())
         });
         if !is_due || !dr.cluster.raft.role().is_ready_leader {
             continue;
@@ -136,18 +132,21 @@ pub(super) async fn expire(dr: &Replication) {
 
 impl Operation {
     pub(crate) fn operation_tokens(&self) -> Result<Vec<DrOperationToken>, ClusterError> {
-        let state = self.served.keys.replication();
-        require(&state, DrMode::Secondary).map_err(ClusterError::Refused)?;
+        let state = self.active.keys.replication();
+        state
+            .role()
+            .require(Mode::Secondary)
+            .map_err(Refusal::from)?;
         Ok(list(&state, clock::now_ms()))
     }
 
     pub(crate) async fn add_operation_token(&self, token: &str) -> Result<(), ClusterError> {
-        self.change(DrMode::Secondary, |state, _| {
+        self.change(Mode::Secondary, |state, _| {
             add(
                 state,
                 token,
                 clock::now_ms(),
-                can_store_expiry(&self.served),
+                can_store_expiry(&self.active),
             );
             Ok(Vec::new())
         })
@@ -169,7 +168,7 @@ impl Operation {
         wanted: Option<&str>,
     ) -> Result<usize, ClusterError> {
         let mut count = 0;
-        self.change(DrMode::Secondary, |state, _| {
+        self.change(Mode::Secondary, |state, _| {
             count = revoke(state, |hash| wanted.is_none_or(|it| it == accessor(hash)));
             Ok(Vec::new())
         })
@@ -181,6 +180,8 @@ impl Operation {
 
 #[cfg(test)]
 mod tests {
+    use strongroom_core::ports::replication::DrMode;
+
     use super::*;
 
     fn secondary() -> ReplicationState {

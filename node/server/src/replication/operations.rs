@@ -1,4 +1,4 @@
-//! What operators do to the replication state; see
+//! The operators' commands; see
 //! [`strongroom_core::ports::replication::DrReplication`].
 //!
 //! A secondary's [`activation`](super::activation) and [`promotion`](super::promotion) have their
@@ -6,29 +6,29 @@
 
 use std::{sync::Arc, time::Instant};
 
-use strongroom_base::clock;
+use strongroom_base::{clock, errors::format_chain};
 use strongroom_client::address::host_and_port;
-use strongroom_core::ports::{
-    ClusterError,
-    replication::{DrMode, SecondaryTokenRequest},
+use strongroom_core::{
+    ports::{ClusterError, StoreError, replication::SecondaryTokenRequest},
+    storage::StorageError,
 };
-use strongroom_kit::{Feature, Secret, random};
+use strongroom_dr::{Event, FenceEvent, Mode};
+use strongroom_kit::{Feature, Secret};
 use strongroom_raft::Op;
 use strongroom_seal::keyring::Keyring;
 use zeroize::Zeroizing;
 
 use super::{
     credentials::{self, ActivationToken},
-    position, primary_keys,
+    error::{Refusal, ReplicationError},
+    fence, primary_keys,
     state::Replication,
-    state_change::{self, ChangeError},
+    takeover,
+    transition::{self, EventContext},
 };
 use crate::{
     handles::ActiveCore,
-    keys::{
-        core_parameters::error_text,
-        replication::{Authority, KnownSecondary, ReplicationState, Upstream},
-    },
+    keys::replication::{Authority, KnownSecondary, ReplicationState, Upstream},
     process::options::cluster_uuid,
 };
 
@@ -39,48 +39,23 @@ const MAX_ID: usize = 128;
 /// One request on the leader.
 pub(crate) struct Operation {
     pub(super) dr: Arc<Replication>,
-    pub(super) served: Arc<ActiveCore>,
+    pub(super) active: Arc<ActiveCore>,
     pub(super) deadline: Instant,
 }
 
-pub(super) fn require(state: &ReplicationState, mode: DrMode) -> Result<(), String> {
-    let describe = |mode| match mode {
-        DrMode::Disabled => "a cluster without DR replication",
-        DrMode::Primary => "a DR primary",
-        DrMode::Secondary => "a DR secondary",
-    };
-    if state.mode == mode {
+/// Validates a `primary_cluster_addr`, which may be empty.
+pub(super) fn check_cluster_addr(address: &str) -> Result<(), Refusal> {
+    if address.is_empty() {
         return Ok(());
     }
-    Err(format!(
-        "this operation requires {}, and this is {}",
-        describe(mode),
-        describe(state.mode)
-    ))
+    let field = "primary_cluster_addr";
+    let parsed = host_and_port(address).map(drop);
+    parsed.map_err(|reason| Refusal::Address { field, reason })
 }
 
-fn authority(state: &mut ReplicationState) -> Result<&mut Authority, String> {
-    require(state, DrMode::Primary)?;
-    state
-        .authority
-        .as_mut()
-        .ok_or_else(|| "the primary has no replication CA".to_owned())
-}
-
-/// The CA that `state` has, or else a new one, with `cluster_addr`.
-pub(super) fn authority_at(
-    state: &mut ReplicationState,
-    cluster_addr: &str,
-) -> Result<Authority, String> {
-    let mut authority = state
-        .authority
-        .take()
-        .map_or_else(credentials::generate_authority, Ok)?;
-    if !cluster_addr.is_empty() {
-        host_and_port(cluster_addr).map_err(|why| format!("primary_cluster_addr: {why}"))?;
-        cluster_addr.clone_into(&mut authority.cluster_addr);
-    }
-    Ok(authority)
+fn authority(state: &mut ReplicationState) -> Result<&mut Authority, ReplicationError> {
+    let authority = state.authority.as_mut();
+    authority.ok_or(ReplicationError::DamagedCredentials)
 }
 
 impl Operation {
@@ -88,76 +63,111 @@ impl Operation {
     pub(crate) async fn begin(
         dr: &Arc<Replication>,
         deadline: Instant,
-    ) -> Result<Self, ClusterError> {
+    ) -> Result<Self, ReplicationError> {
         if !dr.cluster.raft.role().is_ready_leader {
-            return Err(ClusterError::NotLeader);
+            return Err(StorageError::from(StoreError::NotLeader).into());
         }
-        let served = state_change::served(&dr.serving).map_err(ClusterError::Unavailable)?;
-        let allowed = Feature::Replication.require(served.core.storage().feature_level());
-        allowed.map_err(|refusal| ClusterError::Refused(refusal.to_string()))?;
-        served
-            .keys
-            .catch_up()
-            .await
-            .map_err(|error| ClusterError::Unavailable(error_text(error)))?;
-        Ok(Self {
+        let operation = Self {
             dr: Arc::clone(dr),
-            served,
+            active: transition::active_core(&dr.serving)?,
             deadline,
-        })
+        };
+        operation.require_feature(Feature::Replication)?;
+        operation.active.keys.catch_up().await?;
+        Ok(operation)
     }
 
-    /// Changes the state of a cluster that is in `mode`.
+    pub(super) fn require_feature(&self, feature: Feature) -> Result<(), Refusal> {
+        let level = self.active.core.storage().feature_level();
+        feature.require(level).map_err(Refusal::FeatureLevel)
+    }
+
+    fn require_mode(&self, mode: Mode) -> Result<(), Refusal> {
+        Ok(self.active.keys.replication().role().require(mode)?)
+    }
+
+    /// See [`transition::commit`].
+    pub(super) async fn commit(
+        &self,
+        event: Event,
+        context: EventContext<'_>,
+    ) -> Result<bool, ReplicationError> {
+        Box::pin(transition::commit(&self.dr, self.deadline, event, context)).await
+    }
+
+    /// Changes the credentials of a cluster that is in `mode`.
     pub(super) async fn change(
         &self,
-        mode: DrMode,
-        mut decide: impl FnMut(&mut ReplicationState, &mut Keyring) -> Result<Vec<Op>, ChangeError>
+        mode: Mode,
+        mut decide: impl FnMut(&mut ReplicationState, &mut Keyring) -> Result<Vec<Op>, ReplicationError>
         + Send,
     ) -> Result<(), ClusterError> {
         let in_mode = |state: &mut ReplicationState, keyring: &mut Keyring| {
-            require(state, mode)?;
+            state.role().require(mode)?;
             decide(state, keyring)
         };
-        Box::pin(state_change::change(&self.dr, self.deadline, in_mode)).await
+        Ok(Box::pin(transition::change(&self.dr, self.deadline, in_mode)).await?)
     }
 
     pub(crate) async fn enable_primary(&self, cluster_addr: &str) -> Result<(), ClusterError> {
-        self.change(DrMode::Disabled, |state, _| {
-            if self.dr.key_store.bundle.load().config.recovery().shares == 0 {
-                let why = "the cluster has no recovery shares, which a promotion needs; generate them at sys/rotate/recovery/init";
-                return Err(why.into());
-            }
-            *state = ReplicationState {
-                mode: DrMode::Primary,
-                set_id: random::uuid().map_err(error_text)?,
-                epoch: 1,
-                authority: Some(authority_at(state, cluster_addr)?),
-                ..ReplicationState::default()
-            };
-            Ok(Vec::new())
-        })
-        .await?;
+        self.require_mode(Mode::Disabled)?;
+        check_cluster_addr(cluster_addr)?;
+        if self.dr.key_store.bundle.load().config.recovery().shares == 0 {
+            return Err(Refusal::NoRecoveryShares.into());
+        }
+        let context = EventContext {
+            cluster_addr: Some(cluster_addr),
+            ..EventContext::default()
+        };
+        self.commit(Event::EnablePrimary, context).await?;
         tracing::info!("enabled DR replication as a primary");
         Ok(())
     }
 
     pub(crate) async fn disable_primary(&self) -> Result<(), ClusterError> {
-        self.change(DrMode::Primary, |state, _| {
-            *state = ReplicationState::default();
-            Ok(Vec::new())
-        })
-        .await?;
+        self.commit(Event::DisablePrimary, EventContext::default())
+            .await?;
         tracing::warn!("disabled DR replication; the secondaries receive no more changes");
         Ok(())
     }
 
     pub(crate) async fn demote(&self) -> Result<(), ClusterError> {
-        self.change(DrMode::Primary, |state, _| {
-            state.mode = DrMode::Secondary;
-            Ok(vec![position::put_demotion(&self.dr.cluster.raft)?])
-        })
-        .await?;
-        tracing::warn!("this cluster was demoted to a DR secondary and serves no clients");
+        let role = self.active.keys.replication().role();
+        let committed = self.commit(Event::Demote, EventContext::default()).await;
+        match committed.map_err(ClusterError::from) {
+            Ok(true) => {
+                tracing::warn!("this cluster was demoted to a DR secondary and serves no clients");
+                Ok(())
+            }
+            Ok(false) => Ok(()),
+            // After `NotLeader`, the new leader executes the request.
+            Err(error @ (ClusterError::Refused(_) | ClusterError::NotLeader)) => Err(error),
+            Err(error) => {
+                takeover::fence_if_demoted_by(&self.dr, role, Event::Demote).await;
+                Err(ClusterError::Unavailable(format!(
+                    "storing the demotion failed: {}. The cluster is fenced instead: it serves no \
+                     clients until primary/resume or a restart, and its secondaries can still \
+                     fetch its last writes",
+                    format_chain(&error)
+                )))
+            }
+        }
+    }
+
+    pub(crate) async fn resume(&self) -> Result<(), ClusterError> {
+        self.require_mode(Mode::Primary)?;
+        if let Some(cause) = fence::cause(&self.dr) {
+            tracing::warn!(%cause, "an operator has lifted the fence");
+        }
+        fence::apply(&self.dr, FenceEvent::Lift).await;
+        Ok(())
+    }
+
+    pub(crate) async fn clear_former_primary(&self) -> Result<(), ClusterError> {
+        self.require_mode(Mode::Primary)?;
+        self.commit(Event::ClearFormerPrimary, EventContext::default())
+            .await?;
+        tracing::warn!("an operator has cleared the former DR primary; it is no longer called");
         Ok(())
     }
 
@@ -167,32 +177,27 @@ impl Operation {
     ) -> Result<Zeroizing<String>, ClusterError> {
         let id = &request.id;
         if id.is_empty() || id.len() > MAX_ID || id.contains(char::is_control) {
-            return Err(ClusterError::Refused(format!(
-                "id must be 1 to {MAX_ID} bytes long, without control characters"
-            )));
+            return Err(Refusal::InvalidId(MAX_ID).into());
         }
         let mut token = Zeroizing::default();
-        self.change(DrMode::Primary, |state, _| {
+        self.change(Mode::Primary, |state, _| {
             let (set_id, epoch, now_ms) = (state.set_id.clone(), state.epoch, clock::now_ms());
             let authority = authority(state)?;
             let secondaries = &mut authority.secondaries;
             secondaries.retain(|_, known| known.is_active() || now_ms < known.expires_ms);
             if secondaries.contains_key(id) {
-                return Err(format!(
-                    "the secondary {id:?} exists or has an activation token; revoke it first"
-                )
-                .into());
+                return Err(Refusal::SecondaryExists(id.clone()).into());
             } else if secondaries.len() >= MAX_SECONDARIES {
-                return Err(format!("a primary has at most {MAX_SECONDARIES} secondaries").into());
+                return Err(Refusal::TooManySecondaries(MAX_SECONDARIES).into());
             }
             let (key, public_key) = match request.public_key.as_str() {
                 "" => credentials::generate_key()?,
                 given => (Secret::default(), given.to_owned()),
             };
-            let (certificate, its_fingerprint) =
+            let (certificate, certificate_hash) =
                 credentials::issue_secondary(authority, &public_key)?;
             let known = KnownSecondary {
-                certificate: its_fingerprint,
+                certificate: certificate_hash,
                 secret: String::new(),
                 expires_ms: now_ms.saturating_add(request.ttl.saturating_mul(1000)),
                 allow_without_hsm: request.allow_without_hsm,
@@ -225,10 +230,10 @@ impl Operation {
     }
 
     pub(crate) async fn revoke_secondary(&self, id: &str) -> Result<(), ClusterError> {
-        self.change(DrMode::Primary, |state, _| {
+        self.change(Mode::Primary, |state, _| {
             match authority(state)?.secondaries.remove(id) {
                 Some(_) => Ok(Vec::new()),
-                None => Err(format!("there is no secondary {id:?}").into()),
+                None => Err(Refusal::UnknownSecondary(id.to_owned()).into()),
             }
         })
         .await?;

@@ -7,12 +7,16 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use strongroom_base::clock;
+use strongroom_dr::LocalCopy;
 use strongroom_kit::Feature;
 use strongroom_raft::{KeyPrecondition, Op, Raft};
 use strongroom_seal::barrier::core_key;
 
-use super::wire::Point;
-use crate::keys::{core_parameters::error_text, replication::ReplicationState};
+use super::{
+    error::{ReplicationError, internal},
+    wire::Point,
+};
+use crate::keys::replication::ReplicationState;
 
 const PATH: &str = "core/replication-position";
 
@@ -32,7 +36,7 @@ struct StoredPosition {
     log_hash: String,
 }
 
-/// See the module's description.
+/// The stored position.
 #[derive(Clone)]
 pub(super) struct Position {
     pub(super) point: Point,
@@ -52,15 +56,15 @@ fn restore_name(id: Option<[u8; 16]>) -> String {
 
 impl Position {
     /// `None`: the cluster has no complete copy.
-    pub(super) async fn load(raft: &Raft) -> Result<Option<Self>, String> {
+    pub(super) async fn load(raft: &Raft) -> Result<Option<Self>, ReplicationError> {
         let state = raft.state();
         let (restores, restore) = (state.restores(), restore_name(state.last_restore()));
-        let Some((written_at, json)) = raft.get_at(restores, &key()).await.map_err(error_text)?
+        let Some((written_at, json)) = raft.get_at(restores, &key()).await.map_err(internal)?
         else {
             return Ok(None);
         };
         let stored: StoredPosition =
-            serde_json::from_slice(&json).map_err(|error| format!("{PATH} is damaged: {error}"))?;
+            serde_json::from_slice(&json).map_err(ReplicationError::DamagedPosition)?;
         Ok((stored.restore == restore).then(|| Self {
             is_own: stored.index.is_none(),
             written_at,
@@ -87,33 +91,31 @@ impl Position {
 pub(super) async fn demotion(
     raft: &Raft,
     state: &ReplicationState,
-) -> Result<Option<Position>, String> {
+) -> Result<Option<Position>, ReplicationError> {
     if !state.is_secondary() {
         return Ok(None);
     }
     match Position::load(raft).await? {
         Some(position) if position.is_own => Ok(Some(position)),
-        Some(_) | None => Err("the cluster has another primary".to_owned()),
+        Some(_) | None => Err(ReplicationError::HasOtherPrimary),
     }
 }
 
-/// Whether another cluster has been promoted, and this one's data is from before that.
-///
-/// A former primary's data is so until its position has left its own timeline, whatever the state
-/// says: the new primary's keys arrive before its changes, and version 0.2.0 resets the state at
-/// `update-primary`.
-pub(super) fn is_superseded(
-    raft: &Raft,
-    state: &ReplicationState,
-    position: Option<&Position>,
-) -> bool {
-    let own = hex::encode(raft.state().timeline());
-    let has_own_data = position.is_some_and(|position| position.point.timeline == own);
-    state.superseded_by > 0 || (state.upstream.is_some() && has_own_data)
+/// Whose data the cluster has at `position`.
+pub(super) fn local_copy(raft: &Raft, position: Option<&Position>) -> LocalCopy {
+    match position {
+        None => LocalCopy::Missing,
+        Some(it) if it.point.timeline == hex::encode(raft.state().timeline()) => LocalCopy::Own,
+        Some(_) => LocalCopy::Replicated,
+    }
 }
 
 /// Stores `point` in the data that `restore` has brought, in the format of feature level `level`.
-pub(super) fn put(point: &Point, restore: Option<[u8; 16]>, level: u32) -> Result<Op, String> {
+pub(super) fn put(
+    point: &Point,
+    restore: Option<[u8; 16]>,
+    level: u32,
+) -> Result<Op, ReplicationError> {
     let has_hash = level >= Feature::ReplicationGuards.level();
     put_stored(&StoredPosition {
         timeline: point.timeline.clone(),
@@ -130,7 +132,7 @@ pub(super) fn put(point: &Point, restore: Option<[u8; 16]>, level: u32) -> Resul
 }
 
 /// Stores that this cluster's own history ends with this command.
-pub(super) fn put_demotion(raft: &Raft) -> Result<Op, String> {
+pub(super) fn put_demotion(raft: &Raft) -> Result<Op, ReplicationError> {
     let state = raft.state();
     put_stored(&StoredPosition {
         timeline: hex::encode(state.timeline()),
@@ -142,8 +144,8 @@ pub(super) fn put_demotion(raft: &Raft) -> Result<Op, String> {
     })
 }
 
-fn put_stored(stored: &StoredPosition) -> Result<Op, String> {
-    let value = serde_json::to_vec(stored).map_err(error_text)?.into();
+fn put_stored(stored: &StoredPosition) -> Result<Op, ReplicationError> {
+    let value = serde_json::to_vec(stored).map_err(internal)?.into();
     Ok(Op::Put { key: key(), value })
 }
 

@@ -7,6 +7,7 @@
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_client::address::host_and_port;
 use strongroom_core::ports::RECOVERY_KEY_LEN;
+use strongroom_dr::Event;
 use strongroom_raft::{Op, Raft};
 use strongroom_seal::{
     config::{KeyProtectorKind, SealConfig, SealKey, ShareConfig},
@@ -16,21 +17,29 @@ use strongroom_seal::{
 };
 use zeroize::Zeroizing;
 
-use super::wire::Keys;
+use super::{
+    error::{ReplicationError, internal},
+    wire::Keys,
+};
 use crate::{
     handles::KeyStore,
     keys::{
         bundle::RECOVERY_KEY,
-        core_parameters::{CoreParameterChange, CoreParameters, error_text},
+        core_parameters::{CoreParameterChange, CoreParameters},
         replication::{Authority, ReplicationState},
     },
     rotation,
 };
 
 /// Where secondaries reach this cluster.
-pub(super) fn addresses(raft: &Raft, authority: Option<&Authority>) -> Result<Vec<String>, String> {
+pub(super) fn addresses(
+    raft: &Raft,
+    authority: Option<&Authority>,
+) -> Result<Vec<String>, ReplicationError> {
     if let Some(authority) = authority.filter(|it| !it.cluster_addr.is_empty()) {
-        return Ok(vec![host_and_port(&authority.cluster_addr)?]);
+        return Ok(vec![
+            host_and_port(&authority.cluster_addr).map_err(internal)?,
+        ]);
     }
     let members = raft.status().members.into_iter();
     let mut addresses: Vec<_> = members.map(|member| member.info.cluster_addr).collect();
@@ -43,22 +52,19 @@ pub(super) async fn export(
     key_store: &KeyStore,
     transit_key: &RootKey,
     addresses: &[String],
-) -> Result<(Keys, Vec<u32>), String> {
-    let _turn = key_store.update_lock.lock().await;
+) -> Result<(Keys, Vec<u32>), ReplicationError> {
+    let _guard = key_store.update_lock.lock().await;
     let (bundle, _, keyring) = rotation::decrypt_stored_keys(&key_store.raft, &key_store.hsm)
         .await
-        .map_err(error_text)?;
-    let state = ReplicationState::of(&keyring).map_err(error_text)?;
-    let rows = CoreParameters::read(&key_store.raft).map_err(error_text)?;
-    let config = rows.config().map_err(error_text)?;
+        .map_err(internal)?;
+    let state = ReplicationState::of(&keyring).map_err(internal)?;
+    let rows = CoreParameters::read(&key_store.raft).map_err(internal)?;
+    let config = rows.config().map_err(internal)?;
     let record = key_store
         .hsm
-        .unwrap_core(
-            RECOVERY_KEY,
-            rows.require(RECOVERY_KEY).map_err(error_text)?,
-        )
+        .unwrap_core(RECOVERY_KEY, rows.require(RECOVERY_KEY).map_err(internal)?)
         .await;
-    let mut record = record.map_err(error_text)?;
+    let mut record = record.map_err(internal)?;
     if record.len() == RECOVERY_KEY_LEN {
         record = shared_key::record(&config, &record);
     }
@@ -67,7 +73,7 @@ pub(super) async fn export(
         keyring: keyring
             .for_secondary()
             .encrypt(transit_key)
-            .map_err(error_text)?,
+            .map_err(internal)?,
         recovery_key: record.to_vec(),
         shares: config.recovery().shares.into(),
         threshold: config.recovery().threshold.into(),
@@ -94,6 +100,13 @@ fn needs_own_shares(config: &SealConfig) -> bool {
         .any(|kept| kept.by == KeyProtectorKind::Shares)
 }
 
+fn announcement(keys: &Keys) -> Event {
+    Event::PrimaryAnnounced {
+        epoch: keys.epoch,
+        superseded_by: keys.superseded_by,
+    }
+}
+
 /// The keys of a primary, on a secondary.
 pub(super) struct PrimaryKeys {
     transit_key: RootKey,
@@ -109,29 +122,25 @@ impl PrimaryKeys {
         transit_key: RootKey,
         key_store: &KeyStore,
         state: &ReplicationState,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ReplicationError> {
         let level = key_store.bundle.load().config.level();
         if message.level > level {
-            return Err(format!(
-                "the primary is at feature level {}, and this cluster at {level}; upgrade and finalize this cluster",
-                message.level
-            ));
-        } else if message.epoch < state.epoch {
-            return Err(format!(
-                "the primary is at epoch {}, and this cluster at {}",
-                message.epoch, state.epoch
-            ));
+            return Err(ReplicationError::FeatureLevel {
+                primary: message.level,
+                own: level,
+            });
         }
+        state.role().apply(announcement(&message))?;
         Ok(Self {
-            terms: terms(&Keyring::decrypt(&transit_key, &message.keyring).map_err(error_text)?),
+            terms: terms(&Keyring::decrypt(&transit_key, &message.keyring).map_err(internal)?),
             recovery_key: Zeroizing::new(std::mem::take(&mut message.recovery_key)),
             transit_key,
             message,
         })
     }
 
-    pub(super) fn keyring(&self) -> Result<Keyring, String> {
-        Keyring::decrypt(&self.transit_key, &self.message.keyring).map_err(error_text)
+    pub(super) fn keyring(&self) -> Result<Keyring, ReplicationError> {
+        Keyring::decrypt(&self.transit_key, &self.message.keyring).map_err(internal)
     }
 
     /// See [`Keys::index`].
@@ -140,21 +149,11 @@ impl PrimaryKeys {
     }
 
     /// Records the primary's epoch and addresses in `state`. Returns whether that changes it.
-    pub(super) fn note(&self, state: &mut ReplicationState) -> bool {
-        let Keys {
-            epoch,
-            superseded_by,
-            addresses,
-            ..
-        } = &self.message;
-        // At its own epoch, the primary has only stepped aside: no cluster has been promoted yet.
-        let superseded_by = if superseded_by == epoch {
-            0
-        } else {
-            *superseded_by
-        };
-        let mut has_changed = (state.epoch, state.superseded_by) != (*epoch, superseded_by);
-        (state.epoch, state.superseded_by) = (*epoch, superseded_by);
+    pub(super) fn update(&self, state: &mut ReplicationState) -> Result<bool, ReplicationError> {
+        let role = state.role().apply(announcement(&self.message))?.role;
+        let mut has_changed = role != state.role();
+        state.set_role(role);
+        let addresses = &self.message.addresses;
         if let Some(upstream) = state
             .upstream
             .as_mut()
@@ -163,7 +162,7 @@ impl PrimaryKeys {
             has_changed |= upstream.addresses != *addresses;
             upstream.addresses.clone_from(addresses);
         }
-        has_changed
+        Ok(has_changed)
     }
 
     /// The core parameters that make the primary's shares this cluster's; none if they are, if the
@@ -172,30 +171,27 @@ impl PrimaryKeys {
         &self,
         key_store: &KeyStore,
         rows: &CoreParameters,
-    ) -> Result<Vec<(&'static str, Vec<u8>)>, String> {
-        let config = rows.config().map_err(error_text)?;
+    ) -> Result<Vec<(&'static str, Vec<u8>)>, ReplicationError> {
+        let config = rows.config().map_err(internal)?;
         if self.message.shares == 0 || needs_own_shares(&config) {
             return Ok(Vec::new());
         }
         let recovery = ShareConfig {
-            shares: self.message.shares.try_into().map_err(error_text)?,
-            threshold: self.message.threshold.try_into().map_err(error_text)?,
+            shares: self.message.shares.try_into().map_err(internal)?,
+            threshold: self.message.threshold.try_into().map_err(internal)?,
         };
-        let _turn = key_store.update_lock.lock().await;
+        let _guard = key_store.update_lock.lock().await;
         let own = key_store
             .hsm
-            .unwrap_core(
-                RECOVERY_KEY,
-                rows.require(RECOVERY_KEY).map_err(error_text)?,
-            )
+            .unwrap_core(RECOVERY_KEY, rows.require(RECOVERY_KEY).map_err(internal)?)
             .await;
-        if constant_time_eq(&own.map_err(error_text)?, &self.recovery_key)
+        if constant_time_eq(&own.map_err(internal)?, &self.recovery_key)
             && config.recovery() == recovery
         {
             return Ok(Vec::new());
         }
-        let json = config.after_rekey(recovery).to_json().map_err(error_text)?;
-        SealConfig::from_json(&json).map_err(error_text)?;
+        let json = config.after_rekey(recovery).to_json().map_err(internal)?;
+        SealConfig::from_json(&json).map_err(internal)?;
         let version = config.active().map_or(0, |key| key.version);
         let wrapped = key_store
             .hsm
@@ -203,13 +199,16 @@ impl PrimaryKeys {
             .await;
         Ok(vec![
             (SEAL_CONFIG, json),
-            (RECOVERY_KEY, wrapped.map_err(error_text)?),
+            (RECOVERY_KEY, wrapped.map_err(internal)?),
         ])
     }
 
     /// [`PrimaryKeys::recovery_rows`] as conditional operations.
-    pub(super) async fn recovery_ops(&self, key_store: &KeyStore) -> Result<Vec<Op>, String> {
-        let rows = CoreParameters::read(&key_store.raft).map_err(error_text)?;
+    pub(super) async fn recovery_ops(
+        &self,
+        key_store: &KeyStore,
+    ) -> Result<Vec<Op>, ReplicationError> {
+        let rows = CoreParameters::read(&key_store.raft).map_err(internal)?;
         let puts = self.recovery_rows(key_store, &rows).await?;
         let checks = puts.iter().map(|(name, _)| *name).collect();
         Ok(rows.to_raft_ops(CoreParameterChange {

@@ -1,4 +1,4 @@
-//! A promotion's requests to its primary. Each uses a new connection, because the stream may be
+//! Requests to a primary or a former primary. Each uses a new connection, because the stream may be
 //! interrupted or behind.
 
 use std::{
@@ -6,67 +6,87 @@ use std::{
     time::Duration,
 };
 
+use strongroom_base::errors::format_chain;
+use strongroom_dr::Response;
+
 use super::{
     dial,
-    operations::Operation,
-    wire::{Hello, Point, Purpose, Stop},
+    error::ReplicationError,
+    state::Replication,
+    wire::{Hello, Point, Purpose},
 };
-use crate::keys::replication::ReplicationState;
+use crate::keys::replication::Upstream;
 
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-pub(super) const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What the primary's response says about it.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) enum Primary {
-    Serving,
-    /// Its history ends at this point.
-    Demoted(Point),
-    /// It does not accept this secondary.
-    Refusing(String),
-    /// One of its nodes has authenticated itself, but has not executed the request.
-    Failing(String),
-    /// A sealed node counts too, because its cluster port is closed.
-    Unreachable,
+/// The timeline and the log index of a [`Point`].
+pub(super) type LogPosition = (String, u64);
+
+pub(super) fn log_position(point: &Point) -> LogPosition {
+    (point.timeline.clone(), point.index)
 }
 
-impl Operation {
-    /// Repeats a request until the primary has executed or refused it, for at most `limit`. Only
-    /// the response to a probe has a demotion.
-    pub(super) async fn ask(
-        &self,
-        state: &ReplicationState,
-        purpose: Purpose,
-        position: &Point,
-        limit: Duration,
-    ) -> Primary {
-        let Some(upstream) = &state.upstream else {
-            return Primary::Unreachable;
-        };
-        let hello = Hello {
-            position: Some(position.clone()),
-            ..dial::hello(&self.dr, upstream, purpose, state.epoch)
-        };
-        let has_connected = AtomicBool::new(false);
-        let mut cause = "it did not respond in time, and may have no leader".to_owned();
-        // One failure is not enough: the primary may be restarting.
-        let response = Box::pin(async {
-            loop {
-                match dial::dial_observed(upstream, &hello, &has_connected).await {
-                    Ok((_, welcome)) => {
-                        return welcome.demotion.map_or(Primary::Serving, Primary::Demoted);
-                    }
-                    Err(Stop::Refused(why)) => return Primary::Refusing(why),
-                    Err(Stop::Failed(why) | Stop::NeedsFullCopy(why)) => cause = why,
-                }
-                tokio::time::sleep(PAUSE).await;
+/// The hello of a [`request`]. The primary ignores the position, but without one it would take a
+/// probe for the promotion of version 0.2.0, and a request to step aside for a report.
+pub(super) fn hello(dr: &Replication, upstream: &Upstream, purpose: Purpose, epoch: u64) -> Hello {
+    Hello {
+        position: Some(Point::default()),
+        ..dial::hello(dr, upstream, purpose, epoch)
+    }
+}
+
+/// Repeats a request until the primary has executed or refused it, for at most `limit`: it may be
+/// restarting.
+pub(super) async fn request(
+    upstream: &Upstream,
+    hello: &Hello,
+    limit: Duration,
+) -> Response<LogPosition> {
+    let has_connected = AtomicBool::new(false);
+    let mut cause = "it did not respond in time, and may have no leader".to_owned();
+    let attempts = Box::pin(async {
+        loop {
+            match attempt(upstream, hello, &has_connected).await {
+                Ok(response) => return response,
+                Err(error) => cause = format_chain(&error),
             }
-        });
-        let response = tokio::time::timeout(limit, response).await;
-        match response {
-            Ok(primary) => primary,
-            Err(_elapsed) if has_connected.load(Ordering::Relaxed) => Primary::Failing(cause),
-            Err(_elapsed) => Primary::Unreachable,
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
+    });
+    let response = tokio::time::timeout(limit, attempts).await;
+    response.unwrap_or_else(|_| failure(&has_connected, cause))
+}
+
+/// Sends a request once.
+pub(super) async fn request_once(upstream: &Upstream, hello: &Hello) -> Response<LogPosition> {
+    let has_connected = AtomicBool::new(false);
+    let response = Box::pin(attempt(upstream, hello, &has_connected)).await;
+    response.unwrap_or_else(|error| failure(&has_connected, format_chain(&error)))
+}
+
+async fn attempt(
+    upstream: &Upstream,
+    hello: &Hello,
+    has_connected: &AtomicBool,
+) -> Result<Response<LogPosition>, ReplicationError> {
+    match dial::dial_observed(upstream, hello, has_connected).await {
+        Ok((_, welcome)) => Ok(match &welcome.demotion {
+            None => Response::Accepted,
+            Some(end) => Response::Demoted {
+                end: log_position(end),
+                superseded_by: welcome.superseded_by,
+            },
+        }),
+        Err(ReplicationError::Refused(refusal)) => Ok(Response::Refusing(format_chain(&refusal))),
+        Err(error) => Err(error),
+    }
+}
+
+fn failure(has_connected: &AtomicBool, cause: String) -> Response<LogPosition> {
+    if has_connected.load(Ordering::Relaxed) {
+        Response::Failing(cause)
+    } else {
+        Response::Unreachable
     }
 }

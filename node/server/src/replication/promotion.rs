@@ -1,24 +1,42 @@
 //! Makes a secondary serve clients: as the primary, or without replication.
+//!
+//! [`PromotionPlan`] and [`Promotion`] decide each step; this module sends the requests.
 
-use std::time::Instant;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use strongroom_base::clock;
-use strongroom_core::ports::{ClusterError, replication::DrMode};
+use strongroom_core::ports::ClusterError;
+use strongroom_dr::{
+    Event, Mode, Progress, Promotion, PromotionPlan, PromotionRefusal, PromotionStep, Response,
+    RoleError,
+};
 use strongroom_kit::Feature;
-use strongroom_raft::Op;
-use strongroom_seal::keyring::Keyring;
 
 use super::{
-    operations::{Operation, authority_at, require},
-    probe::{PAUSE, PROBE_TIMEOUT},
-    state_change::{ChangeError, served},
-    takeover::RETRY_PERIOD_MS,
-    verdict::Obstacle,
+    error::{Refusal, ReplicationError},
+    fence,
+    operations::{Operation, check_cluster_addr},
+    position::{self, Position},
+    probe::{self, LogPosition, POLL_INTERVAL, PROBE_TIMEOUT},
+    transition::{self, EventContext, active_core},
+    wire::Purpose,
 };
-use crate::{
-    keys::replication::{FormerPrimary, ReplicationState},
-    rotation,
-};
+use crate::{keys::replication::ReplicationState, rotation};
+
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Once the primary has been asked to step aside: its backlog may have taken [`DRAIN_TIMEOUT`] to
+/// build up.
+const STEP_ASIDE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Whether the primary has confirmed that this cluster has all its writes.
+#[derive(PartialEq)]
+enum Drained {
+    Confirmed,
+    Unconfirmed,
+}
 
 impl Operation {
     pub(crate) async fn promote(
@@ -26,90 +44,155 @@ impl Operation {
         cluster_addr: &str,
         force: bool,
     ) -> Result<Vec<String>, ClusterError> {
-        require(&self.served.keys.replication(), DrMode::Secondary)
-            .map_err(ClusterError::Refused)?;
-        let position = self.position().await?;
-        let (mut point, mut warnings) = (position.point, Vec::new());
-        if !force && position.is_own {
-            warnings.extend(self.wait_for_secondaries().await);
-        } else if !force {
-            Box::pin(self.rehearse(cluster_addr)).await?;
-            point = Box::pin(self.drain()).await?;
-        }
-        self.change(DrMode::Secondary, |state, keyring| {
-            if state.superseded_by > 0 && !force {
-                return Err(Obstacle::Superseded.refusal("", "").into());
+        let (raft, role) = (&self.dr.cluster.raft, self.active.keys.replication().role());
+        let copy = position::local_copy(raft, Position::load(raft).await?.as_ref());
+        let plan = PromotionPlan::new(role, copy, force).map_err(Refusal::from)?;
+        check_cluster_addr(cluster_addr)?;
+        let event = Event::Promote { force };
+        let context = || EventContext {
+            cluster_addr: Some(cluster_addr),
+            ..EventContext::default()
+        };
+
+        let (mut drained, mut warnings) = (Drained::Unconfirmed, Vec::new());
+        match plan {
+            PromotionPlan::Forced => {}
+            PromotionPlan::Reinstate => {
+                role.apply(event).map_err(Refusal::from)?;
+                Box::pin(self.check_former_primary()).await?;
+                warnings.extend(self.wait_for_secondaries().await);
             }
-            self.make_primary(state, keyring, cluster_addr)
-        })
-        .await?;
+            PromotionPlan::Drain => {
+                Box::pin(self.rehearse(&context())).await?;
+                drained = Box::pin(self.drain()).await?;
+            }
+        }
+        self.commit(event, context()).await?;
         tracing::warn!("this cluster was promoted to the DR primary");
-        if !point.is_final {
-            // More changes may have been stored before the promotion. A failed read must not
-            // suppress the warning.
-            let index = self
-                .position()
-                .await
-                .map_or(point.index, |it| it.point.index);
+
+        if role.has_primary && drained == Drained::Unconfirmed {
+            // A failed read must not suppress the warning.
+            let position = Position::load(raft).await.ok().flatten();
+            let index = position.map_or("unknown".to_owned(), |it| it.point.index.to_string());
             warnings.push(format!(
-                "the former primary was not demoted, or could not be reached: its writes and revocations after its log index {index} are \
-                 lost, and it may serve clients until this cluster reaches it"
+                "the former primary has not confirmed that this cluster has all its writes: any \
+                 writes and revocations after its log index {index} are lost, and it may serve \
+                 clients until this cluster reaches it"
             ));
         }
+        warnings.extend(fence::cause(&self.dr).map(|cause| cause.to_string()));
         Ok(warnings)
     }
 
     /// On a primary that has stepped aside at `epoch`: the secondary's promotion has failed.
-    pub(super) async fn resume(&self, epoch: u64) -> Result<(), ClusterError> {
-        let allowed =
-            Feature::ReplicationGuards.require(self.served.core.storage().feature_level());
-        allowed.map_err(|refusal| ClusterError::Refused(refusal.to_string()))?;
-        self.change(DrMode::Secondary, |state, keyring| {
-            if state.upstream.is_some() || (state.epoch, state.superseded_by) != (epoch, epoch) {
-                return Err("it was demoted for another reason".into());
-            }
-            self.make_primary(state, keyring, "")
-        })
-        .await?;
+    pub(super) async fn end_step_aside(&self, epoch: u64) -> Result<(), ReplicationError> {
+        self.require_feature(Feature::ReplicationGuards)?;
+        // Another secondary may have been promoted meanwhile.
+        if self.active.keys.replication().activated().count() > 1 {
+            self.wait_for_secondaries().await;
+        }
+        let event = Event::PromotionFailed { epoch };
+        self.commit(event, EventContext::default()).await?;
         tracing::warn!(
             "the promotion of a DR secondary has failed; this cluster serves clients again"
         );
         Ok(())
     }
 
-    fn make_primary(
-        &self,
-        state: &mut ReplicationState,
-        keyring: &mut Keyring,
-        cluster_addr: &str,
-    ) -> Result<Vec<Op>, ChangeError> {
-        let former = state.upstream.take().map(|upstream| FormerPrimary {
-            upstream,
-            until_ms: clock::now_ms().saturating_add(RETRY_PERIOD_MS),
-        });
-        *state = ReplicationState {
-            mode: DrMode::Primary,
-            set_id: std::mem::take(&mut state.set_id),
-            epoch: state.epoch.max(state.superseded_by).saturating_add(1),
-            authority: Some(authority_at(state, cluster_addr)?),
-            former: former.or(state.former.take()),
-            ..ReplicationState::default()
-        };
-        // A full copy may have ended since the request began.
-        let served = served(&self.dr.serving)?;
-        rotation::add_barrier_key(&served, keyring)?;
-        Ok(Vec::new())
+    pub(crate) async fn disable_secondary(&self) -> Result<Vec<String>, ClusterError> {
+        self.commit(Event::DisableSecondary, EventContext::default())
+            .await?;
+        tracing::warn!("disabled DR replication; this cluster serves the data that it has");
+        let warning = "this cluster now expires leases and rotates credentials by itself; if its \
+            primary still runs, both change the same external systems";
+        Ok(vec![warning.to_owned()])
     }
 
-    /// Promotes a copy of the keyring, so that invalid input or an unavailable seal fails before
-    /// the primary has stopped.
-    async fn rehearse(&self, cluster_addr: &str) -> Result<(), ChangeError> {
-        let _turn = self.dr.key_store.update_lock.lock().await;
+    /// Promotes a copy of the keyring, so that an unavailable seal fails before the primary has
+    /// stopped.
+    async fn rehearse(&self, context: &EventContext<'_>) -> Result<(), ReplicationError> {
+        let dr = &self.dr;
+        let _guard = dr.key_store.update_lock.lock().await;
         let (_, _, mut keyring) =
-            rotation::decrypt_stored_keys(&self.dr.cluster.raft, &self.dr.host.hsm).await?;
+            rotation::decrypt_stored_keys(&dr.cluster.raft, &dr.host.hsm).await?;
         let mut state = ReplicationState::of(&keyring)?;
-        self.make_primary(&mut state, &mut keyring, cluster_addr)
-            .map(drop)
+        // The cluster may be superseded only until the drain has fetched the primary's data.
+        let event = Event::Promote { force: true };
+        transition::apply(dr, &mut state, &mut keyring, event, context).map(drop)
+    }
+
+    /// Waits until nothing more can be expected from the primary.
+    async fn drain(&self) -> Result<Drained, ClusterError> {
+        let (raft, began_ms) = (&self.dr.cluster.raft, clock::now_ms());
+        let mut until = self.end_of_wait(DRAIN_TIMEOUT);
+        let mut promotion = Promotion::default();
+        loop {
+            let state = self.secondary_state(until).await?;
+            let probe = self.request(&state, Purpose::Probe, PROBE_TIMEOUT).await;
+            // Before the position, which must include what the link has stored.
+            let link = self.dr.links.primary().clone();
+            let state = self.secondary_state(until).await?;
+            let position = Position::load(raft).await?;
+            let position = position.ok_or(Refusal::Role(RoleError::NoCopy))?;
+            let progress = Progress {
+                role: state.role(),
+                copy: position::local_copy(raft, Some(&position)),
+                position: &probe::log_position(&position.point),
+                is_final: position.point.is_final,
+                stream: link.stream(),
+                began_ms,
+                now_ms: clock::now_ms(),
+                is_overdue: Instant::now() >= until,
+            };
+            match promotion.step(probe, &progress) {
+                PromotionStep::Promote { is_drained: true } => return Ok(Drained::Confirmed),
+                PromotionStep::Promote { is_drained: false } => return Ok(Drained::Unconfirmed),
+                PromotionStep::Refuse(refusal) => return Err(refused(&refusal, &link.error)),
+                PromotionStep::Wait => {}
+                PromotionStep::RequestStepAside => {
+                    if !promotion.has_requested_step_aside() {
+                        tracing::warn!("asking the DR primary to stop serving clients");
+                        until = self.end_of_wait(STEP_ASIDE_TIMEOUT);
+                    }
+                    let response = self.request(&state, Purpose::Promoted, DRAIN_TIMEOUT);
+                    promotion.record_step_aside(response.await);
+                }
+                PromotionStep::RequestResume(obstacle) => {
+                    let mut resume = Response::Unreachable;
+                    if self.require_feature(Feature::ReplicationGuards).is_ok() {
+                        resume = self.request(&state, Purpose::Resume, DRAIN_TIMEOUT).await;
+                    }
+                    let probe = self.request(&state, Purpose::Probe, PROBE_TIMEOUT).await;
+                    return Promotion::after_resume(obstacle, &resume, &probe)
+                        .map(|()| Drained::Unconfirmed)
+                        .map_err(|refusal| refused(&refusal, &link.error));
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn request(
+        &self,
+        state: &ReplicationState,
+        purpose: Purpose,
+        limit: Duration,
+    ) -> Response<LogPosition> {
+        let Some(upstream) = &state.upstream else {
+            return Response::Unreachable;
+        };
+        let hello = probe::hello(&self.dr, upstream, purpose, state.epoch);
+        probe::request(upstream, &hello, limit).await
+    }
+
+    async fn check_former_primary(&self) -> Result<(), ClusterError> {
+        let state = self.active.keys.replication();
+        let Some(former) = &state.former else {
+            return Ok(());
+        };
+        let hello = probe::hello(&self.dr, &former.upstream, Purpose::Probe, state.epoch);
+        let response = probe::request(&former.upstream, &hello, PROBE_TIMEOUT).await;
+        PromotionPlan::check_former_primary(&response).map_err(|refusal| refused(&refusal, ""))
     }
 
     /// A demoted primary cannot connect to its secondaries, so it waits until each has sent
@@ -118,38 +201,64 @@ impl Operation {
     async fn wait_for_secondaries(&self) -> Option<String> {
         let (began_ms, until) = (clock::now_ms(), self.end_of_wait(PROBE_TIMEOUT));
         loop {
-            let state = self.served.keys.replication();
-            let all = state.authority.iter().flat_map(|it| &it.secondaries);
+            let state = self.active.keys.replication();
             let heard_ms = |certificate: &str| {
                 let links = self.dr.links.secondaries();
                 links.get(certificate).map_or(0, |link| link.heard_ms)
             };
-            let silent: Vec<_> = all
-                .filter(|(_, known)| known.is_active() && heard_ms(&known.certificate) <= began_ms)
-                .map(|(id, _)| id.as_str())
+            let silent: Vec<_> = state
+                .activated()
+                .filter(|(_, known)| heard_ms(&known.certificate) <= began_ms)
+                .map(|(id, _)| id)
                 .collect();
-            if silent.is_empty() || state.superseded_by > 0 {
+            if silent.is_empty() || state.superseded_by > state.epoch {
                 return None;
             } else if Instant::now() >= until {
                 return Some(format!(
-                    "make sure that none of these secondaries has been promoted, because they did not respond: {}",
+                    "make sure that none of these secondaries has been promoted, because they did \
+                     not respond: {}",
                     silent.join(", ")
                 ));
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    pub(crate) async fn disable_secondary(&self) -> Result<Vec<String>, ClusterError> {
-        self.change(DrMode::Secondary, |state, keyring| {
-            *state = ReplicationState::default();
-            rotation::add_barrier_key(&self.served, keyring)?;
-            Ok(Vec::new())
-        })
-        .await?;
-        tracing::warn!("disabled DR replication; this cluster serves the data that it has");
-        let warning = "this cluster now expires leases and rotates credentials by itself; if its primary still runs, both change the same \
-            external systems";
-        Ok(vec![warning.to_owned()])
+    /// Leaves half of the request's time for what follows the wait.
+    fn end_of_wait(&self, limit: Duration) -> Instant {
+        let now = Instant::now();
+        now + limit.min(self.deadline.saturating_duration_since(now) / 2)
     }
+
+    /// The current state, while this node leads a secondary. Waits `until` then for the keys of a
+    /// full copy that has just ended.
+    async fn secondary_state(&self, until: Instant) -> Result<Arc<ReplicationState>, ClusterError> {
+        let is_leader = || self.dr.cluster.raft.role().is_ready_leader;
+        while is_leader() && self.dr.serving.active_core().is_none() && Instant::now() < until {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        if !is_leader() {
+            return Err(ClusterError::NotLeader);
+        }
+        let active = active_core(&self.dr.serving)?;
+        active
+            .keys
+            .catch_up()
+            .await
+            .map_err(ReplicationError::from)?;
+        let state = active.keys.replication();
+        state
+            .role()
+            .require(Mode::Secondary)
+            .map_err(Refusal::from)?;
+        Ok(state)
+    }
+}
+
+/// `last_error` is the stream's.
+fn refused(refusal: &PromotionRefusal, last_error: &str) -> ClusterError {
+    ClusterError::Refused(match last_error {
+        "" => refusal.to_string(),
+        error => format!("{refusal}. Replication reports: {error}"),
+    })
 }

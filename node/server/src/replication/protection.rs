@@ -6,20 +6,10 @@ use strongroom_core::ports::replication::DrSealProtection;
 use strongroom_kit::Feature;
 use strongroom_seal::config::SealConfig;
 
-use super::wire::{Hello, Purpose};
-
-/// Why a secondary needs `allow_without_hsm`.
-#[derive(Debug, PartialEq, thiserror::Error)]
-pub(super) enum WeakerSeal {
-    #[error("the primary's keys are in an HSM, and this cluster's are not")]
-    Software,
-    #[error(
-        "this cluster has a break-glass key, which opens its data without the HSM, and the primary has none"
-    )]
-    BreakGlass,
-    #[error("this cluster's version does not report whether it has a break-glass key")]
-    Unreported,
-}
+use super::{
+    error::WeakerSeal,
+    wire::{Hello, Purpose},
+};
 
 /// Whether all of the cluster's seals are HSMs.
 pub(super) fn has_hsm(config: &SealConfig) -> bool {

@@ -4,16 +4,15 @@
 //! - Only an operator deletes them: each may be the only copy of writes that were never replicated.
 //! - A node saves the same data once, so a copy that keeps failing does not fill the disk.
 
-use std::os::unix::fs::DirBuilderExt as _;
+use std::{os::unix::fs::DirBuilderExt as _, path::PathBuf};
 
-use strongroom_base::errors::format_chain;
 use strongroom_core::snapshot_auto::SnapshotSchedule;
 
-use super::{credentials::fingerprint, position::Position};
+use super::{credentials::fingerprint, error::ReplicationError, position::Position};
 use crate::{
     backup::{retained::REPLACED, scheduled, state::Snapshots},
     handles::HostHandle,
-    keys::{core_parameters::error_text, replication::Upstream},
+    keys::replication::Upstream,
     process::files,
 };
 
@@ -28,14 +27,15 @@ pub(super) fn name_of(position: Option<&Position>, upstream: &Upstream) -> Strin
     }
 }
 
-pub(super) fn is_saved(host: &HostHandle, name: &str) -> Result<bool, String> {
+pub(super) fn is_saved(host: &HostHandle, name: &str) -> Result<bool, ReplicationError> {
     let last = files::read_if_exists(&host.config.storage.path, LAST_SAVED);
-    let last = last.map_err(|error| format!("reading {LAST_SAVED} failed: {error}"))?;
+    let last =
+        last.map_err(|error| save_error(host.config.storage.path.join(LAST_SAVED), error))?;
     Ok(last.is_some_and(|last| last == name.as_bytes()))
 }
 
 /// Saves this cluster's data in a snapshot on this node, and records its [name](name_of).
-pub(super) async fn save(snapshots: &Snapshots, name: &str) -> Result<(), String> {
+pub(super) async fn save(snapshots: &Snapshots, name: &str) -> Result<(), ReplicationError> {
     let dir = snapshots.host.config.storage.path.join(REPLACED);
     let schedule = SnapshotSchedule {
         path_prefix: dir.display().to_string(),
@@ -46,25 +46,30 @@ pub(super) async fn save(snapshots: &Snapshots, name: &str) -> Result<(), String
         location: String::new(),
         revision: None,
     };
-    let saved = async {
-        std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&dir)
-            .map_err(error_text)?;
-        let file = Box::pin(scheduled::save_once(snapshots, &schedule)).await;
-        let file = file.map_err(|error| format!("{}: {}", dir.display(), format_chain(&error)))?;
-        files::write_atomically(
-            &snapshots.host.config.storage.path,
-            LAST_SAVED,
-            name.as_bytes(),
-        )
-        .map_err(error_text)?;
-        Ok::<_, String>(file)
-    };
-    let file = saved
-        .await
-        .map_err(|why| format!("saving the data that a full copy would replace failed: {why}"))?;
+    let mut builder = std::fs::DirBuilder::new();
+    let created = builder.recursive(true).mode(0o700).create(&dir);
+    created.map_err(|error| save_error(dir.clone(), error))?;
+    let file = Box::pin(scheduled::save_once(snapshots, &schedule)).await;
+    let file = file.map_err(|error| save_error(dir.clone(), error))?;
+    let data_dir = &snapshots.host.config.storage.path;
+    files::write_atomically(data_dir, LAST_SAVED, name.as_bytes())
+        .map_err(|error| save_error(data_dir.join(LAST_SAVED), error))?;
     tracing::warn!(path = %dir.join(&file).display(), "this cluster has data that its primary lacks; saved a snapshot before replacing it");
     Ok(())
+}
+
+/// The number of snapshots that this node has saved, and that no operator has deleted.
+pub(super) fn count(host: &HostHandle) -> u64 {
+    let entries = std::fs::read_dir(host.config.storage.path.join(REPLACED));
+    let paths = entries.into_iter().flatten().flatten().map(|it| it.path());
+    let snapshots = paths.filter(|path| path.extension().is_some_and(|it| it == "snap"));
+    snapshots.count() as u64
+}
+
+fn save_error(
+    path: PathBuf,
+    error: impl std::error::Error + Send + Sync + 'static,
+) -> ReplicationError {
+    let source = error.into();
+    ReplicationError::SaveReplaced { path, source }
 }

@@ -15,7 +15,8 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use strongroom_client::address::host_and_port;
-use strongroom_core::ports::{ClusterError, replication::DrMode};
+use strongroom_core::ports::ClusterError;
+use strongroom_dr::Mode;
 use strongroom_kit::{Feature, encoding};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -24,11 +25,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::{
-    credentials::fingerprint,
-    dial::MAX_ADDRESSES,
-    operations::{Operation, require},
-};
+use super::{credentials::fingerprint, dial::MAX_ADDRESSES, error::Refusal, operations::Operation};
 use crate::keys::{core_parameters::error_text, replication::Upstream};
 
 pub(super) const ALPN: &str = "strongroom-dr-check/1";
@@ -69,11 +66,9 @@ impl Operation {
         addresses: &[String],
     ) -> Result<BTreeMap<String, String>, ClusterError> {
         // A secondary's level is at least its primary's, and version 0.2.0 does not respond.
-        let allowed =
-            Feature::ReplicationGuards.require(self.served.core.storage().feature_level());
-        allowed.map_err(|refusal| ClusterError::Refused(refusal.to_string()))?;
-        let state = self.served.keys.replication();
-        require(&state, DrMode::Primary).map_err(ClusterError::Refused)?;
+        self.require_feature(Feature::ReplicationGuards)?;
+        let state = self.active.keys.replication();
+        state.role().require(Mode::Primary).map_err(Refusal::from)?;
         let known = state.authority.as_ref();
         let known = known.and_then(|authority| authority.secondaries.get(id));
         let known = known.filter(|known| known.is_active()).ok_or_else(|| {

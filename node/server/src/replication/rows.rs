@@ -8,7 +8,6 @@ use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use strongroom_base::errors::format_chain;
 use strongroom_core::storage::{LOCAL_PATHS, PARTLY_WRAPPED};
 use strongroom_raft::{Checkpoint, KeyEffect, Op};
 use strongroom_seal::{
@@ -18,21 +17,23 @@ use strongroom_seal::{
 };
 use tokio::{sync::mpsc, task::JoinHandle};
 
-use super::wire::{BATCH_BYTES, Form, Row};
-use crate::{cluster::candidate::is_transient, keys::core_parameters::error_text};
+use super::{
+    error::{ProtocolError, ReplicationError, internal},
+    wire::{BATCH_BYTES, Form, Row},
+};
+use crate::cluster::candidate::is_transient;
 
-/// Values that the HSM is given at a time.
-const AT_ONCE: usize = 16;
+const CONCURRENT_HSM_CALLS: usize = 16;
 
 /// Recognizes the stored keys that are not replicated, without decrypting names.
 pub(super) struct LocalKeys(Vec<Vec<u8>>);
 
 impl LocalKeys {
-    pub(super) fn new(barrier: &Barrier) -> Result<Self, String> {
+    pub(super) fn new(barrier: &Barrier) -> Result<Self, ReplicationError> {
         let mut prefixes = vec![core_key("")];
         for path in LOCAL_PATHS {
-            prefixes.push(barrier.key(path).map_err(error_text)?);
-            prefixes.push(barrier.prefix(path).map_err(error_text)?);
+            prefixes.push(barrier.key(path).map_err(internal)?);
+            prefixes.push(barrier.prefix(path).map_err(internal)?);
         }
         Ok(Self(prefixes))
     }
@@ -42,11 +43,9 @@ impl LocalKeys {
     }
 }
 
-/// Why a value's layer could not be removed.
-pub(super) struct OpenError {
-    pub(super) why: String,
-    /// It is damaged, or its seal key is gone.
-    pub(super) is_lasting: bool,
+/// Whether a value could not be unwrapped because it is damaged, or its seal key is gone.
+pub(super) fn is_unreadable(error: &ReplicationError) -> bool {
+    !matches!(error, ReplicationError::Unwrap(cause) if is_transient(cause))
 }
 
 /// The keys that name values and wrap them.
@@ -57,37 +56,35 @@ pub(super) struct Layers<'k> {
 }
 
 impl Layers<'_> {
-    pub(super) fn path(self, key: &[u8]) -> Result<String, String> {
-        let path = self.barrier.path(key).map_err(error_text)?;
-        path.ok_or_else(|| "a core parameter is never replicated".to_owned())
+    pub(super) fn path(self, key: &[u8]) -> Result<String, ReplicationError> {
+        let path = self.barrier.path(key).map_err(internal)?;
+        path.ok_or(ReplicationError::CoreParameter)
     }
 
     /// The rows to send for `effects`, in order.
-    pub(super) async fn open_all(self, effects: Vec<KeyEffect>) -> Result<Vec<Row>, OpenError> {
+    pub(super) async fn open_all(
+        self,
+        effects: Vec<KeyEffect>,
+    ) -> Result<Vec<Row>, ReplicationError> {
         let each: Vec<_> = effects
             .into_iter()
             .map(|effect| self.open(effect))
             .collect();
-        stream::iter(each).buffered(AT_ONCE).try_collect().await
+        stream::iter(each)
+            .buffered(CONCURRENT_HSM_CALLS)
+            .try_collect()
+            .await
     }
 
-    pub(super) async fn open(self, effect: KeyEffect) -> Result<Row, OpenError> {
+    pub(super) async fn open(self, effect: KeyEffect) -> Result<Row, ReplicationError> {
         let (key, form, value) = match effect {
             KeyEffect::Delete { key } => (key, Form::Deleted, Bytes::new()),
             KeyEffect::Put { key, value } if wrap::wrapped_by(&value).is_none() => {
                 (key, Form::Barrier, value)
             }
             KeyEffect::Put { key, value } => {
-                let lasting = |why| OpenError {
-                    why,
-                    is_lasting: true,
-                };
-                let path = self.path(&key).map_err(lasting)?;
-                let opened = Box::pin(self.unwrap(&path, &value)).await;
-                let (form, value) = opened.map_err(|error| OpenError {
-                    why: format_chain(&error),
-                    is_lasting: !is_transient(&error),
-                })?;
+                let opened = Box::pin(self.unwrap(&self.path(&key)?, &value)).await;
+                let (form, value) = opened.map_err(ReplicationError::Unwrap)?;
                 (key, form, value)
             }
         };
@@ -118,18 +115,20 @@ impl Layers<'_> {
         self,
         rows: Vec<Row>,
         seal_key: u32,
-    ) -> Result<Vec<KeyEffect>, String> {
+    ) -> Result<Vec<KeyEffect>, ReplicationError> {
         let each: Vec<_> = rows
             .into_iter()
             .map(|row| self.wrap(row, seal_key))
             .collect();
-        stream::iter(each).buffered(AT_ONCE).try_collect().await
+        stream::iter(each)
+            .buffered(CONCURRENT_HSM_CALLS)
+            .try_collect()
+            .await
     }
 
-    async fn wrap(self, row: Row, seal_key: u32) -> Result<KeyEffect, String> {
+    async fn wrap(self, row: Row, seal_key: u32) -> Result<KeyEffect, ReplicationError> {
         let Row { key, value, form } = row;
-        let form = Form::try_from(form)
-            .map_err(|_| "the primary sent an unknown layer; upgrade this cluster")?;
+        let form = Form::try_from(form).map_err(|_| ProtocolError::UnknownLayer)?;
         let wrapper = self.wrapper;
         let wrapped = match form {
             Form::Deleted => return Ok(KeyEffect::Delete { key }),
@@ -138,10 +137,9 @@ impl Layers<'_> {
             Form::HsmSealed => Box::pin(wrapper.hsm_seal(&self.path(&key)?, &value)).await,
             Form::Direct => Box::pin(wrapper.wrap_direct(&self.path(&key)?, &value)).await,
         };
-        let value = wrapped
-            .map_err(|error| format!("seal-wrapping a value failed: {}", format_chain(&error)))?;
+        let value = wrapped.map_err(ReplicationError::Wrap)?;
         if wrap::wrapped_by(&value).is_some_and(|version| version < seal_key) {
-            return Err("the HSM is temporarily using an older seal key".to_owned());
+            return Err(ReplicationError::OldSealKey);
         }
         Ok(KeyEffect::Put {
             key,
@@ -150,13 +148,13 @@ impl Layers<'_> {
     }
 
     /// The note that has a later rewrap complete the values that only some seals have wrapped.
-    pub(super) fn partly_wrapped(self) -> Result<Op, String> {
+    pub(super) fn partly_wrapped(self) -> Result<Op, ReplicationError> {
         Ok(Op::Put {
-            key: self.barrier.key(PARTLY_WRAPPED).map_err(error_text)?.into(),
+            key: self.barrier.key(PARTLY_WRAPPED).map_err(internal)?.into(),
             value: self
                 .barrier
                 .encrypt(PARTLY_WRAPPED, &[], 0)
-                .map_err(error_text)?
+                .map_err(internal)?
                 .into(),
         })
     }

@@ -24,25 +24,23 @@ use tokio::sync::mpsc;
 
 use super::{
     credentials::known,
-    dial, history,
+    dial,
+    error::{FullCopyReason, ReplicationError, internal},
+    history,
     position::{self, Position},
     primary_keys, protection,
-    rows::{Layers, LocalKeys, OpenError, key_of, read_batches},
+    rows::{Layers, LocalKeys, is_unreadable, key_of, read_batches},
     state::Replication,
     verification::PrimaryVerifier,
-    wire::{BATCH_BYTES, Changes, Copied, Down, HEARTBEAT, Point, Rows, Stop},
+    wire::{BATCH_BYTES, Changes, Copied, Down, HEARTBEAT, Point, Rows},
 };
 use crate::{
     handles::ActiveCore,
-    keys::{
-        bundle::{KEYRING, RECOVERY_KEY},
-        core_parameters::error_text,
-    },
+    keys::bundle::{KEYRING, RECOVERY_KEY},
 };
 
 /// How long changes are collected before they are sent.
-const COLLECT: Duration = Duration::from_millis(50);
-const GONE: &str = "the connection has ended";
+const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// The point at `index`, which is the last one as of now.
 pub(super) fn head(timeline: [u8; 16], index: u64) -> Point {
@@ -56,7 +54,7 @@ pub(super) fn head(timeline: [u8; 16], index: u64) -> Point {
 
 /// What the last keys that were sent depend on.
 #[derive(Default, PartialEq)]
-struct Sent {
+struct KeyVersions {
     keyring_at: Option<u64>,
     recovery_key_at: Option<u64>,
     /// It has the feature level.
@@ -64,16 +62,16 @@ struct Sent {
     addresses: Vec<String>,
 }
 
-/// See the module's description.
+/// The primary's side of one session.
 pub(super) struct Sender<'s> {
     dr: &'s Replication,
-    served: Arc<ActiveCore>,
+    active: Arc<ActiveCore>,
     certificate: &'s str,
     timeline: [u8; 16],
     transit_key: RootKey,
     queue: mpsc::Sender<Down>,
     local: Arc<LocalKeys>,
-    sent: Sent,
+    sent: KeyVersions,
     /// The terms of the last keyring that was sent.
     terms: Vec<u32>,
     /// This cluster's seal when the secondary was accepted.
@@ -83,20 +81,20 @@ pub(super) struct Sender<'s> {
 impl<'s> Sender<'s> {
     pub(super) fn new(
         dr: &'s Replication,
-        served: Arc<ActiveCore>,
+        active: Arc<ActiveCore>,
         (certificate, timeline): (&'s str, [u8; 16]),
         transit_key: RootKey,
         queue: mpsc::Sender<Down>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ReplicationError> {
         Ok(Self {
-            local: Arc::new(LocalKeys::new(&served.keys.barrier)?),
+            local: Arc::new(LocalKeys::new(&active.keys.barrier)?),
             dr,
-            served,
+            active,
             certificate,
             timeline,
             transit_key,
             queue,
-            sent: Sent::default(),
+            sent: KeyVersions::default(),
             terms: Vec::new(),
             has_hsm: protection::has_hsm(&dr.key_store.bundle.load().config),
         })
@@ -108,63 +106,63 @@ impl<'s> Sender<'s> {
             Some(after) => self.changes(after).await,
             None => self.full_copy().await,
         };
-        if let Err(stop) = ended {
+        if let Err(error) = ended {
             // Nobody is left to tell if it fails.
-            let _ = self.queue.send(stop.into()).await;
+            let _ = self.queue.send(error.into()).await;
         }
     }
 
-    async fn send(&self, message: Down) -> Result<(), Stop> {
-        self.queue.send(message).await.map_err(|_| GONE.into())
+    async fn send(&self, message: Down) -> Result<(), ReplicationError> {
+        self.queue
+            .send(message)
+            .await
+            .map_err(|_| ReplicationError::SessionOver)
     }
 
     fn layers(&self) -> Layers<'_> {
         Layers {
-            barrier: &self.served.keys.barrier,
-            wrapper: &self.served.keys.seal_wrapper,
+            barrier: &self.active.keys.barrier,
+            wrapper: &self.active.keys.seal_wrapper,
         }
     }
 
     /// Checks that what has been read so far may be sent. Returns the cluster's demotion, if it has
     /// been demoted.
-    async fn check(&self) -> Result<Option<Position>, Stop> {
+    async fn check(&self) -> Result<Option<Position>, ReplicationError> {
         let raft = &self.dr.cluster.raft;
         if !raft.role().is_ready_leader {
-            return Err("the leader has changed".into());
+            return Err(ReplicationError::LeaderChanged);
         }
-        self.served.keys.catch_up().await.map_err(error_text)?;
-        let state = self.served.keys.replication();
+        self.active.keys.catch_up().await.map_err(internal)?;
+        let state = self.active.keys.replication();
         known(&state, self.certificate)?;
         dial::check_seal(&self.dr.key_store, self.has_hsm)?;
         let demotion = position::demotion(raft, &state).await;
-        if !self.served.matches_state(&raft.state()) || raft.state().timeline() != self.timeline {
-            return Err("a restore has replaced the data".into());
+        if !self.active.matches_state(&raft.state()) || raft.state().timeline() != self.timeline {
+            return Err(ReplicationError::DataReplaced);
         }
-        Ok(demotion?)
+        demotion
     }
 
-    async fn current_keys(&self) -> Result<Sent, Stop> {
+    async fn current_keys(&self) -> Result<KeyVersions, ReplicationError> {
         let raft = &self.dr.cluster.raft;
-        let state = self.served.keys.replication();
-        Ok(Sent {
-            keyring_at: raft
-                .mod_index(&core_key(KEYRING))
-                .await
-                .map_err(error_text)?,
+        let state = self.active.keys.replication();
+        Ok(KeyVersions {
+            keyring_at: raft.mod_index(&core_key(KEYRING)).await.map_err(internal)?,
             recovery_key_at: raft
                 .mod_index(&core_key(RECOVERY_KEY))
                 .await
-                .map_err(error_text)?,
+                .map_err(internal)?,
             seal_config_at: raft
                 .mod_index(&core_key(SEAL_CONFIG))
                 .await
-                .map_err(error_text)?,
+                .map_err(internal)?,
             addresses: primary_keys::addresses(&self.dr.cluster.raft, state.authority.as_ref())?,
         })
     }
 
     /// Sends the keys, unless the secondary has them.
-    async fn keys(&mut self) -> Result<(), Stop> {
+    async fn keys(&mut self) -> Result<(), ReplicationError> {
         let current = self.current_keys().await?;
         if current == self.sent {
             return Ok(());
@@ -177,7 +175,7 @@ impl<'s> Sender<'s> {
         self.send(Down::Keys(keys)).await
     }
 
-    async fn changes(&mut self, mut after: u64) -> Result<(), Stop> {
+    async fn changes(&mut self, mut after: u64) -> Result<(), ReplicationError> {
         let raft = &self.dr.cluster.raft;
         let mut sent_at: Option<Instant> = None;
         let mut verifier = PrimaryVerifier::default();
@@ -185,14 +183,14 @@ impl<'s> Sender<'s> {
             let (now_ms, applied) = (clock::now_ms(), raft.state().applied());
             // Earlier than the writer would report that nothing comes.
             if applied == after && sent_at.is_some_and(|at| at.elapsed() < HEARTBEAT / 2) {
-                tokio::time::sleep(COLLECT).await;
+                tokio::time::sleep(BATCH_DELAY).await;
                 continue;
             }
             let read = raft.changes(after, BATCH_BYTES).await;
             let demotion = self.check().await?;
             let mut read = match read {
                 Ok(read) if read.timeline == self.timeline => read,
-                Err(ChangesError::Failed(why)) => return Err(why.into()),
+                Err(error @ ChangesError::Failed(_)) => return Err(internal(error)),
                 Ok(_) | Err(ChangesError::Unavailable | ChangesError::Forked) => match &demotion {
                     // It has everything, however long ago that was.
                     Some(demotion) if after >= demotion.written_at => {
@@ -202,11 +200,7 @@ impl<'s> Sender<'s> {
                         tokio::time::sleep(HEARTBEAT / 2).await;
                         continue;
                     }
-                    Some(_) | None => {
-                        let why =
-                            "the primary's log no longer has the changes that this cluster lacks";
-                        return Err(Stop::NeedsFullCopy(why.to_owned()));
-                    }
+                    Some(_) | None => return Err(FullCopyReason::LogPurged.into()),
                 },
             };
             if let Some(boundary) = verifier.boundary().filter(|index| *index < read.through) {
@@ -235,12 +229,12 @@ impl<'s> Sender<'s> {
                 .dr
                 .links
                 .secondary(self.certificate, |link| link.verification.request_id);
-            let next = verifier.next_message(self.dr, &self.served, request_id, (after, through));
+            let next = verifier.next_message(self.dr, &self.active, request_id, (after, through));
             if let Some(message) = Box::pin(next).await {
                 self.send(message).await?;
             }
             if after >= applied {
-                tokio::time::sleep(COLLECT).await;
+                tokio::time::sleep(BATCH_DELAY).await;
             }
         }
     }
@@ -249,10 +243,10 @@ impl<'s> Sender<'s> {
         &self,
         mut changes: Vec<AppliedChange>,
         mut through: Point,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), ReplicationError> {
         history::add_hash(&self.dr.cluster.raft, &mut through)
             .await
-            .map_err(error_text)?;
+            .map_err(internal)?;
         let (mut effects, mut counts) = (Vec::new(), Vec::new());
         for change in &mut changes {
             change
@@ -261,26 +255,18 @@ impl<'s> Sender<'s> {
             counts.push(change.effects.len());
             effects.append(&mut change.effects);
         }
-        let rows = self
-            .layers()
-            .open_all(effects)
-            .await
-            .map_err(|error| match error {
-                OpenError {
-                    why,
-                    is_lasting: true,
-                } => Stop::NeedsFullCopy(format!(
-                    "the primary can no longer open an earlier value: {why}"
-                )),
-                OpenError { why, .. } => Stop::Failed(why),
-            })?;
+        let rows = self.layers().open_all(effects).await.map_err(|error| {
+            if is_unreadable(&error) {
+                return FullCopyReason::UnreadableValue(error.into()).into();
+            }
+            error
+        })?;
         if rows
             .iter()
             .filter_map(|row| term_of(&row.value))
             .any(|term| !self.terms.contains(&term))
         {
-            let why = "the primary has retired the barrier key of changes that this cluster lacks";
-            return Err(Stop::NeedsFullCopy(why.to_owned()));
+            return Err(FullCopyReason::KeyRetired.into());
         }
         let mut rows = rows.into_iter();
         let commands = changes.iter().zip(counts).filter(|(_, count)| *count > 0);
@@ -300,17 +286,17 @@ impl<'s> Sender<'s> {
         self.send(Down::Changes(changes)).await
     }
 
-    async fn full_copy(&mut self) -> Result<(), Stop> {
+    async fn full_copy(&mut self) -> Result<(), ReplicationError> {
         self.keys().await?;
         let state = self.dr.cluster.raft.state();
         let (applied, links) = (state.applied(), &self.dr.links);
         links.secondary(self.certificate, |link| link.copied_at = applied);
         let checkpoint = tokio::task::spawn_blocking(move || state.checkpoint()).await;
-        let checkpoint = checkpoint.map_err(error_text)?.map_err(error_text)?;
+        let checkpoint = checkpoint.map_err(internal)?.map_err(internal)?;
         let mut at = head(self.timeline, checkpoint.index());
         let demotion = self.check().await?;
         if self.current_keys().await? != self.sent {
-            return Err("the keys have just changed".into());
+            return Err(ReplicationError::KeysChanging);
         }
         if let Some(demotion) = demotion {
             at = final_point(&demotion, at.time_ms);
@@ -318,16 +304,16 @@ impl<'s> Sender<'s> {
         let puts = checkpoint.put_count();
         history::add_hash(&self.dr.cluster.raft, &mut at)
             .await
-            .map_err(error_text)?;
+            .map_err(internal)?;
         let (mut read, reading) = read_batches(checkpoint, Arc::clone(&self.local));
         let mut count = 0;
         while let Some(batch) = read.recv().await {
             count += batch.len() as u64;
-            let rows = self.layers().open_all(batch).await.map_err(|error| match error {
-                OpenError { why, is_lasting: true } => {
-                    format!("a value is unreadable ({why}); start a rewrap, and delete the values that sys/sealwrap/rewrap lists")
+            let rows = self.layers().open_all(batch).await.map_err(|error| {
+                if is_unreadable(&error) {
+                    return ReplicationError::UnreadableValue(error.into());
                 }
-                OpenError { why, .. } => why,
+                error
             })?;
             self.check().await?;
             self.send(Down::Rows(Rows {
@@ -336,7 +322,7 @@ impl<'s> Sender<'s> {
             }))
             .await?;
         }
-        reading.await.map_err(error_text)?.map_err(error_text)?;
+        reading.await.map_err(internal)?.map_err(internal)?;
         let copied = Copied {
             at: Some(at),
             rows: count,

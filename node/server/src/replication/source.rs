@@ -1,4 +1,4 @@
-//! The primary's side of a connection: authenticates the secondary, and carries what [`send`]
+//! The primary's side of a connection: authenticates the secondary, and transmits what [`send`]
 //! produces.
 
 use std::{
@@ -7,8 +7,8 @@ use std::{
 };
 
 use futures_util::StreamExt as _;
-use strongroom_base::clock;
-use strongroom_core::ports::ClusterError;
+use strongroom_base::{clock, errors::format_chain};
+use strongroom_dr::{Event, Fence, FenceEvent};
 use strongroom_raft::PeerStream;
 use strongroom_seal::{constant_time_eq, keyring::RootKey};
 use tokio::{sync::mpsc, time::timeout};
@@ -17,20 +17,24 @@ use tokio_util::sync::CancellationToken;
 use super::{
     credentials::{fingerprint, known},
     dial::own_addresses,
-    history, measure,
+    error::{ProtocolError, Refusal, ReplicationError, internal},
+    fence, history, lag, measure,
     operations::Operation,
     position::{self, Position, Relation},
     protection,
     send::{self, Sender},
     state::Replication,
-    state_change::{change, served},
     takeover,
-    wire::{self, Ack, Down, DownMessage, HEARTBEAT, Hello, Purpose, Stop, Welcome},
+    transition::{active_core, change},
+    wire::{self, Ack, Down, DownMessage, HEARTBEAT, Hello, Point, Purpose, Welcome},
 };
-use crate::keys::core_parameters::error_text;
+use crate::{
+    handles::ActiveCore,
+    keys::replication::{KnownSecondary, ReplicationState},
+};
 
 /// For each step before the data flows.
-const STEP: Duration = Duration::from_secs(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A secondary may take this long for one message: its HSM may be slow.
 const SILENCE: Duration = Duration::from_secs(120);
 /// How long a secondary that keeps acknowledging is given for the messages in the socket buffers,
@@ -53,7 +57,7 @@ pub(super) async fn serve(dr: Arc<Replication>, stream: PeerStream) {
         return;
     };
     let mut connection = wire::framed(stream);
-    let Ok(hello) = wire::receive::<Hello>(&mut connection, STEP).await else {
+    let Ok(hello) = wire::receive::<Hello>(&mut connection, STEP_TIMEOUT).await else {
         return;
     };
     // Any node takes the report of a promotion: the address that the promoted cluster has may not
@@ -63,16 +67,16 @@ pub(super) async fn serve(dr: Arc<Replication>, stream: PeerStream) {
         match Box::pin(respond(&dr, &certificate, &hello, &mut connection)).await {
             Ok(Some(welcome)) => Down::Welcome(welcome),
             Ok(None) => return,
-            Err(stop) => {
-                tracing::debug!(why = stop.why(), "a secondary's request failed");
-                stop.into()
+            Err(error) => {
+                tracing::debug!(error = %format_chain(&error), "a secondary's request failed");
+                error.into()
             }
         }
     } else {
         Down::NotLeader(true)
     };
     // The secondary reports the failure.
-    let _ = wire::send(&mut connection, DownMessage::from(last), STEP).await;
+    let _ = wire::send(&mut connection, DownMessage::from(last), STEP_TIMEOUT).await;
 }
 
 /// `None`: the session is over.
@@ -81,66 +85,57 @@ async fn respond(
     certificate: &str,
     hello: &Hello,
     connection: &mut Connection,
-) -> Result<Option<Welcome>, Stop> {
-    let served = served(&dr.serving)?;
-    let current = served.core.storage().linearize(Instant::now() + STEP).await;
-    current.map_err(error_text)?;
-    served.keys.catch_up().await.map_err(error_text)?;
-    let state = served.keys.replication();
-    let (id, known) = known(&state, certificate)?;
-    let purpose = Purpose::try_from(hello.purpose)
-        .map_err(|_| "the request is unknown; upgrade the primary")?;
-    let secret = fingerprint(&hello.secret);
-    let is_new = purpose == Purpose::Activate && !known.is_active();
-    if !is_new && !constant_time_eq(known.secret.as_bytes(), secret.as_bytes()) {
-        tracing::warn!(
-            secondary = id,
-            "rejected an activation token that was already used"
-        );
-        return Err(Stop::Refused(USED.to_owned()));
+) -> Result<Option<Welcome>, ReplicationError> {
+    let active = active_core(&dr.serving)?;
+    let purpose = Purpose::try_from(hello.purpose).map_err(|_| ProtocolError::UnknownRequest)?;
+    let is_report = purpose == Purpose::Promoted && hello.position.is_none();
+    let refreshed = refresh(&active).await;
+    let state = active.keys.replication();
+    let authenticated = authenticate(&state, certificate, purpose, hello);
+    if let Err(error) = refreshed {
+        // A node without a quorum or a seal must not serve when it gets them back.
+        if is_report && authenticated.is_ok() {
+            let epoch = state.role().superseding_epoch(hello.epoch, false);
+            takeover::fence_if_demoted_by(dr, state.role(), Event::Superseded { epoch }).await;
+        }
+        return Err(error);
     }
+    let (id, known) = authenticated?;
+
     let seal = protection::reported(hello);
-    dr.links.secondary(certificate, |link| link.seal = seal);
+    dr.links.secondary(certificate, |link| {
+        link.seal = seal;
+        link.promoted_ms = if hello.is_primary { clock::now_ms() } else { 0 };
+    });
     if matches!(purpose, Purpose::Activate | Purpose::Replicate) && !known.allow_without_hsm {
         let config = &dr.key_store.bundle.load().config;
-        protection::check(seal, protection::of(config), purpose, config.level()).map_err(
-            |why| {
-                Stop::Refused(format!(
-                    "{why}; use an activation token with allow_without_hsm=true"
-                ))
-            },
-        )?;
+        protection::check(seal, protection::of(config), purpose, config.level())
+            .map_err(Refusal::WeakerSeal)?;
     }
-    let deadline = Instant::now() + STEP;
+    let (role, deadline) = (state.role(), Instant::now() + STEP_TIMEOUT);
     match purpose {
-        Purpose::Activate if is_new => activate(dr, (id, certificate), hello, deadline)
-            .await
-            .map_err(stopped)?,
         // The response to its first attempt was lost.
-        Purpose::Activate => {}
-        // Never a refusal: the promoted cluster must keep reporting that this one serves clients.
+        Purpose::Activate if known.is_active() => {}
+        Purpose::Activate => activate(dr, (id, certificate), hello, deadline).await?,
+        // Never a refusal, which version 0.2.0 would take for a confirmation.
+        Purpose::Promoted if is_report => takeover::handle_report(dr, role, hello.epoch, deadline)
+            .await
+            .map_err(internal)?,
         Purpose::Promoted => {
-            // This cluster's own epoch is recorded only for a promotion that has not happened yet.
-            let is_rival = hello.epoch == state.epoch && hello.position.is_none();
-            let epoch = hello.epoch.saturating_add(is_rival.into());
-            takeover::report(dr, epoch, deadline).await?;
+            let epoch = role.superseding_epoch(hello.epoch, true);
+            let stepped_aside = takeover::supersede_on_leader(dr, epoch, deadline).await;
+            stepped_aside.map_err(internal)?;
         }
         Purpose::Resume => {
-            let operation = Operation::begin(dr, deadline).await.map_err(stopped)?;
-            operation.resume(hello.epoch).await.map_err(stopped)?;
+            let operation = Operation::begin(dr, deadline).await?;
+            operation.end_step_aside(hello.epoch).await?;
         }
         Purpose::Probe => {
-            let demotion = match position::demotion(&dr.cluster.raft, &state).await? {
-                None if hello.position.is_none() => {
-                    let operation = Operation::begin(dr, deadline).await.map_err(error_text)?;
-                    Some(operation.end_for_old_secondary(certificate).await?)
-                }
-                demotion => demotion.map(|position| position.point),
-            };
-            return Ok(Some(Welcome {
-                demotion,
-                ..Welcome::default()
-            }));
+            if hello.is_primary {
+                // The response shows the result.
+                let _ = takeover::handle_report(dr, role, hello.epoch, deadline).await;
+            }
+            return probe(dr, &active, certificate, hello).await.map(Some);
         }
         Purpose::Replicate => {
             replicate(dr, (id, certificate), hello, connection).await?;
@@ -150,15 +145,56 @@ async fn respond(
     Ok(Some(Welcome::default()))
 }
 
-const USED: &str = "the activation token has already been used";
+/// Waits until this node uses the cluster's newest replication state.
+async fn refresh(active: &ActiveCore) -> Result<(), ReplicationError> {
+    let linearized = active
+        .core
+        .storage()
+        .linearize(Instant::now() + STEP_TIMEOUT)
+        .await;
+    linearized.map_err(internal)?;
+    Ok(active.keys.catch_up().await?)
+}
 
-fn stopped(error: ClusterError) -> Stop {
-    match error {
-        ClusterError::Refused(why) => Stop::Refused(why),
-        error @ (ClusterError::NotLeader
-        | ClusterError::Unavailable(_)
-        | ClusterError::Failed(_)) => Stop::Failed(error.to_string()),
+/// The ID and the record of the caller.
+fn authenticate<'s>(
+    state: &'s ReplicationState,
+    certificate: &str,
+    purpose: Purpose,
+    hello: &Hello,
+) -> Result<(&'s str, &'s KnownSecondary), Refusal> {
+    let (id, known) = known(state, certificate)?;
+    let secret = fingerprint(&hello.secret);
+    let is_new = purpose == Purpose::Activate && !known.is_active();
+    if !is_new && !constant_time_eq(known.secret.as_bytes(), secret.as_bytes()) {
+        tracing::warn!(
+            secondary = id,
+            "rejected an activation token that was already used"
+        );
+        return Err(Refusal::TokenUsed);
     }
+    Ok((id, known))
+}
+
+async fn probe(
+    dr: &Arc<Replication>,
+    active: &ActiveCore,
+    certificate: &str,
+    hello: &Hello,
+) -> Result<Welcome, ReplicationError> {
+    let state = active.keys.replication();
+    let demotion = match position::demotion(&dr.cluster.raft, &state).await? {
+        None if hello.position.is_none() => {
+            let operation = Operation::begin(dr, Instant::now() + STEP_TIMEOUT).await?;
+            Some(operation.end_for_old_secondary(certificate).await?)
+        }
+        demotion => demotion.map(|position| position.point),
+    };
+    Ok(Welcome {
+        demotion,
+        superseded_by: Some(state.superseded_by),
+        ..Welcome::default()
+    })
 }
 
 /// Binds the certificate to the secret of the first cluster that presents it.
@@ -167,7 +203,7 @@ async fn activate(
     (id, certificate): (&str, &str),
     hello: &Hello,
     deadline: Instant,
-) -> Result<(), ClusterError> {
+) -> Result<(), ReplicationError> {
     let secret = fingerprint(&hello.secret);
     change(dr, deadline, |state, _| {
         let known = state
@@ -175,18 +211,17 @@ async fn activate(
             .as_mut()
             .and_then(|it| it.secondaries.get_mut(id));
         let known = known.filter(|known| known.certificate == certificate);
-        let known = known.ok_or("the activation token was revoked")?;
+        let known = known.ok_or(Refusal::TokenRevoked)?;
         if known.is_active() && known.secret != secret {
-            return Err(USED.into());
+            return Err(Refusal::TokenUsed.into());
         } else if clock::now_ms() >= known.expires_ms {
-            return Err("the activation token has expired".into());
+            return Err(Refusal::TokenExpired.into());
         }
         known.secret.clone_from(&secret);
-        drop(
-            state
-                .former
-                .take_if(|former| former.upstream.primary_id == hello.cluster_id),
-        );
+        let mut former = state.former.iter();
+        if former.any(|former| former.upstream.primary_id == hello.cluster_id) {
+            state.set_role(state.role().apply(Event::FormerPrimaryActivated)?.role);
+        }
         Ok(Vec::new())
     })
     .await?;
@@ -199,8 +234,8 @@ async fn replicate(
     (id, certificate): (&str, &str),
     hello: &Hello,
     connection: &mut Connection,
-) -> Result<(), Stop> {
-    let served = served(&dr.serving)?;
+) -> Result<(), ReplicationError> {
+    let active = active_core(&dr.serving)?;
     let timeline = dr.cluster.raft.state().timeline();
     let fork = Position::load(&dr.cluster.raft).await?;
     let head = send::head(timeline, dr.cluster.raft.state().applied());
@@ -210,7 +245,7 @@ async fn replicate(
         && (theirs.index > head.index
             || history::has_diverged(&dr.cluster.raft, theirs)
                 .await
-                .map_err(error_text)?)
+                .map_err(internal)?)
     {
         tracing::warn!(
             secondary = id,
@@ -218,6 +253,21 @@ async fn replicate(
         );
         relation = Relation::Diverged;
     }
+    if let Some(theirs) = hello
+        .position
+        .as_ref()
+        .filter(|_| relation == Relation::Diverged)
+        && fence::current(dr) != Fence::Lifted
+        && is_ahead(dr, &active, theirs, fork.as_ref()).await?
+    {
+        fence::apply(dr, FenceEvent::SecondaryAhead).await;
+        if !fence::current(dr).allows_overwriting() {
+            return Err(ReplicationError::SecondaryAhead);
+        }
+    }
+    dr.links
+        .secondary(certificate, |link| link.requested_ms = clock::now_ms());
+    fence::check(dr).await;
     let after = match relation {
         Relation::At(index) => Some(index).filter(|_| !hello.wants_full_copy),
         Relation::Behind | Relation::Diverged => None,
@@ -228,9 +278,9 @@ async fn replicate(
         has_diverged: relation == Relation::Diverged,
         ..Welcome::default()
     });
-    wire::send(connection, DownMessage::from(welcome), STEP).await?;
+    wire::send(connection, DownMessage::from(welcome), STEP_TIMEOUT).await?;
     // It disconnects instead if it has to save its data first.
-    let ack = wire::receive::<Ack>(connection, STEP).await?;
+    let ack = wire::receive::<Ack>(connection, STEP_TIMEOUT).await?;
 
     let session = CancellationToken::new();
     let _ends = session.clone().drop_guard();
@@ -250,24 +300,44 @@ async fn replicate(
     );
     let (queue, queued) = mpsc::channel(QUEUE);
     let key = transit_key(connection)?;
-    let sender = Sender::new(dr, served, (certificate, timeline), key, queue)?;
+    let sender = Sender::new(dr, active, (certificate, timeline), key, queue)?;
     if after.is_none() {
         measure::full_copy();
     }
-    let carried = carry(
+    let transferred = transfer(
         dr,
         certificate,
         connection,
         Box::pin(sender.run(after)),
         queued,
     );
-    if let Some(why) = session.run_until_cancelled(carried).await {
+    if let Some(error) = session.run_until_cancelled(transferred).await {
+        let why = format_chain(&error);
         tracing::info!(secondary = id, "a DR secondary has disconnected: {why}");
     }
     Ok(())
 }
 
-fn transit_key(connection: &Connection) -> Result<RootKey, String> {
+/// Whether a secondary that has diverged at `theirs` has changes that this cluster has lost by
+/// accident. The data that a restore or a promotion has replaced does not count.
+async fn is_ahead(
+    dr: &Replication,
+    active: &ActiveCore,
+    theirs: &Point,
+    fork: Option<&Position>,
+) -> Result<bool, ReplicationError> {
+    let raft = &dr.cluster.raft;
+    if theirs.timeline == hex::encode(raft.state().timeline()) {
+        // Without a hash, the divergence is a guess from the clock, which must not stop the service.
+        return Ok(theirs.index > raft.state().applied() || !theirs.log_hash.is_empty());
+    }
+    Ok(raft.state().recoveries() > 0
+        && fork.is_none_or(|fork| fork.point.timeline != theirs.timeline || fork.is_own)
+        && !lag::has_replicated(raft, active.core.storage()).await?
+        && !history::is_in_log(raft, theirs).await)
+}
+
+fn transit_key(connection: &Connection) -> Result<RootKey, ReplicationError> {
     match connection.get_ref() {
         tokio_rustls::TlsStream::Server(stream) => wire::transit_key(stream.get_ref().1),
         tokio_rustls::TlsStream::Client(stream) => wire::transit_key(stream.get_ref().1),
@@ -275,13 +345,13 @@ fn transit_key(connection: &Connection) -> Result<RootKey, String> {
 }
 
 /// Writes what `produce` queues and reads the acknowledgments, until either fails. Returns why.
-async fn carry(
+async fn transfer(
     dr: &Replication,
     certificate: &str,
     connection: &mut Connection,
     produce: impl Future<Output = ()>,
     mut queued: mpsc::Receiver<Down>,
-) -> String {
+) -> ReplicationError {
     let (mut sink, mut acks) = connection.split();
     let write = async move {
         loop {
@@ -292,7 +362,7 @@ async fn carry(
             };
             wire::send(&mut sink, DownMessage::from(message), SILENCE).await?;
         }
-        Ok::<_, String>("the session is over".to_owned())
+        Ok::<_, ReplicationError>(ReplicationError::SessionOver)
     };
     let read = async {
         loop {

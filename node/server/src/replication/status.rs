@@ -2,25 +2,29 @@
 
 use std::time::{Duration, Instant};
 
-use strongroom_base::clock;
+use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::ports::replication::{DrConnection, DrMode, DrPeer, DrState, DrStatus};
+use strongroom_dr::{Health, Observation, PrimaryLink, Problem, SecondaryLink};
 use strongroom_kit::time::format_timestamp;
+use strongroom_seal::barrier::core_key;
 
 use super::{
+    error::{ReplicationError, internal},
+    fence,
     links::Uplink,
     operation_tokens,
     position::{self, Position},
-    protection,
+    protection, replaced,
     state::Replication,
-    state_change::served,
+    transition::active_core,
     verification,
     wire::{Addresses, HEARTBEAT, VerificationReport},
 };
 use crate::{
     handles::ActiveCore,
     keys::{
-        core_parameters::error_text,
-        replication::{Authority, Upstream},
+        bundle::RECOVERY_KEY,
+        replication::{Authority, KnownSecondary, ReplicationState, Upstream},
     },
     net::member_call,
 };
@@ -37,14 +41,14 @@ pub(crate) async fn current(dr: &Replication) -> Option<DrStatus> {
     let mut failure = None;
     if !role.is_ready_leader {
         let deadline = Instant::now() + LEADER_TIMEOUT;
-        let ask = async {
+        let request = async {
             let leader = role.leader.filter(|leader| *leader != dr.cluster.raft_id)?;
-            let _one = dr.links.asking.lock().await;
+            let _guard = dr.links.status_request.lock().await;
             member_call::call(&dr.cluster.forwarder, leader, CALL, &(), deadline)
                 .await
                 .ok()
         };
-        match tokio::time::timeout_at(deadline.into(), ask).await {
+        match tokio::time::timeout_at(deadline.into(), request).await {
             Ok(Some(status)) => return Some(status),
             Ok(None) | Err(_) => {
                 failure = Some(
@@ -55,50 +59,137 @@ pub(crate) async fn current(dr: &Replication) -> Option<DrStatus> {
     }
     let mut status = match local(dr).await {
         Ok(status) => status,
-        Err(why) => {
+        Err(error) => {
             let mut status = DrStatus::default();
-            (status.mode, status.last_error) = (dr.serving.active_core()?.keys.dr_role().mode, why);
+            (status.mode, status.last_error) = (
+                dr.serving.active_core()?.keys.dr_role().mode,
+                format_chain(&error),
+            );
             status
         }
     };
-    status.last_error = failure.unwrap_or(status.last_error);
+    if let Some(failure) = failure {
+        if let Some(problems) = &mut status.problems {
+            problems.insert(0, failure.clone());
+        }
+        status.last_error = failure;
+    }
     Some(status)
 }
 
 /// This node's status.
-pub(crate) async fn local(dr: &Replication) -> Result<DrStatus, String> {
-    let served = served(&dr.serving)?;
-    served.keys.catch_up().await.map_err(error_text)?;
-    of(dr, &served).await
+pub(crate) async fn local(dr: &Replication) -> Result<DrStatus, ReplicationError> {
+    let active = active_core(&dr.serving)?;
+    active.keys.catch_up().await.map_err(internal)?;
+    let mut status = report(dr, &active).await?.status;
+    if status.mode != DrMode::Disabled {
+        status.replaced_snapshots = replaced::count(&dr.host);
+    }
+    Ok(status)
 }
 
-pub(super) async fn of(dr: &Replication, served: &ActiveCore) -> Result<DrStatus, String> {
-    let state = served.keys.replication();
-    let mut status = DrStatus::default();
+/// The status, and what only the metrics show.
+#[derive(Default)]
+pub(super) struct StatusReport {
+    pub(super) status: DrStatus,
+    pub(super) is_unprotected: bool,
+}
+
+pub(super) async fn report(
+    dr: &Replication,
+    active: &ActiveCore,
+) -> Result<StatusReport, ReplicationError> {
+    let (raft, state) = (&dr.cluster.raft, active.keys.replication());
     if state.mode == DrMode::Disabled {
-        return Ok(status);
+        return Ok(StatusReport::default());
     }
+    let mut status = DrStatus::default();
     status.mode = state.mode;
     status.cluster_id.clone_from(&state.set_id);
     status.epoch = state.epoch;
     status.seal_protection = protection::of(&dr.key_store.bundle.load().config);
-    status.last_wal = dr.cluster.raft.state().applied();
-    status.former_primary_unconfirmed = state.former.is_some();
+    status.last_wal = raft.state().applied();
     if let Some(authority) = &state.authority {
-        add_secondaries(&mut status, dr, authority);
+        let recovery_key_at = raft.mod_index(&core_key(RECOVERY_KEY)).await;
+        let recovery_key_at = recovery_key_at.map_err(internal)?.unwrap_or_default();
+        add_secondaries(&mut status, dr, authority, recovery_key_at);
     }
     add_verification(&mut status, &verification::reports(dr, &state));
-    if !state.is_secondary() {
-        status.state = DrState::Running;
-        return Ok(status);
-    }
-    status.operation_tokens = operation_tokens::list(&state, clock::now_ms()).len() as u64;
+
     // Before the position, which must be at least as new as the state that is reported.
     let link = dr.links.primary().clone();
-    let position = Position::load(&dr.cluster.raft).await?;
-    status.superseded = position::is_superseded(&dr.cluster.raft, &state, position.as_ref());
-    if let Some(position) = &position {
-        status.promotable = !status.superseded;
+    let (mut position, mut primary) = (None, PrimaryLink::Disconnected);
+    if state.is_secondary() {
+        position = Position::load(raft).await?;
+        let is_demoted = link.is_demoted;
+        add_own_copy(&mut status, &state, link, position.as_ref());
+        primary = match status.state {
+            DrState::MerkleSync => PrimaryLink::Copying,
+            DrState::StreamWals if is_demoted => PrimaryLink::Demoted,
+            DrState::StreamWals => PrimaryLink::Streaming,
+            DrState::Running | DrState::Idle | DrState::Connecting => PrimaryLink::Disconnected,
+        };
+    } else {
+        status.state = DrState::Running;
+    }
+
+    let secondaries = secondary_links(&status, dr, &state);
+    let observation = Observation {
+        role: state.role(),
+        fence: fence::current(dr),
+        copy: position::local_copy(raft, position.as_ref()),
+        primary,
+        secondaries: &secondaries,
+    };
+    let health = observation.health();
+    add_health(&mut status, &health);
+    Ok(StatusReport {
+        status,
+        is_unprotected: health.is_unprotected,
+    })
+}
+
+fn secondary_links<'s>(
+    status: &DrStatus,
+    dr: &Replication,
+    state: &'s ReplicationState,
+) -> Vec<SecondaryLink<'s>> {
+    let (links, now_ms) = (dr.links.secondaries(), clock::now_ms());
+    let link = |(id, known): (&'s str, &KnownSecondary)| {
+        let peer = status.secondaries.iter().find(|peer| peer.node_id == id)?;
+        let link = links.get(&known.certificate);
+        Some(SecondaryLink {
+            id,
+            is_connected: peer.connection_status == DrConnection::Connected,
+            has_copy: peer.last_remote_wal > 0,
+            has_recovery_keys: !peer.recovery_keys_unconfirmed,
+            is_promoted: link.is_some_and(|link| link.is_promoted(now_ms)),
+        })
+    };
+    state.activated().filter_map(link).collect()
+}
+
+fn add_health(status: &mut DrStatus, health: &Health<'_>) {
+    status.fenced = health.is_fenced;
+    status.superseded = health.is_superseded;
+    status.promotable = health.is_promotable;
+    status.former_primary_unconfirmed =
+        health.problems.contains(&Problem::FormerPrimaryUnconfirmed);
+    let errors = [&status.last_error, &status.verification_error];
+    let errors = errors.into_iter().filter(|it| !it.is_empty()).cloned();
+    let problems = health.problems.iter().map(Problem::to_string);
+    status.problems = Some(problems.chain(errors).collect());
+    status.recommended_action = health.remedy.map(|it| it.to_string()).unwrap_or_default();
+}
+
+fn add_own_copy(
+    status: &mut DrStatus,
+    state: &ReplicationState,
+    link: Uplink,
+    position: Option<&Position>,
+) {
+    status.operation_tokens = operation_tokens::list(state, clock::now_ms()).len() as u64;
+    if let Some(position) = position {
         status.last_remote_wal = position.point.index;
         status.drained =
             position.point.is_final && !position.is_own && !link.verification.needs_full_copy;
@@ -108,9 +199,8 @@ pub(super) async fn of(dr: &Replication, served: &ActiveCore) -> Result<DrStatus
     }
     "idle".clone_into(&mut status.connection_state);
     if let Some(upstream) = &state.upstream {
-        add_primary(&mut status, link, upstream, position.as_ref());
+        add_primary(status, link, upstream, position);
     }
-    Ok(status)
 }
 
 /// With several secondaries, the cluster's own fields show the worst of their reports.
@@ -149,7 +239,13 @@ fn peer(node: Addresses, is_connected: bool, heard_ms: u64) -> DrPeer {
     peer
 }
 
-fn add_secondaries(status: &mut DrStatus, dr: &Replication, authority: &Authority) {
+/// `recovery_key_at`: the log index of the recovery key, which is sent before any later change.
+fn add_secondaries(
+    status: &mut DrStatus,
+    dr: &Replication,
+    authority: &Authority,
+    recovery_key_at: u64,
+) {
     let now = clock::now_ms();
     status
         .primary_cluster_addr
@@ -170,6 +266,7 @@ fn add_secondaries(status: &mut DrStatus, dr: &Replication, authority: &Authorit
             .behind
             .map_or(0, |(_, since)| now.saturating_sub(since));
         if known.is_active() {
+            peer.recovery_keys_unconfirmed = link.confirmed < recovery_key_at;
             status.known_secondaries.push(id.clone());
         } else if now < known.expires_ms {
             peer.connection_status = DrConnection::Pending;

@@ -1,115 +1,149 @@
-//! Makes a former primary stop serving: the promoted cluster reports its epoch over the link that
-//! it had as a secondary.
+//! Makes a former primary stop serving, and stay so: the promoted cluster calls it over the link
+//! that it had as a secondary, until the former primary follows it.
 
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use strongroom_base::clock;
-use strongroom_core::ports::replication::DrMode;
+use strongroom_base::{clock, errors::format_chain};
+use strongroom_dr::{Call, Event, FenceEvent, Mode, Response, Role};
+use strongroom_kit::Feature;
 
 use super::{
-    dial, position,
+    dial,
+    error::{ReplicationError, internal},
+    fence, probe,
     state::Replication,
-    state_change::{change, served},
-    wire::{Purpose, Stop},
+    transition::{self, EventContext, active_core},
+    wire::{Hello, Purpose},
 };
 use crate::{
     keys::{
-        core_parameters::{COMMIT_TIMEOUT, error_text},
-        replication::Upstream,
+        core_parameters::COMMIT_TIMEOUT,
+        replication::{ReplicationState, Upstream},
     },
     net::member_call,
 };
 
 /// The name of the call between members.
 pub(crate) const CALL: &str = "dr-promoted";
-const PAUSE: Duration = Duration::from_secs(1);
-/// How long the report of a promotion is retried: the former primary's site may be lost
-/// permanently.
-pub(super) const RETRY_PERIOD_MS: u64 = 90 * 24 * 3600 * 1000;
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// Shorter than a demoted primary waits for its secondaries before it is promoted again.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// On the promoted cluster's leader; runs until the former primary has responded.
-pub(super) async fn announce(dr: Arc<Replication>, upstream: Upstream) {
-    let mut last_why = String::new();
-    while let Err(why) = Box::pin(attempt(&dr, &upstream)).await {
-        if why != last_why {
+/// On the promoted cluster's leader. Runs until it is dropped.
+pub(super) async fn call_former_primary(dr: Arc<Replication>, upstream: Upstream) {
+    let mut last_problem = None;
+    loop {
+        let problem = Box::pin(call_once(&dr, &upstream)).await;
+        let problem = problem.unwrap_or_else(|error| Some(format_chain(&error)));
+        if let Some(problem) = problem.as_ref().filter(|_| problem != last_problem) {
             tracing::warn!(
-                "the former DR primary has not been told of the promotion, and may still serve clients: {why}"
+                "the former DR primary has not confirmed the promotion, and may still serve \
+                 clients: {problem}"
             );
         }
-        last_why = why;
-        tokio::time::sleep(PAUSE).await;
+        let interval = problem.as_ref().map_or(PROBE_INTERVAL, |_| REPORT_INTERVAL);
+        last_problem = problem;
+        tokio::time::sleep(interval).await;
     }
 }
 
-async fn attempt(dr: &Replication, upstream: &Upstream) -> Result<(), String> {
-    let state = served(&dr.serving)?.keys.replication();
-    let until_ms = state.former.as_ref().map_or(0, |former| former.until_ms);
-    let hello = dial::hello(dr, upstream, Purpose::Promoted, state.epoch);
-    match dial::dial(upstream, &hello).await {
-        Ok(_) => tracing::info!("the former DR primary has stopped serving clients"),
-        Err(Stop::Failed(why)) if clock::now_ms() < until_ms => return Err(why),
-        Err(stop) => tracing::error!(
-            "the former DR primary was not demoted, and may still serve clients: {}",
-            stop.why()
-        ),
+/// Returns why the former primary has not confirmed, if it has not.
+async fn call_once(
+    dr: &Replication,
+    upstream: &Upstream,
+) -> Result<Option<String>, ReplicationError> {
+    let active = active_core(&dr.serving)?;
+    // A new leader may not have decrypted the keyring that a demotion has written yet.
+    active.keys.catch_up().await?;
+    let state = active.keys.replication();
+    let (Some(call), Some(former)) = (state.role().call_to_former_primary(), &state.former) else {
+        return Ok(None);
+    };
+    let hello = Hello {
+        is_primary: state.role().mode == Mode::Primary,
+        ..match call {
+            Call::Report => dial::hello(dr, upstream, Purpose::Promoted, state.epoch),
+            Call::Probe => probe::hello(dr, upstream, Purpose::Probe, state.epoch),
+        }
+    };
+    let response = probe::request_once(upstream, &hello).await;
+
+    let level = active.core.storage().feature_level();
+    let keep_probing =
+        level >= Feature::ReplicationGuards.level() && clock::now_ms() < former.until_ms;
+    let Some(event) = call.outcome(&response, keep_probing) else {
+        return Ok(Some(match response {
+            Response::Refusing(why) | Response::Failing(why) => why,
+            Response::Accepted | Response::Demoted { .. } | Response::Unreachable => {
+                format!("no node responds at {}", upstream.addresses.join(", "))
+            }
+        }));
+    };
+    let is_same_former = |state: &ReplicationState, _: &_| match &state.former {
+        Some(former) if former.upstream.certificate == upstream.certificate => Ok(()),
+        Some(_) | None => Err(ReplicationError::NotFollowing),
+    };
+    let context = EventContext {
+        precondition: Some(&is_same_former),
+        ..EventContext::default()
+    };
+    transition::commit(dr, Instant::now() + COMMIT_TIMEOUT, event, context).await?;
+    if event == Event::FormerPrimaryReturned {
+        return Ok(Some("it is no longer known to be demoted".to_owned()));
+    } else if call == Call::Report {
+        tracing::info!("the former DR primary has stopped serving clients");
     }
-    let forgotten = change(dr, Instant::now() + COMMIT_TIMEOUT, |state, _| {
-        drop(
-            state
-                .former
-                .take_if(|former| former.upstream.certificate == upstream.certificate),
-        );
-        Ok(Vec::new())
-    });
-    forgotten.await.map_err(error_text)
+    Ok(None)
 }
 
-/// On any node of the former primary: has its leader [`step_aside`].
-pub(super) async fn report(dr: &Replication, epoch: u64, deadline: Instant) -> Result<(), String> {
-    match dr
-        .cluster
-        .raft
-        .role()
-        .leader
-        .filter(|leader| *leader != dr.cluster.raft_id)
-    {
+/// On any node of the former primary: a secondary has been promoted at `epoch`. If that cannot be
+/// stored, the cluster is fenced.
+pub(super) async fn handle_report(
+    dr: &Replication,
+    role: Role,
+    epoch: u64,
+    deadline: Instant,
+) -> Result<(), ReplicationError> {
+    let epoch = role.superseding_epoch(epoch, false);
+    let stored = supersede_on_leader(dr, epoch, deadline).await;
+    if stored.is_err() {
+        fence_if_demoted_by(dr, role, Event::Superseded { epoch }).await;
+    }
+    stored
+}
+
+/// After `event` could not be stored: stops the primary in memory, if the event would have.
+pub(super) async fn fence_if_demoted_by(dr: &Replication, role: Role, event: Event) {
+    if let Some(event) = FenceEvent::after_failure_to_store(role, event) {
+        fence::apply(dr, event).await;
+    }
+}
+
+/// On any node of the former primary: has its leader [`supersede`] it.
+pub(super) async fn supersede_on_leader(
+    dr: &Replication,
+    epoch: u64,
+    deadline: Instant,
+) -> Result<(), ReplicationError> {
+    let leader = dr.cluster.raft.role().leader;
+    match leader.filter(|leader| *leader != dr.cluster.raft_id) {
         Some(leader) => member_call::call(&dr.cluster.forwarder, leader, CALL, &epoch, deadline)
             .await
-            .map_err(error_text),
-        None => step_aside(dr, epoch).await,
+            .map_err(internal),
+        None => supersede(dr, epoch).await,
     }
 }
 
-/// On the former primary's leader: one of its secondaries has been promoted at `epoch`.
-pub(crate) async fn step_aside(dr: &Replication, epoch: u64) -> Result<(), String> {
-    let mut was_primary = false;
-    change(dr, Instant::now() + COMMIT_TIMEOUT, |state, _| {
-        if state.authority.is_none() {
-            return Ok(Vec::new());
-        } else if epoch < state.epoch && !state.is_secondary() {
-            return Err(format!(
-                "it is a primary at the later epoch {}; demote one of the two",
-                state.epoch
-            )
-            .into());
-        }
-        state.superseded_by = state.superseded_by.max(epoch);
-        was_primary = std::mem::replace(&mut state.mode, DrMode::Secondary) == DrMode::Primary;
-        Ok(Vec::from_iter(
-            was_primary
-                .then(|| position::put_demotion(&dr.cluster.raft))
-                .transpose()?,
-        ))
-    })
-    .await
-    .map_err(error_text)?;
-    if was_primary {
+/// On the former primary's leader: applies [`Event::Superseded`].
+pub(crate) async fn supersede(dr: &Replication, epoch: u64) -> Result<(), ReplicationError> {
+    let (event, deadline) = (Event::Superseded { epoch }, Instant::now() + COMMIT_TIMEOUT);
+    if transition::commit(dr, deadline, event, EventContext::default()).await? {
         tracing::error!(
             epoch,
-            "a DR secondary was promoted; this cluster has demoted itself and serves no clients"
+            "a DR secondary is taking over; this cluster is demoted and serves no clients"
         );
     }
     Ok(())

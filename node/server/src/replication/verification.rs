@@ -102,13 +102,13 @@ impl PrimaryVerifier {
     pub(super) async fn next_message(
         &mut self,
         dr: &Replication,
-        served: &Arc<ActiveCore>,
+        active: &Arc<ActiveCore>,
         request_id: u64,
         (sent, point): (u64, Point),
     ) -> Option<Down> {
         if request_id != 0 && request_id != self.request_id {
             (self.request_id, self.scan, self.has_sent_point) = (request_id, None, false);
-            match DigestScan::start(&dr.cluster.raft, served).await {
+            match DigestScan::start(&dr.cluster.raft, active).await {
                 Ok(scan) => self.scan = Some(scan),
                 Err(error) => return Some(Down::Digest(digest_or_error(Err(error)))),
             }
@@ -127,7 +127,7 @@ impl PrimaryVerifier {
 /// The secondary's part in one session.
 pub(super) struct SecondaryVerifier<'v> {
     dr: &'v Replication,
-    served: Arc<ActiveCore>,
+    active: Arc<ActiveCore>,
     upstream: &'v Upstream,
     scan: Option<DigestScan>,
     own: Option<DataDigest>,
@@ -137,12 +137,12 @@ pub(super) struct SecondaryVerifier<'v> {
 impl<'v> SecondaryVerifier<'v> {
     pub(super) fn new(
         dr: &'v Replication,
-        served: Arc<ActiveCore>,
+        active: Arc<ActiveCore>,
         upstream: &'v Upstream,
     ) -> Self {
         Self {
             dr,
-            served,
+            active,
             upstream,
             scan: None,
             own: None,
@@ -153,7 +153,7 @@ impl<'v> SecondaryVerifier<'v> {
     /// Starts the scan of this cluster's data, which the primary expects to be at `point`.
     pub(super) async fn start_scan(&mut self, point: &Point) {
         (self.scan, self.own, self.primary) = (None, None, None);
-        match DigestScan::start(&self.dr.cluster.raft, &self.served).await {
+        match DigestScan::start(&self.dr.cluster.raft, &self.active).await {
             Ok(scan) if self.is_copy_at(point, scan.index).await => self.scan = Some(scan),
             Ok(_) => {
                 let why = "the data was not at the primary's log index".to_owned();
@@ -166,7 +166,7 @@ impl<'v> SecondaryVerifier<'v> {
     /// Whether the data at `index` of this cluster's log is known to be the copy of `point`.
     /// Another leader may have stored more changes, or have been promoted.
     async fn is_copy_at(&self, point: &Point, index: u64) -> bool {
-        let (raft, keys) = (&self.dr.cluster.raft, &self.served.keys);
+        let (raft, keys) = (&self.dr.cluster.raft, &self.active.keys);
         let applied = raft.wait_applied(index, Instant::now() + COMMIT_TIMEOUT);
         if applied.await.is_err() || keys.catch_up().await.is_err() {
             return false;
@@ -177,7 +177,7 @@ impl<'v> SecondaryVerifier<'v> {
         (&position.point.timeline, position.point.index) == (&point.timeline, point.index)
             && position.written_at <= index
             && keys.replication().follows(self.upstream)
-            && self.served.matches_state(&raft.state())
+            && self.active.matches_state(&raft.state())
     }
 
     pub(super) fn receive_digest(&mut self, digest: DataDigest) {
@@ -253,7 +253,7 @@ impl<'v> SecondaryVerifier<'v> {
         let mut batch = Batch::default();
         batch.put(PATH, json, Layer::Barrier);
         let (id, deadline) = (RequestId::random(), Instant::now() + COMMIT_TIMEOUT);
-        let storage = self.served.core.storage();
+        let storage = self.active.core.storage();
         storage.commit(batch, &id, deadline).await.map(drop)
     }
 }
@@ -266,8 +266,8 @@ impl Drop for SecondaryVerifier<'_> {
 
 /// Takes over the result that an earlier leader has stored. Without a readable one, the data counts
 /// as never verified.
-pub(super) async fn load(dr: &Replication, served: &ActiveCore, upstream: &Upstream) {
-    let Ok(Some(entry)) = served.core.storage().get(PATH, Layer::Barrier).await else {
+pub(super) async fn load(dr: &Replication, active: &ActiveCore, upstream: &Upstream) {
+    let Ok(Some(entry)) = active.core.storage().get(PATH, Layer::Barrier).await else {
         return;
     };
     let stored = serde_json::from_slice::<StoredVerification>(&entry.value).ok();
@@ -311,10 +311,8 @@ pub(super) fn reports(
 impl Operation {
     /// See [`strongroom_core::ports::replication::DrReplication::verify`].
     pub(crate) async fn verify(&self) -> Result<Vec<(String, DrVerificationResult)>, ClusterError> {
-        let allowed =
-            Feature::ReplicationGuards.require(self.served.core.storage().feature_level());
-        allowed.map_err(|refusal| ClusterError::Refused(refusal.to_string()))?;
-        let state = self.served.keys.replication();
+        self.require_feature(Feature::ReplicationGuards)?;
+        let state = self.active.keys.replication();
         let before = reports(&self.dr, &state);
         let requested = self.request_verification(&state);
         let requested = requested.map_err(|refusal| ClusterError::Refused(refusal.to_string()))?;

@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{Sink, SinkExt as _, Stream, StreamExt as _};
 use prost::Message;
 use rustls::ConnectionCommon;
+use strongroom_base::errors::format_chain;
 use strongroom_seal::keyring::RootKey;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -20,6 +21,8 @@ use tokio::{
 };
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use zeroize::Zeroizing;
+
+use super::error::{ProtocolError, ReplicationError, internal};
 
 /// ALPN name; the number is the version of the messages.
 pub(super) const ALPN: &str = "strongroom-dr/1";
@@ -102,6 +105,9 @@ pub(super) struct Hello {
     /// Takes precedence over `has_hsm`. `None` from version 0.2.0.
     #[prost(bool, optional, tag = "9")]
     pub(super) has_hsm_and_break_glass: Option<bool>,
+    /// The caller has been promoted and is a primary, so a probe counts as a report too.
+    #[prost(bool, tag = "10")]
+    pub(super) is_primary: bool,
 }
 
 /// The secondary has handled a message.
@@ -172,6 +178,9 @@ pub(super) struct Welcome {
     /// clients.
     #[prost(message, optional, tag = "4")]
     pub(super) demotion: Option<Point>,
+    /// With `demotion`: the primary's `superseded_by`. `None` from version 0.2.0.
+    #[prost(uint64, optional, tag = "5")]
+    pub(super) superseded_by: Option<u64>,
 }
 
 /// What a secondary takes over besides values. It is at least as new as the values that follow it.
@@ -319,40 +328,16 @@ impl From<Down> for DownMessage {
     }
 }
 
-/// Why a session ends.
-#[derive(Debug)]
-pub(super) enum Stop {
-    Refused(String),
-    Failed(String),
-    NeedsFullCopy(String),
-}
-
-impl From<String> for Stop {
-    fn from(why: String) -> Self {
-        Self::Failed(why)
-    }
-}
-
-impl From<&str> for Stop {
-    fn from(why: &str) -> Self {
-        Self::Failed(why.to_owned())
-    }
-}
-
-impl From<Stop> for Down {
-    fn from(stop: Stop) -> Self {
-        match stop {
-            Stop::Refused(why) => Self::Refused(why),
-            Stop::Failed(why) => Self::Failed(why),
-            Stop::NeedsFullCopy(why) => Self::NeedsFullCopy(why),
+impl From<ReplicationError> for Down {
+    fn from(error: ReplicationError) -> Self {
+        let text = format_chain(&error);
+        if matches!(error, ReplicationError::Refused(_)) {
+            Self::Refused(text)
+        } else if matches!(error, ReplicationError::NeedsFullCopy(_)) {
+            Self::NeedsFullCopy(text)
+        } else {
+            Self::Failed(text)
         }
-    }
-}
-
-impl Stop {
-    pub(super) fn why(&self) -> &str {
-        let (Self::Refused(why) | Self::Failed(why) | Self::NeedsFullCopy(why)) = self;
-        why
     }
 }
 
@@ -366,30 +351,29 @@ pub(super) fn framed<S: AsyncRead + AsyncWrite>(stream: S) -> Connection<S> {
 }
 
 /// The key that encrypts a keyring on this TLS session.
-pub(super) fn transit_key<D>(session: &ConnectionCommon<D>) -> Result<RootKey, String> {
+pub(super) fn transit_key<D>(session: &ConnectionCommon<D>) -> Result<RootKey, ReplicationError> {
     let mut key = Zeroizing::new([0; 32]);
     let exported = session.export_keying_material(&mut *key, KEY_LABEL, None);
-    RootKey::from_bytes(exported.map_err(|error| error.to_string())?)
-        .ok_or_else(|| "the TLS session has no key".to_owned())
+    RootKey::from_bytes(exported.map_err(internal)?).ok_or(ReplicationError::NoSessionKey)
 }
 
 pub(super) async fn send(
     to: &mut (impl Sink<Bytes, Error = std::io::Error> + Unpin),
     message: impl Message,
     limit: Duration,
-) -> Result<(), String> {
+) -> Result<(), ReplicationError> {
     match timeout(limit, to.send(message.encode_to_vec().into())).await {
-        Ok(sent) => sent.map_err(|error| format!("the connection failed: {error}")),
-        Err(_) => Err("sending to the other cluster timed out".to_owned()),
+        Ok(sent) => sent.map_err(ReplicationError::Connection),
+        Err(_) => Err(ReplicationError::SendTimeout),
     }
 }
 
 pub(super) async fn receive<M: Message + Default>(
     from: &mut (impl Stream<Item = std::io::Result<BytesMut>> + Unpin),
     limit: Duration,
-) -> Result<M, String> {
+) -> Result<M, ReplicationError> {
     let next = timeout(limit, from.next()).await;
-    message_in(next.map_err(|_| silence(limit))?)
+    message_in(next.map_err(|_| ReplicationError::Silence(limit))?)
 }
 
 /// As [`receive`], but `limit` starts again as long as parts of the message arrive, so a slow link
@@ -397,35 +381,30 @@ pub(super) async fn receive<M: Message + Default>(
 pub(super) async fn receive_large<M: Message + Default>(
     from: &mut Connection<impl AsyncRead + Unpin>,
     limit: Duration,
-) -> Result<M, String> {
+) -> Result<M, ReplicationError> {
     loop {
         let buffered = from.read_buffer().len();
         let next = timeout(limit, from.next()).await;
         if let Ok(next) = next {
             return message_in(next);
         } else if from.read_buffer().len() == buffered {
-            return Err(silence(limit));
+            return Err(ReplicationError::Silence(limit));
         }
     }
 }
 
 pub(super) fn message_in<M: Message + Default>(
     next: Option<std::io::Result<BytesMut>>,
-) -> Result<M, String> {
+) -> Result<M, ReplicationError> {
     match next {
         Some(Ok(frame)) => {
-            M::decode(frame.freeze()).map_err(|error| format!("a message is malformed: {error}"))
+            M::decode(frame.freeze()).map_err(|error| ProtocolError::Malformed(error).into())
         }
         Some(Err(error)) if error.kind() != std::io::ErrorKind::UnexpectedEof => {
-            Err(format!("the connection failed: {error}"))
+            Err(ReplicationError::Connection(error))
         }
-        Some(Err(_)) | None => Err("the other cluster closed the connection".to_owned()),
+        Some(Err(_)) | None => Err(ReplicationError::Closed),
     }
-}
-
-fn silence(limit: Duration) -> String {
-    let seconds = limit.as_secs();
-    format!("the other cluster sent nothing for {seconds} seconds")
 }
 
 #[cfg(test)]
@@ -457,6 +436,6 @@ mod tests {
         let (received, ()) = tokio::join!(receive_large::<Ack>(&mut near, limit), trickle);
         assert_eq!(received.unwrap().index, u64::MAX);
         let stalled = receive_large::<Ack>(&mut near, limit).await;
-        assert_eq!(stalled.unwrap_err(), silence(limit));
+        assert!(matches!(stalled, Err(ReplicationError::Silence(_))));
     }
 }

@@ -10,6 +10,8 @@ mod secondary;
 mod status;
 mod verification;
 
+use std::time::{Duration, Instant};
+
 use strongroom_kit::{Endpoint, Failure, Operation, Response, UntypedParams, read, write};
 
 use super::{Sys, SysContext};
@@ -52,6 +54,31 @@ pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
 pub(super) fn dr(sys: &Sys) -> Result<&dyn DrReplication, Failure> {
     let dr = sys.node.dr();
     dr.ok_or_else(|| Failure::bad_request("this node does not support DR replication"))
+}
+
+/// After a rekey, warns about the secondaries that do not confirm the new recovery keys promptly.
+pub(super) async fn old_recovery_key_warning(sys: &Sys) -> Option<String> {
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    const POLL_INTERVAL: Duration = Duration::from_millis(100);
+    // The response has the only copy of the new shares, so it must not time out.
+    let now = Instant::now();
+    let until = now + TIMEOUT.min(sys.deadline.saturating_duration_since(now) / 2);
+    loop {
+        let peers = sys.node.dr()?.status().await?.secondaries.into_iter();
+        let behind = peers.filter(|peer| peer.recovery_keys_unconfirmed);
+        let ids: Vec<_> = behind.map(|peer| peer.node_id).collect();
+        if ids.is_empty() {
+            return None;
+        } else if Instant::now() >= until {
+            return Some(format!(
+                "these DR secondaries may still require the OLD keys to generate an operation \
+                 token: {}; keep both until recovery_keys_unconfirmed is gone from \
+                 sys/replication/dr/status",
+                ids.join(", ")
+            ));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// The response to a change that the node has committed.

@@ -32,6 +32,10 @@ pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
             .vault_equivalents(SHARED, REMOVES_REPLICA),
         write("replication/dr/primary/demote",           demote,          "Makes a DR primary a secondary, which stops serving clients at once")
             .vault_equivalents(SHARED, STOPS_SERVING),
+        write("replication/dr/primary/resume",           resume,          "Makes a fenced DR primary serve clients, without waiting for its secondaries")
+            .vault_equivalents(SHARED, STOPS_SERVING),
+        write("replication/dr/primary/clear-former-primary", clear_former_primary, "Stops reporting this cluster's promotion to a former primary that is lost permanently")
+            .vault_equivalents(SHARED, REMOVES_REPLICA),
         write("replication/dr/primary/secondary-token",  secondary_token, "Issues a single-use activation token, which grants a secondary a copy of all data").response_schema::<TokenResponse>()
             .vault_equivalents(SHARED, COPIES_DATA),
         write("replication/dr/primary/revoke-secondary", revoke,          "Disconnects a secondary, and invalidates its credentials or its activation token")
@@ -71,6 +75,18 @@ async fn disable(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
 async fn demote(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
     let sys = cx.engine;
     dr(sys)?.demote(sys.deadline).await?;
+    Ok(changed(sys, Vec::new()))
+}
+
+async fn resume(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
+    let sys = cx.engine;
+    dr(sys)?.resume(sys.deadline).await?;
+    Ok(changed(sys, Vec::new()))
+}
+
+async fn clear_former_primary(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
+    let sys = cx.engine;
+    dr(sys)?.clear_former_primary(sys.deadline).await?;
     Ok(changed(sys, Vec::new()))
 }
 

@@ -110,6 +110,9 @@ struct UpdatePrimaryRequest {
     token: Secret,
     /// The cluster addresses to connect to, as `https://host:port` or `host:port`.
     update_primary_addrs: Vec<String>,
+    /// Whether to follow a primary at an earlier epoch, which undoes a promotion and replaces the
+    /// writes since, and to store addresses at which the primary does not respond.
+    force: bool,
 }
 
 async fn update_primary(
@@ -118,9 +121,13 @@ async fn update_primary(
 ) -> Result<Response, Failure> {
     let sys = cx.engine;
     let token = encoding::trimmed(request.token.reveal());
-    dr(sys)?
-        .update_primary(token, &request.update_primary_addrs, sys.deadline)
-        .await?;
+    let (dr, addresses) = (dr(sys)?, &request.update_primary_addrs);
+    if request.force {
+        dr.force_update_primary(token, addresses, sys.deadline)
+            .await?;
+    } else {
+        dr.update_primary(token, addresses, sys.deadline).await?;
+    }
     Ok(changed(sys, Vec::new()))
 }
 

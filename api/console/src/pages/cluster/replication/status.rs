@@ -56,7 +56,19 @@ fn lag(value: &Value) -> String {
 
 /// The summary for a primary.
 fn of_primary(dr: &ApiResponse) -> Verdict {
-    if list(dr, "known_secondaries").is_empty() {
+    let lacks_copy = |peer: &Value| {
+        peer.get("connection_status")
+            .is_some_and(|it| it == "connected")
+            && peer.get("last_remote_wal").is_some_and(|it| it == 0)
+    };
+    if dr.data_field("fenced") == true {
+        (
+            Severity::Error,
+            "This primary is fenced, and serves no clients.",
+            "Another cluster may have taken over. `strongroom operator dr status` shows the cause \
+             and the next command.",
+        )
+    } else if list(dr, "known_secondaries").is_empty() {
         (
             Severity::Warning,
             "This primary has no secondary.",
@@ -69,11 +81,17 @@ fn of_primary(dr: &ApiResponse) -> Verdict {
             "Check that it is running and can reach this cluster’s cluster port. Its own console \
              shows the error.",
         )
+    } else if list(dr, "secondaries").iter().any(lacks_copy) {
+        (
+            Severity::Warning,
+            "A secondary is receiving a full copy.",
+            "Wait until the copy is complete.",
+        )
     } else if number(dr.data_field("lag_ms")) > HIGH_LAG_MS {
         (
             Severity::Warning,
             "A secondary is lagging.",
-            "Unless it is receiving a full copy, check the network, and its disks and HSM.",
+            "Check the network, and its disks and HSM.",
         )
     } else {
         (

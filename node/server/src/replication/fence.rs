@@ -1,0 +1,172 @@
+//! Keeps this node's [`Fence`], and exchanges it with the other members.
+//!
+//! Invariants
+//! - A node lifts the fence only as the leader, and otherwise adopts it from a member. A change is
+//!   sent to all members at once, and a fenced node keeps exchanging its own.
+//! - Nothing here needs the seal or a quorum, except the leader's check.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use strongroom_base::clock;
+use strongroom_dr::{Fence, FenceCause, FenceEvent, Mode, VersionedFence};
+
+use super::state::Replication;
+use crate::net::member_call::{self, MemberCallError};
+
+/// The name of the call between members.
+pub(crate) const CALL: &str = "dr-fence";
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long after the first election requests are held instead of refused: a secondary that is
+/// running connects within two seconds.
+const HOLD: Duration = Duration::from_secs(5);
+
+pub(super) fn current(dr: &Replication) -> Fence {
+    dr.links.fence.current.borrow().fence()
+}
+
+/// Why this node must not serve clients.
+pub(crate) fn cause(dr: &Replication) -> Option<FenceCause> {
+    let fence = current(dr);
+    if fence == Fence::Lifted {
+        return None;
+    }
+    let state = dr.serving.active_core()?.keys.replication();
+    fence.cause(state.role(), state.activated().count())
+}
+
+/// Whether the leader may expire leases and rotate credentials. Stricter than [`cause`], because a
+/// node that has just started may not use the newest replication state yet.
+pub(crate) fn allows_background_work(dr: &Replication) -> bool {
+    current(dr) == Fence::Lifted
+}
+
+/// Like [`cause`], but first waits for the fence of a node that has just started.
+pub(crate) async fn wait(dr: &Replication, deadline: Instant) -> Option<FenceCause> {
+    if cause(dr) == Some(FenceCause::Starting) {
+        let since = dr.links.fence.waiting_since.get().copied();
+        let until = deadline.min(since.unwrap_or_else(Instant::now) + HOLD);
+        let mut changes = dr.links.fence.current.subscribe();
+        let changed = changes.wait_for(|it| it.fence() != Fence::Starting);
+        // The fence shows the result.
+        drop(tokio::time::timeout_at(until.into(), changed).await);
+    }
+    cause(dr)
+}
+
+/// Applies `event`, and tells the other members if that changes the fence.
+pub(super) async fn apply(dr: &Replication, event: FenceEvent) {
+    if update(dr, |own| own.apply(event, clock::now_ms())) {
+        Box::pin(exchange_with_members(dr)).await;
+    }
+}
+
+/// Handles [`CALL`].
+pub(crate) fn exchange(dr: &Replication, theirs: VersionedFence) -> VersionedFence {
+    update(dr, |own| own.max(theirs));
+    *dr.links.fence.current.borrow()
+}
+
+/// Returns whether the fence has changed.
+fn update(dr: &Replication, next: impl FnOnce(VersionedFence) -> VersionedFence) -> bool {
+    let before = cause(dr);
+    let has_changed = dr.links.fence.current.send_if_modified(|own| {
+        let next = next(*own);
+        std::mem::replace(own, next) != next
+    });
+    match cause(dr) {
+        after if after == before => {}
+        Some(cause) => tracing::error!("{cause}"),
+        None => tracing::info!("this DR primary serves clients"),
+    }
+    has_changed
+}
+
+async fn exchange_with_members(dr: &Replication) {
+    // Without replication the fence has no effect, and a follower asks once that is enabled.
+    let active = dr.serving.active_core();
+    if active.is_none_or(|active| active.keys.replication().role().mode == Mode::Disabled) {
+        return;
+    }
+    let (own, deadline) = (
+        *dr.links.fence.current.borrow(),
+        Instant::now() + CALL_TIMEOUT,
+    );
+    let exchange_with = |member| async move {
+        match member_call::call(&dr.cluster.forwarder, member, CALL, &own, deadline).await {
+            Ok(theirs) => drop(exchange(dr, theirs)),
+            Err(MemberCallError::Unsupported) => {
+                update(dr, |own| own.apply(FenceEvent::MemberWithoutFence, 0));
+            }
+            Err(MemberCallError::Failed(_)) => {}
+        }
+    };
+    let members = dr.cluster.raft.status().members.into_iter();
+    let others = members.map(|member| member.raft_id);
+    let others: Vec<u64> = others.filter(|id| *id != dr.cluster.raft_id).collect();
+    let calls: Vec<_> = others.into_iter().map(exchange_with).collect();
+    join_all(calls).await;
+}
+
+/// On the leader, lifts the fence if nothing requires it any longer.
+pub(super) async fn check(dr: &Replication) {
+    if current(dr) == Fence::Lifted || !dr.cluster.raft.role().is_ready_leader {
+        return;
+    }
+    let Some(active) = dr.serving.active_core() else {
+        return;
+    };
+    if active.keys.catch_up().await.is_err() {
+        return;
+    }
+    let (state, now_ms) = (active.keys.replication(), clock::now_ms());
+    let connected = state.activated().filter(|(_, known)| {
+        dr.links
+            .secondary(&known.certificate, |link| link.is_following(now_ms))
+    });
+    let (since, limit) = (
+        dr.links.fence.waiting_since.get(),
+        dr.host.config.dr_startup_wait,
+    );
+    let event = FenceEvent::Checked {
+        role: state.role(),
+        secondaries: state.activated().count(),
+        connected: connected.count(),
+        is_overdue: since
+            .zip(limit)
+            .is_some_and(|(since, limit)| since.elapsed() >= limit),
+    };
+    apply(dr, event).await;
+}
+
+/// Runs while the node is unsealed.
+pub(super) async fn run(dr: &Replication) {
+    let mut has_warned = false;
+    loop {
+        let Some(active) = dr.serving.active_core() else {
+            // Requests are held from the moment that there is a core.
+            tokio::time::sleep(POLL_INTERVAL / 10).await;
+            continue;
+        };
+        let has_ca = active.keys.replication().authority.is_some();
+        drop(active);
+        if current(dr) != Fence::Lifted {
+            if has_ca && dr.cluster.raft.has_leader() {
+                dr.links.fence.waiting_since.get_or_init(Instant::now);
+            }
+            // First: a leader that has restarted alone must not overrule the others.
+            Box::pin(exchange_with_members(dr)).await;
+            check(dr).await;
+            let since = dr.links.fence.waiting_since.get();
+            if !has_warned
+                && since.is_some_and(|since| since.elapsed() >= HOLD)
+                && let Some(cause @ FenceCause::Starting) = cause(dr)
+            {
+                has_warned = true;
+                tracing::warn!("{cause}");
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
