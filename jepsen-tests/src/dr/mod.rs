@@ -319,7 +319,7 @@ pub fn wait_mode(cluster: &Cluster, mode: &str) -> Value {
 }
 
 /// Waits until every node passes its health check, as a primary or as a secondary, and there is a
-/// leader.
+/// leader that is not fenced.
 #[track_caller]
 pub fn wait_healthy(cluster: &Cluster) {
     poll("a healthy cluster", || {
@@ -327,8 +327,18 @@ pub fn wait_healthy(cluster: &Cluster) {
             let path = "sys/health?standbyok=true&drsecondarycode=200";
             get(cluster, node, None, path)?;
         }
-        leader(cluster)
+        match status_at(cluster, leader(cluster)?)? {
+            status if status["fenced"] == true => Err(status.to_string()),
+            _ => Ok(()),
+        }
     });
+}
+
+/// Has a primary that has started serve clients without waiting for its secondaries.
+#[track_caller]
+pub fn resume(primary: &Cluster) {
+    as_root(primary, "sys/replication/dr/primary/resume", &json!({}));
+    wait_healthy(primary);
 }
 
 /// An index of the primary's log that includes every acknowledged write.

@@ -36,6 +36,10 @@ fn a_primary_whose_disk_was_reverted_sends_a_full_copy() {
     assert!(sites.primary.terminate(1).success());
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&copy, &data).unwrap();
+    // The secondary is down, so the primary serves when its wait ends.
+    sites.primary.configure(1, |config| {
+        config.extra.push_str("\ndr_startup_wait = \"1s\"\n");
+    });
     sites.primary.start_node(1);
     dr::wait_healthy(&sites.primary);
     let names: Vec<_> = (10..40).map(|number| format!("new-{number}")).collect();

@@ -216,7 +216,8 @@ fn a_former_primary_stays_superseded_until_it_has_the_new_data() {
 
     fs::remove_file(&obstacle).unwrap();
     sites.primary.start_node(1);
-    dr::wait_healthy(&sites.primary);
+    // The credentials of the first `update-primary` are still listed, and nobody uses them.
+    dr::resume(&sites.primary);
     sites.wait_caught_up();
     assert_eq!(status(&sites.secondary)["superseded"], false);
     sites.promote(&operator);

@@ -2,9 +2,11 @@
 //! `jepsen-tests/src/dr`.
 
 mod activation;
+mod fence;
 mod incidents;
 mod lifecycle;
 mod lossless;
+mod mistakes;
 mod promotion;
 mod seals;
 mod secondary;
@@ -33,6 +35,28 @@ fn prepare() -> Sites {
         key_made_before: true,
     };
     Sites::prepare(&options, |_| None)
+}
+
+/// Two replicating sites with the mount `kv`, and a token for a secondary. After a start, the first
+/// primary waits for its secondary without a limit.
+fn with_unlimited_wait(nodes: usize) -> (Sites, String) {
+    let options = Options {
+        binary: BINARY.into(),
+        nodes,
+        key_made_before: true,
+    };
+    let mut sites = Sites::prepare(&options, |_| None);
+    for node in 1..=nodes {
+        let setting = "\ndr_startup_wait = \"unlimited\"\n";
+        sites
+            .primary
+            .configure(node, |config| config.extra.push_str(setting));
+    }
+    sites.bring_up();
+    sites.primary.mount_kv("kv", false);
+    let operator = dr::batch_token(&sites.primary);
+    sites.replicate();
+    (sites, operator)
 }
 
 /// Two initialized single-node sites. The secondary has an RSA seal key.

@@ -67,7 +67,7 @@ fn a_secondary_refuses_a_forged_token_of_a_cluster_with_other_data() {
 
     // Addresses alone do not replace the CA.
     let client = sites.secondary.anonymous(1).with_token(&batch_token);
-    let body = json!({ "update_primary_addrs": [sites.primary.cluster_socket(1).to_string()] });
+    let body = json!({ "update_primary_addrs": [sites.primary.cluster_socket(1).to_string()], "force": true });
     ok(call(&client, "secondary/update-primary", &body));
     dr::wait_status(&sites.secondary, "the failed handshake", |status| {
         let error = status["last_error"].as_str().unwrap_or_default();

@@ -55,7 +55,7 @@ fn a_secondary_detects_that_the_primary_has_reused_its_last_log_index() {
 
     // The new leader's empty entry takes the index of the deletion.
     sites.primary.start_node(1);
-    dr::wait_healthy(&sites.primary);
+    dr::resume(&sites.primary);
     sites.secondary.start_node(1);
     sites.wait_caught_up();
     assert_eq!(replaced(&sites.secondary).len(), 2);
@@ -118,7 +118,7 @@ fn the_sites_verify_their_data_and_a_full_copy_repairs_a_difference() {
             .push((variable, "dr-log-hash".to_owned()));
     });
     sites.primary.start_node(1);
-    dr::wait_healthy(&sites.primary);
+    dr::resume(&sites.primary);
     for number in 0..10 {
         write(&root, &format!("kv/{number}"), "x");
     }

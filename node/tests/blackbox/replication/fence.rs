@@ -1,0 +1,242 @@
+//! A primary that may have been replaced asks before it acts.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use serde_json::{Value, json};
+use strongroom_database::testing::{Database, PASSWORD};
+use strongroom_jepsen_tests::{
+    Client, Cluster,
+    cluster::{read, write},
+    dr::{self, Sites, TIMEOUT},
+    machine::wait_for,
+};
+
+use super::{
+    assert_no_panics, call, create_token, ok, replaced, status, text, with_unlimited_wait,
+};
+use crate::recovery::list_peers;
+
+#[track_caller]
+fn assert_refuses_clients(client: &Client) {
+    let body = json!({ "value": "fenced" });
+    for response in [client.get("kv/a"), client.put("kv/a", &body)] {
+        let response = response.expect(503).text();
+        assert!(response.contains("fenced"), "{response}");
+    }
+}
+
+#[track_caller]
+fn wait_fenced(cluster: &Cluster, cause: &str) -> Value {
+    dr::wait_status(cluster, "the fence", |status| {
+        status["fenced"] == true && status["problems"][0].to_string().contains(cause)
+    })
+}
+
+/// Copies the data directory of the stopped node 1.
+fn copy_data(cluster: &Cluster) -> PathBuf {
+    let (data, copy) = (cluster.data_dir(1), cluster.dir().join("copy"));
+    let copied = Command::new("cp").arg("-a").args([&data, &copy]).status();
+    assert!(copied.unwrap().success());
+    copy
+}
+
+/// Starts node 1 in a quorum recovery from `copy`, as if that were a survivor that had been down.
+fn recover_from(cluster: &mut Cluster, copy: &Path) {
+    assert!(cluster.terminate(1).success());
+    fs::remove_dir_all(cluster.data_dir(1)).unwrap();
+    fs::rename(copy, cluster.data_dir(1)).unwrap();
+    list_peers(cluster, 1, &[(1, false)]);
+    cluster.start_node(1);
+}
+
+/// Writes to a former primary until it has demoted itself. No write may succeed.
+#[track_caller]
+fn assert_never_serves(former: &Cluster) {
+    let (client, body) = (former.client(1), json!({ "value": "too late" }));
+    wait_for("the demotion", TIMEOUT, || {
+        let response = client.put("kv/a", &body);
+        assert!(response.status >= 400, "a write was acknowledged");
+        response.text().contains(dr::DISABLED).then_some(())
+    });
+}
+
+#[test]
+fn a_restarted_primary_neither_serves_nor_rotates_before_its_secondary_has_called() {
+    let database = Database::postgresql();
+    database.sql("CREATE ROLE reports LOGIN");
+    let (mut sites, operator) = with_unlimited_wait(1);
+    let root = sites.primary.client(1);
+    let url = format!(
+        "postgresql://{{{{username}}}}:{{{{password}}}}@127.0.0.1:{}/postgres",
+        database.port
+    );
+    let connection = json!({
+        "plugin_name": "postgresql-database-plugin", "allowed_roles": "*",
+        "connection_url": url, "username": "postgres", "password": PASSWORD,
+    });
+    ok(root.put("sys/mounts/database", &json!({ "type": "database" })));
+    ok(root.put("database/config/db", &connection));
+    let role = json!({ "db_name": "db", "username": "reports", "rotation_period": "8s" });
+    ok(root.put("database/static-roles/reports", &role));
+
+    assert!(sites.secondary.terminate(1).success());
+    assert!(sites.primary.terminate(1).success());
+    let before_failover = copy_data(&sites.primary);
+    let hash = || database.sql("SELECT rolpassword FROM pg_authid WHERE rolname = 'reports'");
+    let password = hash();
+    assert_eq!(database.sql("SELECT 1 FROM pg_sleep(8)"), "1");
+    sites.primary.start_node(1);
+    let fenced = wait_fenced(&sites.primary, "waits for its secondaries");
+    assert!(text(&fenced["recommended_action"]).contains("primary/resume"));
+    assert_refuses_clients(&root);
+    assert_eq!(sites.primary.health(1), 472);
+    // This is logged several sweeps after the election.
+    wait_for("the warning", TIMEOUT, || {
+        let log = sites.primary.log_text(1);
+        log.contains("waits for its secondaries").then_some(())
+    });
+    assert_eq!(hash(), password);
+
+    sites.secondary.start_node(1);
+    wait_for("the rotation", TIMEOUT, || {
+        (hash() != password).then_some(())
+    });
+    write(&root, "kv/a", "served");
+    sites.wait_caught_up();
+
+    sites.primary.kill9(1);
+    sites.promote(&operator);
+    let Sites {
+        primary,
+        secondary: former,
+        ..
+    } = &mut sites;
+    former.start_node(1);
+    assert_never_serves(former);
+    dr::wait_status(primary, "the confirmation", |status| {
+        status["former_primary_unconfirmed"] == false
+    });
+    // The promoted cluster still calls after the confirmation.
+    recover_from(former, &before_failover);
+    assert_never_serves(former);
+    assert_no_panics(&sites);
+}
+
+#[test]
+fn only_a_start_of_the_whole_cluster_fences_it() {
+    let (mut sites, _) = with_unlimited_wait(3);
+    (1..=3).for_each(|node| sites.secondary.kill9(node));
+    let primary = &mut sites.primary;
+    for node in 1..=3 {
+        assert!(primary.terminate(node).success());
+        primary.start_node(node);
+        dr::wait_healthy(primary);
+        write(&primary.client(node), "kv/a", "rolled");
+    }
+
+    (1..=3).for_each(|node| primary.kill9(node));
+    (1..=3).for_each(|node| primary.start_node(node));
+    wait_fenced(primary, "waits for its secondaries");
+    for node in 1..=3 {
+        wait_for("the health of a fenced node", TIMEOUT, || {
+            (primary.health(node) == 472).then_some(())
+        });
+        assert_refuses_clients(&primary.client(node));
+    }
+    let follower = primary.follower();
+    ok(call(
+        &primary.client(follower),
+        "primary/resume",
+        &json!({}),
+    ));
+    for node in 1..=3 {
+        primary.wait_unsealed(node);
+        let value = read(&primary.client(node), "kv/a");
+        assert_eq!(value.as_deref(), Some("rolled"));
+    }
+    assert_no_panics(&sites);
+}
+
+#[test]
+fn a_primary_that_cannot_store_its_demotion_stops_and_is_drained() {
+    let (sites, operator) = with_unlimited_wait(1);
+    let (primary, none) = (&sites.primary, json!({}));
+    // A root token needs the HSM.
+    let policy = r#"path "*" { capabilities = ["create", "read", "update", "sudo"] }"#;
+    let body = json!({ "policy": policy });
+    ok(primary.client(1).put("sys/policies/acl/admin", &body));
+    let token = create_token(&primary.client(1), &json!({ "policies": ["admin"] }));
+    let admin = primary.anonymous(1).with_token(&token);
+    write(&admin, "kv/a", "with the HSM");
+    sites.wait_caught_up();
+    primary.token(1).take_away();
+    primary.wait_warning(1, "HSM: ");
+
+    let demote = || call(&admin, "primary/demote", &none).expect(503).text();
+    assert!(demote().contains("fenced instead"));
+    assert_refuses_clients(&admin);
+    ok(call(&admin, "primary/resume", &none));
+    write(&admin, "kv/a", "the last write");
+    demote();
+    let last = wait_fenced(primary, "could not store")["last_wal"].as_u64();
+    dr::wait_status(&sites.secondary, "the last write", |status| {
+        status["last_remote_wal"].as_u64() >= last
+    });
+
+    // The report of a promotion has the same effect.
+    ok(call(&admin, "primary/resume", &none));
+    let promoted = sites.secondary.anonymous(1).with_token(&operator);
+    let forced = json!({ "force": true });
+    ok(call(&promoted, "secondary/promote", &forced));
+    wait_fenced(primary, "could not store");
+    assert_refuses_clients(&admin);
+    assert_eq!(status(&sites.secondary)["former_primary_unconfirmed"], true);
+    let value = read(&sites.secondary.client(1), "kv/a");
+    assert_eq!(value.as_deref(), Some("the last write"));
+
+    primary.token(1).give_back();
+    dr::wait_mode(primary, "secondary");
+    assert_no_panics(&sites);
+}
+
+#[test]
+fn a_quorum_recovery_does_not_overwrite_a_secondary_that_has_more() {
+    let (mut sites, operator) = with_unlimited_wait(1);
+    let root = sites.primary.client(1);
+
+    // A recovery that loses nothing needs no operator.
+    assert!(sites.primary.terminate(1).success());
+    list_peers(&sites.primary, 1, &[(1, false)]);
+    sites.primary.start_node(1);
+    sites.wait_caught_up();
+
+    assert!(sites.primary.terminate(1).success());
+    let survivor = copy_data(&sites.primary);
+    sites.primary.start_node(1);
+    dr::wait_healthy(&sites.primary);
+    write(&root, "kv/a", "missed by the survivor");
+    sites.wait_caught_up();
+    let saved = replaced(&sites.secondary);
+    assert_eq!(status(&sites.secondary)["replaced_snapshots"], saved.len());
+
+    recover_from(&mut sites.primary, &survivor);
+    let fenced = wait_fenced(&sites.primary, "has writes that it has lost");
+    assert!(text(&fenced["recommended_action"]).contains("secondary/promote"));
+    assert_refuses_clients(&root);
+    dr::wait_status(&sites.secondary, "the explanation", |status| {
+        text(&status["last_error"]).contains("the primary has lost")
+    });
+
+    let client = sites.secondary.anonymous(1).with_token(&operator);
+    let forced = json!({ "force": true });
+    ok(call(&client, "secondary/promote", &forced));
+    let value = read(&sites.secondary.client(1), "kv/a");
+    assert_eq!(value.as_deref(), Some("missed by the survivor"));
+    assert_eq!(replaced(&sites.secondary), saved);
+    assert_never_serves(&sites.primary);
+    assert_no_panics(&sites);
+}
