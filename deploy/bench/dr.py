@@ -1,4 +1,5 @@
-"""`--dr`: the lag and CPU cost of DR replication at a fixed write rate, the time of a promotion, and the first sync (first_sync.py)."""
+"""`--dr`: the lag and CPU cost of DR replication at a fixed write rate, the time of a promotion, the first sync (first_sync.py),
+and the comparison of the data (verification.py)."""
 
 import argparse
 import bisect
@@ -9,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 import first_sync
+import verification
 from clients import Samples, post
 from cluster import Cluster
 from paced import Acknowledgment, Row, cost, warm_up, warn_if_slow, write_at_rate
@@ -133,12 +135,15 @@ def print_stream(args: argparse.Namespace, result: Row) -> None:
 
 def run(args: argparse.Namespace) -> None:
     results: Row = {}
-    if args.only != "sync":
+    if args.only in (None, "stream"):
         results["stream"] = measure_stream(args)
         print_stream(args, results["stream"])
-    if args.only != "stream":
+    if args.only in (None, "sync"):
         results["sync"] = [first_sync.measure(args, keys) for keys in args.sync_keys]
         first_sync.print_results(results["sync"])
+    if args.only in (None, "verify"):
+        results["verify"] = [verification.measure(args, keys, write_and_watch) for keys in args.sync_keys]
+        verification.print_results(args, results["verify"])
     if args.json:
         settings = {name: getattr(args, name) for name in ("seconds", "rounds", "rate", "keys", "size", "hsm_delay")}
         args.json.write_text(json.dumps({"settings": settings, "results": results}, indent=1))

@@ -61,10 +61,11 @@ class Sites:
         self.secondary.call("POST", f"{DR}/secondary/enable", {"token": token})
         self.secondary.api.token = self.primary.api.token
 
-    def attach(self) -> None:
+    def attach(self, timeout: int = 300) -> None:
+        """Waits for the first sync, and for the comparison that follows it, which would add to a measurement."""
         self.activate(self.activation_token())
         with connect(self.secondary) as client:
-            wait_for("the first sync", 300, lambda: is_streaming(status(client)))
+            wait_for("a verified copy", timeout, lambda: is_streaming(current := status(client)) and current["last_verified"])
 
     def detach(self) -> None:
         """Disables replication on both clusters."""

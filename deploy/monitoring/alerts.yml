@@ -157,13 +157,35 @@ groups:
         annotations:
           summary: "DR replication has started more than three full copies in six hours"
           description: "A secondary cannot resume from the log, or its copies are interrupted. The server logs of both clusters have the cause."
+      - alert: StrongroomReplicationUnverified
+        expr: >-
+          time() - max by (site) (strongroom_replication_last_verified_timestamp_seconds{job="strongroom"}) > 36 * 3600
+          and max by (site) (vault_core_replication_dr_primary{job="strongroom"} + vault_core_replication_dr_secondary{job="strongroom"}) == 1
+        for: 2h
+        labels: { severity: ticket }
+        annotations:
+          summary: "The data of the DR sites has not been verified for 36 hours"
+          description: "The secondary may differ from its primary, or be unable to read its data. Run `strongroom operator dr status` on both clusters."
+      - alert: StrongroomReplicationMismatch
+        expr: sum by (site) (increase(strongroom_replication_mismatches_total{job="strongroom"}[6h])) > 0
+        labels: { severity: page }
+        annotations:
+          summary: "A DR secondary's data differed from its primary's"
+          description: "A full copy replaces it. The primary may be the site that has lost writes: see docs/operations/disaster-recovery.md."
       - alert: StrongroomReplicationTwoPrimaries
         expr: count(max by (site) (vault_core_replication_dr_primary{job="strongroom"} and on (instance) vault_core_active == 1) == 1) > 1
         for: 1m
         labels: { severity: page }
         annotations:
           summary: "More than one site is a DR primary"
-          description: "Both accept writes, and those of the former primary will be lost. Demote or stop the cluster with the lower epoch."
+          description: "Both may accept writes. Demote or stop the cluster that clients do not use; its writes since the promotion leave service."
+      - alert: StrongroomReplicationFenced
+        expr: max by (site) (strongroom_replication_fenced{job="strongroom"}) == 1
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "A DR primary is fenced, and serves no clients"
+          description: "Another cluster may have taken over. `strongroom operator dr status` gives the cause and the next step. See docs/operations/disaster-recovery.md."
       - alert: StrongroomKeyNotRotated
         expr: strongroom_barrier_key_encryptions > 3.9e9
         labels: { severity: page }

@@ -31,6 +31,7 @@ static PARSERS: LazyLock<Vec<FuzzTarget>> = LazyLock::new(|| {
         "der" => &[methods::DER, pki::DER, methods::AWS],
         "ldap" => &[methods::LDAP],
         "frames" => &[raft::FRAMES],
+        "replication" => &[strongroom_server::fuzz::PARSERS],
         "segments" => &[raft::SEGMENTS],
         "snapshots" => &[snapshot::fuzz::PARSERS],
         "imports" => &[strongroom_import::snapshot::fuzz::PARSERS],

@@ -38,6 +38,10 @@ settings! {
     CPU_POOL_THREADS = Setting::described("cpu_pool_threads", "the number of processors minus one, and at least 1");
     /// Do not lock memory. Set it only if the host has no swap, or only encrypted swap
     DISABLE_MLOCK: bool = Setting::new("disable_mlock", false).env("DISABLE_MLOCK");
+    /// How long a [DR primary that starts](../operations/disaster-recovery.md#a-primary-asks-before-it-serves)
+    /// waits for its secondaries before it serves clients, or `unlimited`. Use the same value on
+    /// all nodes
+    DR_STARTUP_WAIT: Duration = Setting::new("dr_startup_wait", Duration::from_secs(30));
     /// Allow [multi-seal](../hsm/migration.md). Each `seal` stanza then requires a `priority`, and
     /// a `name` if another has the same type. The environment variables of a named seal end with
     /// `_NAME`
@@ -117,6 +121,12 @@ pub(super) fn build_config(
     let log_format = take_enum(&mut top, LOG_FORMAT, formats, LogFormat::parse, report);
     let log_file = log::take_log_file_options(&mut top, report);
     let disable_mlock = top.take_flag(DISABLE_MLOCK, report);
+    let parse_wait = |text: &str| match text {
+        "unlimited" => Some(None),
+        text => crate::values::parse_duration(text).map(Some),
+    };
+    let expected = "a duration such as \"30s\", or \"unlimited\"";
+    let dr_startup_wait = top.take_parsed(DR_STARTUP_WAIT, expected, parse_wait, report);
     let ui = top.take_flag(UI, report);
 
     let has_hsm = seals.is_none() || all_seals().any(|seal| seal.hsm().is_some());
@@ -147,6 +157,7 @@ pub(super) fn build_config(
         break_glass: seals.break_glass,
         disable_sealwrap,
         strict_policies,
+        dr_startup_wait: dr_startup_wait.map_or(Some(DR_STARTUP_WAIT.default), |it| it.value),
         api_addr: api_url?.to_string(),
         cluster_addr: cluster_url?.to_string(),
         cluster_name,

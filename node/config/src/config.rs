@@ -33,6 +33,8 @@ pub struct ServerConfig {
     /// Whether the rules of strict policies apply (`docs/concepts/policies.md`). If `None`, the
     /// feature level and the state of the import decide.
     pub strict_policies: Option<bool>,
+    /// How long a DR primary that starts waits for its secondaries. `None`: without a limit.
+    pub dr_startup_wait: Option<std::time::Duration>,
     /// The URL that clients use: `scheme://host:port`, with an optional path and no trailing slash.
     pub api_addr: String,
     /// The URL that other nodes use: `https://host:port`.

@@ -153,6 +153,8 @@ pub(crate) const EXCLUDED_CONSTANTS: &[&str] = &[
     "api SNAPSHOT_PATH",
     "api VERIFY_PATH",
     "api/console/",
+    "api/core/src/dispatch/fence.rs",
+    "api/core/src/dispatch/secondary.rs",
     "api/core/src/sys/diagnostics/metrics.rs",
     "api/core/src/sys/diagnostics/monitor.rs",
     // Versions of something other than a format.

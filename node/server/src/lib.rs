@@ -30,6 +30,8 @@ mod stop;
 mod tasks;
 mod unsealed_node;
 
+#[cfg(any(test, feature = "fuzz"))]
+pub use self::replication::fuzz;
 pub use self::{
     backup::save::describe,
     cluster::{candidate::RestoreCandidate, format0::is_format0, init::bootstrap},

@@ -63,7 +63,9 @@ async fn authenticate_token(
         let operator =
             secondary::authenticate_operator(&**routed.node, core, token, request.client.ip());
         let operator = Box::pin(operator).await?;
-        return Ok(operator.ok_or_else(secondary::not_an_operator_error));
+        if operator.is_some() || !secondary::accepts_service_token(routed) {
+            return Ok(operator.ok_or_else(secondary::not_an_operator_error));
+        }
     }
 
     let tokens = core.tokens();

@@ -65,7 +65,10 @@ pub(super) async fn authorize<'a>(
     let routed = authenticated.routed;
     let request = routed.request;
     let caller = authenticated.caller().unwrap_or_default();
-    let granted_by_policies = caller.and_then(|caller| granted_capabilities(routed, caller));
+    let granted_by_policies = caller.and_then(|caller| {
+        granted_capabilities(routed, caller)
+            .or_else(|| secondary::implied_capabilities(routed, caller))
+    });
     let granted_by_policies =
         granted_by_policies.map(|granted| secondary::effective_capabilities(routed, granted));
     let capabilities = granted_by_policies.unwrap_or_default();

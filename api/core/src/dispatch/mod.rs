@@ -28,7 +28,8 @@
 //!   failure before the audit stage, such as overload or a failed read, has no record.
 //! - A command prepared on a follower is also conditional on the token, the mount table, the
 //!   policies and every other value that was read.
-//! - A DR secondary executes and replays only what [`secondary`] lists.
+//! - A DR secondary executes and replays only what [`secondary`] lists, and a fenced primary only
+//!   what [`fence`] does.
 //!
 //! A future is as large as its largest branch, and is copied when it is started. So branches that
 //! most requests do not take are boxed.
@@ -42,6 +43,7 @@ mod commit;
 mod conditional;
 mod context;
 pub(crate) mod failover;
+mod fence;
 mod handle;
 mod import;
 mod limit;
@@ -88,6 +90,7 @@ pub(crate) async fn execute(
     request: &ApiRequest,
     mode: DispatchMode<'_>,
 ) -> Result<FinalResponse, ApiError> {
+    fence::check(&**node, core, request).await?;
     let on_secondary = secondary::is_dr_secondary(core, request).await?;
     let resolved = route::resolve(core, request, on_secondary).await?;
     let routed = resolved.route(node, core, request, mode)?;

@@ -33,7 +33,7 @@ const SERVED: &str = "
     GET replication/status, GET replication/dr/status, GET replication/performance/status,
     GET replication/dr/secondary/generate-operation-token/attempt, DELETE replication/dr/secondary/generate-operation-token/attempt,
     POST replication/dr/secondary/generate-*, POST replication/dr/secondary/promote, POST replication/dr/secondary/update-primary,
-    POST replication/dr/secondary/disable, POST replication/dr/secondary/operation-token/*,
+    POST replication/dr/primary/demote, POST replication/dr/secondary/disable, POST replication/dr/secondary/operation-token/*,
     LIST replication/dr/secondary/operation-token/accessors, POST managed-keys/pkcs11/{name}/test/*,
     POST replication/dr/secondary/reindex, POST replication/dr/secondary/recover, POST replication/dr/secondary/merkle-check,
     POST rotate/cluster-ca, POST rotate/root, POST rotate/seal, DELETE rotate/seal,

@@ -185,7 +185,10 @@ fn spawn_tasks(
             Arc::clone(&shared.restore_coordinator),
         ),
     );
-    tasks.spawn("expiration sweep", sweep::sweep(serving()));
+    tasks.spawn(
+        "expiration sweep",
+        sweep::sweep(serving(), Arc::clone(&unsealed.replication)),
+    );
     tasks.spawn(
         "scheduled snapshots",
         scheduled::run(Arc::clone(&unsealed.snapshots)),

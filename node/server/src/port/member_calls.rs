@@ -6,7 +6,7 @@ use futures_util::FutureExt as _;
 
 use crate::{
     net::member_call::{self, MemberCallError, MemberCallHandler},
-    replication::{status, takeover},
+    replication::{fence, status, takeover},
     restore::key_proof,
     rotation::{key_report, unreadable_value},
     shared::SharedNodeState,
@@ -51,9 +51,18 @@ async fn route(
         status::CALL => {
             member_call::handle_json(body, |()| status::local(&unsealed.replication)).await
         }
+        fence::CALL => {
+            member_call::handle_json(body, |theirs| {
+                std::future::ready(Ok::<_, Infallible>(fence::exchange(
+                    &unsealed.replication,
+                    theirs,
+                )))
+            })
+            .await
+        }
         takeover::CALL => {
             member_call::handle_json(body, |epoch| {
-                takeover::step_aside(&unsealed.replication, epoch)
+                takeover::supersede(&unsealed.replication, epoch)
             })
             .await
         }

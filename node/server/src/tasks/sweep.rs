@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 use strongroom_base::clock;
 use strongroom_core::{ExpirySweeper, core::Core};
 
-use crate::handles::ServingHandle;
+use crate::{
+    handles::ServingHandle,
+    replication::{fence, state::Replication},
+};
 
 /// The delay between two sweeps, unless one is requested sooner.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -16,8 +19,8 @@ struct CoreSweeper {
     sweeper: ExpirySweeper,
 }
 
-/// Sweeps periodically while this node leads. Runs while the node is unsealed.
-pub(crate) async fn sweep(serving: Arc<ServingHandle>) {
+/// Sweeps periodically while this node leads and is not fenced. Runs while the node is unsealed.
+pub(crate) async fn sweep(serving: Arc<ServingHandle>, replication: Arc<Replication>) {
     let mut current: Option<CoreSweeper> = None;
     loop {
         match &current {
@@ -29,7 +32,8 @@ pub(crate) async fn sweep(serving: Arc<ServingHandle>) {
         }
 
         let is_leader = serving.raft.watch().borrow().is_ready_leader;
-        let core = if is_leader { serving.core() } else { None };
+        let may_act = is_leader && fence::allows_background_work(&replication);
+        let core = if may_act { serving.core() } else { None };
         let Some(core) = core else {
             current = None;
             continue;

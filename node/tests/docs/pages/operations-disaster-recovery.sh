@@ -46,9 +46,15 @@ enter 'dr status'
 enter DR/status; prints stream-wals
 VAULT_ADDR=$SITE_B fails 'strongroom read kv/app' 'path disabled in replication DR secondary mode'
 fails "strongroom write -address=$SITE_B -f $DR/secondary/promote" 'permission denied'
+enter merkle-check; prints equal
+dr 1 '.last_verified != ""'
 enter -type=batch
 BATCH=$DR_TOKEN GENERATE=$NEXT
 operation_token
+enter operation-token/accessors
+enter operation-token/revoke
+dr 4 '.operation_tokens == 0'
+at "$GENERATE" operation_token
 
 # Storing an operation token can interrupt the stream.
 follows 4 1
@@ -86,6 +92,19 @@ cp "${REPLACED[-1]}" unsent.snap
 # The rest of the page has site A as the primary again.
 switch_back
 follows 4 1
+
+# A false alarm.
+crash 1
+strongroom write -address="$SITE_B" "$DR/secondary/promote" dr_operation_token="$DR_TOKEN"
+enter primary/demote
+start 1
+wait_for dr 1 .fenced
+wait_for api 1 'sys/health?drsecondarycode=200'
+enter primary/resume
+enter revoke-secondary site-b "$(api 1 "$DR/status" | jq -r '.data.known_secondaries[0]')"
+enter force=true
+follows 4 1
+
 at "$GENERATE" operation_token
 enter 'snapshot save'
 OPEN=$NEXT

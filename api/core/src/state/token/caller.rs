@@ -20,8 +20,13 @@ pub(crate) struct AuthenticatedCaller {
 impl AuthenticatedCaller {
     /// The holder of a DR operation token, which has no stored entry. No policy restricts it; only
     /// the limits on what a DR secondary serves do (`dispatch/secondary.rs`).
-    pub(crate) fn dr_operator(barrier: &dyn Barrier, operation_token: &str) -> Self {
+    pub(crate) fn dr_operator(
+        barrier: &dyn Barrier,
+        operation_token: &str,
+        accessor: String,
+    ) -> Self {
         let entry = TokenEntry {
+            accessor,
             display_name: "dr-operation-token".to_owned(),
             ..TokenEntry::default()
         };

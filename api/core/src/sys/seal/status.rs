@@ -602,6 +602,13 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
     let is_audit_failing =
         !status.sealed && node.core().is_some_and(|core| core.audit().is_failing());
 
+    // A node that has restarted alone learns from the others within this time that it may serve.
+    let fence_deadline = std::time::Instant::now() + std::time::Duration::from_millis(500);
+    let is_fenced = match node.dr() {
+        Some(dr) if !has_no_leader => dr.wait_for_fence(fence_deadline).await.is_err(),
+        Some(_) | None => false,
+    };
+
     let code = match (status.initialized, status.sealed) {
         (false, _) => codes.uninitialized,
         (true, _) if status.removed_from_cluster => codes.removed,
@@ -617,7 +624,7 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
         (true, false) if awaits_promotion => codes.ha_unhealthy,
         (true, false) => match seal_unhealthy {
             Some(code) => code,
-            None if dr_mode == Some(DrMode::Secondary) => codes.dr_secondary,
+            None if dr_mode == Some(DrMode::Secondary) || is_fenced => codes.dr_secondary,
             // Not on a DR secondary: it gets no clients anyway, and its operators must reach it to
             // learn what blocks a promotion.
             None if is_audit_failing => codes.audit_unhealthy,

@@ -364,6 +364,12 @@ async fn generate_token(
             .add_operation_token(&token, sys.deadline)
             .await?;
         sys.mark_changed();
+        // A rekey that arrived since the first check has revoked only the tokens before this one.
+        if !sys.node.shares().is_recovery_key(shares).await? {
+            let dr = replication::dr(sys)?;
+            dr.delete_operation_token(&token, sys.deadline).await?;
+            return Ok(None);
+        }
         tracing::info!("generated a DR operation token from key shares");
         return Ok(Some(encoded));
     }

@@ -452,9 +452,16 @@ async fn complete_rekey(
     };
     if response.verification_nonce.is_empty() {
         state.attempt = None;
-        response.warnings = old_unseal_key_warnings(cx).await;
+        response.warnings = old_key_warnings(cx).await;
     }
     rekey_response(cx, response)
+}
+
+/// Warns about everything that still needs the old shares.
+async fn old_key_warnings(cx: SysContext<'_>) -> Vec<String> {
+    let mut warnings = old_unseal_key_warnings(cx).await;
+    warnings.extend(crate::sys::replication::old_recovery_key_warning(cx.engine).await);
+    warnings
 }
 
 /// Warns about nodes that have missed the new unseal keys. A sealed node knows only what is on its
@@ -720,7 +727,7 @@ async fn submit_verification_share(
         ..RekeyVerificationResponse::from_rekey(&attempt.params)
     };
     state.attempt = None;
-    response.warnings = old_unseal_key_warnings(cx).await;
+    response.warnings = old_key_warnings(cx).await;
     rekey_response(cx, response)
 }
 
