@@ -8,6 +8,7 @@
 //! - Every change of a CRL's entries is [recorded](record_change) in the same command, and takes
 //!   the next CRL number. Only an import writes entries first, and the state
 //!   [afterwards](start_imported_crl).
+//! - A CRL number is never used twice: a restore [advances](advance_restored_crl) it.
 //! - The times of a CRL's changes increase strictly, even if the clocks of the nodes disagree.
 //! - The log is only an optimization. It lacks changes made at feature level 1, and a restore may
 //!   replace it with another history. So each change has a digest that covers all earlier ones, and
@@ -25,6 +26,9 @@ const RETAINED_CHANGES: u64 = 1 << 16;
 /// Seconds by which `Last-Modified` may be later than a change. More than a request can be in
 /// flight, plus the clock skew between nodes.
 const MAX_LAST_MODIFIED_LEAD_SECS: i64 = 300;
+
+/// The folder of a mount's CRL states.
+pub const CRL_STATE_FOLDER: &str = <CrlStateRecord as StoredRecord>::FOLDER;
 
 /// The state of an issuer's complete and delta CRLs, stored under their CRL ID.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -217,6 +221,49 @@ pub(crate) fn start_imported_crl(
     append_change(cx, crl_id, old, None, Vec::new(), true).map(drop)
 }
 
+/// Returns the stored state that a CRL has after a restore: a rebuild of the `restored` state whose
+/// number is higher than any that was published since (RFC 5280, section 5.2.3). `replaced` is the
+/// state before the restore. `None` if `restored` is malformed.
+///
+/// A new cluster cannot know the numbers that were published, so the number also becomes at least
+/// `now_ms`. That is enough, because a CRL changes less than once per millisecond on average. The
+/// record gains no field, so this works at every feature level.
+#[must_use]
+pub fn advance_restored_crl(
+    restored: &[u8],
+    replaced: Option<&[u8]>,
+    now_ms: u64,
+) -> Option<Vec<u8>> {
+    let old = CrlStateRecord::decode(restored)?;
+    let replaced = replaced.and_then(CrlStateRecord::decode);
+    let replaced = replaced.unwrap_or_default();
+    let change = CrlChange {
+        number: now_ms.max(old.number.max(replaced.number).checked_add(1)?),
+        at: now_ms.max(old.changed_at.max(replaced.changed_at).checked_add(1)?),
+        added: None,
+        removed: Vec::new(),
+    };
+
+    let digest = old.delta_position().followed_by(&change).ok()?.digest;
+    let previous_modified = old
+        .delta_last_modified()
+        .max(replaced.delta_last_modified());
+    let stamp = old.stamp.is_some().then(|| CrlChangeStamp {
+        digest,
+        modified: next_last_modified(previous_modified, change.at),
+    });
+    let state = CrlStateRecord {
+        number: change.number,
+        changed_at: change.at,
+        complete: change.number,
+        complete_at: change.at,
+        complete_stamp: stamp.clone(),
+        stamp,
+        size: old.size,
+    };
+    Some(state.encode().ok()?.to_vec())
+}
+
 fn append_change(
     cx: Cx<'_>,
     crl_id: &str,
@@ -297,4 +344,36 @@ pub(crate) async fn changes_between(
         changes.push(change);
     }
     Ok((position == *to).then_some(changes))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_restored_crl_is_ahead_of_the_clock_and_of_the_state_that_it_replaces() {
+        let state = |number: u64, at: u64| json!({ "number": number, "changed_at": at, "complete": 1, "complete_at": 1 });
+        let restored = state(2, 10).to_string();
+        for (replaced, now_ms, want_number, want_at) in [
+            (None, 5000, 5000, 5000),
+            (Some(state(4, 20)), 5000, 5000, 5000),
+            // The clock was set back.
+            (Some(state(9000, 8000)), 5000, 9001, 8001),
+            (None, 0, 3, 11),
+            (Some(json!("malformed")), 5000, 5000, 5000),
+        ] {
+            let replaced = replaced.map(|state| state.to_string().into_bytes());
+            let advanced = advance_restored_crl(restored.as_bytes(), replaced.as_deref(), now_ms);
+            let advanced: Value = serde_json::from_slice(&advanced.unwrap()).unwrap();
+            // A record of feature level 1 stays one.
+            let want = json!({
+                "number": want_number, "changed_at": want_at,
+                "complete": want_number, "complete_at": want_at,
+            });
+            assert_eq!(advanced, want);
+        }
+        assert_eq!(advance_restored_crl(b"{", None, 1), None);
+    }
 }

@@ -91,4 +91,7 @@ mod time;
 mod time_index;
 mod x509;
 
-pub use self::table::endpoints;
+pub use self::{
+    crl_log::{CRL_STATE_FOLDER, advance_restored_crl},
+    table::endpoints,
+};
