@@ -31,6 +31,21 @@ async fn a_restore_through_any_node_is_the_leaders_and_of_any_size() {
 }
 
 #[tokio::test]
+async fn a_request_for_a_pause_never_becomes_an_ordinary_restore() {
+    // The test's node does not implement the paused state.
+    let (cluster, nodes, token) = Cluster::start(2).await;
+    for suffix in ["-paused", "-force-paused", "?paused=true"] {
+        for node in &nodes {
+            let path = format!("{SAVE}{suffix}");
+            let response = node.send(request("POST", &path, &token, "file")).await;
+            assert_eq!(response.code(), 400, "{path}");
+            assert!(response.error().contains("paused"), "{response:?}");
+        }
+    }
+    assert!(cluster.restored.lock().unwrap().is_empty());
+}
+
+#[tokio::test]
 async fn nothing_is_given_or_taken_without_a_root_token() {
     let (cluster, nodes, _token) = Cluster::start(2).await;
     for node in &nodes {

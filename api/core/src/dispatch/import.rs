@@ -1,4 +1,5 @@
-//! Restricts requests while an import from Vault or OpenBao has not been activated.
+//! Restricts requests while an import from Vault or OpenBao, or a paused restore, has not been
+//! activated.
 //!
 //! The state of the import is `mounts.import.1`; the first part of that pair is its log index.
 

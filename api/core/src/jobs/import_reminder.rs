@@ -1,5 +1,5 @@
-//! Warns about an import that has not been activated: until then, expired credentials stay valid in
-//! other systems.
+//! Warns about an import or a paused restore that has not been activated: until then, expired
+//! credentials stay valid in other systems.
 
 use std::time::{Duration, Instant};
 
@@ -24,7 +24,7 @@ impl ImportReminder {
         if self.is_paused.replace(is_paused) != Some(is_paused) {
             describe_gauge!(
                 IMPORT_PAUSED_METRIC,
-                "1 on the leader while an import is not activated"
+                "1 on the leader while an import or a paused restore is not activated"
             );
             gauge!(IMPORT_PAUSED_METRIC).set(u8::from(is_paused));
         }
@@ -36,9 +36,13 @@ impl ImportReminder {
         {
             self.last_warned_at = Some(Instant::now());
             tracing::warn!(
-                "the import is not activated: leases are not revoked, credentials are not rotated \
-                 and CRLs are not rebuilt on schedule until `strongroom operator import \
-                 -activate` is run"
+                "{}: leases are not revoked, credentials are not rotated and CRLs are not rebuilt \
+                 on schedule{} until `strongroom operator import -activate` is run",
+                import.pause_reason(),
+                match import.paused_restore {
+                    Some(_) => ", and no backup is written,",
+                    None => "",
+                }
             );
         }
     }

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+pub use super::restore_impact::RestoreImpact;
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::ports_restore::*;
@@ -22,6 +23,50 @@ pub struct RestoreOptions {
     pub verify_only: bool,
     /// Accepts values whose seal key is missing. Only with `creates_cluster`.
     pub allow_data_loss: bool,
+}
+
+/// A restore, or its verification.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RestoreRequest {
+    /// See [`RestoreOptions`].
+    pub options: RestoreOptions,
+    /// Leaves the cluster paused: until it is activated, it changes no external system, and neither
+    /// writes nor deletes backups.
+    pub paused: bool,
+}
+
+impl From<RestoreOptions> for RestoreRequest {
+    fn from(options: RestoreOptions) -> Self {
+        Self {
+            options,
+            paused: false,
+        }
+    }
+}
+
+/// The result of a [`RestoreRequest`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct RestoreOutcome {
+    /// See [`SnapshotReport`].
+    #[serde(flatten)]
+    pub report: SnapshotReport,
+    /// What the restore undoes. It is empty on an uninitialized node, and `None` if the node does
+    /// not compare snapshots.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub impact: Option<RestoreImpact>,
+}
+
+impl RestoreOutcome {
+    /// The outcome on a node that compares snapshots.
+    #[must_use]
+    pub fn new(report: SnapshotReport, impact: RestoreImpact) -> Self {
+        Self {
+            report,
+            impact: Some(impact),
+        }
+    }
 }
 
 /// The findings of a restore's checks, if they passed.

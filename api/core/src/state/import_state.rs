@@ -1,4 +1,6 @@
-//! The state of an import from Vault or OpenBao, and what the cluster may do in each phase.
+//! The state of an import from Vault or OpenBao, and what the cluster may do in each phase. A
+//! paused restore uses the same record, and has the restrictions of an import that is not
+//! activated.
 //!
 //! Invariants
 //! - [`ImportState`] is loaded with the mount table and changes its version, so every request sees
@@ -54,6 +56,10 @@ pub(crate) struct ImportState {
     pub(crate) unused_salts: BTreeMap<String, Secret>,
     /// The audited headers that the import has added.
     pub(crate) added_headers: BTreeSet<String>,
+    /// The ID of the snapshot that was restored into the paused state, until the cluster is
+    /// activated. The other fields are the snapshot's, and describe an earlier import or none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) paused_restore: Option<String>,
 }
 
 impl StoredRecord for ImportState {
@@ -66,10 +72,11 @@ impl ImportState {
         matches!(self.phase, ImportPhase::Loading | ImportPhase::Discarding)
     }
 
-    /// Whether there is an import that is not activated. External systems must then not be changed,
-    /// because the source cluster may still manage them.
+    /// Whether there is an import or a paused restore that is not activated. External systems must
+    /// then not be changed, because the source cluster may still manage them.
     pub(crate) fn is_unactivated(&self) -> bool {
-        !matches!(self.phase, ImportPhase::None | ImportPhase::Active)
+        self.paused_restore.is_some()
+            || !matches!(self.phase, ImportPhase::None | ImportPhase::Active)
     }
 
     /// Fails while the data [is incomplete](ImportState::is_incomplete).
@@ -91,15 +98,29 @@ impl ImportState {
         if !self.is_unactivated() {
             return Ok(());
         }
-        Err(Failure::bad_request(
-            "the import is not activated, so credentials are not created, renewed or revoked, \
-             and nothing is rotated; run `strongroom operator import -activate` after stopping \
-             the source",
-        ))
+        Err(Failure::BadRequest(format!(
+            "{}, so credentials are not created, renewed or revoked, and nothing is rotated; run \
+             `strongroom operator import -activate` after stopping the source",
+            self.pause_reason()
+        )))
     }
 
-    /// Fails after activation.
-    pub(crate) fn require_not_activated(&self) -> Result<(), Failure> {
+    /// Why the cluster [is not activated](ImportState::is_unactivated), for messages.
+    pub(crate) fn pause_reason(&self) -> &'static str {
+        match self.paused_restore {
+            Some(_) => "the cluster was restored into the paused state",
+            None => "the import is not activated",
+        }
+    }
+
+    /// Fails unless an import may be loaded or discarded.
+    pub(crate) fn require_modifiable(&self) -> Result<(), Failure> {
+        if self.paused_restore.is_some() {
+            return Err(Failure::bad_request(
+                "the cluster holds a paused restore, whose data cannot be discarded or imported \
+                 into; activate it, or end the drill by wiping the nodes",
+            ));
+        }
         if self.phase == ImportPhase::Active {
             return Err(Failure::bad_request(
                 "an import was activated on this cluster, \

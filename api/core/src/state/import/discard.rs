@@ -76,7 +76,7 @@ pub(crate) async fn discard(
     let storage = core.storage();
     let round_deadline = Instant::now() + ROUND_DURATION;
     let mut import = ImportState::clone(&table.import.1);
-    import.require_not_activated()?;
+    import.require_modifiable()?;
     if import.phase == ImportPhase::None {
         return Ok(true);
     }

@@ -6,6 +6,9 @@
 //! everything written since). The mount table carries its [`ImportState`] as `import.1`, and the
 //! audit devices as `audit.1`.
 //!
+//! A paused restore is shown and activated here too, but can never be discarded: its data may be
+//! the only copy.
+//!
 //! The snapshot's SHA-256 is in the URL path so that it is readable in the audit log, where fields
 //! are hashed. A batch is a raw body, which audit devices do not record.
 
@@ -43,7 +46,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint<Sys>> {
         write("import/batch/{id}/{sequence}", load_batch,         "Stores a batch of records in the internal format of `strongroom operator import`; requires a root token").runs_on(Leader).accepts_raw_body(),
         read ("import/audit-test",            test_audit_devices, "Tests the audit devices of an unfinished import on the node that responds; requires a root token"),
         write("import/finish/{id}",           finish_import,      "Completes an import, so that the cluster serves it without changing other systems; requires a root token").runs_on(Leader),
-        write("import/activate",              activate_import,    "Starts lease revocation and credential rotation, and permanently disables importing; requires a root token").runs_on(Leader),
+        write("import/activate",              activate_import,    "Starts lease revocation and credential rotation after an import or a paused restore; after an import, permanently disables importing; requires a root token").runs_on(Leader),
         write("import/discard",               discard_import,     "Deletes an import that is not activated, and everything written since, without revoking anything; requires a root token").runs_on(Leader),
     ];
     rows.into_iter().map(|row| row.sudo().requires_feature(Feature::Import)).collect()
@@ -54,11 +57,13 @@ pub(crate) fn endpoints() -> Vec<Endpoint<Sys>> {
 struct ImportStatusResponse {
     /// `none`: there is no import. `loading`: the data is incomplete, and the cluster serves no
     /// clients. `loaded`: it serves them, and changes no other system. `active`: it works normally.
-    #[schemars(extend("enum" = ["none", "loading", "loaded", "active"]))]
+    /// `paused`: a snapshot was restored into the paused state, which is like `loaded`, but without
+    /// backups.
+    #[schemars(extend("enum" = ["none", "loading", "loaded", "active", "paused"]))]
     state: &'static str,
     /// Whether a discard has started and is not complete. Repeat the request to continue it.
     discarding: bool,
-    /// The ID of the import.
+    /// The ID of the import or, in the state `paused`, of the restored snapshot.
     id: String,
     /// The product that wrote the snapshot.
     product: String,
@@ -91,13 +96,14 @@ impl ImportStatusResponse {
     fn new(import: &ImportState, table: &MountTable) -> Self {
         Self {
             state: match import.phase {
+                _ if import.paused_restore.is_some() => "paused",
                 ImportPhase::None => "none",
                 ImportPhase::Loading | ImportPhase::Discarding => "loading",
                 ImportPhase::Loaded => "loaded",
                 ImportPhase::Active => "active",
             },
             discarding: import.phase == ImportPhase::Discarding,
-            id: import.id.clone(),
+            id: import.paused_restore.as_ref().unwrap_or(&import.id).clone(),
             product: import.product.clone(),
             product_version: import.product_version.clone(),
             sha256: import.sha256.clone(),
@@ -124,10 +130,10 @@ fn require_root_token(sys: &Sys) -> Result<&str, Failure> {
     Ok(&cached_token.id)
 }
 
-/// Fails unless the caller has a root token and no import has been activated.
-async fn require_root_and_not_activated(sys: &Sys) -> Result<(), Failure> {
+/// Fails unless the caller has a root token and an import may be loaded or discarded.
+async fn require_root_and_modifiable(sys: &Sys) -> Result<(), Failure> {
     require_root_token(sys)?;
-    sys.mounts().await?.import.1.require_not_activated()
+    sys.mounts().await?.import.1.require_modifiable()
 }
 
 /// Commits immediately instead of with the response, because retries are recognized by the import
@@ -145,7 +151,9 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<ImportStatusResp
     let storage = sys.core()?.storage();
     let table = sys.mounts().await?;
     let mut status = ImportStatusResponse::new(&table.import.1, &table);
-    if table.import.1.phase == ImportPhase::None {
+    if table.import.1.paused_restore.is_some() {
+        status.contents = vec!["a paused restore".to_owned()];
+    } else if table.import.1.phase == ImportPhase::None {
         status.contents = import::begin::describe_existing_data(storage, &table).await?;
     } else if let Some((progress, _)) = ImportProgress::read(storage).await? {
         (status.batches, status.items) = (progress.batches, progress.items);
@@ -171,7 +179,7 @@ async fn begin_import(
     params: BeginImportRequest,
 ) -> Result<Data<ImportStatusResponse>, Failure> {
     let sys = cx.engine;
-    require_root_and_not_activated(sys).await?;
+    require_root_and_modifiable(sys).await?;
     if params.version != VERSION {
         return Err(Failure::BadRequest(format!(
             "the importing command must have the server's version, {VERSION}"
@@ -235,7 +243,7 @@ async fn load_batch(
     ImportBatchPath { id, sequence }: ImportBatchPath,
 ) -> Result<(), Failure> {
     let sys = cx.engine;
-    require_root_and_not_activated(sys).await?;
+    require_root_and_modifiable(sys).await?;
     let items: Vec<ImportItem> = record::decode(cx.request.body)
         .map_err(|_| Failure::bad_request("the body is not a batch in this version's format"))?;
     let core = sys.core()?;
@@ -256,7 +264,7 @@ async fn test_audit_devices(
     (): (),
 ) -> Result<Data<ImportAuditTestResponse>, Failure> {
     let sys = cx.engine;
-    require_root_and_not_activated(sys).await?;
+    require_root_and_modifiable(sys).await?;
     let storage = sys.core()?.storage();
     let table = sys.mounts().await?;
     let failures = Box::pin(import::finish::test_devices(storage, &table)).await?;
@@ -316,7 +324,7 @@ async fn finish_import(
     FinishImportRequest { id, items }: FinishImportRequest,
 ) -> Result<Data<ImportStatusResponse>, Failure> {
     let sys = cx.engine;
-    require_root_and_not_activated(sys).await?;
+    require_root_and_modifiable(sys).await?;
     let table = sys.mounts().await?;
     let mut state = ImportState::clone(&table.import.1);
     if state.phase == ImportPhase::Loaded && state.id == id && state.items == items {
@@ -355,9 +363,16 @@ async fn activate_import(
     ActivateImportRequest { id }: ActivateImportRequest,
 ) -> Result<Data<ImportStatusResponse>, Failure> {
     let sys = cx.engine;
-    require_root_and_not_activated(sys).await?;
+    require_root_token(sys)?;
     let table = sys.mounts().await?;
     let mut state = ImportState::clone(&table.import.1);
+    if let Some(snapshot_id) = state.paused_restore.take() {
+        if !id.is_empty() && id != snapshot_id {
+            return Err(Failure::bad_request("the paused restore has another ID"));
+        }
+        return activate_restore(sys, &state, &table).map(Data);
+    }
+    state.require_modifiable()?;
     if state.phase != ImportPhase::Loaded {
         return Err(Failure::bad_request(
             "there is no completely loaded import to activate",
@@ -383,6 +398,23 @@ async fn activate_import(
     // Commit with the response, so that a retry gets that response instead of an error.
     sys.commit_with_response(batch);
     Ok(Data(ImportStatusResponse::new(&state, &table)))
+}
+
+/// Stores `state`, from which the pause has been removed. An import that was not activated when the
+/// snapshot was saved needs its own activation.
+fn activate_restore(
+    sys: &Sys,
+    state: &ImportState,
+    table: &MountTable,
+) -> Result<ImportStatusResponse, Failure> {
+    let mut batch = Batch::default();
+    state.store(table, &mut batch)?;
+    sys.commit_with_response(batch);
+    let mut status = ImportStatusResponse::new(state, table);
+    if !state.is_unactivated() {
+        status.state = "active";
+    }
+    Ok(status)
 }
 
 async fn discard_import(cx: SysContext<'_>, (): ()) -> Result<Data<ImportStatusResponse>, Failure> {

@@ -1,30 +1,41 @@
-//! `sys/storage/raft/snapshot`, `snapshot-force` and `snapshot-verify`. Their bodies are streamed;
-//! see `http/snapshot.rs`.
+//! `sys/storage/raft/snapshot`, and the paths beside it that restore or verify one. Their bodies
+//! are streamed; see `http/snapshot.rs`.
 
 use strongroom_kit::{
-    Endpoint, Failure, Operation, RequestFields, Response, UntypedParams, read, write,
+    Endpoint, Failure, Operation, RequestFields, Response, UntypedParams, read,
+    request::Capabilities, write,
 };
 
 use crate::{
     message::{fields::parse_bool, response, upload::UploadBody},
-    ports::restore::{RestoreOptions, WARNING_HEADER},
+    ports::restore::{RestoreOptions, RestoreRequest, WARNING_HEADER},
     sys::{Sys, SysContext, node::NodeSnapshots},
 };
 
 const SNAPSHOT_PATH: &str = "storage/raft/snapshot";
 const FORCE_RESTORE_PATH: &str = "storage/raft/snapshot-force";
-/// A path of its own instead of a parameter of a restore, because version 0.1.0 would ignore that
-/// parameter and restore the snapshot.
+// The following are paths instead of parameters, because an older version would ignore a parameter
+// and run an ordinary restore.
 const VERIFY_PATH: &str = "storage/raft/snapshot-verify";
+const PAUSED_RESTORE_PATH: &str = "storage/raft/snapshot-paused";
+const FORCE_PAUSED_RESTORE_PATH: &str = "storage/raft/snapshot-force-paused";
+
+/// The maximum size of a response's warning headers. Proxies commonly reject a response whose
+/// headers exceed 4 KiB, which would make a successful restore look failed.
+const MAX_WARNING_HEADER_BYTES: usize = 3000;
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::Write;
     vec![
-        read (SNAPSHOT_PATH,      save_snapshot,    "Downloads an encrypted snapshot of all data").with_side_effects(),
-        write(SNAPSHOT_PATH,      restore_snapshot, "Restores a snapshot, which replaces all data").with_side_effects(),
-        write(FORCE_RESTORE_PATH, restore_snapshot, "Restores a snapshot without verifying its sealed checksums, and without confirmation from unreachable nodes").with_side_effects(),
-        write(VERIFY_PATH,        restore_snapshot, "Runs the checks of a restore without changing anything; with `?force=true`, runs those of a forced restore").with_side_effects()
+        read (SNAPSHOT_PATH,             save_snapshot,    "Downloads an encrypted snapshot of all data").with_side_effects(),
+        write(SNAPSHOT_PATH,             restore_snapshot, "Restores a snapshot, which replaces all data; with `?report=true`, responds with what was undone").with_side_effects(),
+        write(FORCE_RESTORE_PATH,        restore_snapshot, "Restores a snapshot without verifying its sealed checksums, without confirmation from unreachable nodes, and even if the continuous backup lacks changes").with_side_effects(),
+        write(PAUSED_RESTORE_PATH,       restore_snapshot, "Restores a snapshot into the paused state, in which no external system or backup is changed until `sys/import/activate`").with_side_effects()
+            .vault_equivalents("storage/raft/snapshot-", &[(Write, "storage/raft/snapshot")]),
+        write(FORCE_PAUSED_RESTORE_PATH, restore_snapshot, "Restores a snapshot into the paused state, skipping the checks that `snapshot-force` skips").with_side_effects()
+            .vault_equivalents("storage/raft/snapshot-force", &[(Write, "storage/raft/snapshot-force")]),
+        write(VERIFY_PATH,               restore_snapshot, "Runs the checks of a restore and reports what it would undo, without changing anything; accepts `?force=true` and `?paused=true`").with_side_effects()
             .vault_equivalents("storage/raft/snapshot-", &[(Write, "storage/raft/snapshot")]),
     ]
 }
@@ -33,7 +44,14 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 pub(crate) fn is_streamed(operation: Operation, path: &str) -> bool {
     match operation {
         Operation::Read => path == SNAPSHOT_PATH,
-        Operation::Write => matches!(path, SNAPSHOT_PATH | FORCE_RESTORE_PATH | VERIFY_PATH),
+        Operation::Write => matches!(
+            path,
+            SNAPSHOT_PATH
+                | FORCE_RESTORE_PATH
+                | PAUSED_RESTORE_PATH
+                | FORCE_PAUSED_RESTORE_PATH
+                | VERIFY_PATH
+        ),
         Operation::List | Operation::Patch | Operation::Delete => false,
     }
 }
@@ -46,14 +64,21 @@ async fn save_snapshot(cx: SysContext<'_>, _: UntypedParams) -> Result<(), Failu
 }
 
 async fn restore_snapshot(cx: SysContext<'_>, _: UntypedParams) -> Result<Response, Failure> {
-    let options = restore_options(cx.request.path, cx.request.fields)?;
-    if options.allow_data_loss {
+    let sys = cx.engine;
+    let mut call = RestoreCall::parse(cx.request.path, cx.request.fields)?;
+    if call.request.options.allow_data_loss {
         let reason = "allow_data_loss is accepted only by a node that is not initialized";
         return Err(Failure::bad_request(reason));
     }
-    let upload = cx.engine.upload.as_ref();
-    let upload = upload.ok_or_else(Failure::unsupported_path)?;
-    run_restore(cx.engine.node.snapshots(), upload, options).await
+    // The names come from all namespaces, and the right to restore does not include reading them.
+    call.shows_names = sys.caller()?.has_capabilities(
+        &sys.namespace,
+        &["sys/", cx.request.path].concat(),
+        Operation::Write,
+        Capabilities::SUDO,
+    );
+    let upload = sys.upload.as_ref().ok_or_else(Failure::unsupported_path)?;
+    call.run(sys.node.snapshots(), upload).await
 }
 
 /// Restores on a node that belongs to no cluster. There is nothing to protect yet, no token and no
@@ -64,45 +89,109 @@ pub(crate) async fn create_cluster(
     query: &RequestFields,
     upload: &UploadBody,
 ) -> Result<Response, Failure> {
-    let options = RestoreOptions {
-        creates_cluster: true,
-        ..restore_options(path, query)?
-    };
-    run_restore(node, upload, options).await
+    let mut call = RestoreCall::parse(path, query)?;
+    call.request.options.creates_cluster = true;
+    call.run(node, upload).await
 }
 
-fn restore_options(path: &str, query: &RequestFields) -> Result<RestoreOptions, Failure> {
-    let flag = |name: &str| match query.get(name) {
-        None => Ok(false),
-        Some(value) => {
-            let value = value.as_str().and_then(parse_bool);
-            value.ok_or_else(|| Failure::BadRequest(format!("{name} must be true or false")))
+/// A restore, and the form of its response.
+struct RestoreCall {
+    request: RestoreRequest,
+    /// The client wants a report instead of Vault's empty response.
+    wants_report: bool,
+    /// The report may name the affected keys, roles and mounts.
+    shows_names: bool,
+}
+
+impl RestoreCall {
+    fn parse(path: &str, query: &RequestFields) -> Result<Self, Failure> {
+        let flag = |name: &str| match query.get(name) {
+            None => Ok(false),
+            Some(value) => {
+                let value = value.as_str().and_then(parse_bool);
+                value.ok_or_else(|| Failure::BadRequest(format!("{name} must be true or false")))
+            }
+        };
+        let verify_only = path == VERIFY_PATH;
+        let is_paused_path = matches!(path, PAUSED_RESTORE_PATH | FORCE_PAUSED_RESTORE_PATH);
+        let paused = flag("paused")?;
+        if paused && !verify_only && !is_paused_path {
+            return Err(Failure::bad_request(
+                "paused is not a parameter of this path; use sys/storage/raft/snapshot-paused",
+            ));
         }
-    };
-    Ok(RestoreOptions {
-        creates_cluster: false,
-        force: path == FORCE_RESTORE_PATH || (path == VERIFY_PATH && flag("force")?),
-        verify_only: path == VERIFY_PATH,
-        allow_data_loss: flag("allow_data_loss")?,
-    })
+
+        let options = RestoreOptions {
+            creates_cluster: false,
+            force: matches!(path, FORCE_RESTORE_PATH | FORCE_PAUSED_RESTORE_PATH)
+                || (verify_only && flag("force")?),
+            verify_only,
+            allow_data_loss: flag("allow_data_loss")?,
+        };
+        Ok(Self {
+            request: RestoreRequest {
+                options,
+                paused: paused || is_paused_path,
+            },
+            wants_report: verify_only || flag("report")?,
+            shows_names: false,
+        })
+    }
+
+    async fn run(self, node: &dyn NodeSnapshots, upload: &UploadBody) -> Result<Response, Failure> {
+        let mut outcome = node.execute_restore(upload.take(), self.request).await?;
+        let mut warnings = std::mem::take(&mut outcome.report.warnings);
+        if let Some(impact) = &mut outcome.impact {
+            warnings.extend(impact.warnings());
+            if !self.shows_names {
+                impact.redact();
+            }
+        }
+        if !self.request.options.verify_only {
+            for warning in &warnings {
+                tracing::warn!("a snapshot was restored: {warning}");
+            }
+        }
+
+        if self.wants_report || outcome.report.point_in_time.is_some() {
+            let mut response = Response::from_data(&outcome)?;
+            response.warnings = warnings;
+            return Ok(response);
+        }
+        let mut response = Response::default();
+        let values = warning_headers(&warnings).into_iter();
+        response
+            .headers
+            .extend(values.map(|value| (WARNING_HEADER, value)));
+        Ok(response)
+    }
 }
 
-async fn run_restore(
-    node: &dyn NodeSnapshots,
-    upload: &UploadBody,
-    options: RestoreOptions,
-) -> Result<Response, Failure> {
-    let report = node.restore_with(upload.take(), options).await?;
-    if options.verify_only || report.point_in_time.is_some() {
-        let mut response = Response::from_data(&report)?;
-        response.warnings = report.warnings;
-        return Ok(response);
+/// The header values for as many of `warnings` as fit.
+fn warning_headers(warnings: &[String]) -> Vec<String> {
+    let mut values = Vec::new();
+    let mut size = 0;
+    for warning in warnings {
+        size += WARNING_HEADER.len() + warning.len() + ": \r\n".len();
+        if size > MAX_WARNING_HEADER_BYTES {
+            let omitted = warnings.len() - values.len();
+            values.push(format!("{omitted} more warning(s) are in the leader's log"));
+            break;
+        }
+        values.push(warning.replace(char::is_control, " "));
     }
-    let mut response = Response::default();
-    for warning in report.warnings {
-        tracing::warn!("a snapshot was restored: {warning}");
-        let value = warning.replace(char::is_control, " ");
-        response.headers.push((WARNING_HEADER, value));
+    values
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warning_headers_are_bounded_and_say_what_they_omit() {
+        assert_eq!(warning_headers(&["a\nb".to_owned()]), ["a b"]);
+        let values = warning_headers(&vec!["x".repeat(900); 10]);
+        assert_eq!(values.len(), 4);
+        assert!(values[3].starts_with("7 more"));
     }
-    Ok(response)
 }

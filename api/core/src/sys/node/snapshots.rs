@@ -4,7 +4,7 @@ use async_trait::async_trait;
 
 use crate::ports::{
     BodyStream, SnapshotError,
-    restore::{RestoreOptions, SnapshotReport},
+    restore::{RestoreOptions, RestoreOutcome, RestoreRequest, SnapshotReport},
 };
 
 /// The health of continuous backup, which only the leader knows. It is not stored.
@@ -45,6 +45,22 @@ pub trait NodeSnapshots: Send + Sync {
         file: BodyStream,
         options: RestoreOptions,
     ) -> Result<SnapshotReport, SnapshotError>;
+    /// Like [`NodeSnapshots::restore_with`], but can restore into the paused state, and reports
+    /// what the restore undoes. The default does neither.
+    async fn execute_restore(
+        &self,
+        file: BodyStream,
+        request: RestoreRequest,
+    ) -> Result<RestoreOutcome, SnapshotError> {
+        if request.paused {
+            let reason = "this node cannot restore into the paused state; nothing was changed";
+            return Err(SnapshotError::BadSnapshot(reason.to_owned()));
+        }
+        Ok(RestoreOutcome {
+            report: self.restore_with(file, request.options).await?,
+            impact: None,
+        })
+    }
     /// Whether this node belongs to no cluster yet, so that it can create one from a snapshot.
     fn is_empty(&self) -> bool;
 }

@@ -1,0 +1,225 @@
+//! What a restore undoes, as counts and a bounded number of names.
+//!
+//! Invariant: [`RestoreImpact::warnings`] contains no names, because warnings are written to the
+//! log and to audit devices in plaintext.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+
+/// The maximum number of names of one kind.
+const MAX_NAMES: usize = 10;
+/// Longer names are truncated.
+const MAX_NAME_CHARS: usize = 200;
+
+/// A kind of effect, in the order in which they are reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ImpactKind {
+    UnrelatedSnapshot,
+    ComparisonIncomplete,
+    ValuesNotCompared,
+    BackupDisabled,
+    BackupChanged,
+    PauseEnded,
+    SchedulesLost,
+    SchedulesChanged,
+    AuditDevicesLost,
+    AuditDevicesRevived,
+    TransitVersionsLost,
+    KeysLost,
+    PasswordsLost,
+    LeasesLost,
+    RevocationsLost,
+    CertificatesLost,
+    TransitVersionsRevived,
+    KeysRevived,
+    TokensRevived,
+    WrappingTokensRevived,
+    SecretIdsRevived,
+    LoginsRevived,
+    LeasesRevived,
+    TokensLost,
+    AccessChanged,
+    MountsLost,
+    MountsRevived,
+    SecretsLost,
+    SecretsRevived,
+    BarrierKeyReverted,
+    FeatureLevelLowered,
+    OtherChanges,
+}
+
+impl ImpactKind {
+    fn warning(self, count: u64) -> String {
+        let text = match self {
+            Self::UnrelatedSnapshot => {
+                "the snapshot is of an unrelated cluster, so its data cannot be compared: all \
+                 current keys, passwords, leases, tokens and secrets are lost"
+            }
+            Self::ComparisonIncomplete => {
+                "the comparison with the current data failed or timed out, so the restore may undo \
+                 more than is listed; the server's log has the cause"
+            }
+            Self::ValuesNotCompared => {
+                "{n} value(s) could not be read, so the restore may undo more than is listed"
+            }
+            Self::BackupDisabled => {
+                "continuous backup is turned off: write sys/storage/raft/backup/config again"
+            }
+            Self::BackupChanged => {
+                "continuous backup gets the snapshot's configuration: check its status"
+            }
+            Self::PauseEnded => {
+                "the cluster is paused, and the restore activates it: it revokes leases and \
+                 rotates credentials; -paused prevents that"
+            }
+            Self::SchedulesLost => "{n} snapshot schedule(s) are removed: write them again",
+            Self::SchedulesChanged => "{n} snapshot schedule(s) get the snapshot's settings",
+            Self::AuditDevicesLost => {
+                "{n} audit device(s) are disabled or get the snapshot's settings"
+            }
+            Self::AuditDevicesRevived => "{n} disabled audit device(s) are enabled again",
+            Self::TransitVersionsLost => {
+                "{n} transit key version(s) are lost: what they have encrypted cannot be decrypted"
+            }
+            Self::KeysLost => "{n} CA, OIDC, TOTP, MFA or managed key(s) are lost",
+            Self::PasswordsLost => {
+                "{n} password(s) of external systems are lost or revert to a value that the \
+                 system may reject: reset them there"
+            }
+            Self::LeasesLost => {
+                "{n} lease(s) or pending revocation(s) are lost, so their credentials may never \
+                 be revoked: revoke them in their systems"
+            }
+            Self::RevocationsLost => {
+                "{n} revocation(s) of certificates, CRLs or role tags are undone: repeat them"
+            }
+            Self::CertificatesLost => {
+                "{n} issued certificate(s) are forgotten, and cannot be revoked by serial number"
+            }
+            Self::TransitVersionsRevived => {
+                "{n} deleted, trimmed or restricted transit key(s) or version(s) are usable again"
+            }
+            Self::KeysRevived => "{n} deleted CA, OIDC, TOTP, MFA or managed key(s) return",
+            Self::TokensRevived => "{n} revoked or used token(s) are valid again: revoke them",
+            Self::WrappingTokensRevived => "{n} wrapping token(s) can be unwrapped again",
+            Self::SecretIdsRevived => {
+                "{n} used or destroyed secret ID(s) or SSH one-time password(s) are valid again"
+            }
+            Self::LoginsRevived => "{n} former password(s) of users are valid again",
+            Self::LeasesRevived => {
+                "{n} revoked lease(s) return, although their credentials may no longer exist"
+            }
+            Self::TokensLost => "{n} newer token(s) stop working",
+            Self::AccessChanged => "{n} change(s) to policies, entities or groups are undone",
+            Self::MountsLost => "{n} mount(s) are removed with their data",
+            Self::MountsRevived => "{n} disabled mount(s) return with their data",
+            Self::SecretsLost => "{n} KV secret(s) are lost or revert to an earlier state",
+            Self::SecretsRevived => "{n} deleted KV secret(s) return",
+            Self::BarrierKeyReverted => {
+                "an earlier barrier key is active again: run `operator rotate`"
+            }
+            Self::FeatureLevelLowered => {
+                "the feature level falls to the snapshot's: run `operator upgrade finalize`"
+            }
+            Self::OtherChanges => {
+                "changes to roles and other settings are not compared, and are undone too"
+            }
+        };
+        text.replace("{n}", &count.to_string())
+    }
+}
+
+/// The effects of one kind.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+struct ImpactFinding {
+    kind: ImpactKind,
+    count: u64,
+    /// The first of the affected keys, roles or mounts, in sorted order.
+    names: BTreeSet<String>,
+    /// Whether `names` is incomplete.
+    more_names: bool,
+}
+
+/// What exists now and is lost in a restore, and what was removed and returns. It is serialized as
+/// a list of `kind`, `count`, `names` and `more_names`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RestoreImpact(BTreeMap<ImpactKind, ImpactFinding>);
+
+impl RestoreImpact {
+    /// The result of a comparison that could not start.
+    #[must_use]
+    pub fn unknown() -> Self {
+        let mut impact = Self::default();
+        impact.add(ImpactKind::ComparisonIncomplete, None);
+        impact
+    }
+
+    /// One warning for each kind of effect, without names.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let findings = self.0.values();
+        findings
+            .map(|finding| finding.kind.warning(finding.count))
+            .collect()
+    }
+
+    /// Counts one effect.
+    pub(crate) fn add(&mut self, kind: ImpactKind, name: Option<&str>) {
+        let finding = self.0.entry(kind).or_insert_with(|| ImpactFinding {
+            kind,
+            count: 0,
+            names: BTreeSet::new(),
+            more_names: false,
+        });
+        finding.count += 1;
+        let name = name.map(|name| name.chars().take(MAX_NAME_CHARS).collect::<String>());
+        finding.names.extend(name);
+        if finding.names.len() > MAX_NAMES {
+            finding.names.pop_last();
+            finding.more_names = true;
+        }
+    }
+
+    /// Removes the names, for a caller who may not see them.
+    pub(crate) fn redact(&mut self) {
+        for finding in self.0.values_mut() {
+            finding.more_names |= !finding.names.is_empty();
+            finding.names.clear();
+        }
+    }
+}
+
+impl Serialize for RestoreImpact {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.values())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn names_are_bounded_and_never_in_a_warning() {
+        let mut impact = RestoreImpact::default();
+        for number in (0..100).rev() {
+            let name = format!("private-{number:02}-{}", "x".repeat(1000));
+            impact.add(ImpactKind::TransitVersionsLost, Some(&name));
+        }
+        let finding = json!(impact)[0].take();
+        let names = finding["names"].as_array().unwrap();
+        assert_eq!((names.len(), &finding["count"]), (MAX_NAMES, &json!(100)));
+        let first = names[0].as_str().unwrap();
+        assert!(first.starts_with("private-00") && first.len() == MAX_NAME_CHARS);
+        assert_eq!(finding["more_names"], true);
+
+        let warnings = impact.warnings().concat();
+        assert!(warnings.starts_with("100 transit") && !warnings.contains("private"));
+        impact.redact();
+        assert!(!json!(impact).to_string().contains("private"));
+    }
+}

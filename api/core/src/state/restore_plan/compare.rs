@@ -1,0 +1,340 @@
+//! Compares a snapshot with the current data.
+//!
+//! A cluster's names are always encrypted with the same key, so both sides sort alike, and one pass
+//! over each finds the values that differ. Only those that a [rule](super::rules) concerns are
+//! decrypted.
+//!
+//! Invariant: the comparison cannot fail. What it could not compare is part of its result.
+
+use std::{cmp::Ordering, collections::BTreeSet, time::Duration};
+
+use bytes::Bytes;
+use futures_util::TryStreamExt as _;
+use serde_json::Value;
+use tokio::task::coop::consume_budget;
+use zeroize::{Zeroize as _, Zeroizing};
+
+use super::{
+    rules::{Condition, Difference, MatchedRule, find_rule},
+    snapshot::{
+        BACKUP_REVISION_PATH, MountFolders, OpenedSnapshot, SCHEDULES_FOLDER, SnapshotReadError,
+        StoredRows, strip_folder,
+    },
+};
+use crate::{
+    audit::AuditTable,
+    ports::restore_impact::{ImpactKind, RestoreImpact},
+    state::{core::Core, mounts::MountTable, token::WRAPPING_POLICY},
+    storage::Layer,
+};
+
+impl OpenedSnapshot<'_> {
+    /// Finds what a restore of this snapshot undoes in `core`, whose data `current_rows` reads.
+    /// `will_pause` says that the restore is into the paused state. After `timeout`, the result is
+    /// what was found until then, and says that it is incomplete.
+    pub async fn compare(
+        &self,
+        core: &Core,
+        current_rows: StoredRows,
+        will_pause: bool,
+        now_ms: u64,
+        timeout: Duration,
+    ) -> RestoreImpact {
+        let mut comparison = Comparison {
+            snapshot: self,
+            core,
+            now_ms,
+            current_mounts: MountFolders::default(),
+            impact: RestoreImpact::default(),
+        };
+        let run = Box::pin(comparison.run(current_rows, will_pause));
+        let cause = match tokio::time::timeout(timeout, run).await {
+            Ok(Ok(())) => return comparison.impact,
+            Ok(Err(SnapshotReadError::Io(error))) => error.to_string(),
+            Ok(Err(error)) => error.to_string(),
+            Err(elapsed) => elapsed.to_string(),
+        };
+        tracing::warn!(cause, "a snapshot was not completely compared");
+        let mut impact = comparison.impact;
+        impact.add(ImpactKind::ComparisonIncomplete, None);
+        impact
+    }
+}
+
+struct Comparison<'a> {
+    snapshot: &'a OpenedSnapshot<'a>,
+    core: &'a Core,
+    now_ms: u64,
+    current_mounts: MountFolders,
+    impact: RestoreImpact,
+}
+
+/// A stored value on each side.
+#[derive(Clone, Copy)]
+struct ValuePair<'a> {
+    restored: Option<&'a Bytes>,
+    current: Option<&'a Bytes>,
+}
+
+impl Comparison<'_> {
+    async fn run(
+        &mut self,
+        current_rows: StoredRows,
+        will_pause: bool,
+    ) -> Result<(), SnapshotReadError> {
+        let storage = self.core.storage();
+        let source = self.snapshot.source;
+        let table = self.core.mounts().current(storage).await?;
+        if table.import.1.is_unactivated() && !will_pause && !self.snapshot.stays_paused() {
+            self.impact.add(ImpactKind::PauseEnded, None);
+        }
+        if source.feature_level < storage.feature_level() {
+            self.impact.add(ImpactKind::FeatureLevelLowered, None);
+        }
+        self.compare_audit_devices(&table);
+        self.compare_backups().await?;
+
+        if source.barrier.prefix("sys")? != storage.barrier().prefix("sys")? {
+            self.impact.add(ImpactKind::UnrelatedSnapshot, None);
+            return Ok(());
+        }
+        self.impact.add(ImpactKind::OtherChanges, None);
+        if source.barrier.status().term < storage.barrier().status().term {
+            self.impact.add(ImpactKind::BarrierKeyReverted, None);
+        }
+        self.compare_mounts(&table);
+        self.compare_rows(current_rows).await
+    }
+
+    fn compare_audit_devices(&mut self, table: &MountTable) {
+        let Ok(restored) = self.snapshot.setting::<AuditTable>() else {
+            return self.impact.add(ImpactKind::ValuesNotCompared, None);
+        };
+        let current = &table.audit.1.devices;
+        for (path, device) in current {
+            if restored.devices.get(path) != Some(device) {
+                self.impact.add(ImpactKind::AuditDevicesLost, Some(path));
+            }
+        }
+        for path in restored.devices.keys() {
+            if !current.contains_key(path) {
+                self.impact.add(ImpactKind::AuditDevicesRevived, Some(path));
+            }
+        }
+    }
+
+    async fn compare_backups(&mut self) -> Result<(), SnapshotReadError> {
+        let backup_kinds = (ImpactKind::BackupDisabled, ImpactKind::BackupChanged);
+        self.compare_setting(BACKUP_REVISION_PATH, None, backup_kinds)
+            .await;
+
+        let current = self.core.storage().list(SCHEDULES_FOLDER).await?;
+        let mut names: BTreeSet<&str> = current.iter().map(String::as_str).collect();
+        let snapshot = self.snapshot;
+        for path in snapshot.settings.keys() {
+            names.extend(strip_folder(path, SCHEDULES_FOLDER));
+        }
+        for name in names {
+            let kinds = (ImpactKind::SchedulesLost, ImpactKind::SchedulesChanged);
+            let path = format!("{SCHEDULES_FOLDER}/{name}");
+            self.compare_setting(&path, Some(name), kinds).await;
+        }
+        Ok(())
+    }
+
+    /// Reports `lost` if the snapshot lacks the setting, and `changed` for any other difference.
+    async fn compare_setting(
+        &mut self,
+        path: &str,
+        name: Option<&str>,
+        (lost, changed): (ImpactKind, ImpactKind),
+    ) {
+        let restored = match self.snapshot.settings.get(path) {
+            Some(stored) => self.snapshot.decrypt(path, stored).await.map(Some),
+            None => Ok(None),
+        };
+        let kind = match (restored, self.read_current(path).await) {
+            (Ok(restored), Ok(current)) if restored == current => return,
+            (Ok(None), Ok(_)) => lost,
+            (Ok(Some(_)), Ok(_)) => changed,
+            (Err(_), _) | (_, Err(_)) => ImpactKind::ValuesNotCompared,
+        };
+        self.impact.add(kind, name);
+    }
+
+    fn compare_mounts(&mut self, table: &MountTable) {
+        for mount in table.mounts.values() {
+            self.current_mounts.insert(mount);
+        }
+        let (restored, current) = (&self.snapshot.mounts.0, &self.current_mounts.0);
+        for (mounts, others, kind) in [
+            (current, restored, ImpactKind::MountsLost),
+            (restored, current, ImpactKind::MountsRevived),
+        ] {
+            for (folder, mount) in mounts {
+                if !others.contains_key(folder) {
+                    self.impact.add(kind, Some(&mount.path));
+                }
+            }
+        }
+        for _ in 0..self.snapshot.unreadable_mounts {
+            self.impact.add(ImpactKind::ValuesNotCompared, None);
+        }
+    }
+
+    /// A merge join of both sides by stored key.
+    async fn compare_rows(
+        &mut self,
+        mut current_rows: StoredRows,
+    ) -> Result<(), SnapshotReadError> {
+        let mut restored_rows = (self.snapshot.source.rows)(vec![Vec::new()]);
+        let mut restored = restored_rows.try_next().await?;
+        let mut current = current_rows.try_next().await?;
+        loop {
+            consume_budget().await;
+            let (key, order) = match (&restored, &current) {
+                (None, None) => return Ok(()),
+                (Some((key, _)), None) => (key, Ordering::Less),
+                (None, Some((key, _))) => (key, Ordering::Greater),
+                (Some((left, _)), Some((right, _))) => (left.min(right), left.cmp(right)),
+            };
+            let pair = ValuePair {
+                restored: restored
+                    .as_ref()
+                    .filter(|_| order.is_le())
+                    .map(|row| &row.1),
+                current: current.as_ref().filter(|_| order.is_ge()).map(|row| &row.1),
+            };
+            if pair.restored != pair.current && self.compare_value(key, pair).await.is_err() {
+                self.impact.add(ImpactKind::ValuesNotCompared, None);
+            }
+            if order.is_le() {
+                restored = restored_rows.try_next().await?;
+            }
+            if order.is_ge() {
+                current = current_rows.try_next().await?;
+            }
+        }
+    }
+
+    async fn compare_value(
+        &mut self,
+        key: &[u8],
+        pair: ValuePair<'_>,
+    ) -> Result<(), SnapshotReadError> {
+        let Some(path) = self.snapshot.source.barrier.path(key)? else {
+            return Ok(());
+        };
+        let difference = match (pair.restored, pair.current) {
+            (None, _) => Difference::Created,
+            (_, None) => Difference::Deleted,
+            (Some(_), Some(_)) => Difference::Rewritten,
+        };
+        let mount = self.current_mounts.find(&path);
+        let mount = mount.or_else(|| self.snapshot.mounts.find(&path));
+        let Some(rule) = mount.and_then(|(mount, path)| find_rule(mount, path, difference)) else {
+            return Ok(());
+        };
+        if let Some(kind) = self.evaluate(&rule, &path, pair).await? {
+            self.impact.add(kind, rule.name.as_deref());
+        }
+        Ok(())
+    }
+
+    /// The finding, if the rule's condition holds.
+    async fn evaluate(
+        &self,
+        rule: &MatchedRule,
+        path: &str,
+        pair: ValuePair<'_>,
+    ) -> Result<Option<ImpactKind>, SnapshotReadError> {
+        match (rule.condition, pair.restored, pair.current) {
+            (Condition::DeletedUnexpired(field, unit_ms), Some(restored), _) => {
+                let restored = self.snapshot.decrypt(path, restored).await?;
+                // An empty value is an index entry in the same folder.
+                if restored.is_empty() {
+                    return Ok(None);
+                }
+                let record = ZeroizingJson::parse(&restored)?;
+                let expiry = record.0.pointer(field).and_then(Value::as_u64);
+                let expires_ms = expiry.unwrap_or(0).saturating_mul(unit_ms);
+                if expires_ms != 0 && expires_ms <= self.now_ms {
+                    return Ok(None);
+                }
+                let policy = record.0.pointer("/policies/0").and_then(Value::as_str);
+                Ok(Some(match policy {
+                    Some(WRAPPING_POLICY) => ImpactKind::WrappingTokensRevived,
+                    Some(_) | None => rule.kind,
+                }))
+            }
+            (Condition::Changed(fields), Some(restored), Some(current)) => {
+                let restored = self.snapshot.decrypt(path, restored).await?;
+                let current = self.decrypt_current(path, current).await?;
+                Ok(has_changed(&restored, &current, fields)?.then_some(rule.kind))
+            }
+            _ => Ok(Some(rule.kind)),
+        }
+    }
+
+    async fn decrypt_current(
+        &self,
+        path: &str,
+        stored: &Bytes,
+    ) -> Result<Zeroizing<Vec<u8>>, SnapshotReadError> {
+        let storage = self.core.storage();
+        if storage.layer_of(stored) == Layer::Barrier {
+            return Ok(storage.decrypt(path, stored).await?);
+        }
+        let current = self.read_current(path).await?;
+        current.ok_or(SnapshotReadError::Malformed)
+    }
+
+    /// Reads a value in whichever layer it has, without caching it.
+    async fn read_current(
+        &self,
+        path: &str,
+    ) -> Result<Option<Zeroizing<Vec<u8>>>, SnapshotReadError> {
+        let storage = self.core.storage();
+        let key = storage.stored_key(path)?;
+        let entry = storage.read_with(path, &key, None, false).await?;
+        Ok(entry.map(|entry| entry.value))
+    }
+}
+
+fn has_changed(
+    restored: &[u8],
+    current: &[u8],
+    fields: &[&str],
+) -> Result<bool, SnapshotReadError> {
+    if restored == current || fields.is_empty() {
+        return Ok(restored != current);
+    }
+    let restored = ZeroizingJson::parse(restored)?;
+    let current = ZeroizingJson::parse(current)?;
+    let mut fields = fields.iter();
+    Ok(fields.any(|field| restored.0.pointer(field) != current.0.pointer(field)))
+}
+
+/// A parsed record whose strings, which may be keys or passwords, are wiped on drop.
+struct ZeroizingJson(Value);
+
+impl ZeroizingJson {
+    fn parse(json: &[u8]) -> Result<Self, SnapshotReadError> {
+        let value = serde_json::from_slice(json);
+        value.map(Self).map_err(|_| SnapshotReadError::Malformed)
+    }
+}
+
+impl Drop for ZeroizingJson {
+    fn drop(&mut self) {
+        let mut pending = vec![&mut self.0];
+        while let Some(value) = pending.pop() {
+            match value {
+                Value::String(text) => text.zeroize(),
+                Value::Array(items) => pending.extend(items),
+                Value::Object(fields) => pending.extend(fields.values_mut()),
+                Value::Null | Value::Bool(_) | Value::Number(_) => {}
+            }
+        }
+    }
+}

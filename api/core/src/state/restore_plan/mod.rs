@@ -1,0 +1,29 @@
+//! The part of a restore that needs the snapshot's plaintext: what the restore undoes, and the
+//! values that it stores in place of the snapshot's.
+//!
+//! Invariants
+//! - Nothing is written here. The node stages the returned values together with the snapshot.
+//! - Memory use grows with the number of mounts and CRLs, but not with the rest of the data.
+//! - No storage path is logged.
+
+mod amendments;
+mod compare;
+mod rules;
+mod snapshot;
+
+pub use self::{
+    amendments::CounterAmendments,
+    snapshot::{OpenedSnapshot, SnapshotReadError, SnapshotSource, StoredRow, StoredRows},
+};
+use super::core::Core;
+use crate::storage::StorageError;
+
+/// Whether the cluster was restored into the paused state, and has not been activated. It must
+/// then neither write nor delete backups.
+///
+/// # Errors
+/// When the mount table cannot be read.
+pub async fn is_paused(core: &Core) -> Result<bool, StorageError> {
+    let table = core.mounts().current(core.storage()).await?;
+    Ok(table.import.1.paused_restore.is_some())
+}

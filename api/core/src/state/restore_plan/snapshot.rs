@@ -1,0 +1,200 @@
+//! Reads the mounts and settings of a snapshot, and decrypts its values.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    io,
+};
+
+use bytes::Bytes;
+use futures_util::{TryStreamExt as _, stream::BoxStream};
+use strongroom_kit::{StoredRecord, record};
+use zeroize::Zeroizing;
+
+use crate::{
+    audit::AuditTable,
+    ports::{Barrier, BarrierError, SealWrap},
+    state::{import_state::ImportState, mounts::Mount, token::ROOT_TOKENS_FOLDER},
+};
+
+const MOUNTS_FOLDER: &str = "core/mounts";
+/// Exists while continuous backup is configured, and changes with each write of the configuration.
+pub(super) const BACKUP_REVISION_PATH: &str = "core/backup/revision";
+pub(super) const SCHEDULES_FOLDER: &str = "core/snapshot-auto/config";
+
+/// A stored key and its stored value.
+pub type StoredRow = (Bytes, Bytes);
+/// Rows in byte order of their keys.
+pub type StoredRows = BoxStream<'static, io::Result<StoredRow>>;
+
+/// A snapshot, and the keys that decrypt it.
+#[derive(Clone, Copy)]
+pub struct SnapshotSource<'a> {
+    /// Reads the rows whose key starts with one of the prefixes.
+    pub rows: &'a (dyn Fn(Vec<Vec<u8>>) -> StoredRows + Sync),
+    /// A barrier with the snapshot's keyring.
+    pub barrier: &'a dyn Barrier,
+    /// Seal wrap with the snapshot's seal keys.
+    pub seal_wrap: &'a dyn SealWrap,
+    /// The feature level that the restored cluster has.
+    pub feature_level: u32,
+}
+
+/// Why a snapshot, or the data that it is compared with, could not be read.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SnapshotReadError {
+    /// The file or the database has failed.
+    #[error("reading the data failed")]
+    Io(#[from] io::Error),
+    /// See [`BarrierError`].
+    #[error(transparent)]
+    Barrier(#[from] BarrierError),
+    /// See [`StorageError`](crate::storage::StorageError).
+    #[error(transparent)]
+    Storage(#[from] crate::storage::StorageError),
+    /// A value is not in the expected format.
+    #[error("a stored value is malformed")]
+    Malformed,
+}
+
+/// What a comparison needs to know of a mount.
+pub(super) struct MountSummary {
+    pub(super) kind: String,
+    pub(super) path: String,
+}
+
+/// Mounts by storage folder.
+#[derive(Default)]
+pub(super) struct MountFolders(pub(super) HashMap<String, MountSummary>);
+
+impl MountFolders {
+    pub(super) fn insert(&mut self, mount: &Mount) {
+        // `auth/token/` shares the folder of `sys/`.
+        if mount.kind != "token" {
+            let summary = MountSummary {
+                kind: mount.kind.clone(),
+                path: mount.path.clone(),
+            };
+            self.0.insert(mount.folder(), summary);
+        }
+    }
+
+    /// The mount that stores `path`, and the path relative to its folder.
+    pub(super) fn find<'p>(&self, path: &'p str) -> Option<(&MountSummary, &'p str)> {
+        path.match_indices('/').find_map(|(index, _)| {
+            let mount = self.0.get(path.get(..index)?)?;
+            Some((mount, path.get(index + 1..)?))
+        })
+    }
+}
+
+/// A snapshot whose mounts and settings have been read.
+pub struct OpenedSnapshot<'a> {
+    pub(super) source: SnapshotSource<'a>,
+    pub(super) mounts: MountFolders,
+    /// The number of mount entries that could not be read.
+    pub(super) unreadable_mounts: u64,
+    /// The stored values of the import state, the audit table, the backup and the schedules, by
+    /// path.
+    pub(super) settings: BTreeMap<String, Bytes>,
+}
+
+/// The path of a record that `sys/` has only one of.
+pub(super) fn setting_path<T: StoredRecord>() -> String {
+    format!("sys/{}", T::FOLDER)
+}
+
+/// The rest of `path` below `folder`, which is empty for `folder` itself.
+pub(super) fn strip_folder<'p>(path: &'p str, folder: &str) -> Option<&'p str> {
+    match path.strip_prefix(folder)? {
+        "" => Some(""),
+        rest => rest.strip_prefix('/'),
+    }
+}
+
+impl<'a> OpenedSnapshot<'a> {
+    /// Reads the mounts and the settings, in one pass over the snapshot.
+    ///
+    /// # Errors
+    /// When the file or one of its names cannot be read.
+    pub async fn open(source: SnapshotSource<'a>) -> Result<Self, SnapshotReadError> {
+        let barrier = source.barrier;
+        let mut rows = (source.rows)(vec![
+            barrier.prefix(MOUNTS_FOLDER)?,
+            barrier.prefix(SCHEDULES_FOLDER)?,
+            barrier.key(BACKUP_REVISION_PATH)?,
+            barrier.key(&setting_path::<ImportState>())?,
+            barrier.key(&setting_path::<AuditTable>())?,
+        ]);
+        let mut snapshot = Self {
+            source,
+            mounts: MountFolders::default(),
+            unreadable_mounts: 0,
+            settings: BTreeMap::new(),
+        };
+        while let Some((key, stored)) = rows.try_next().await? {
+            let Some(path) = barrier.path(&key)? else {
+                continue;
+            };
+            if strip_folder(&path, MOUNTS_FOLDER).is_none() {
+                snapshot.settings.insert(path, stored);
+                continue;
+            }
+            let entry = barrier.decrypt(&path, &stored).ok();
+            match entry.and_then(|entry| record::decode::<Mount>(&entry).ok()) {
+                Some(mount) => snapshot.mounts.insert(&mount),
+                None => snapshot.unreadable_mounts += 1,
+            }
+        }
+        Ok(snapshot)
+    }
+
+    /// Whether the snapshot was saved by a paused cluster, so that its restore is paused too.
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        let import = self.setting::<ImportState>();
+        import.is_ok_and(|import| import.paused_restore.is_some())
+    }
+
+    /// Whether the snapshot is paused or holds an import that is not activated.
+    pub(super) fn stays_paused(&self) -> bool {
+        let import = self.setting::<ImportState>();
+        import.is_ok_and(|import| import.is_unactivated())
+    }
+
+    /// Whether an audit device may send its records to another host.
+    #[must_use]
+    pub fn may_audit_remotely(&self) -> bool {
+        let audit = self.setting::<AuditTable>().ok();
+        audit.is_none_or(|audit| audit.devices.values().any(|device| device.kind != "file"))
+    }
+
+    /// Decodes a setting, which has its default if the snapshot lacks it.
+    pub(super) fn setting<T: StoredRecord + Default>(&self) -> Result<T, SnapshotReadError> {
+        let path = setting_path::<T>();
+        let Some(stored) = self.settings.get(&path) else {
+            return Ok(T::default());
+        };
+        let json = self.source.barrier.decrypt(&path, stored)?;
+        record::decode(&json).map_err(|_| SnapshotReadError::Malformed)
+    }
+
+    /// Decrypts a value in whichever layer it has. The result is only compared, and never trusted.
+    pub(super) async fn decrypt(
+        &self,
+        path: &str,
+        stored: &Bytes,
+    ) -> Result<Zeroizing<Vec<u8>>, BarrierError> {
+        let seal_wrap = self.source.seal_wrap;
+        let ciphertext = if strip_folder(path, ROOT_TOKENS_FOLDER).is_some() {
+            seal_wrap.hsm_open(path, stored).await?
+        } else if seal_wrap.wrapped_by(stored).is_none() {
+            stored.clone()
+        } else if seal_wrap.is_direct(stored) {
+            seal_wrap.unwrap_direct(path, stored).await?
+        } else {
+            seal_wrap.unwrap(path, stored).await?
+        };
+        self.source.barrier.decrypt(path, &ciphertext)
+    }
+}

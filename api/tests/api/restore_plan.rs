@@ -1,0 +1,255 @@
+//! What a restore undoes, and the values that it amends. A snapshot is a copy of the store.
+
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use serde_json::{Value, json};
+use strongroom_api::{
+    ports::LocalNode as _,
+    restore_plan::{self, OpenedSnapshot, SnapshotSource, StoredRows},
+};
+
+use crate::{
+    leases::{add_engine, things_and_rounds},
+    support::{NOW_MS, TestBarrier, TestWrap, lab::Lab},
+};
+
+type Rows = BTreeMap<Vec<u8>, (u64, Bytes)>;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn save(lab: &Lab) -> Rows {
+    lab.cluster.state.lock().unwrap().map.clone()
+}
+
+fn stream_of(rows: &Rows, prefixes: &[Vec<u8>]) -> StoredRows {
+    let matching = rows
+        .iter()
+        .filter(|(key, _)| prefixes.iter().any(|prefix| key.starts_with(prefix)));
+    let rows = matching.map(|(key, (_, value))| Ok((key.clone().into(), value.clone())));
+    stream::iter(rows.collect::<Vec<_>>()).boxed()
+}
+
+async fn with_snapshot<T>(
+    lab: &Lab,
+    saved: &Rows,
+    action: impl AsyncFnOnce(&OpenedSnapshot<'_>) -> T,
+) -> T {
+    let source = SnapshotSource {
+        rows: &|prefixes| stream_of(saved, &prefixes),
+        barrier: &TestBarrier(Arc::clone(&lab.cluster)),
+        seal_wrap: &TestWrap(Arc::clone(&lab.cluster)),
+        feature_level: lab.nodes[0].core().unwrap().storage().feature_level(),
+    };
+    action(&OpenedSnapshot::open(source).await.unwrap()).await
+}
+
+/// For each kind of finding, its count and names.
+async fn compare_with(lab: &Lab, saved: &Rows, current: StoredRows, timeout: Duration) -> Value {
+    let core = lab.nodes[0].core().unwrap();
+    let impact = with_snapshot(lab, saved, async |snapshot| {
+        let compared = snapshot.compare(&core, current, false, NOW_MS, timeout);
+        json!(compared.await)
+    })
+    .await;
+    let findings = impact.as_array().unwrap().iter().map(|finding| {
+        let kind = finding["kind"].as_str().unwrap().to_owned();
+        (kind, json!([finding["count"], finding["names"]]))
+    });
+    let mut findings: serde_json::Map<_, _> = findings.collect();
+    assert!(findings.remove("other_changes").is_some());
+    findings.into()
+}
+
+async fn compare(lab: &Lab, saved: &Rows) -> Value {
+    compare_with(lab, saved, stream_of(&save(lab), &[Vec::new()]), TIMEOUT).await
+}
+
+async fn call(lab: &Lab, what: &str) -> Value {
+    let response = lab.ask(0, what, &lab.root, Value::Null).await;
+    assert!(response.code() < 300, "{what}: {response:?}");
+    match response.code() {
+        204 => Value::Null,
+        _ => response.json(),
+    }
+}
+
+async fn mount(lab: &Lab, kind: &str) {
+    let path = format!("sys/mounts/{kind}");
+    lab.set(&path, json!({ "type": kind })).await;
+}
+
+#[tokio::test]
+async fn lost_and_revived_keys_passwords_and_secrets_are_named() {
+    let lab = Lab::new(1).await;
+    mount(&lab, "transit").await;
+    mount(&lab, "database").await;
+    for key in ["rotated", "deleted", "replaced", "tuned"] {
+        lab.set(&format!("transit/keys/{key}"), json!({})).await;
+    }
+    let connection = |password: &str, role: u32| {
+        json!({
+            "plugin_name": "redis-database-plugin", "host": "127.0.0.1", "port": 1,
+            "username": "u", "password": password, "verify_connection": false,
+            "allowed_roles": format!("role-{role}"),
+        })
+    };
+    for name in ["rotated", "tuned"] {
+        let path = format!("database/config/{name}");
+        lab.set(&path, connection("old", 1)).await;
+    }
+    lab.set("kv/deleted", json!({ "v": 1 })).await;
+    let saved = save(&lab);
+    assert_eq!(compare(&lab, &saved).await, json!({}));
+
+    call(&lab, "POST transit/keys/rotated/rotate").await;
+    for key in ["deleted", "replaced", "tuned"] {
+        let path = format!("transit/keys/{key}/config");
+        lab.set(&path, json!({ "deletion_allowed": true })).await;
+    }
+    call(&lab, "DELETE transit/keys/deleted").await;
+    call(&lab, "DELETE transit/keys/replaced").await;
+    lab.set("transit/keys/replaced", json!({})).await;
+    lab.set("database/config/rotated", connection("new", 1))
+        .await;
+    lab.set("database/config/tuned", connection("old", 2)).await;
+    lab.set("kv/a", json!({ "v": 2 })).await;
+    lab.set("kv/new", json!({ "v": 1 })).await;
+    call(&lab, "DELETE kv/deleted").await;
+    call(&lab, "DELETE sys/policies/acl/kv").await;
+    let v2 = json!({ "type": "kv", "options": { "version": "2" } });
+    lab.set("sys/mounts/v2", v2).await;
+    for _ in 0..2 {
+        lab.set("v2/data/a", json!({ "data": { "v": 1 } })).await;
+    }
+
+    let want = json!({
+        "transit_versions_lost": [2, ["transit/replaced/1", "transit/rotated/2"]],
+        "transit_versions_revived": [1, ["transit/deleted/1"]],
+        "passwords_lost": [1, ["database/rotated"]],
+        "secrets_lost": [3, ["kv/", "v2/"]],
+        "secrets_revived": [1, ["kv/"]],
+        "access_changed": [1, ["sys/kv"]],
+        "mounts_lost": [1, ["v2/"]],
+    });
+    assert_eq!(compare(&lab, &saved).await, want);
+}
+
+#[tokio::test]
+async fn used_credentials_and_revocations_are_counted() {
+    add_engine();
+    let lab = Lab::new(1).await;
+    mount(&lab, "things").await;
+    mount(&lab, "pki").await;
+    let root = json!({ "common_name": "ca", "key_type": "ec", "ttl": "24h" });
+    lab.set("pki/root/generate/internal", root).await;
+    let role = json!({ "allow_any_name": true, "key_type": "ec", "ttl": "1h" });
+    lab.set("pki/roles/r", role).await;
+    lab.set("sys/auth/approle", json!({ "type": "approle" }))
+        .await;
+    let role = json!({ "role_id": "r", "secret_id_num_uses": 1 });
+    lab.set("auth/approle/role/r", role).await;
+    let secret_id = call(&lab, "POST auth/approle/role/r/secret-id").await;
+    let token = lab.token(json!({ "policies": ["kv"] })).await;
+    let wrapping = lab.wrapped(0, "GET kv/a", &lab.root).await.unwrap();
+    let lease = call(&lab, "GET things/thing").await;
+    let saved = save(&lab);
+
+    let login = json!({ "role_id": "r", "secret_id": secret_id["data"]["secret_id"] });
+    lab.set("auth/approle/login", login).await;
+    lab.set("auth/token/revoke", json!({ "token": token }))
+        .await;
+    lab.set("sys/wrapping/unwrap", json!({ "token": wrapping }))
+        .await;
+    let revoke = json!({ "lease_id": lease["lease_id"], "sync": true });
+    lab.set("sys/leases/revoke", revoke).await;
+    call(&lab, "GET things/thing").await;
+    let issued = lab.set("pki/issue/r", json!({ "common_name": "a" })).await;
+    let serial = issued["data"]["serial_number"].as_str().unwrap();
+    lab.set("pki/revoke", json!({ "serial_number": serial }))
+        .await;
+
+    let certificate = [format!("pki/{serial}")];
+    let want = json!({
+        "secret_ids_revived": [1, ["auth/approle/"]],
+        "tokens_revived": [1, []],
+        "wrapping_tokens_revived": [1, []],
+        "tokens_lost": [1, []],
+        "leases_lost": [1, ["things/thing"]],
+        "leases_revived": [1, ["things/thing"]],
+        "certificates_lost": [1, certificate],
+        "revocations_lost": [1, certificate],
+    });
+    assert_eq!(compare(&lab, &saved).await, want);
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_cannot_be_compared_is_reported() {
+    let lab = Lab::new(1).await;
+    let mut saved = save(&lab);
+    let failing = stream::iter([Err(io::Error::other("damaged"))]).boxed();
+    for current in [failing, stream::pending().boxed()] {
+        let found = compare_with(&lab, &saved, current, TIMEOUT).await;
+        assert_eq!(found, json!({ "comparison_incomplete": [1, []] }));
+    }
+
+    let is_secret = |key: &[u8]| key.starts_with(b"logical/") && key.ends_with(b"/a");
+    let (_, secret) = saved.iter_mut().find(|(key, _)| is_secret(key)).unwrap();
+    secret.1 = Bytes::from_static(b"damaged");
+    let want = json!({ "values_not_compared": [1, []] });
+    assert_eq!(compare(&lab, &saved).await, want);
+}
+
+#[tokio::test]
+async fn a_paused_restore_changes_no_other_system_and_cannot_be_discarded() {
+    add_engine();
+    let lab = Lab::new(1).await;
+    let core = lab.nodes[0].core().unwrap();
+    core.storage().raise_feature_level(3);
+    mount(&lab, "things").await;
+    let mounts = call(&lab, "GET sys/mounts").await;
+    let accessor = mounts["data"]["things/"]["accessor"].as_str().unwrap();
+    call(&lab, "GET things/thing").await;
+
+    let unpaused = save(&lab);
+    let pause = with_snapshot(&lab, &unpaused, async |snapshot| snapshot.pause("id")).await;
+    let (key, value) = pause.unwrap();
+    {
+        let mut state = lab.cluster.state.lock().unwrap();
+        let index = state.index;
+        state.map.insert(key.to_vec(), (index, value));
+    }
+    // A restore builds a new core. Here, a change of the mount table reloads the state.
+    mount(&lab, "transit").await;
+    assert!(restore_plan::is_paused(&core).await.unwrap());
+    assert_eq!(
+        call(&lab, "GET sys/import").await["data"]["state"],
+        "paused"
+    );
+    assert_eq!(compare(&lab, &unpaused).await["pause_ended"][0], 1);
+
+    for what in [
+        "POST transit/keys/k/rotate",
+        "POST sys/import/discard",
+        "POST sys/import/begin/a",
+    ] {
+        let refused = lab.ask(0, what, &lab.root, Value::Null).await;
+        assert_eq!(refused.code(), 400, "{what}: {refused:?}");
+        assert!(refused.error().contains("paused"), "{what}: {refused:?}");
+    }
+    lab.cluster.pass(200);
+    lab.sweep().await;
+    assert_eq!(things_and_rounds(accessor), (1, 0));
+
+    let other = json!({ "id": "other" });
+    let refused = lab.ask(0, "POST sys/import/activate", &lab.root, other);
+    assert_eq!(refused.await.code(), 400);
+    call(&lab, "POST sys/import/activate").await;
+    lab.sweep().await;
+    assert_eq!(things_and_rounds(accessor), (0, 1));
+    assert!(!restore_plan::is_paused(&core).await.unwrap());
+    // Without an import, a discard deletes nothing.
+    call(&lab, "POST sys/import/discard").await;
+    assert_eq!(call(&lab, "GET kv/a").await["data"]["v"], 1);
+}
