@@ -70,6 +70,16 @@ pub(crate) fn position(number: u64, header: &Header) -> String {
     format!("change file {number} (after index {after}, through {through})")
 }
 
+/// Adds to the rejection of a change file that the chain can be restored through `index`.
+pub(crate) fn with_restorable_index(error: SnapshotError, index: u64) -> SnapshotError {
+    let SnapshotError::BadSnapshot(reason) = error else {
+        return error;
+    };
+    bad_snapshot(format!(
+        "{reason}. The last point before that file is index {index} (-until={index})"
+    ))
+}
+
 /// Reads the next change file, and returns its bytes too. `number` is for errors.
 fn read_change_file(
     reader: &mut Reader<BufReader<File>>,
@@ -144,10 +154,11 @@ impl Chain {
         let mut last: Option<Header> = None;
         let mut wrappings = BTreeSet::new();
         for number in 1..=reader.change_files {
-            let (file, bytes) = read_change_file(&mut reader, number)?;
+            let end = last.as_ref().map_or(meta.index, |last| last.through);
+            let (file, bytes) = read_change_file(&mut reader, number)
+                .map_err(|error| with_restorable_index(error, end))?;
             let header = &file.header;
             let refuse = |reason: &str| refused(&position(number, header), reason);
-            let end = last.as_ref().map_or(meta.index, |last| last.through);
             if header.cluster != cluster {
                 return Err(refuse("it belongs to another cluster than the base"));
             }
@@ -194,6 +205,10 @@ impl Chain {
                 let reason = format!("the base was taken at {}", clock::rfc3339(time_ms));
                 let subject = format!("{} cannot be restored", clock::rfc3339(ms));
                 return Err(refused(&subject, reason));
+            }
+            Until::TimeMs(ms) if is_ahead(ms, clock::now_ms()) => {
+                let subject = format!("{} cannot be restored", clock::rfc3339(ms));
+                return Err(refused(&subject, "it is in the future"));
             }
             Until::End | Until::Index(_) | Until::TimeMs(_) => {}
         }

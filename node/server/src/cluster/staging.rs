@@ -10,7 +10,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use strongroom_backup::snapshot::archive::{self, ArchiveError, Whole};
+use strongroom_backup::snapshot::{
+    SEAL_CONFIG,
+    archive::{self, ArchiveError, Whole},
+};
+use strongroom_base::errors::format_chain;
 use strongroom_core::{ports::SnapshotError, restore::RestoreOptions};
 use strongroom_raft::{
     ApplyOutcome, Command, Op, ProposeError, Raft, RestoreEnd, RestoreStep, RowSum,
@@ -121,6 +125,19 @@ impl Drop for RestorePermit {
     }
 }
 
+/// Makes the restored data have this feature level instead of the snapshot's.
+pub(crate) fn set_feature_level(
+    candidate: &mut RestoreCandidate,
+    level: u32,
+) -> Result<(), SnapshotError> {
+    let config = candidate.bundle.config.at_level(level);
+    let json = config.to_json();
+    let json = json.map_err(|error| unavailable(format_chain(&error)))?;
+    candidate.core_parameters.insert(SEAL_CONFIG, json.into());
+    candidate.bundle.config = config;
+    Ok(())
+}
+
 /// Stages the snapshot and commits it as the data of a new cluster. `keyring` is wrapped, and
 /// replaces the snapshot's.
 pub(crate) async fn stage_and_commit(
@@ -160,7 +177,8 @@ pub(crate) async fn run_or_abort(
     }
 }
 
-/// Replicates all key-value pairs through the log. They stay invisible until the commit.
+/// Replicates the snapshot's key-value pairs, then its amendments, through the log. They stay
+/// invisible until the commit.
 pub(crate) async fn stage(
     raft: &Raft,
     id: RestoreId,
@@ -184,11 +202,16 @@ pub(crate) async fn commit_staged(
     conditions: Vec<Op>,
     may_commit: impl Fn() -> Result<(), SnapshotError>,
 ) -> Result<RestoreStepOutcome, SnapshotError> {
+    let mut staged = candidate.verified_archive.rows;
+    for (key, value) in &candidate.amendments {
+        staged.add(key, value);
+    }
+    let snapshot_puts = candidate.verified_archive.meta.strongroom.puts;
     let step = RestoreStep::Commit {
         id,
-        rows: candidate.verified_archive.rows.rows,
-        checksum: candidate.verified_archive.rows.checksum,
-        puts: candidate.verified_archive.meta.strongroom.puts,
+        rows: staged.rows,
+        checksum: staged.checksum,
+        puts: snapshot_puts.saturating_add(candidate.amendments.len() as u64),
     };
 
     let mut puts = vec![(KEYRING, Bytes::copy_from_slice(keyring))];
@@ -214,7 +237,8 @@ async fn stage_chunks(
 ) -> Result<RowSum, SnapshotError> {
     let (sender, mut receiver) = mpsc::channel(READ_AHEAD_CHUNKS);
     let file = candidate.file.try_clone().map_err(spool_error)?;
-    let reader_task = tokio::task::spawn_blocking(move || read_chunks(file, &sender));
+    let amendments = candidate.amendments.clone();
+    let reader_task = tokio::task::spawn_blocking(move || read_chunks(file, amendments, &sender));
     let mut seq = 0;
     while let Some(pairs) = receiver.recv().await {
         let step = RestoreStep::Chunk {
@@ -233,27 +257,35 @@ async fn stage_chunks(
 
 type PairChunk = Vec<(Bytes, Bytes)>;
 
-fn read_chunks(mut file: File, chunks: &mpsc::Sender<PairChunk>) -> Result<Whole, ArchiveError> {
+fn read_chunks(
+    mut file: File,
+    amendments: PairChunk,
+    chunks: &mpsc::Sender<PairChunk>,
+) -> Result<Whole, ArchiveError> {
     file.rewind().map_err(ArchiveError::Caller)?;
-    let aborted = || io::Error::other("the restore was aborted");
+    let send = |chunk| {
+        let sent = chunks.blocking_send(chunk);
+        sent.map_err(|_| io::Error::other("the restore was aborted"))
+    };
     let mut chunk = PairChunk::new();
     let mut chunk_bytes = 0;
-    let verified = archive::read(file, |_, pair| {
-        let pair_bytes = pair.key.len() + pair.value.len() + 16;
+    let mut push = |key: Bytes, value: Bytes| {
+        let pair_bytes = key.len() + value.len() + 16;
         if !chunk.is_empty() && chunk_bytes + pair_bytes > CHUNK_BYTES {
             chunk_bytes = 0;
-            chunks
-                .blocking_send(std::mem::take(&mut chunk))
-                .map_err(|_| aborted())?;
+            send(std::mem::take(&mut chunk))?;
         }
         chunk_bytes += pair_bytes;
-        chunk.push((pair.key.into(), pair.value.into()));
+        chunk.push((key, value));
         Ok(())
-    })?;
+    };
+
+    let verified = archive::read(file, |_, pair| push(pair.key.into(), pair.value.into()))?;
+    for (key, value) in amendments {
+        push(key, value).map_err(ArchiveError::Caller)?;
+    }
     if !chunk.is_empty() {
-        chunks
-            .blocking_send(chunk)
-            .map_err(|_| ArchiveError::Caller(aborted()))?;
+        send(chunk).map_err(ArchiveError::Caller)?;
     }
     Ok(verified)
 }

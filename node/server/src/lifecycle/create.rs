@@ -9,7 +9,7 @@ use strongroom_base::errors::format_chain;
 use strongroom_config::RetryJoin;
 use strongroom_core::{
     ports::{InitError, InitRequest, InitResult, SnapshotError},
-    restore::{RestoreOptions, SnapshotReport},
+    restore::{RestoreRequest, SnapshotReport},
 };
 use strongroom_seal::hsm::SealHealth;
 use tokio::sync::oneshot;
@@ -23,7 +23,7 @@ use crate::{
         join::{self, PeerInitState},
     },
     keys::bundle::SealBundle,
-    restore::checks,
+    restore::{checks, plan},
     shared::{JoinSource, NodePhase, SNAPSHOT_NEEDS_UNSEAL_KEYS, SharedNodeState},
 };
 
@@ -73,12 +73,12 @@ pub(crate) async fn initialize(
     created
 }
 
-/// Runs the checks of [`restore`]. If the snapshot needs unseal keys that the node lacks, fails and
-/// makes the node accept them.
+/// Runs the checks of [`restore`], and amends the snapshot. If it needs unseal keys that the node
+/// lacks, fails and makes the node accept them.
 pub(crate) async fn check_snapshot(
     shared: &SharedNodeState,
-    candidate: &RestoreCandidate,
-    options: RestoreOptions,
+    candidate: &mut RestoreCandidate,
+    request: RestoreRequest,
 ) -> Result<(strongroom_seal::hsm::Hsm, SnapshotReport), SnapshotError> {
     let seal_config = &candidate.bundle.config;
     if shared.hsm.health_for(Some(seal_config)) == SealHealth::Locked {
@@ -99,10 +99,17 @@ pub(crate) async fn check_snapshot(
             ..
         }
     );
-    if was_waiting && options.verify_only {
+    if was_waiting && request.options.verify_only {
         shared.set_phase(NodePhase::Uninitialized { reason: None });
     }
-    checks::check_on_uninitialized_node(&shared.prover(), candidate, options).await
+    if request.paused {
+        plan::raise_level_for_pause(candidate)?;
+    }
+    let (hsm, mut report) =
+        checks::check_on_uninitialized_node(&shared.prover(), candidate, request.options).await?;
+    let plan = Box::pin(plan::prepare(candidate, &hsm, request, None)).await?;
+    report.warnings.extend(plan.warnings);
+    Ok((hsm, report))
 }
 
 /// Creates a new cluster from a snapshot. Like an init, it can be repeated after an interruption at
@@ -110,11 +117,12 @@ pub(crate) async fn check_snapshot(
 pub(crate) async fn restore(
     shared: &SharedNodeState,
     retry_join: &[RetryJoin],
-    candidate: &RestoreCandidate,
+    candidate: &mut RestoreCandidate,
     id: [u8; 16],
-    options: RestoreOptions,
+    request: RestoreRequest,
 ) -> Result<(SnapshotReport, SealedNode), SnapshotError> {
-    let (hsm, report) = check_snapshot(shared, candidate, options).await?;
+    let (hsm, report) = check_snapshot(shared, candidate, request).await?;
+    let candidate = &*candidate;
     let populate = async |bootstrap_node: &BootstrapNode| {
         let bundle = bootstrap_node.restore(&hsm, candidate, id).await?;
         if let Err(error) = shared.hsm.open_restored(&bundle.config).await {

@@ -7,7 +7,7 @@ use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_base::errors::format_chain;
 use strongroom_core::{
     ports::{SnapshotError, replication::DrMode},
-    restore::{RestoreOptions, SnapshotReport},
+    restore::{RestoreOptions, RestoreRequest, SnapshotReport},
 };
 use strongroom_kit::Feature;
 use strongroom_raft::{KeyPrecondition, Op};
@@ -49,14 +49,18 @@ pub(crate) struct CheckedRestore {
 pub(crate) async fn check_in_cluster(
     context: &RestoreContext,
     candidate: &RestoreCandidate,
-    force: bool,
+    request: RestoreRequest,
 ) -> Result<CheckedRestore, SnapshotError> {
+    let force = request.options.force;
     let CurrentKeys {
         conditions,
         config: current_config,
         keyring: mut cluster_keyring,
     } = current_keys(&context.prover.host, &context.key_store).await?;
     check_replication(&cluster_keyring, candidate)?;
+    if request.paused {
+        check_may_pause(&cluster_keyring, &current_config)?;
+    }
 
     let wrappings = candidate.wrappings();
     let hsm = match key_proof::prove(&context.prover, &candidate.bundle, &wrappings).await {
@@ -144,6 +148,19 @@ fn check_replication(
         }
         DrMode::Primary | DrMode::Disabled => Ok(()),
     }
+}
+
+/// A paused restore must not finalize an upgrade, or replace the data of DR secondaries.
+fn check_may_pause(cluster_keyring: &Keyring, config: &SealConfig) -> Result<(), SnapshotError> {
+    let is_active = Feature::PausedRestore.require(config.level());
+    is_active.map_err(|failure| bad_snapshot(failure.to_string()))?;
+    if ReplicationState::or_fenced(cluster_keyring).mode != DrMode::Disabled {
+        return Err(bad_snapshot(
+            "a paused restore would replace the data of the DR secondaries too; restore into an \
+             empty node, or disable replication first; nothing was changed",
+        ));
+    }
+    Ok(())
 }
 
 /// A DR secondary was authorized to receive only this cluster's data. If the snapshot comes from

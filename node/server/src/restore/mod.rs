@@ -5,8 +5,10 @@
 //! 2. The file is read to its end and verified.
 //! 3. The members prove that they can open the seal keys that the snapshot's values need
 //!    ([`checks`]).
-//! 4. The data is staged: replicated through the log, without becoming visible.
-//! 5. Step 3 is repeated, because staging may take a long time.
+//! 4. The snapshot is compared with the current data and amended ([`plan`]). It is then staged:
+//!    replicated through the log, without becoming visible.
+//! 5. Step 3 is repeated, because staging may take a long time, and the continuous backup stores
+//!    the last changes.
 //! 6. One command replaces the data of every node with the staged data.
 //!
 //! Invariants
@@ -17,12 +19,16 @@
 //! - No node is admitted between steps 5 and 6, and step 6 does nothing if the cluster's keyring or
 //!   seal configuration has changed.
 //! - The cluster keeps its members, cluster ID, CA and DR replication state. Everything else comes
-//!   from the snapshot: tokens, mounts, secrets, the seal configuration and the recovery key.
+//!   from the snapshot: tokens, mounts, secrets, the seal configuration and the recovery key. Only
+//!   CRL numbers and the paused state are amended, in the same step.
 //! - Memory use does not grow with the snapshot.
 
+mod backup_guard;
 pub(crate) mod checks;
 pub(crate) mod key_proof;
 mod member_proofs;
+pub(crate) mod plan;
+mod rows;
 pub(crate) mod state;
 pub(crate) mod upload;
 
@@ -34,13 +40,14 @@ use std::{
 use strongroom_base::errors::format_chain;
 use strongroom_core::{
     ports::{BodyStream, ClusterError, SnapshotError},
-    restore::{RestoreOptions, SnapshotReport},
+    restore::{RestoreOptions, RestoreOutcome, RestoreRequest, SnapshotReport},
 };
 use strongroom_raft::{Raft, RestoreEnd};
 
-use self::{state::RestoreContext, upload::ReceivedUpload};
+use self::{
+    checks::CheckedRestore, plan::RunningCluster, state::RestoreContext, upload::ReceivedUpload,
+};
 use crate::{
-    backup::continuous,
     cluster::{
         candidate::RestoreCandidate,
         snapshot_error::{bad_snapshot, leadership_lost, unavailable},
@@ -69,9 +76,9 @@ const MAX_COMMIT_ATTEMPTS: usize = 5;
 pub(crate) async fn restore(
     context: &RestoreContext,
     upload: BodyStream,
-    options: RestoreOptions,
-) -> Result<SnapshotReport, SnapshotError> {
-    let force = options.force;
+    request: RestoreRequest,
+) -> Result<RestoreOutcome, SnapshotError> {
+    let options = request.options;
     let permit = context
         .prover
         .restore_coordinator
@@ -82,29 +89,44 @@ pub(crate) async fn restore(
     };
 
     let received = Box::pin(upload::receive(&context.prover, upload, options)).await?;
-    let ReceivedUpload::Ready(candidate) = received else {
+    let ReceivedUpload::Ready(mut candidate) = received else {
         return Err(retryable_error("the backup needs unseal keys"));
     };
 
-    let checked = check(context, &candidate, force).await;
+    let checked = check(context, &mut candidate, request).await;
+    let checked = checked.inspect_err(|error| tracing::info!(%error, "rejected a snapshot"))?;
+    let raft = &context.cluster.raft;
+    let plan = {
+        // Not held any longer, because the restore replaces the core.
+        let core = context.serving.core();
+        let cluster = RunningCluster {
+            raft,
+            core: core.as_deref(),
+        };
+        let plan = plan::prepare(&mut candidate, &checked.hsm, request, Some(cluster));
+        Box::pin(plan).await?
+    };
+    let mut report = checked.report;
+    drop(checked.hsm);
     if options.verify_only {
-        return checked;
+        let warning = backup_guard::warn_unless_backed_up(&context.backup).await;
+        report.warnings.extend(warning);
+        report.warnings.extend(plan.warnings);
+        return Ok(RestoreOutcome::new(report, plan.impact));
     }
-    let mut report = checked.inspect_err(|error| tracing::info!(%error, "rejected a restore"))?;
 
     tracing::warn!(
         snapshot = %candidate.verified_archive.meta.id,
         cluster = %candidate.verified_archive.meta.strongroom.cluster_id,
-        force,
+        force = options.force,
+        paused = request.paused,
         "restoring a snapshot: all data will be replaced"
     );
 
-    let raft = &context.cluster.raft;
     let restores_before = raft.state().restores();
     let steps = Box::pin(async {
         staging::stage(raft, permit.id, &candidate).await?;
-        Box::pin(continuous::flush(&context.backup)).await;
-        report = commit(context, permit.id, &candidate, force).await?;
+        report = commit(context, permit.id, &candidate, request).await?;
         Ok(())
     });
     let result = staging::run_or_abort(raft, permit.id, steps).await;
@@ -115,19 +137,23 @@ pub(crate) async fn restore(
     while Instant::now() < deadline && !serves_restored_data(&context.serving, restores_before) {
         tokio::time::sleep(RESTORE_RETRY_DELAY).await;
     }
-    Ok(report)
+    report.warnings.extend(plan.warnings);
+    Ok(RestoreOutcome::new(report, plan.impact))
 }
 
 /// Step 3: checks that the members support the snapshot's feature level and can open its keys.
 async fn check(
     context: &RestoreContext,
-    candidate: &RestoreCandidate,
-    force: bool,
-) -> Result<SnapshotReport, SnapshotError> {
+    candidate: &mut RestoreCandidate,
+    request: RestoreRequest,
+) -> Result<CheckedRestore, SnapshotError> {
+    if request.paused {
+        plan::raise_level_for_pause(candidate)?;
+    }
     drop(require_feature_level_support(&context.cluster, candidate).await?);
-    let checked = Box::pin(checks::check_in_cluster(context, candidate, force)).await?;
+    let checked = Box::pin(checks::check_in_cluster(context, candidate, request)).await?;
     candidate.reject_if_format0(&checked.hsm).await?;
-    Ok(checked.report)
+    Ok(checked)
 }
 
 /// Steps 5 and 6: repeats the checks and commits the staged data. Retries if the cluster's keys
@@ -136,7 +162,7 @@ async fn commit(
     context: &RestoreContext,
     id: RestoreId,
     candidate: &RestoreCandidate,
-    force: bool,
+    request: RestoreRequest,
 ) -> Result<SnapshotReport, SnapshotError> {
     let raft = &context.cluster.raft;
     let term = raft.role().term;
@@ -153,7 +179,10 @@ async fn commit(
             ),
         };
 
-        let checked = checks::check_in_cluster(context, candidate, force).await?;
+        let checked = checks::check_in_cluster(context, candidate, request).await?;
+        // As late as possible, because writes after this are in no backup.
+        let backed_up = backup_guard::require_backed_up(&context.backup, request.options.force);
+        let backup_warning = Box::pin(backed_up).await?;
         let keyring = checked.keyring;
         let proven_members = checked.proven_members;
         let may_commit = || {
@@ -180,7 +209,9 @@ async fn commit(
         )
         .await?;
         if outcome == RestoreStepOutcome::Applied {
-            return Ok(checked.report);
+            let mut report = checked.report;
+            report.warnings.extend(backup_warning);
+            return Ok(report);
         }
         tracing::info!("the cluster's keys have changed during the restore; checking again");
     }

@@ -23,7 +23,7 @@ use strongroom_seal::{
 
 use super::key_proof::{self, KeyProver};
 use crate::cluster::{
-    backup_chain::{Chain, Disk, position, refused},
+    backup_chain::{Chain, Disk, position, refused, with_restorable_index},
     candidate::{self, RestoreCandidate, is_transient},
     snapshot_error::unavailable,
 };
@@ -146,7 +146,9 @@ async fn replay_chain(
         let mut files = Vec::new();
         for ((file_number, file), changes) in batch.into_iter().zip(decrypted) {
             let subject = position(file_number, &file.header);
-            let changes = changes.map_err(|error| decrypt_error(&subject, &error))?;
+            let changes = changes.map_err(|error| {
+                with_restorable_index(decrypt_error(&subject, &error), file.header.after)
+            })?;
             if !options.force && !trust.accepts(file.sealed()) {
                 return Err(refused(
                     &subject,

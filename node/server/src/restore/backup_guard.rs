@@ -1,0 +1,71 @@
+//! Keeps a restore from replacing data that the continuous backup has not stored.
+
+use strongroom_core::{backup, core::Core, ports::SnapshotError, restore_plan};
+
+use crate::{
+    backup::continuous::{self, state::ContinuousBackup},
+    cluster::snapshot_error::bad_snapshot,
+};
+
+/// How often a restore waits for a backup that is behind but not failing, as it is while it uploads
+/// its first base snapshot.
+const MAX_FLUSH_ATTEMPTS: usize = 3;
+
+/// Waits for the backup to catch up. If it does not, rejects the restore or, with `force`, returns
+/// a warning.
+pub(super) async fn require_backed_up(
+    backup: &ContinuousBackup,
+    force: bool,
+) -> Result<Option<String>, SnapshotError> {
+    if is_backed_up(backup, if force { 1 } else { MAX_FLUSH_ATTEMPTS }).await {
+        return Ok(None);
+    }
+    if force {
+        let warning = "the continuous backup lacks the latest changes, so they are lost for good";
+        return Ok(Some(warning.to_owned()));
+    }
+    Err(bad_snapshot(
+        "the continuous backup lacks the latest changes, which the restore would destroy; nothing \
+         was changed. Check sys/storage/raft/backup/status, or save a snapshot and use -force",
+    ))
+}
+
+/// Like [`require_backed_up`], for a verification. It only warns, because the snapshot is intact.
+pub(super) async fn warn_unless_backed_up(backup: &ContinuousBackup) -> Option<String> {
+    let warning = "the continuous backup lacks the latest changes; until it has them, a restore \
+                   needs -force, and destroys them";
+    (!is_backed_up(backup, 1).await).then(|| warning.to_owned())
+}
+
+/// Whether the backup has all changes so far. Also `true` if the cluster is not backed up.
+async fn is_backed_up(backup: &ContinuousBackup, attempts: usize) -> bool {
+    let Some(core) = backup.serving.core() else {
+        return false;
+    };
+    if !Box::pin(expects_backup(&core)).await {
+        return true;
+    }
+    for _ in 0..attempts {
+        Box::pin(continuous::flush(backup)).await;
+        if !backup.flush.is_awaited() {
+            return true;
+        }
+        let health = backup.health.load();
+        if health.as_ref().is_some_and(|health| health.is_failing) {
+            break;
+        }
+    }
+    false
+}
+
+/// A paused cluster writes no backup, and neither does one that was restored with the configuration
+/// of another cluster. A configuration that cannot be read counts as this cluster's.
+async fn expects_backup(core: &Core) -> bool {
+    if matches!(restore_plan::is_paused(core).await, Ok(true)) {
+        return false;
+    }
+    match backup::config(core).await {
+        Ok(config) => config.is_some_and(|config| config.cluster_id == core.cluster().id),
+        Err(_) => true,
+    }
+}

@@ -1,0 +1,151 @@
+//! Reads a snapshot with its own keys, to find what a restore undoes and to amend its data.
+//!
+//! Invariant: data that cannot be read fails only a paused restore. Otherwise it becomes a
+//! warning, because a restore may be the way out of that failure.
+
+use std::{sync::Arc, time::Duration};
+
+use strongroom_base::{clock, errors::format_chain};
+use strongroom_core::{
+    core::Core,
+    ports::SnapshotError,
+    restore::{RestoreImpact, RestoreRequest},
+    restore_plan::{OpenedSnapshot, SnapshotSource},
+};
+use strongroom_kit::Feature;
+use strongroom_raft::Raft;
+use strongroom_seal::{barrier::Barrier, hsm::Hsm, wrap::SealWrapper};
+
+use super::rows::{snapshot_rows, state_rows};
+use crate::{
+    cluster::{
+        candidate::RestoreCandidate,
+        snapshot_error::{bad_snapshot, spool_error, unavailable},
+        staging,
+    },
+    keys::adapters::{BarrierPort, SealWrapPort},
+};
+
+/// How long the comparison may delay a restore.
+const RESTORE_COMPARISON_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the comparison may take in a verification.
+const VERIFY_COMPARISON_TIMEOUT: Duration = Duration::from_secs(300);
+
+const PAUSED_WARNING: &str = "the restored cluster is paused: it revokes and rotates nothing, and \
+    writes no backup, until `strongroom operator import -activate` is run";
+const NOT_PAUSED_WARNING: &str = "the new cluster is not paused: it revokes leases and rotates \
+    passwords in external systems, which breaks the original cluster if that still runs; use \
+    -paused for a drill";
+const REMOTE_AUDIT_WARNING: &str = "the snapshot's audit devices stay enabled, and may send this \
+    cluster's records to the original's collectors";
+const CRL_NUMBERS_WARNING: &str = "a part of the snapshot could not be read, so CRL numbers may \
+    decrease, and clients may ignore new CRLs";
+
+/// The cluster whose data a restore replaces.
+#[derive(Clone, Copy)]
+pub(crate) struct RunningCluster<'a> {
+    pub(crate) raft: &'a Raft,
+    /// `None` if the node cannot serve its current data.
+    pub(crate) core: Option<&'a Core>,
+}
+
+/// A snapshot below [`Feature::PausedRestore`] cannot store the pause, so its level is raised, as
+/// `operator upgrade finalize` would do afterwards. Must precede the checks.
+pub(crate) fn raise_level_for_pause(candidate: &mut RestoreCandidate) -> Result<(), SnapshotError> {
+    let (level, needed) = (
+        candidate.bundle.config.level(),
+        Feature::PausedRestore.level(),
+    );
+    if level < needed {
+        staging::set_feature_level(candidate, needed)?;
+        candidate.warnings.push(format!(
+            "the paused state raises the snapshot's feature level from {level} to {needed}, so \
+             older versions cannot open the restored data"
+        ));
+    }
+    Ok(())
+}
+
+/// The result of [`prepare`].
+pub(crate) struct RestorePlan {
+    pub(crate) impact: RestoreImpact,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Sets the amendments of `candidate`, and compares it with `cluster`. `hsm` uses the snapshot's
+/// seal keys.
+pub(crate) async fn prepare(
+    candidate: &mut RestoreCandidate,
+    hsm: &Hsm,
+    request: RestoreRequest,
+    cluster: Option<RunningCluster<'_>>,
+) -> Result<RestorePlan, SnapshotError> {
+    let keyring = candidate.bundle.open(hsm).await;
+    let keyring = keyring.map_err(|error| unavailable(format_chain(&error)))?;
+    let barrier = BarrierPort::new(Barrier::new(keyring), Arc::default());
+    let seal_wrap = SealWrapPort::new(Arc::new(SealWrapper::new(hsm.clone())));
+    let file = Arc::new(candidate.file.try_clone().map_err(spool_error)?);
+    let rows = move |prefixes| snapshot_rows(Arc::clone(&file), prefixes);
+    let source = SnapshotSource {
+        rows: &rows,
+        barrier: &barrier,
+        seal_wrap: &seal_wrap,
+        feature_level: candidate.bundle.config.level(),
+    };
+
+    let mut plan = RestorePlan {
+        impact: cluster.map_or_else(RestoreImpact::default, |_| RestoreImpact::unknown()),
+        warnings: Vec::new(),
+    };
+    let snapshot = match OpenedSnapshot::open(source).await {
+        Ok(snapshot) => snapshot,
+        Err(error) if request.paused => return Err(pause_error(&error)),
+        Err(error) => {
+            tracing::warn!(error = %format_chain(&error), "reading a snapshot's mounts failed");
+            plan.warnings.push(CRL_NUMBERS_WARNING.to_owned());
+            plan.warnings
+                .extend(cluster.is_none().then(|| NOT_PAUSED_WARNING.to_owned()));
+            return Ok(plan);
+        }
+    };
+
+    let core = cluster.and_then(|cluster| cluster.core);
+    if let (Some(cluster), Some(core)) = (cluster, core) {
+        let timeout = if request.options.verify_only {
+            VERIFY_COMPARISON_TIMEOUT
+        } else {
+            RESTORE_COMPARISON_TIMEOUT
+        };
+        let current = state_rows(cluster.raft.state());
+        let compared = snapshot.compare(core, current, request.paused, clock::now_ms(), timeout);
+        plan.impact = Box::pin(compared).await;
+    }
+
+    let counters = snapshot.advance_counters(core, clock::now_ms()).await.ok();
+    if counters.as_ref().is_none_or(|found| found.is_incomplete) {
+        plan.warnings.push(CRL_NUMBERS_WARNING.to_owned());
+    }
+    candidate.amendments = counters.unwrap_or_default().rows;
+    if request.paused {
+        let pause = snapshot.pause(&candidate.verified_archive.meta.id);
+        let pause = pause.map_err(|error| pause_error(&error))?;
+        candidate.amendments.push(pause);
+    }
+
+    if request.paused || snapshot.is_paused() {
+        plan.warnings.push(PAUSED_WARNING.to_owned());
+        if cluster.is_none() && snapshot.may_audit_remotely() {
+            plan.warnings.push(REMOTE_AUDIT_WARNING.to_owned());
+        }
+    } else if cluster.is_none() {
+        plan.warnings.push(NOT_PAUSED_WARNING.to_owned());
+    }
+    Ok(plan)
+}
+
+fn pause_error(error: &dyn std::error::Error) -> SnapshotError {
+    bad_snapshot(format!(
+        "the snapshot cannot be restored into the paused state, so nothing was changed: {}",
+        format_chain(error)
+    ))
+}
