@@ -27,8 +27,11 @@ use super::{
 };
 
 const SNAPSHOT_PATH: &str = "sys/storage/raft/snapshot";
-const SNAPSHOT_FORCE_PATH: &str = "sys/storage/raft/snapshot-force";
 const SNAPSHOT_VERIFY_PATH: &str = "sys/storage/raft/snapshot-verify";
+/// The longest reply to the confirmation prompt that is read.
+const MAX_REPLY_BYTES: usize = 64;
+const NOT_COMPARED_WARNING: &str = "the server's version does not report what a restore undoes: all \
+    keys, passwords, leases and revocations since the snapshot may be affected";
 
 /// `operator raft snapshot …`.
 #[derive(Subcommand)]
@@ -44,8 +47,11 @@ pub enum SnapshotCommand {
     /// Secrets, mounts and tokens are replaced; membership, addresses and the cluster ID are kept.
     /// On an uninitialized server, the command creates a new cluster. Every node must first prove
     /// that it can use the seal keys that the snapshot requires.
+    ///
+    /// On a terminal, the command shows what the restore would undo, and asks for confirmation.
+    /// Otherwise it restores, and prints the same list as warnings.
     #[command(
-        after_help = "Example:\n  $ strongroom operator raft snapshot restore -verify-only cluster.snap\n  $ strongroom operator raft snapshot restore cluster.snap\n  $ strongroom operator raft snapshot restore -from=/var/backups/strongroom -until=2026-01-31T14:05:00Z"
+        after_help = "Example:\n  $ strongroom operator raft snapshot restore -verify-only cluster.snap\n  $ strongroom operator raft snapshot restore cluster.snap\n  $ strongroom operator raft snapshot restore -paused cluster.snap\n  $ strongroom operator raft snapshot restore -from=/var/backups/strongroom -until=2026-01-31T14:05:00Z"
     )]
     Restore(WithServer<WithFormat<SnapshotRestoreCommand>>),
     /// Save a snapshot of the cluster's data to a file.
@@ -186,16 +192,23 @@ impl Drop for SnapshotOutputFile {
 /// `operator raft snapshot restore`.
 #[derive(Args)]
 pub struct SnapshotRestoreCommand {
-    /// Restore even if the snapshot's checksums were not sealed with this cluster's key, or a
-    /// member cannot provide its proof.
+    /// Restore even if the snapshot's checksums were not sealed with this cluster's key, a member
+    /// cannot provide its proof, or the continuous backup lacks the latest changes.
     ///
     /// The restore is still rejected if a node reports that it cannot use a required key.
     #[arg(long)]
     force: bool,
-    /// Run all checks of a restore, show the needed keys and each node's result, and change
-    /// nothing.
+    /// Run all checks of a restore, show the needed keys, each node's result and what the restore
+    /// would undo, and change nothing.
     #[arg(long)]
     verify_only: bool,
+    /// Leave the cluster paused: it revokes and rotates nothing, and writes and deletes no backup,
+    /// until `operator import -activate`. Use it for drills.
+    #[arg(long)]
+    paused: bool,
+    /// Do not ask for confirmation on a terminal.
+    #[arg(long)]
+    yes: bool,
     /// Restore even if the seal key of some values is lost; those values stay unreadable. Requires
     /// an uninitialized node.
     #[arg(long)]
@@ -227,45 +240,77 @@ impl RunCommand for SnapshotRestoreCommand {
         if self.verify_only {
             return self.verify(cx);
         }
-        let path = if self.force {
-            SNAPSHOT_FORCE_PATH
-        } else {
-            SNAPSHOT_PATH
-        };
-        let query = if self.allow_data_loss {
-            "?allow_data_loss=true"
-        } else {
-            ""
-        };
-        let response = self.upload(cx, &format!("{path}{query}"))?;
-        let response =
-            response.map_err(|error| error.with_context("Error installing the snapshot"))?;
+        if cx.can_prompt && cx.is_terminal && !self.yes && !cx.api()?.preview_only {
+            self.preview(cx)?;
+            confirm(cx)?;
+        }
+        self.restore(cx)
+    }
+}
 
-        let warnings = response
-            .headers()
-            .get_all(strongroom_core::restore::WARNING_HEADER)
-            .iter();
-        let warnings: Vec<_> = warnings
-            .map(|text| String::from_utf8_lossy(text.as_bytes()))
-            .collect();
-        response::print_warnings(cx, &serde_json::json!({ "warnings": warnings }));
+impl SnapshotRestoreCommand {
+    fn restore(&self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let force = if self.force { "-force" } else { "" };
+        let paused = if self.paused { "-paused" } else { "" };
+        let mut query = Vec::new();
+        if self.allow_data_loss {
+            query.push("allow_data_loss=true");
+        }
+        if !cx.api()?.preview_only {
+            query.push("report=true");
+        }
+        let target = format!("{SNAPSHOT_PATH}{force}{paused}?{}", query.join("&"));
+        let response = self.upload(cx, target.trim_end_matches('?'))?;
+        let response = response.map_err(|error| {
+            if self.paused && is_unknown_endpoint(&error) {
+                return error.with_context("The node or its leader does not support -paused");
+            }
+            error.with_context("Error installing the snapshot")
+        })?;
 
+        let report = parse_report(&response);
+        if self.file.is_none() && cx.format != OutputFormat::Table {
+            return response::print(cx, &report);
+        }
+        print_findings(cx, &report);
         if self.file.is_some() {
             return Ok(());
         }
-        let report: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-        if cx.format != OutputFormat::Table {
-            return response::print(cx, &report);
-        }
-        response::print_warnings(cx, &report);
         cx.print(&format!(
             "{}Success! The backup was restored.\n",
             render_restore_point(&report)
         ))
     }
-}
 
-impl SnapshotRestoreCommand {
+    /// Shows what the restore would undo. A preview that is unavailable does not prevent the
+    /// restore: the token may lack the permission, or another verification may be running.
+    fn preview(&self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        const UNKNOWN: &str = "WARNING! What the restore would undo is unknown";
+        if self.file.as_ref().is_some_and(|file| !file.is_file()) {
+            cx.print_stderr(&format!("{UNKNOWN}: a pipe can be read only once.\n"));
+            return Ok(());
+        }
+        match self.upload(cx, &self.verify_target())? {
+            Ok(response) => {
+                let report = parse_report(&response);
+                print_findings(cx, &report);
+                cx.print_stderr(&render_restore_point(&report));
+            }
+            Err(error) if is_rejected_snapshot(&error) => {
+                return Err(error.with_context("Error verifying the snapshot"));
+            }
+            Err(error) => cx.print_stderr(&format!("{UNKNOWN}: {error}\n")),
+        }
+        Ok(())
+    }
+
+    fn verify_target(&self) -> String {
+        format!(
+            "{SNAPSHOT_VERIFY_PATH}?force={}&allow_data_loss={}&paused={}",
+            self.force, self.allow_data_loss, self.paused
+        )
+    }
+
     /// Uploads the snapshot file or the point-in-time backup. The outer error is a failure to
     /// prepare the request; the inner one is the request's.
     fn upload(
@@ -298,14 +343,9 @@ impl SnapshotRestoreCommand {
 
     fn verify(&self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         const ERROR_CONTEXT: &str = "Error verifying the snapshot";
-        let target = format!(
-            "{SNAPSHOT_VERIFY_PATH}?force={}&allow_data_loss={}",
-            self.force, self.allow_data_loss
-        );
-        let response = self.upload(cx, &target)?;
+        let response = self.upload(cx, &self.verify_target())?;
         let response = response.map_err(|error| {
-            // Version 0.1.0 parses the file as the JSON body of an unknown endpoint.
-            if error.to_string().contains("JSON input") {
+            if is_unknown_endpoint(&error) {
                 return error.with_context(
                     "The node or its leader runs version 0.1.0, which cannot verify snapshots",
                 );
@@ -313,15 +353,19 @@ impl SnapshotRestoreCommand {
             error.with_context(ERROR_CONTEXT)
         })?;
 
-        let response: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        let response = parse_report(&response);
         let Some(nodes) = response.pointer("/data/nodes") else {
             let reason = format!("{ERROR_CONTEXT}: the server's response is not a report");
             return Err(CliError::Remote(reason));
         };
+        if self.paused && response.pointer("/data/impact").is_none() {
+            let reason = format!("{ERROR_CONTEXT}: the server does not support -paused");
+            return Err(CliError::Remote(reason));
+        }
         if cx.format != OutputFormat::Table {
             return response::print(cx, &response);
         }
-        response::print_warnings(cx, &response);
+        print_findings(cx, &response);
 
         let keys = render_needed_keys(response.pointer("/data/keys").unwrap_or(&Value::Null));
         let nodes = render_object_table(nodes, &[("Node", "node_id"), ("Status", "status")]);
@@ -330,6 +374,83 @@ impl SnapshotRestoreCommand {
             "{keys}\n{nodes}\n{point}Success! The snapshot can be restored. Nothing was changed.\n"
         ))
     }
+}
+
+/// An older version parses the file as the JSON body of an endpoint that it lacks.
+fn is_unknown_endpoint(error: &CliRequestError) -> bool {
+    error.to_string().contains("JSON input")
+}
+
+/// Whether the server has verified the snapshot, and would reject its restore for the same reason.
+fn is_rejected_snapshot(error: &CliRequestError) -> bool {
+    error.status() == Some(http::StatusCode::BAD_REQUEST) && !is_unknown_endpoint(error)
+}
+
+/// The report in the body of `response`, with all warnings. Older versions send warnings as
+/// headers, and do not compare.
+fn parse_report(response: &http::Response<Bytes>) -> Value {
+    let mut report: serde_json::Map<String, Value> =
+        serde_json::from_slice(response.body()).unwrap_or_default();
+    let mut warnings = match report.remove("warnings") {
+        Some(Value::Array(warnings)) => warnings,
+        Some(_) | None => Vec::new(),
+    };
+    let headers = response.headers();
+    for value in headers.get_all(strongroom_core::restore::WARNING_HEADER) {
+        warnings.push(String::from_utf8_lossy(value.as_bytes()).into());
+    }
+    if report
+        .get("data")
+        .and_then(|data| data.get("impact"))
+        .is_none()
+    {
+        warnings.push(NOT_COMPARED_WARNING.into());
+    }
+    let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
+    report.insert("warnings".to_owned(), warnings.into());
+    report.into()
+}
+
+/// Prints the warnings of a report, and the names that they refer to.
+fn print_findings(cx: &mut CommandContext<'_>, report: &Value) {
+    response::print_warnings(cx, report);
+    let findings = report.pointer("/data/impact").and_then(Value::as_array);
+    let lines = findings.into_iter().flatten().filter_map(render_affected);
+    let lines: Vec<_> = lines.collect();
+    if !lines.is_empty() {
+        cx.print_stderr(&format!("Affected:\n{}\n", lines.join("\n")));
+    }
+}
+
+/// `None` for a kind of finding that has no names.
+fn render_affected(finding: &Value) -> Option<String> {
+    let kind = finding.get("kind")?.as_str()?.replace('_', " ");
+    let names = finding.get("names")?.as_array()?.iter();
+    let names = names.map(display_value).collect::<Vec<_>>().join(", ");
+    let names = match (names.is_empty(), finding.get("more_names")?.as_bool()?) {
+        (true, false) => return None,
+        (true, true) => "(the names require sudo)".to_owned(),
+        (false, true) => format!("{names}, and more"),
+        (false, false) => names,
+    };
+    // The names were chosen by clients, and must not control the terminal.
+    Some(format!("  {kind}: {names}").replace(char::is_control, "\u{fffd}"))
+}
+
+/// Fails unless the operator types `yes`.
+fn confirm(cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+    cx.print_stderr("The restore replaces all data. Type \"yes\" to continue:");
+    let mut reply = Vec::new();
+    let mut byte = [0];
+    while reply.len() < MAX_REPLY_BYTES && cx.input.read_exact(&mut byte).is_ok() && byte != *b"\n"
+    {
+        reply.extend(byte);
+    }
+    if reply.trim_ascii() == b"yes" {
+        return Ok(());
+    }
+    let reason = "The restore was canceled. Nothing was changed.";
+    Err(CliError::Local(reason.to_owned()))
 }
 
 /// Renders the point in time that a restore reaches; empty for an ordinary snapshot.
@@ -588,6 +709,31 @@ mod tests {
         ] {
             assert_eq!(format_size(size), want);
         }
+    }
+
+    #[test]
+    fn only_yes_confirms_a_restore() {
+        let environment = strongroom_base::environment::Environment::empty();
+        for (reply, is_confirmed) in [
+            ("yes\n", true),
+            (" yes\r\n", true),
+            ("y\n", false),
+            ("\nyes\n", false),
+            ("", false),
+        ] {
+            let (mut input, mut out, mut err) = (reply.as_bytes(), Vec::new(), Vec::new());
+            let mut cx = CommandContext::for_test(&environment, &mut input, &mut out, &mut err);
+            assert_eq!(confirm(&mut cx).is_ok(), is_confirmed, "{reply:?}");
+        }
+    }
+
+    #[test]
+    fn a_server_that_does_not_compare_is_not_taken_for_one_that_found_nothing() {
+        let old = http::Response::builder().header(strongroom_core::restore::WARNING_HEADER, "a");
+        let report = parse_report(&old.body(Bytes::new()).unwrap());
+        assert_eq!(report["warnings"], json!(["a", NOT_COMPARED_WARNING]));
+        let new = http::Response::new(Bytes::from(r#"{"data": {"impact": []}}"#));
+        assert_eq!(parse_report(&new)["warnings"], Value::Null);
     }
 
     #[test]

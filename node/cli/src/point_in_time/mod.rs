@@ -20,7 +20,10 @@ use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
 use strongroom_backup::{
-    chain::{bundle::Until, names::Base},
+    chain::{
+        bundle::Until,
+        names::{Base, is_ahead},
+    },
     destination::{Client, Listed},
 };
 use strongroom_base::{
@@ -29,7 +32,11 @@ use strongroom_base::{
 };
 use strongroom_core::destination::Destination;
 
-use self::{misdated::DatedFile, select::Chain, upload::Upload};
+use self::{
+    misdated::DatedFile,
+    select::Chain,
+    upload::{Upload, UploadFile},
+};
 use super::{
     CliError, CommandContext,
     api::{self, CliRequestError},
@@ -44,9 +51,9 @@ pub(super) struct PointInTime {
     /// azure://CONTAINER/PREFIX.
     #[arg(long, value_name = "DIR|URL", conflicts_with = "file")]
     pub(super) from: Option<String>,
-    /// The last change to restore: an RFC 3339 time or a log index. The default is the end of the
-    /// backup.
-    #[arg(long, value_name = "TIME|INDEX", value_parser = until, conflicts_with = "file")]
+    /// The last change to restore: an RFC 3339 time, or a log index. A number is always an index.
+    /// The default is the end of the backup.
+    #[arg(long, value_name = "TIME|INDEX", value_parser = parse_until, conflicts_with = "file")]
     until: Option<Until>,
     /// A field of the backup's destination, such as aws_s3_endpoint. @FILE reads the value from a
     /// file. Can be repeated.
@@ -64,7 +71,7 @@ pub(super) struct PointInTime {
     pub(super) list: bool,
 }
 
-fn until(text: &str) -> Result<Until, String> {
+fn parse_until(text: &str) -> Result<Until, String> {
     if let Ok(index) = text.parse() {
         return Ok(Until::Index(index));
     }
@@ -76,18 +83,18 @@ fn until(text: &str) -> Result<Until, String> {
 }
 
 /// IDs may be given as UUIDs, as `status` shows them.
-fn is_wanted(wanted: Option<&str>, id: &str) -> bool {
-    wanted.is_none_or(|wanted| wanted.replace('-', "").eq_ignore_ascii_case(id))
+fn matches_filter(filter: Option<&str>, id: &str) -> bool {
+    filter.is_none_or(|filter| filter.replace('-', "").eq_ignore_ascii_case(id))
 }
 
-fn failed(why: &str) -> CliError {
-    CliError::Local(format!("Error reading the backup: {why}"))
+fn backup_error(reason: &str) -> CliError {
+    CliError::Local(format!("Error reading the backup: {reason}"))
 }
 
-/// What a destination holds.
+/// The chains and files at a destination.
 struct Listing {
     from: Destination,
-    /// Oldest first.
+    /// Sorted from oldest to newest.
     chains: Vec<Chain>,
     /// By name.
     files: HashMap<String, Listed>,
@@ -116,15 +123,16 @@ impl Listing {
 
 impl PointInTime {
     fn includes(&self, base: &Base) -> bool {
-        is_wanted(self.cluster_id.as_deref(), &base.cluster)
-            && is_wanted(self.timeline.as_deref(), &base.timeline)
+        matches_filter(self.cluster_id.as_deref(), &base.cluster)
+            && matches_filter(self.timeline.as_deref(), &base.timeline)
     }
 
-    fn read(&self) -> Result<Listing, CliError> {
+    fn list_files(&self) -> Result<Listing, CliError> {
         let from = self.from.as_deref().unwrap_or_default();
-        let from = source::destination(from, &self.from_option).map_err(|why| failed(&why))?;
-        let listing = api::new_runtime()?.block_on(Box::pin(self.read_names(from)));
-        let listing = listing.map_err(|error| failed(&format_chain(&error)))?;
+        let from = source::destination(from, &self.from_option)
+            .map_err(|error| backup_error(&format_chain(&error)))?;
+        let listing = api::new_runtime()?.block_on(Box::pin(self.list_destination(from)));
+        let listing = listing.map_err(|error| backup_error(&format_chain(&error)))?;
         if !listing.chains.iter().any(|chain| chain.has_base) {
             let is_narrowed = self.cluster_id.is_some() || self.timeline.is_some();
             let note = if is_narrowed {
@@ -132,7 +140,7 @@ impl PointInTime {
             } else {
                 ""
             };
-            return Err(failed(&format!(
+            return Err(backup_error(&format!(
                 "{} has no base snapshot{note}",
                 listing.from.url("")
             )));
@@ -140,7 +148,7 @@ impl PointInTime {
         Ok(listing)
     }
 
-    async fn read_names(&self, from: Destination) -> io::Result<Listing> {
+    async fn list_destination(&self, from: Destination) -> io::Result<Listing> {
         let client = Box::pin(Client::open(&from, None)).await?;
         let (mut chains, mut listed) = (Box::pin(orphans::find(&client)).await?, HashMap::new());
         chains.retain(|chain| self.includes(&chain.base));
@@ -153,7 +161,9 @@ impl PointInTime {
                 .iter()
                 .filter_map(|file| base.parse_link(&file.name))
                 .collect();
-            chains.push(Chain::new(base, links));
+            let mut chain = Chain::new(base, links);
+            chain.base_bytes = file.size;
+            chains.push(chain);
             listed.insert(file.name.clone(), file);
             listed.extend(files.into_iter().map(|file| (file.name.clone(), file)));
         }
@@ -165,9 +175,9 @@ impl PointInTime {
         })
     }
 
-    /// An object for each chain.
+    /// Lists the chains, as one JSON object each.
     pub(super) fn chains(&self) -> Result<Value, CliError> {
-        let shown = |chain: &Chain| {
+        let to_json = |chain: &Chain| {
             json!({
                 "cluster_id": chain.base.cluster,
                 "timeline": chain.base.timeline,
@@ -179,8 +189,8 @@ impl PointInTime {
                 "gap": chain.has_gap(),
             })
         };
-        let listing = self.read()?;
-        Ok(Value::Array(listing.chains.iter().map(shown).collect()))
+        let listing = self.list_files()?;
+        Ok(Value::Array(listing.chains.iter().map(to_json).collect()))
     }
 
     /// Uploads the files for the point to `target`. The inner error is the request's.
@@ -191,15 +201,26 @@ impl PointInTime {
     ) -> Result<Result<http::Response<Bytes>, CliRequestError>, CliError> {
         let mut api = cx.api()?;
         if api.preview_only {
-            let why = "-from cannot be used with -output-curl-string or -output-policy";
-            return Err(CliError::Local(why.to_owned()));
+            let reason = "-from cannot be used with -output-curl-string or -output-policy";
+            return Err(CliError::Local(reason.to_owned()));
         }
-        let (listing, until) = (self.read()?, self.until.unwrap_or(Until::End));
+        let until = self.until.unwrap_or(Until::End);
+        if let Until::TimeMs(ms) = until
+            && is_ahead(ms, clock::now_ms())
+        {
+            return Err(CliError::Local(format!(
+                "-until is {}, which is in the future: it is now {}. Check the time zone, or omit \
+                 -until to restore everything. Nothing was changed.",
+                rfc3339(ms),
+                rfc3339(clock::now_ms())
+            )));
+        }
+        let listing = self.list_files()?;
         let (base, links) = select::select(&listing.chains, until)
-            .map_err(|why| failed(&format!("{why}. Use -list to see the chains.")))?;
+            .map_err(|error| backup_error(&format!("{error}. Use -list to see the chains.")))?;
         if let Until::TimeMs(ms) = until {
             misdated::check(listing.dated_files(&base.timeline), ms, clock::now_ms())
-                .map_err(|error| failed(&format!("{error}. Nothing was changed.")))?;
+                .map_err(|error| backup_error(&format!("{error}. Nothing was changed.")))?;
         }
         cx.print_stderr(&format!(
             "Using the base snapshot of {} on timeline {}. Change files: {}",
@@ -207,15 +228,19 @@ impl PointInTime {
             base.timeline,
             links.len()
         ));
-        let mut files = vec![(base.name(), base.sha256.clone())];
-        files.extend(
-            links
-                .iter()
-                .map(|link| (base.name_of(link), link.own.clone())),
-        );
+        let mut files = vec![UploadFile {
+            name: base.name(),
+            digest: base.sha256.clone(),
+            fallback_index: select::last_index_before(&listing.chains, base),
+        }];
+        files.extend(links.iter().map(|link| UploadFile {
+            name: base.name_of(link),
+            digest: link.own.clone(),
+            fallback_index: Some(link.after),
+        }));
         let total: u64 = files
             .iter()
-            .filter_map(|(name, _)| listing.files.get(name))
+            .filter_map(|file| listing.files.get(&file.name))
             .map(|file| file.size)
             .sum();
         let upload = Arc::new(Upload {
@@ -231,7 +256,10 @@ impl PointInTime {
             progress.update("Uploading the backup", sent, total);
         });
         match upload.failure.get() {
-            Some(why) => Err(failed(&format!("{why}. Nothing was changed."))),
+            Some(error) => Err(backup_error(&format!(
+                "{}. Nothing was changed.",
+                format_chain(error)
+            ))),
             None => Ok(response),
         }
     }

@@ -78,12 +78,12 @@ pub(super) async fn find(client: &Client) -> io::Result<Vec<Chain>> {
             found.entry(base).or_default().push(link);
         }
     }
-    // After the change files, so that a chain that starts in between is no orphan.
-    let whole = bases(client).await?;
-    let whole: BTreeSet<String> = whole.iter().map(Base::changes_prefix).collect();
+    // Listed after the change files, so that a chain that starts in between is not an orphan.
+    let bases = bases(client).await?;
+    let with_base: BTreeSet<String> = bases.iter().map(Base::changes_prefix).collect();
     let mut chains = Vec::new();
     for (mut base, links) in found {
-        if !whole.contains(&base.changes_prefix())
+        if !with_base.contains(&base.changes_prefix())
             && let Some(first) = links.iter().min()
         {
             // An unreadable leftover must not prevent the restore of other chains.

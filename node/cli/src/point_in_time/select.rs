@@ -12,28 +12,97 @@ use strongroom_backup::chain::{
 };
 use strongroom_base::clock::rfc3339;
 
-/// A base and its unbroken sequence of change files.
+/// The log entries that a restore takes besides its staged data, with a margin for those that
+/// precede the next base snapshot.
+const RESTORE_OVERHEAD_ENTRIES: u64 = 32;
+/// A log entry of a restore stages at least this much of a snapshot, on average.
+const MIN_STAGED_BYTES_PER_ENTRY: u64 = 256 << 10;
+
+/// Why no files can be selected for a point.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SelectError {
+    #[error("no backup was found")]
+    Empty,
+    #[error(
+        "the destination has backups of several clusters; select one with -cluster-id: {clusters} \
+         (the newest base snapshot is of {newest})"
+    )]
+    SeveralClusters { clusters: String, newest: String },
+    #[error(
+        "several timelines contain that point, because of an earlier restore; select one with \
+         -timeline: {timelines} (the newest timeline is {newest})"
+    )]
+    SeveralTimelines { timelines: String, newest: String },
+    #[error(
+        "that point is after the end of an earlier timeline and before the newest; to use an \
+         earlier one, select it with -timeline: {timelines}"
+    )]
+    BetweenTimelines { timelines: String },
+    #[error(
+        "the base snapshot of timeline {timeline} is missing; to use another timeline, select it \
+         with -timeline"
+    )]
+    MissingBase { timeline: String },
+    #[error(
+        "that point is before the oldest base snapshot of timeline {timeline}; its first \
+         restorable point is index {index} at {}",
+        rfc3339(*.time_ms)
+    )]
+    BeforeOldestBase {
+        timeline: String,
+        index: u64,
+        time_ms: u64,
+    },
+    /// Suggests no index: a date or a Unix time also ends up here, and the end of the backup
+    /// contains the mistake that the operator wants to undo.
+    #[error(
+        "-until is read as a log index, and is beyond the end of the backup; write a time as \
+         2026-01-31T14:05:00Z, or omit -until to restore everything"
+    )]
+    BeyondEnd,
+    #[error(
+        "the backup has a gap, {}; the last restorable point before it is index {index} at {} \
+         (-until={index})",
+        if *.lacks_base {
+            "because a base snapshot is missing"
+        } else {
+            "and changes before that point may be missing"
+        },
+        rfc3339(*.time_ms)
+    )]
+    Gap {
+        lacks_base: bool,
+        index: u64,
+        time_ms: u64,
+    },
+}
+
+/// A base snapshot, and the change files that continue it without a gap.
 #[derive(Debug)]
 pub(super) struct Chain {
     pub(super) base: Base,
     pub(super) links: Vec<Link>,
-    /// If not, nothing in it can be restored, and `base` is derived from its change files.
+    /// If it is `false`, nothing can be restored, and `base` is derived from the change files.
     pub(super) has_base: bool,
-    /// The highest index and time in any of its files, also beyond a gap.
-    known: (u64, u64),
+    /// The size of the base snapshot, or 0 if it is unknown.
+    pub(super) base_bytes: u64,
+    /// The highest index in any of the chain's files, also beyond a gap.
+    max_index: u64,
+    /// The latest time in any of those files.
+    max_time_ms: u64,
 }
 
 impl Chain {
     pub(super) fn new(base: Base, links: Vec<Link>) -> Self {
-        let known = links.iter().fold((base.index, base.time_ms), |max, link| {
-            (max.0.max(link.through), max.1.max(link.last_ms))
-        });
-        let links = base.select(links);
+        let indexes = links.iter().map(|link| link.through);
+        let times = links.iter().map(|link| link.last_ms);
         Self {
+            max_index: indexes.fold(base.index, u64::max),
+            max_time_ms: times.fold(base.time_ms, u64::max),
+            links: base.select(links),
             base,
-            links,
             has_base: true,
-            known,
+            base_bytes: 0,
         }
     }
 
@@ -59,7 +128,7 @@ impl Chain {
 
     /// Whether files lie beyond the unbroken sequence.
     pub(super) fn has_gap(&self) -> bool {
-        self.known.0 > self.end_index()
+        self.max_index > self.end_index()
     }
 
     fn starts_by(&self, until: Until) -> bool {
@@ -81,120 +150,148 @@ impl Chain {
     }
 }
 
-fn list(ids: &BTreeSet<&str>) -> String {
+fn join_ids(ids: &BTreeSet<&str>) -> String {
     ids.iter().copied().collect::<Vec<_>>().join(", ")
 }
 
-/// The base and the change files to upload.
-pub(super) fn select(chains: &[Chain], until: Until) -> Result<(&Base, &[Link]), String> {
-    let clusters: BTreeSet<_> = chains
-        .iter()
-        .map(|chain| chain.base.cluster.as_str())
-        .collect();
-    if clusters.len() > 1 {
-        return Err(format!(
-            "the destination has backups of several clusters; select one with -cluster-id: {}",
-            list(&clusters)
-        ));
-    }
+/// Returns the base snapshot and the change files to upload.
+pub(super) fn select(chains: &[Chain], until: Until) -> Result<(&Base, &[Link]), SelectError> {
     let mut chains: Vec<&Chain> = chains.iter().collect();
     chains.sort_by(|a, b| a.base.cmp(&b.base));
-    let timeline = timeline_of(&chains, until)?;
+    let newest = &chains.last().ok_or(SelectError::Empty)?.base;
+    let clusters = chains.iter().map(|chain| chain.base.cluster.as_str());
+    let clusters: BTreeSet<_> = clusters.collect();
+    if clusters.len() > 1 {
+        return Err(SelectError::SeveralClusters {
+            clusters: join_ids(&clusters),
+            newest: newest.cluster.clone(),
+        });
+    }
+
+    let timeline = select_timeline(&chains, &newest.timeline, until)?.to_owned();
     chains.retain(|chain| chain.base.timeline == timeline);
-    let chain = chain_of(&chains, until)?;
+    let chain = select_chain(&chains, until)?;
     Ok((&chain.base, chain.through(until)))
 }
 
-/// `chains`: oldest first.
-fn timeline_of(chains: &[&Chain], until: Until) -> Result<String, String> {
-    let newest = chains.last().ok_or("no backup was found")?;
-    let newest = newest.base.timeline.as_str();
-    let (mut started, mut lasting) = (BTreeSet::new(), BTreeSet::new());
+/// The last index on the timeline of `base` that can be restored without that base snapshot, and
+/// that precedes it.
+pub(super) fn last_index_before(chains: &[Chain], base: &Base) -> Option<u64> {
+    let earlier = chains.iter().filter(|chain| {
+        chain.has_base && chain.base.timeline == base.timeline && chain.base.index < base.index
+    });
+    // From the base's own index on, `select` would prefer it again.
+    let end = earlier.map(Chain::end_index).max()?;
+    Some(end.min(base.index.saturating_sub(1)))
+}
+
+/// `chains` are sorted from oldest to newest.
+fn select_timeline<'a>(
+    chains: &[&'a Chain],
+    newest: &'a str,
+    until: Until,
+) -> Result<&'a str, SelectError> {
+    let (mut started, mut not_ended) = (BTreeSet::new(), BTreeSet::new());
     for chain in chains {
         let timeline = chain.base.timeline.as_str();
         if chain.starts_by(until) {
             started.insert(timeline);
         }
-        let lasts = match until {
+        let reaches_point = match until {
             Until::End => timeline == newest,
-            Until::Index(index) => index <= chain.known.0,
-            Until::TimeMs(ms) => ms <= chain.known.1 || timeline == newest,
+            Until::Index(index) => index <= chain.max_index,
+            Until::TimeMs(ms) => ms <= chain.max_time_ms || timeline == newest,
         };
-        if lasts {
-            lasting.insert(timeline);
+        if reaches_point {
+            not_ended.insert(timeline);
         }
     }
-    let covering: BTreeSet<&str> = started.intersection(&lasting).copied().collect();
+
+    let covering: BTreeSet<&str> = started.intersection(&not_ended).copied().collect();
     match covering.first() {
-        Some(only) if covering.len() == 1 => Ok((*only).to_owned()),
-        Some(_) => Err(format!(
-            "several timelines contain that point, because of an earlier restore; select one with -timeline: {} (the newest timeline is {newest})",
-            list(&covering)
-        )),
-        None if started.is_empty() || started.contains(newest) => Ok(newest.to_owned()),
-        None => Err(format!(
-            "that point is after the end of an earlier timeline and before the newest; to use an earlier one, select it with -timeline: {}",
-            list(&started)
-        )),
+        Some(only) if covering.len() == 1 => Ok(only),
+        Some(_) => Err(SelectError::SeveralTimelines {
+            timelines: join_ids(&covering),
+            newest: newest.to_owned(),
+        }),
+        None if started.is_empty() || started.contains(newest) => Ok(newest),
+        None => idle_timeline(chains, until).ok_or_else(|| SelectError::BetweenTimelines {
+            timelines: join_ids(&started),
+        }),
     }
 }
 
-/// `chains`: those of one timeline, oldest first.
-fn chain_of<'a>(chains: &[&'a Chain], until: Until) -> Result<&'a Chain, String> {
+/// For a time between two timelines, the earlier one, if the cluster was idle until the restore
+/// that ended it. Log indexes continue across a restore, so the next base snapshot must follow
+/// within the entries of that restore. Otherwise files are missing in between, such as the first
+/// chains of the next timeline, which retention deletes.
+fn idle_timeline<'a>(chains: &[&'a Chain], until: Until) -> Option<&'a str> {
+    if !matches!(until, Until::TimeMs(_)) {
+        return None;
+    }
+    let (started, later) = chains.split_at(chains.partition_point(|chain| chain.starts_by(until)));
+    let timeline = started.last()?.base.timeline.as_str();
+    let same_timeline = started
+        .iter()
+        .filter(|chain| chain.base.timeline == timeline);
+    let end = same_timeline.map(|chain| chain.end_index()).max()?;
+    let next = later.first()?;
+    let restore_entries = RESTORE_OVERHEAD_ENTRIES + next.base_bytes / MIN_STAGED_BYTES_PER_ENTRY;
+    (next.base.index.checked_sub(end)? <= restore_entries).then_some(timeline)
+}
+
+/// `chains` are those of one timeline, sorted from oldest to newest.
+fn select_chain<'a>(chains: &[&'a Chain], until: Until) -> Result<&'a Chain, SelectError> {
     let (mut started, later): (Vec<&Chain>, Vec<&Chain>) = chains
         .iter()
         .copied()
         .partition(|chain| chain.starts_by(until));
     let orphan = started.iter().copied().rfind(|chain| !chain.has_base);
     started.retain(|chain| chain.has_base);
-    let Some(furthest) = started
-        .iter()
-        .copied()
-        .max_by_key(|chain| chain.end_index())
-    else {
-        let oldest = later.iter().find(|chain| chain.has_base);
+    let Some(furthest) = started.iter().max_by_key(|chain| chain.end_index()) else {
+        let oldest = later.iter().copied().find(|chain| chain.has_base);
         return Err(match (orphan, oldest) {
-            (Some(orphan), _) => format!(
-                "the base snapshot of timeline {} is missing; to use another timeline, select it with -timeline",
-                orphan.base.timeline
-            ),
-            (None, Some(Chain { base, .. })) => format!(
-                "that point is before the oldest base snapshot of timeline {}; its first restorable point is index {} at {}",
-                base.timeline,
-                base.index,
-                rfc3339(base.time_ms)
-            ),
-            (None, None) => "that point is before the oldest base snapshot".to_owned(),
+            (None, Some(Chain { base, .. })) => SelectError::BeforeOldestBase {
+                timeline: base.timeline.clone(),
+                index: base.index,
+                time_ms: base.time_ms,
+            },
+            (Some(_), _) | (None, None) => SelectError::MissingBase {
+                timeline: chains
+                    .first()
+                    .ok_or(SelectError::Empty)?
+                    .base
+                    .timeline
+                    .clone(),
+            },
         });
     };
-    let known = chains.iter().map(|chain| chain.known.0).max().unwrap_or(0);
-    let reaches = |chain: &Chain| match until {
-        Until::End => chain.end_index() >= known,
+
+    let max_index = chains.iter().map(|chain| chain.max_index).max();
+    let max_index = max_index.unwrap_or(0);
+    let reaches_point = |chain: &Chain| match until {
+        Until::End => chain.end_index() >= max_index,
         Until::Index(index) => chain.end_index() >= index,
         // No change that the chain lacks can be that early.
         Until::TimeMs(ms) => {
             chain.end_ms() > ms
-                || chain.end_index() >= known
+                || chain.end_index() >= max_index
                 || later
                     .iter()
                     .any(|next| next.base.index <= chain.end_index())
         }
     };
-    if let Some(chain) = started.iter().copied().rfind(|chain| reaches(chain)) {
+    if let Some(chain) = started.iter().copied().rfind(|chain| reaches_point(chain)) {
         return Ok(chain);
     }
-    let end = furthest.end_index();
-    let cause = if end >= known {
-        "that index is beyond the end of the backup"
-    } else if orphan.is_some_and(|orphan| orphan.known.0 > end) {
-        "the backup has a gap, because a base snapshot is missing"
-    } else {
-        "the backup has a gap, and changes before that point may be missing"
-    };
-    Err(format!(
-        "{cause}; the last restorable point before it is index {end} at {} (-until={end})",
-        rfc3339(furthest.end_ms())
-    ))
+    if matches!(until, Until::Index(index) if index > max_index) {
+        return Err(SelectError::BeyondEnd);
+    }
+    Err(SelectError::Gap {
+        lacks_base: orphan.is_some_and(|orphan| orphan.max_index > furthest.end_index()),
+        index: furthest.end_index(),
+        time_ms: furthest.end_ms(),
+    })
 }
 
 #[cfg(test)]
@@ -230,8 +327,8 @@ mod tests {
     }
 
     fn refused(chains: &[Chain], until: Until, text: &str) {
-        let why = select(chains, until).unwrap_err();
-        assert!(why.contains(text), "{until:?}: {why}");
+        let error = select(chains, until).unwrap_err().to_string();
+        assert!(error.contains(text), "{until:?}: {error}");
     }
 
     #[test]
@@ -319,7 +416,35 @@ mod tests {
         assert_eq!(picked(&chains, Until::End), (20, 1));
         chains[1].base.cluster = "d".to_owned();
         refused(&chains, Until::End, "-cluster-id: c, d");
-        let apart = [chain("a", 10, &[]), chain("b", 20, &[])];
-        refused(&apart, Until::TimeMs(150), "-timeline: a");
+    }
+
+    #[test]
+    fn a_time_between_timelines_is_restored_only_if_nothing_is_missing_there() {
+        let idle = [chain("a", 10, &[(10, 20)]), chain("b", 30, &[])];
+        assert_eq!(picked(&idle, Until::TimeMs(250)), (10, 1));
+        refused(&idle, Until::Index(25), "-timeline: a");
+
+        let mut apart = [chain("a", 10, &[(10, 20)]), chain("b", 500, &[])];
+        refused(&apart, Until::TimeMs(250), "-timeline: a");
+        // A large snapshot takes many entries to restore.
+        apart[1].base_bytes = 200 << 20;
+        assert_eq!(picked(&apart, Until::TimeMs(250)), (10, 1));
+    }
+
+    #[test]
+    fn a_date_that_is_read_as_an_index_gets_no_index_suggested() {
+        for files in [&[(10, 20)][..], &[(10, 20), (30, 40)]] {
+            let error = select(&[chain("a", 10, files)], Until::Index(20_261_229)).unwrap_err();
+            let error = error.to_string();
+            assert!(error.contains("log index") && !error.contains("-until="));
+        }
+    }
+
+    #[test]
+    fn the_point_before_a_base_does_not_need_it() {
+        let chains = [chain("a", 10, &[(10, 30)]), chain("a", 20, &[(20, 40)])];
+        assert_eq!(last_index_before(&chains, &chains[0].base), None);
+        let index = last_index_before(&chains, &chains[1].base).unwrap();
+        assert_eq!((index, picked(&chains, Until::Index(index))), (19, (10, 1)));
     }
 }

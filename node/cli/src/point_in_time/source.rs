@@ -1,36 +1,58 @@
-//! `-from` and `-from-option` as a destination, validated like the API's fields.
+//! Converts `-from` and `-from-option` to a destination, which is validated like the API's fields.
+
+use std::io;
 
 use serde_json::{Map, Value};
 use strongroom_base::environment::parse_bool;
 use strongroom_core::destination::{Destination, DestinationFields};
 
-/// How the names of the boolean fields end.
-const SWITCHES: [&str; 4] = ["_disable_tls", "_path_style", "_enable_kms", "_encryption"];
+/// The suffixes of the names of boolean fields.
+const BOOLEAN_SUFFIXES: [&str; 4] = ["_disable_tls", "_path_style", "_enable_kms", "_encryption"];
+const FIELD_PREFIXES: [&str; 3] = ["aws_", "azure_", "google_"];
 
-/// No error repeats an option's value.
-pub(super) fn destination(from: &str, options: &[String]) -> Result<Destination, String> {
+/// Why the flags are not a destination. No error contains an option's value, which may be a secret.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SourceError {
+    #[error("-from must be a directory, or an s3://, gs:// or azure:// URL")]
+    UnknownScheme,
+    #[error("{0}")]
+    Directory(String, #[source] io::Error),
+    #[error("{0} is part of -from")]
+    BucketInOption(&'static str),
+    #[error("-from-option must be FIELD=VALUE")]
+    MalformedOption,
+    #[error("-from-option takes only the aws_, azure_ and google_ fields of a destination")]
+    UnknownOption,
+    #[error("the file for {0} cannot be read")]
+    OptionFile(String, #[source] io::Error),
+    #[error("{0} must be true or false")]
+    NotBoolean(String),
+    #[error("a -from-option has the wrong type")]
+    WrongType,
+    /// The message of the API's validation.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+pub(super) fn destination(from: &str, options: &[String]) -> Result<Destination, SourceError> {
     let mut fields = Map::new();
     for option in options {
-        let (name, value) = field(option)?;
+        let (name, value) = parse_option(option)?;
         fields.insert(name.to_owned(), value);
     }
     let (kind, path) = match from.split_once("://") {
-        None => ("local", directory(from)?),
-        Some(("file", path)) => ("local", directory(path)?),
+        None => ("local", canonical_directory(from)?),
+        Some(("file", path)) => ("local", canonical_directory(path)?),
         Some((scheme, rest)) => {
             let (kind, name) = match scheme {
                 "s3" => ("aws-s3", "aws_s3_bucket"),
                 "gs" => ("google-gcs", "google_gcs_bucket"),
                 "azure" => ("azure-blob", "azure_container_name"),
-                _ => {
-                    return Err(
-                        "-from must be a directory, or an s3://, gs:// or azure:// URL".to_owned(),
-                    );
-                }
+                _ => return Err(SourceError::UnknownScheme),
             };
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
             if fields.insert(name.to_owned(), bucket.into()).is_some() {
-                return Err(format!("{name} is part of -from"));
+                return Err(SourceError::BucketInOption(name));
             }
             (kind, format!("/{prefix}"))
         }
@@ -49,37 +71,31 @@ pub(super) fn destination(from: &str, options: &[String]) -> Result<Destination,
     fields.insert("storage_type".to_owned(), kind.into());
     fields.insert("path_prefix".to_owned(), path.into());
     let parsed: DestinationFields = serde_json::from_value(Value::Object(fields.clone()))
-        .map_err(|_| "a -from-option has the wrong type".to_owned())?;
-    parsed.checked(&fields).map_err(|error| error.to_string())
+        .map_err(|_| SourceError::WrongType)?;
+    let checked = parsed.checked(&fields);
+    checked.map_err(|error| SourceError::Invalid(error.to_string()))
 }
 
-fn directory(path: &str) -> Result<String, String> {
-    let found = std::fs::canonicalize(path).map_err(|error| format!("{path}: {error}"))?;
-    Ok(found.to_string_lossy().into_owned())
+fn canonical_directory(path: &str) -> Result<String, SourceError> {
+    let canonical = std::fs::canonicalize(path);
+    let canonical = canonical.map_err(|error| SourceError::Directory(path.to_owned(), error))?;
+    Ok(canonical.to_string_lossy().into_owned())
 }
 
-fn field(option: &str) -> Result<(&str, Value), String> {
-    let (name, value) = option
-        .split_once('=')
-        .ok_or("-from-option must be FIELD=VALUE")?;
-    if !["aws_", "azure_", "google_"]
-        .iter()
-        .any(|start| name.starts_with(start))
-    {
-        return Err(
-            "-from-option takes only the aws_, azure_ and google_ fields of a destination"
-                .to_owned(),
-        );
+fn parse_option(option: &str) -> Result<(&str, Value), SourceError> {
+    let (name, value) = option.split_once('=').ok_or(SourceError::MalformedOption)?;
+    if !FIELD_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+        return Err(SourceError::UnknownOption);
     }
     let text = match value.strip_prefix('@') {
         Some(file) => std::fs::read_to_string(file)
             .map(|text| text.trim_end().to_owned())
-            .map_err(|error| format!("the file for {name} cannot be read: {error}"))?,
+            .map_err(|error| SourceError::OptionFile(name.to_owned(), error))?,
         None => value.to_owned(),
     };
-    if SWITCHES.iter().any(|end| name.ends_with(end)) {
-        let switch = parse_bool(&text).ok_or_else(|| format!("{name} must be true or false"))?;
-        return Ok((name, switch.into()));
+    if BOOLEAN_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
+        let flag = parse_bool(&text).ok_or_else(|| SourceError::NotBoolean(name.to_owned()))?;
+        return Ok((name, flag.into()));
     }
     Ok((name, text.into()))
 }
@@ -101,8 +117,8 @@ mod tests {
             "google_typo=hidden",
             "google_disable_tls=hidden",
         ] {
-            let why = destination("gs://bucket", &[option.to_owned()]).unwrap_err();
-            assert!(!why.contains("hidden"), "{why}");
+            let error = destination("gs://bucket", &[option.to_owned()]).unwrap_err();
+            assert!(!format!("{error:?}").contains("hidden"), "{error}");
         }
     }
 }

@@ -24,24 +24,61 @@ use strongroom_base::errors::format_chain;
 use strongroom_core::destination::Destination;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
-const PIECE: usize = 1 << 20;
-/// Pieces and their lengths that wait for the connection.
-const QUEUE: usize = 8;
+/// The maximum size of one piece of a file in the bundle.
+const MAX_PIECE_BYTES: usize = 1 << 20;
+/// The number of pieces and length markers that may wait for the connection.
+const QUEUE_LEN: usize = 8;
 
-/// The files to upload, and how far that is.
+/// A file of the chain.
+pub(super) struct UploadFile {
+    pub(super) name: String,
+    /// The start of the file's SHA-256, in hexadecimal.
+    pub(super) digest: String,
+    /// The last index that can be restored without this file.
+    pub(super) fallback_index: Option<u64>,
+}
+
+/// Why an upload was aborted.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UploadError {
+    #[error(transparent)]
+    Open(io::Error),
+    #[error("{name}")]
+    Read {
+        name: String,
+        #[source]
+        source: io::Error,
+    },
+    #[error(
+        "{name} is damaged: its SHA-256 does not match its name; {}",
+        match .fallback_index {
+            Some(index) => format!("the last point before it is index {index} (-until={index})"),
+            None => "its timeline has no earlier base snapshot".to_owned(),
+        }
+    )]
+    Damaged {
+        name: String,
+        fallback_index: Option<u64>,
+    },
+    /// The request has failed, and has an error of its own.
+    #[error("the request has ended")]
+    RequestEnded,
+}
+
+/// The files to upload, and the progress.
 pub(super) struct Upload {
     pub(super) from: Destination,
     pub(super) until: Until,
-    /// The base first. Each name, and the start of the file's SHA-256.
-    pub(super) files: Vec<(String, String)>,
+    /// The base snapshot, then the change files.
+    pub(super) files: Vec<UploadFile>,
     pub(super) sent_bytes: AtomicU64,
-    /// Why the upload was aborted.
-    pub(super) failure: OnceLock<String>,
+    /// Set if the backup could not be read.
+    pub(super) failure: OnceLock<UploadError>,
 }
 
-/// Fails with `None`: the request has ended, and has an error of its own.
-async fn send(out: &Sender<io::Result<Bytes>>, bytes: Bytes) -> Result<(), Option<String>> {
-    out.send(Ok(bytes)).await.map_err(|_| None)
+async fn send(out: &Sender<io::Result<Bytes>>, bytes: Bytes) -> Result<(), UploadError> {
+    let sent = out.send(Ok(bytes)).await;
+    sent.map_err(|_| UploadError::RequestEnded)
 }
 
 fn marker(len: usize) -> Bytes {
@@ -49,42 +86,50 @@ fn marker(len: usize) -> Bytes {
 }
 
 impl Upload {
-    /// The bundle from its beginning. Needs a runtime.
+    /// Streams the bundle from its beginning. Must be called in a runtime.
     pub(super) fn start(self: Arc<Self>) -> Receiver<io::Result<Bytes>> {
-        let (out, pieces) = mpsc::channel(QUEUE);
+        let (out, pieces) = mpsc::channel(QUEUE_LEN);
         tokio::spawn(async move {
-            if let Err(Some(why)) = Box::pin(self.produce(&out)).await {
-                let error = io::Error::other(self.failure.get_or_init(|| why).clone());
-                // The request may have ended already.
-                let _ = out.send(Err(error)).await;
+            match Box::pin(self.send_bundle(&out)).await {
+                Ok(()) | Err(UploadError::RequestEnded) => {}
+                Err(error) => {
+                    let reason = format_chain(self.failure.get_or_init(|| error));
+                    // The request may have ended already.
+                    let _ = out.send(Err(io::Error::other(reason))).await;
+                }
             }
         });
         pieces
     }
 
-    async fn produce(&self, out: &Sender<io::Result<Bytes>>) -> Result<(), Option<String>> {
+    async fn send_bundle(&self, out: &Sender<io::Result<Bytes>>) -> Result<(), UploadError> {
         self.sent_bytes.store(0, Ordering::Relaxed);
         let client = Box::pin(Client::open(&self.from, None)).await;
-        let client = client.map_err(|error| Some(format_chain(&error)))?;
+        let client = client.map_err(UploadError::Open)?;
         let changes = self.files.len().saturating_sub(1) as u64;
         send(out, bundle::head(self.until, changes).into()).await?;
-        for (name, digest) in &self.files {
-            let failed = |error: io::Error| Some(format!("{name}: {}", format_chain(&error)));
-            let mut content = Box::pin(client.read(name)).await.map_err(failed)?;
+        for file in &self.files {
+            let read_error = |source| UploadError::Read {
+                name: file.name.clone(),
+                source,
+            };
+            let content = Box::pin(client.read(&file.name)).await;
+            let mut content = content.map_err(read_error)?;
             let mut hash = Sha256::new();
-            while let Some(mut bytes) = content.try_next().await.map_err(failed)? {
+            while let Some(mut bytes) = content.try_next().await.map_err(read_error)? {
                 hash.update(&bytes);
                 while !bytes.is_empty() {
-                    let len = bytes.len().min(PIECE);
+                    let len = bytes.len().min(MAX_PIECE_BYTES);
                     send(out, marker(len)).await?;
                     send(out, bytes.split_to(len)).await?;
                     self.sent_bytes.fetch_add(len as u64, Ordering::Relaxed);
                 }
             }
-            if !hex::encode(hash.finalize()).starts_with(digest.as_str()) {
-                return Err(Some(format!(
-                    "{name} is damaged: its SHA-256 does not match its name"
-                )));
+            if !hex::encode(hash.finalize()).starts_with(&file.digest) {
+                return Err(UploadError::Damaged {
+                    name: file.name.clone(),
+                    fallback_index: file.fallback_index,
+                });
             }
             send(out, marker(0)).await?;
         }
@@ -110,8 +155,12 @@ mod tests {
             },
             until: Until::End,
             files: ["good", "bad"]
-                .map(|name| (name.to_owned(), sha256(b"one")))
-                .to_vec(),
+                .map(|name| UploadFile {
+                    name: name.to_owned(),
+                    digest: sha256(b"one"),
+                    fallback_index: Some(7),
+                })
+                .into(),
             sent_bytes: AtomicU64::new(0),
             failure: OnceLock::new(),
         });
@@ -129,6 +178,7 @@ mod tests {
             &b"two"[..],
         ];
         assert_eq!(sent, want.concat());
-        assert!(upload.failure.get().unwrap().starts_with("bad is damaged"));
+        let error = upload.failure.get().unwrap().to_string();
+        assert!(error.starts_with("bad is damaged") && error.ends_with("(-until=7)"));
     }
 }
