@@ -225,9 +225,10 @@ pub(crate) fn start_imported_crl(
 /// number is higher than any that was published since (RFC 5280, section 5.2.3). `replaced` is the
 /// state before the restore. `None` if `restored` is malformed.
 ///
-/// A new cluster cannot know the numbers that were published, so the number also becomes at least
-/// `now_ms`. That is enough, because a CRL changes less than once per millisecond on average. The
-/// record gains no field, so this works at every feature level.
+/// A new cluster cannot know the numbers that were published, but a CRL changes less than once per
+/// millisecond on average. So the number advances by the milliseconds since the last known change,
+/// and becomes at least `now_ms`, which another restore may have used. The record gains no field,
+/// so this works at every feature level.
 #[must_use]
 pub fn advance_restored_crl(
     restored: &[u8],
@@ -237,8 +238,14 @@ pub fn advance_restored_crl(
     let old = CrlStateRecord::decode(restored)?;
     let replaced = replaced.and_then(CrlStateRecord::decode);
     let replaced = replaced.unwrap_or_default();
+    let unused_number = |state: &CrlStateRecord| {
+        let elapsed_ms = now_ms.saturating_sub(state.changed_at);
+        state.number.checked_add(elapsed_ms.max(1))
+    };
     let change = CrlChange {
-        number: now_ms.max(old.number.max(replaced.number).checked_add(1)?),
+        number: now_ms
+            .max(unused_number(&old)?)
+            .max(unused_number(&replaced)?),
         at: now_ms.max(old.changed_at.max(replaced.changed_at).checked_add(1)?),
         added: None,
         removed: Vec::new(),
@@ -375,5 +382,11 @@ mod tests {
             assert_eq!(advanced, want);
         }
         assert_eq!(advance_restored_crl(b"{", None, 1), None);
+
+        // An imported number can be ahead of the clock.
+        let imported = state(1_000_000, 1000).to_string();
+        let advanced = advance_restored_crl(imported.as_bytes(), None, 5000);
+        let advanced: Value = serde_json::from_slice(&advanced.unwrap()).unwrap();
+        assert_eq!(advanced["number"], 1_004_000);
     }
 }
