@@ -143,6 +143,7 @@ fn a_restore_reports_what_it_undoes_and_crl_numbers_increase() {
     write(&cluster.client(1), "kv/private-name", "in no backup");
     let refused = snapshot(&cluster, &["restore", &file]).expect(2);
     assert_prints(&refused, &["lacks the latest changes", "-force"]);
+    assert!(!cluster.log_text(1).contains("staging the rows"));
     let value = read(&cluster.client(1), "kv/private-name");
     assert_eq!(value.unwrap(), "in no backup");
 

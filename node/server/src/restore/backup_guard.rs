@@ -9,15 +9,19 @@ use crate::{
 
 /// How often a restore waits for a backup that is behind but not failing, as it is while it uploads
 /// its first base snapshot.
-const MAX_FLUSH_ATTEMPTS: usize = 3;
+pub(super) const FLUSHES_BEFORE_STAGING: usize = 3;
+/// More, because the backup must now read past the staged snapshot in the log. Otherwise a large
+/// snapshot would be rejected at every attempt.
+pub(super) const FLUSHES_BEFORE_COMMIT: usize = 30;
 
-/// Waits for the backup to catch up. If it does not, rejects the restore or, with `force`, returns
-/// a warning.
+/// Waits up to `flushes` times for the backup to catch up. If it does not, rejects the restore.
+/// With `force`, waits once, and returns a warning instead.
 pub(super) async fn require_backed_up(
     backup: &ContinuousBackup,
+    flushes: usize,
     force: bool,
 ) -> Result<Option<String>, SnapshotError> {
-    if is_backed_up(backup, if force { 1 } else { MAX_FLUSH_ATTEMPTS }).await {
+    if is_backed_up(backup, if force { 1 } else { flushes }).await {
         return Ok(None);
     }
     if force {
@@ -44,6 +48,10 @@ async fn is_backed_up(backup: &ContinuousBackup, attempts: usize) -> bool {
     };
     if !Box::pin(expects_backup(&core)).await {
         return true;
+    }
+    // `flush` would do nothing, and leave the result of an earlier one.
+    if backup::config_version(&core).await.is_err() {
+        return false;
     }
     for _ in 0..attempts {
         Box::pin(continuous::flush(backup)).await;

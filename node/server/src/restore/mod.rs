@@ -45,7 +45,11 @@ use strongroom_core::{
 use strongroom_raft::{Raft, RestoreEnd};
 
 use self::{
-    checks::CheckedRestore, plan::RunningCluster, state::RestoreContext, upload::ReceivedUpload,
+    backup_guard::{FLUSHES_BEFORE_COMMIT, FLUSHES_BEFORE_STAGING},
+    checks::CheckedRestore,
+    plan::RunningCluster,
+    state::RestoreContext,
+    upload::ReceivedUpload,
 };
 use crate::{
     cluster::{
@@ -115,6 +119,13 @@ pub(crate) async fn restore(
         return Ok(RestoreOutcome::new(report, plan.impact));
     }
 
+    if !options.force {
+        // Before staging, which takes long and adds to the log that a failing backup holds.
+        let backed_up =
+            backup_guard::require_backed_up(&context.backup, FLUSHES_BEFORE_STAGING, false);
+        Box::pin(backed_up).await?;
+    }
+
     tracing::warn!(
         snapshot = %candidate.verified_archive.meta.id,
         cluster = %candidate.verified_archive.meta.strongroom.cluster_id,
@@ -181,7 +192,11 @@ async fn commit(
 
         let checked = checks::check_in_cluster(context, candidate, request).await?;
         // As late as possible, because writes after this are in no backup.
-        let backed_up = backup_guard::require_backed_up(&context.backup, request.options.force);
+        let backed_up = backup_guard::require_backed_up(
+            &context.backup,
+            FLUSHES_BEFORE_COMMIT,
+            request.options.force,
+        );
         let backup_warning = Box::pin(backed_up).await?;
         let keyring = checked.keyring;
         let proven_members = checked.proven_members;
