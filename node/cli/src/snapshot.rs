@@ -203,7 +203,8 @@ pub struct SnapshotRestoreCommand {
     #[arg(long)]
     verify_only: bool,
     /// Leave the cluster paused: it revokes and rotates nothing, and writes and deletes no backup,
-    /// until `operator import -activate`. Use it for drills.
+    /// until `operator import -activate`. Use it for drills, on an empty node. A cluster that is in
+    /// service requires -force.
     #[arg(long)]
     paused: bool,
     /// Do not ask for confirmation on a terminal.

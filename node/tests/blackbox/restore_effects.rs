@@ -197,8 +197,14 @@ fn a_paused_restore_writes_no_backup_until_it_is_activated() {
 
     let _ = import("-activate").ok();
     wait_for_chain(&cluster);
+    // A drill that is sent to the wrong address.
+    let refused = snapshot(&cluster, &paused).expect(2);
+    assert_prints(&refused, &["this cluster is in service"]);
     let from = format!("-from={}", dir.display());
     let future = ["restore", from.as_str(), "-until=2100-01-01T00:00:00Z"];
     assert_prints(&snapshot(&cluster, &future).expect(1), &["in the future"]);
+    let _ = snapshot(&cluster, &["restore", "-paused", "-force", &file]).ok();
+    cluster.wait_unsealed(1);
+    assert_prints(&import("-status").ok(), &["paused"]);
     cluster.assert_no_panics();
 }

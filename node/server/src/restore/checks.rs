@@ -1,13 +1,14 @@
 //! The checks of a restore. They change no stored data, so `snapshot-verify` runs the same ones.
 //!
-//! `force` skips the authentication of the snapshot by its sealed (encrypted) checksums, and
-//! tolerates members that provide no [proof](super::key_proof).
+//! `force` skips the authentication of the snapshot by its sealed (encrypted) checksums, tolerates
+//! members that provide no [proof](super::key_proof), and may pause a cluster that is in service.
 
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_base::errors::format_chain;
 use strongroom_core::{
     ports::{SnapshotError, replication::DrMode},
     restore::{RestoreOptions, RestoreRequest, SnapshotReport},
+    restore_plan,
 };
 use strongroom_kit::Feature;
 use strongroom_raft::{KeyPrecondition, Op};
@@ -60,6 +61,9 @@ pub(crate) async fn check_in_cluster(
     check_replication(&cluster_keyring, candidate)?;
     if request.paused {
         check_may_pause(&cluster_keyring, &current_config)?;
+        if !force {
+            Box::pin(require_paused(context)).await?;
+        }
     }
 
     let wrappings = candidate.wrappings();
@@ -161,6 +165,19 @@ fn check_may_pause(cluster_keyring: &Keyring, config: &SealConfig) -> Result<(),
         ));
     }
     Ok(())
+}
+
+/// A drill uses the original's tokens, so a wrong address would be enough to replace the original.
+async fn require_paused(context: &RestoreContext) -> Result<(), SnapshotError> {
+    if let Some(core) = context.serving.core()
+        && matches!(restore_plan::is_paused(&core).await, Ok(true))
+    {
+        return Ok(());
+    }
+    Err(bad_snapshot(
+        "this cluster is in service, and a paused restore would replace its data; nothing was \
+         changed. For a drill, use an empty node; to replace this cluster's data, add -force",
+    ))
 }
 
 /// A DR secondary was authorized to receive only this cluster's data. If the snapshot comes from
