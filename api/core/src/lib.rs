@@ -48,6 +48,7 @@ pub mod ports {
     pub mod replication;
     pub mod request_id;
     pub mod restore;
+    pub(crate) mod restore_impact;
     mod seal;
     mod seal_report;
     mod seal_wrap;
@@ -98,8 +99,8 @@ pub use self::{
     message::VERSION,
     ports::{integrity, request_id, restore, upgrade},
     state::{
-        autopilot, catalog, core, engines, mounts, namespaces, policy, rotation, seal_keys, token,
-        usage,
+        autopilot, catalog, core, engines, mounts, namespaces, policy, restore_plan, rotation,
+        seal_keys, token, usage,
     },
     sys::{
         cluster::{backup, destination, snapshot_auto, snapshot_locations},

@@ -28,6 +28,7 @@ mod totp;
 mod transit;
 
 pub use strongroom_identity as identity;
+pub use strongroom_pki::{CRL_STATE_FOLDER, advance_restored_crl};
 
 pub use self::{
     kv_v2::{KV_INTERNAL, KV_METADATA, kv_upgrade},

@@ -1,6 +1,8 @@
 //! Registers the built-in secrets engines and auth methods with the core's catalog.
 
-use strongroom_core::catalog::{CatalogRegistration, EngineCatalog, MountOptions};
+use strongroom_core::catalog::{
+    CatalogRegistration, EngineCatalog, MonotonicRecords, MountOptions,
+};
 use strongroom_kit::{Endpoints, StorageWrite};
 
 inventory::submit!(CatalogRegistration(&BuiltinCatalog));
@@ -40,5 +42,12 @@ impl EngineCatalog for BuiltinCatalog {
 
     fn kv_upgrade(&self, now_ms: u64) -> StorageWrite {
         strongroom_engines::kv_upgrade(now_ms)
+    }
+
+    fn monotonic_records(&self, kind: &str) -> Option<MonotonicRecords> {
+        (kind == "pki").then_some(MonotonicRecords {
+            folder: strongroom_engines::CRL_STATE_FOLDER,
+            advance: strongroom_engines::advance_restored_crl,
+        })
     }
 }

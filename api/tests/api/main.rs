@@ -39,6 +39,7 @@ mod pages;
 mod pipeline;
 mod policies;
 mod rekey;
+mod restore_plan;
 mod revocation;
 mod rewrap;
 mod seal_report;

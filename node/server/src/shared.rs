@@ -12,7 +12,7 @@ use strongroom_core::{
     ports::{
         BodyStream, InitError, InitRequest, InitResult, JoinError, JoinRequest, SnapshotError,
     },
-    restore::{RestoreOptions, SnapshotReport},
+    restore::{RestoreRequest, SnapshotReport},
 };
 use strongroom_seal::{
     config::SealConfig,
@@ -110,7 +110,7 @@ pub(crate) enum LifecycleRequest {
     Restore {
         candidate: Box<RestoreCandidate>,
         id: [u8; 16],
-        options: RestoreOptions,
+        request: RestoreRequest,
         reply: oneshot::Sender<Result<SnapshotReport, SnapshotError>>,
     },
     Init {
@@ -413,26 +413,20 @@ pub(crate) const ALREADY_IN_CLUSTER: &str =
 pub(crate) async fn create_cluster_from_snapshot(
     shared: &SharedNodeState,
     upload: BodyStream,
-    options: RestoreOptions,
+    mut request: RestoreRequest,
 ) -> Result<SnapshotReport, SnapshotError> {
     let permit = shared
         .restore_coordinator
-        .try_acquire(RestoreKind::from_options(options))?;
-    let options = RestoreOptions {
-        creates_cluster: true,
-        ..options
-    };
-    match Box::pin(upload::receive(&shared.prover(), upload, options)).await? {
+        .try_acquire(RestoreKind::from_options(request.options))?;
+    request.options.creates_cluster = true;
+    match Box::pin(upload::receive(&shared.prover(), upload, request.options)).await? {
         ReceivedUpload::Ready(candidate) => {
-            send_restore_request(shared, candidate, permit.id, options).await
+            send_restore_request(shared, candidate, permit.id, request).await
         }
         ReceivedUpload::NeedsUnsealKeys(base) => {
             // A verify-only restore fails, and makes the node accept the unseal keys.
-            let options = RestoreOptions {
-                verify_only: true,
-                ..options
-            };
-            send_restore_request(shared, base, permit.id, options).await?;
+            request.options.verify_only = true;
+            send_restore_request(shared, base, permit.id, request).await?;
             Err(retryable_error("the node was unlocked during the upload"))
         }
     }
@@ -442,13 +436,13 @@ async fn send_restore_request(
     shared: &SharedNodeState,
     candidate: Box<RestoreCandidate>,
     id: RestoreId,
-    options: RestoreOptions,
+    request: RestoreRequest,
 ) -> Result<SnapshotReport, SnapshotError> {
     let (reply, response) = oneshot::channel();
     let lifecycle_request = LifecycleRequest::Restore {
         candidate,
         id,
-        options,
+        request,
         reply,
     };
     shared

@@ -52,6 +52,7 @@ mod recovery;
 mod rekey;
 mod replace;
 mod replication;
+mod restore_effects;
 mod restore_foreign;
 mod restore_memory;
 mod restore_proof;

@@ -460,8 +460,9 @@ fn a_chain_with_a_future_name_is_reported_and_no_time_is_guessed() {
 
     let status = after_retention(&cluster);
     assert_eq!(status["failing"], true, "{status}");
-    let refused = restore_until(&cluster, &dir, "2100-01-01T00:00:00Z");
-    assert!(refused.code != 0, "{}", refused.all());
+    let now = strongroom_base::clock::rfc3339(strongroom_base::clock::now_ms());
+    let refused = restore_until(&cluster, &dir, now).expect(1).all();
+    assert!(refused.contains("a clock was wrong"), "{refused}");
     let _ = write_backed_up(&cluster, "later");
     let _ = restore_until(&cluster, &dir, wanted).ok();
     assert_eq!(read(&cluster.client(1), "kv/a").unwrap(), "wanted");

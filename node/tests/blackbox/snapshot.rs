@@ -73,7 +73,9 @@ fn what_was_saved_on_one_node_is_restored_through_another() {
     let restored = cluster
         .strongroom(second, &words(&["restore", text(&file)]))
         .ok();
-    assert_eq!(restored.all().trim(), "");
+    assert_eq!(restored.stdout.trim(), "");
+    let warnings = &restored.stderr;
+    assert!(warnings.contains("1 mount(s) are removed"), "{warnings}");
     let want = [
         ("plain/0", Some("before")),
         ("plain/1", Some("before")),

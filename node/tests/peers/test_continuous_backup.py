@@ -204,7 +204,9 @@ def test_a_time_after_the_last_change_restores_everything(vault, bucket):
     vault.write("kv/events/a", value="a")
     catch_up(vault)
     vault.ask("DELETE", f"{BACKUP}/config")
-    assert "ends before" in succeeded(restore(vault, bucket, "-until=2100-01-01T00:00:00Z"))
+    assert "in the future" in restore(vault, bucket, "-until=2100-01-01T00:00:00Z").stderr
+    now = datetime.now(UTC).isoformat(timespec="milliseconds")
+    assert "ends before" in succeeded(restore(vault, bucket, f"-until={now}"))
     assert events(vault) == ["a"]
 
 

@@ -35,6 +35,25 @@ pub trait EngineCatalog: Sync {
 
     /// The write that marks a KV mount as upgraded to version 2.
     fn kv_upgrade(&self, now_ms: u64) -> StorageWrite;
+
+    /// The records that a restore must advance in a mount of type `kind`.
+    fn monotonic_records(&self, kind: &str) -> Option<MonotonicRecords> {
+        let _ = kind;
+        None
+    }
+}
+
+/// Returns the value to store, given the snapshot's value, the value that the restore replaces and
+/// the time in milliseconds since the Unix epoch. `None` if the snapshot's value is malformed.
+pub type AdvanceFn = fn(&[u8], Option<&[u8]>, u64) -> Option<Vec<u8>>;
+
+/// Records with a published counter, which must not decrease when a snapshot is restored.
+#[derive(Clone, Copy)]
+pub struct MonotonicRecords {
+    /// Their folder in the mount. They must not be seal-wrapped.
+    pub folder: &'static str,
+    /// See [`AdvanceFn`].
+    pub advance: AdvanceFn,
 }
 
 /// The value for `inventory::submit!`.

@@ -8,7 +8,7 @@
 //!    `token`, `leases`, and `mount_storage`, the engines' view of storage.
 //! 3. `core`, which owns the caches.
 //! 4. Operations that take a `Core`: `callers`, `managed_keys`, `engine_call`, `revocation`,
-//!    `import`, `usage`.
+//!    `import`, `restore_plan`, `usage`.
 
 mod acl_cache;
 pub(crate) mod attempts;
@@ -33,6 +33,7 @@ mod policy_names;
 mod quota_checks;
 pub(crate) mod quotas;
 pub(crate) mod response_wrapping;
+pub mod restore_plan;
 pub(crate) mod revocation;
 pub(crate) mod rewrap;
 pub mod rotation;

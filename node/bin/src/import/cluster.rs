@@ -34,8 +34,8 @@ const EXIT_CODE_INTERRUPTED: i32 = 130;
 /// The response of the `sys/import` endpoints.
 #[derive(Deserialize, Serialize)]
 pub(super) struct ClusterImportStatus {
-    /// `none`, `loading` (batches are being sent), `loaded` (complete, but not activated) or
-    /// `active`.
+    /// `none`, `loading` (batches are being sent), `loaded` (complete, but not activated),
+    /// `active`, or `paused` (after a paused restore).
     pub(super) state: String,
     /// Whether the server is still deleting an import's data. Repeating the request continues that.
     pub(super) discarding: bool,
@@ -198,6 +198,7 @@ impl ImportClient {
             {
                 Ok(after)
             }
+            Ok(after) if before.state == "paused" && after.state != "paused" => Ok(after),
             Ok(_) | Err(_) => Err(failure),
         })
     }

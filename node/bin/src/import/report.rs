@@ -172,6 +172,11 @@ fn format_footer(state: &str, warnings: &[String]) -> String {
              `strongroom operator import -activate`. To end a rehearsal, run `strongroom operator \
              import -discard`."
         }
+        "paused" => {
+            "The cluster was restored into the paused state: it does not revoke leases, rotate \
+             credentials or write backups. If the original cluster is stopped, run\n\
+             `strongroom operator import -activate`. To end a drill, wipe the nodes."
+        }
         "active" => "The import is active: the cluster revokes leases and rotates credentials.",
         _ => "The cluster holds no import.",
     };

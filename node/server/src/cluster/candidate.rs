@@ -61,6 +61,8 @@ pub struct RestoreCandidate {
     pub(crate) point_in_time: Option<RestoredPointInTime>,
     /// Warnings for the report of the restore.
     pub warnings: Vec<String>,
+    /// Stored keys and values that are staged after the snapshot's, and so replace them.
+    pub(crate) amendments: Vec<(Bytes, Bytes)>,
 }
 
 /// Spools an upload to the data directory. After a failure, the rest of the body is drained.
@@ -121,6 +123,7 @@ impl RestoreCandidate {
             required_keys,
             point_in_time: None,
             warnings: Vec::new(),
+            amendments: Vec::new(),
         })
     }
 

@@ -208,14 +208,14 @@ async fn run_uninitialized(
                         None => continue,
                     }
                 }
-                Some(LifecycleRequest::Restore { candidate, id, options, reply }) => {
-                    if options.verify_only {
-                        let checked = create::check_snapshot(shared, &candidate, options).await;
+                Some(LifecycleRequest::Restore { mut candidate, id, request, reply }) => {
+                    if request.options.verify_only {
+                        let checked = create::check_snapshot(shared, &mut candidate, request).await;
                         // The client may have disconnected.
                         drop(reply.send(checked.map(|(_, report)| report)));
                         continue;
                     }
-                    let created = restore(shared, &retry_join, &candidate, id, options).await;
+                    let created = restore(shared, &retry_join, &mut candidate, id, request).await;
                     match reply_when_ready(shared, created, reply, None) {
                         Some(stage) => return Ok(stage),
                         None => continue,

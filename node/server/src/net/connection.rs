@@ -178,6 +178,8 @@ fn is_streamed_path(path: &str) -> bool {
         path.trim_end_matches('/'),
         "/v1/sys/storage/raft/snapshot"
             | "/v1/sys/storage/raft/snapshot-force"
+            | "/v1/sys/storage/raft/snapshot-force-paused"
+            | "/v1/sys/storage/raft/snapshot-paused"
             | "/v1/sys/storage/raft/snapshot-verify"
             | "/ui/cluster/snapshot"
     );

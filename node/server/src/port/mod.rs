@@ -36,7 +36,7 @@ use strongroom_core::{
         ShamirConfig, SnapshotError, StoreError, StoredBatch, UnsealCheck, UnsealError, UnsealStep,
     },
     request_id::RequestId,
-    restore::{RestoreOptions, SnapshotReport},
+    restore::{RestoreImpact, RestoreOptions, RestoreOutcome, RestoreRequest, SnapshotReport},
     rewrap::ValueCounts,
     seal_keys::PhysicalKey,
     storage::StorageError,
@@ -633,16 +633,25 @@ impl NodeSnapshots for NodePort {
         file: BodyStream,
         options: RestoreOptions,
     ) -> Result<SnapshotReport, SnapshotError> {
+        Ok(self.execute_restore(file, options.into()).await?.report)
+    }
+
+    async fn execute_restore(
+        &self,
+        file: BodyStream,
+        request: RestoreRequest,
+    ) -> Result<RestoreOutcome, SnapshotError> {
         let shared = Arc::clone(&self.0);
         // Runs in its own task, so that a client that disconnects does not cancel it halfway.
-        let task = if options.creates_cluster {
+        let task = if request.options.creates_cluster {
             if !self.is_empty() {
                 return Err(SnapshotError::Unavailable(
                     shared::ALREADY_IN_CLUSTER.to_owned(),
                 ));
             }
             tokio::spawn(async move {
-                shared::create_cluster_from_snapshot(&shared, file, options).await
+                let report = shared::create_cluster_from_snapshot(&shared, file, request).await?;
+                Ok(RestoreOutcome::new(report, RestoreImpact::default()))
             })
         } else {
             let unsealed = shared.unsealed().ok_or_else(sealed_error)?;
@@ -650,7 +659,7 @@ impl NodeSnapshots for NodePort {
                 return Err(SnapshotError::NotLeader);
             }
             tokio::spawn(
-                async move { restore::restore(&unsealed.restore_context, file, options).await },
+                async move { restore::restore(&unsealed.restore_context, file, request).await },
             )
         };
         task.await.unwrap_or(Err(SnapshotError::Unknown))

@@ -157,7 +157,9 @@ async fn look(
         return Ok(());
     };
     stamp_commands(&backup.cluster.raft, core.storage().feature_level());
-    let Some(version) = backup::config_version(&core).await? else {
+    let is_paused = strongroom_core::restore_plan::is_paused(&core).await?;
+    let version = backup::config_version(&core).await?;
+    let Some(version) = version.filter(|_| !is_paused) else {
         *active = None;
         backup
             .log_hold

@@ -34,7 +34,7 @@ pub(crate) struct Flush {
 }
 
 impl Flush {
-    pub(super) fn is_awaited(&self) -> bool {
+    pub(crate) fn is_awaited(&self) -> bool {
         self.reached.load(Ordering::Relaxed) < self.wanted.load(Ordering::Relaxed)
     }
 }

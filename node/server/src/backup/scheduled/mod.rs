@@ -146,7 +146,9 @@ async fn schedules_to_run(
 > {
     let leads = serving.raft.watch().borrow().is_ready_leader;
     match serving.core() {
-        Some(core) if leads => snapshot_auto::schedules_and_unreadable(&core).await,
+        Some(core) if leads && !strongroom_core::restore_plan::is_paused(&core).await? => {
+            snapshot_auto::schedules_and_unreadable(&core).await
+        }
         Some(_) | None => Ok((Vec::new(), 0)),
     }
 }
