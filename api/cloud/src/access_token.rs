@@ -1,5 +1,5 @@
 //! OAuth 2.0 access tokens of the server itself: requests to token endpoints, and the cache that
-//! Google's and Azure's credentials share.
+//! the credentials of all clouds share.
 //!
 //! Invariants
 //! - A token is cached under a hash of the settings that obtained it: the secrets, or the path of a
@@ -48,16 +48,14 @@ static TOKEN_CACHE: LazyLock<FetchCache<AccessToken, CredentialsError>> =
 #[derive(Debug)]
 pub struct AccessToken {
     secret: Secret,
-    lifetime: Duration,
-    invalidated_at: OnceLock<Instant>,
+    validity: Validity,
 }
 
 impl AccessToken {
     pub fn new(secret: Secret, lifetime_secs: u64) -> Self {
         Self {
             secret,
-            lifetime: Duration::from_secs(lifetime_secs),
-            invalidated_at: OnceLock::new(),
+            validity: Validity::new(Some(lifetime_secs)),
         }
     }
 
@@ -69,6 +67,26 @@ impl AccessToken {
 
     /// Makes the next caller fetch a new token. Call it after a 401.
     pub fn invalidate(&self) {
+        self.validity.invalidate();
+    }
+}
+
+/// How long a cached credential may be used.
+#[derive(Debug)]
+pub(crate) struct Validity {
+    lifetime: Duration,
+    invalidated_at: OnceLock<Instant>,
+}
+
+impl Validity {
+    pub(crate) fn new(lifetime_secs: Option<u64>) -> Self {
+        Self {
+            lifetime: Duration::from_secs(lifetime_secs.unwrap_or(DEFAULT_LIFETIME_SECS)),
+            invalidated_at: OnceLock::new(),
+        }
+    }
+
+    pub(crate) fn invalidate(&self) {
         self.invalidated_at.get_or_init(Instant::now);
     }
 
@@ -105,15 +123,25 @@ pub(crate) async fn get_or_fetch(
     key: &[&str],
     fetch: impl Future<Output = Result<AccessToken, CredentialsError>>,
 ) -> Result<Arc<AccessToken>, CredentialsError> {
+    get_or_fetch_in(&TOKEN_CACHE, |token| &token.validity, key, fetch).await
+}
+
+/// Like [`get_or_fetch`], for any kind of credential.
+pub(crate) async fn get_or_fetch_in<T>(
+    cache: &FetchCache<T, CredentialsError>,
+    validity: fn(&T) -> &Validity,
+    key: &[&str],
+    fetch: impl Future<Output = Result<T, CredentialsError>>,
+) -> Result<Arc<T>, CredentialsError> {
     let max_age = |age| CacheMaxAges {
         fresh: age,
         usable: age,
     };
     let key = fingerprint(key);
-    let cached_token = TOKEN_CACHE.get_fresh(&key, max_age(Duration::MAX));
+    let cached_token = cache.get_fresh(&key, max_age(Duration::MAX));
     // If no token is cached, concurrent callers share the one that the first of them fetches.
-    let max_ages = cached_token.map_or(max_age(EXPIRY_MARGIN), |token| token.max_ages());
-    TOKEN_CACHE.get_or_fetch(&key, max_ages, fetch).await
+    let max_ages = cached_token.map_or(max_age(EXPIRY_MARGIN), |token| validity(&token).max_ages());
+    cache.get_or_fetch(&key, max_ages, fetch).await
 }
 
 /// RFC 6749, section 5.1. Azure's managed identity endpoints send numbers as strings, and some send
@@ -259,7 +287,7 @@ mod tests {
         ] {
             response["access_token"] = json!("t");
             let response: TokenResponse = serde_json::from_value(response).unwrap();
-            let ages = response.into_access_token(1000).max_ages();
+            let ages = response.into_access_token(1000).validity.max_ages();
             assert_eq!(
                 (ages.fresh.as_secs(), ages.usable.as_secs()),
                 (fresh, usable)

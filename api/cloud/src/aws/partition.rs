@@ -50,7 +50,7 @@ impl Partition {
             .find(|partition| partition.name == name)
     }
 
-    pub(super) fn from_region(region: &str) -> &'static Self {
+    pub fn from_region(region: &str) -> &'static Self {
         let matching = PARTITIONS
             .into_iter()
             .find(|partition| region.starts_with(partition.region_prefix));

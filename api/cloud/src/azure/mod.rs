@@ -73,6 +73,17 @@ impl AzureCloud {
             _ => None,
         }
     }
+
+    /// Like [`AzureCloud::from_name`], and also accepts the names that the Azure CLI uses. Not for
+    /// stored settings: version 0.2.0 does not know those names.
+    #[must_use]
+    pub fn from_name_or_alias(name: &str) -> Option<Self> {
+        match name.to_ascii_lowercase().as_str() {
+            "azurecloud" => Some(Self::PUBLIC),
+            "azureusgovernment" => Some(Self::US_GOVERNMENT),
+            _ => Self::from_name(name),
+        }
+    }
 }
 
 /// An application or managed identity in Entra ID.

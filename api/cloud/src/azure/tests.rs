@@ -130,3 +130,15 @@ async fn a_rejection_differs_from_an_outage() {
         CredentialsError::Unavailable(_)
     ));
 }
+
+#[test]
+fn the_cloud_names_of_the_azure_cli_are_aliases() {
+    for (name, want) in [
+        ("AzureCloud", Some(AzureCloud::PUBLIC)),
+        ("AzureUSGovernment", Some(AzureCloud::US_GOVERNMENT)),
+        ("AzureChinaCloud", Some(AzureCloud::CHINA)),
+        ("Azure", None),
+    ] {
+        assert_eq!(AzureCloud::from_name_or_alias(name), want, "{name}");
+    }
+}

@@ -1,14 +1,16 @@
 //! The container credentials endpoint of ECS and EKS Pod Identity, and EC2's instance metadata
 //! (IMDSv2). Neither is called through a proxy.
 
+use serde::Deserialize;
 use strongroom_kit::{
     ZeroizingVec,
     remote::{OutboundRequest, OutboundResponse, Retry, ServerTrust, is_loopback},
+    time,
 };
 use url::Url;
 use zeroize::Zeroizing;
 
-use super::{AwsCredentials, read_token};
+use super::{SourcedCredentials, read_token};
 use crate::source::{
     CredentialsError::{self, Misconfigured, Unavailable},
     Environment,
@@ -43,7 +45,7 @@ pub(super) fn container_url(environment: Environment<'_>) -> Result<Option<Url>,
 pub(super) async fn container_credentials(
     environment: Environment<'_>,
     url: &Url,
-) -> Result<AwsCredentials, CredentialsError> {
+) -> Result<SourcedCredentials, CredentialsError> {
     const SOURCE: &str = "container credentials";
     let token = match environment("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
         Some(path) => Some(read_token(&path).await?),
@@ -59,7 +61,7 @@ pub(super) async fn container_credentials(
 
 pub(super) async fn instance_credentials(
     environment: Environment<'_>,
-) -> Result<AwsCredentials, CredentialsError> {
+) -> Result<SourcedCredentials, CredentialsError> {
     const ROLES: &str = "iam/security-credentials/";
     let explain_no_credentials = |error| match error {
         Misconfigured(reason) => Misconfigured(format!(
@@ -180,7 +182,20 @@ fn response_text(
     })
 }
 
-fn parse_credentials(source_name: &str, json: &str) -> Result<AwsCredentials, CredentialsError> {
-    serde_json::from_str(json)
-        .map_err(|_| Misconfigured(format!("{source_name}: the response has no access key")))
+fn parse_credentials(
+    source_name: &str,
+    json: &str,
+) -> Result<SourcedCredentials, CredentialsError> {
+    #[derive(Deserialize)]
+    struct Expiry {
+        #[serde(rename = "Expiration")]
+        time: String,
+    }
+    let credentials = serde_json::from_str(json)
+        .map_err(|_| Misconfigured(format!("{source_name}: the response has no access key")))?;
+    let expiry = serde_json::from_str::<Expiry>(json).ok();
+    Ok(SourcedCredentials {
+        credentials,
+        expires_at: expiry.and_then(|expiry| time::parse_secs(&expiry.time)),
+    })
 }

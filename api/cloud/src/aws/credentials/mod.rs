@@ -10,10 +10,12 @@
 //! - If a configured source fails, that is an error: the next source would be a different identity.
 //!   As in the SDKs, an access key with only one of its two variables, and an unreadable file of
 //!   the default profile, count as not configured.
-//! - Nothing is cached: token files are replaced while the server runs.
+//! - Only [`CachedAwsCredentials`] caches. Token files are read for each fetch, because they are
+//!   replaced while the server runs.
 //! - No error holds a key or a token.
 
 mod assume_role;
+mod cache;
 mod metadata;
 mod profile;
 #[cfg(test)]
@@ -27,7 +29,7 @@ use strongroom_kit::{Secret, encoding};
 use tokio::io::AsyncReadExt as _;
 use zeroize::Zeroizing;
 
-pub use self::{metadata::instance_region, profile::profile_region};
+pub use self::{cache::CachedAwsCredentials, metadata::instance_region, profile::profile_region};
 use super::{sigv4::SigV4Signer, xml};
 #[doc(hidden)]
 #[allow(deprecated)]
@@ -49,14 +51,36 @@ pub struct AwsCredentials {
     pub token: Option<Secret>,
 }
 
+/// An access key as a source returns it.
+struct SourcedCredentials {
+    credentials: AwsCredentials,
+    /// Unix time in seconds. `None` if the source states none.
+    expires_at: Option<i64>,
+}
+
+impl From<AwsCredentials> for SourcedCredentials {
+    fn from(credentials: AwsCredentials) -> Self {
+        Self {
+            credentials,
+            expires_at: None,
+        }
+    }
+}
+
 impl AwsCredentials {
     /// The credentials of the first source that is configured.
     ///
     /// # Errors
     /// That source fails, or there is none.
     pub async fn from_host(environment: Environment<'_>) -> Result<Self, CredentialsError> {
+        Ok(Self::from_first_source(environment).await?.credentials)
+    }
+
+    async fn from_first_source(
+        environment: Environment<'_>,
+    ) -> Result<SourcedCredentials, CredentialsError> {
         if let Some(credentials) = Self::from_variables(environment) {
-            return Ok(credentials);
+            return Ok(credentials.into());
         }
         if let Some(credentials) = Box::pin(profile::load_credentials(environment)).await? {
             return Ok(credentials);

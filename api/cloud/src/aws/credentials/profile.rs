@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use strongroom_kit::Secret;
 
-use super::{AwsCredentials, read_file, web_identity};
+use super::{AwsCredentials, SourcedCredentials, read_file, web_identity};
 use crate::source::{CredentialsError, Environment};
 
 /// Settings by which a profile names an identity that is not supported here.
@@ -48,7 +48,7 @@ async fn load_profile(environment: Environment<'_>) -> (String, Option<BTreeMap<
 /// default profile and does not exist.
 pub(super) async fn load_credentials(
     environment: Environment<'_>,
-) -> Result<Option<AwsCredentials>, CredentialsError> {
+) -> Result<Option<SourcedCredentials>, CredentialsError> {
     let (name, profile) = load_profile(environment).await;
     let error =
         |reason: &str| CredentialsError::Misconfigured(format!("AWS profile {name}: {reason}"));
@@ -86,11 +86,14 @@ pub(super) async fn load_credentials(
         profile.get("aws_secret_access_key"),
     ) {
         (None, None) => Ok(None),
-        (Some(access_key_id), Some(secret)) => Ok(Some(AwsCredentials {
-            access_key_id,
-            secret_access_key: secret.clone(),
-            token: profile.get("aws_session_token").cloned(),
-        })),
+        (Some(access_key_id), Some(secret)) => Ok(Some(
+            AwsCredentials {
+                access_key_id,
+                secret_access_key: secret.clone(),
+                token: profile.get("aws_session_token").cloned(),
+            }
+            .into(),
+        )),
         _ => Err(error(
             "aws_access_key_id and aws_secret_access_key must both be set",
         )),

@@ -151,3 +151,35 @@ fn a_container_token_is_not_sent_in_clear_text_to_other_hosts() {
         assert_eq!(url.is_ok(), is_allowed, "{value}");
     }
 }
+
+#[tokio::test]
+async fn credentials_are_cached_until_they_expire_or_are_rejected() {
+    use std::sync::atomic::{AtomicU32, Ordering};
+    let fetches = AtomicU32::new(0);
+    let server = MockHttpServer::start(move |_| {
+        let id = fetches.fetch_add(1, Ordering::Relaxed).to_string();
+        let key = json!({"AccessKeyId": id, "SecretAccessKey": "s", "Expiration": "1970-01-01T06:00:00Z"});
+        MockResponse::new(200, key)
+    });
+    let server = server.await.unwrap();
+    let get = async |path: &str, now| {
+        let url = format!("{}/{path}", server.url);
+        let environment = crate::testing::variables(&[
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &url),
+            ("AWS_EC2_METADATA_DISABLED", "true"),
+        ]);
+        CachedAwsCredentials::from_host(&environment, now)
+            .await
+            .unwrap()
+    };
+    let first = get("a", 0).await;
+    assert_eq!(get("a", 0).await.credentials.access_key_id, "0");
+    first.invalidate();
+    assert_eq!(get("a", 0).await.credentials.access_key_id, "1");
+    for want in ["2", "3"] {
+        assert_eq!(
+            get("expired", 6 * 3600).await.credentials.access_key_id,
+            want
+        );
+    }
+}

@@ -1,9 +1,12 @@
 //! Exchanges a token file for a role's credentials (`sts:AssumeRoleWithWebIdentity`), as in EKS.
 
-use strongroom_kit::remote::{OutboundRequest, ServerTrust};
+use strongroom_kit::{
+    remote::{OutboundRequest, ServerTrust},
+    time,
+};
 use url::form_urlencoded::Serializer;
 
-use super::{AwsCredentials, read_token};
+use super::{AwsCredentials, SourcedCredentials, read_token};
 use crate::{
     aws::{
         arn::IamArn,
@@ -61,7 +64,7 @@ impl WebIdentityRole {
     pub(super) async fn assume(
         &self,
         environment: Environment<'_>,
-    ) -> Result<AwsCredentials, CredentialsError> {
+    ) -> Result<SourcedCredentials, CredentialsError> {
         let url = self
             .sts_url(environment)
             .map_err(CredentialsError::Misconfigured)?;
@@ -95,7 +98,17 @@ impl WebIdentityRole {
                 CredentialsError::Misconfigured(reason)
             });
         }
-        AwsCredentials::from_sts(&response.body, "AssumeRoleWithWebIdentity")
-            .map_err(|reason| CredentialsError::Unavailable(with_context(reason)))
+        let credentials = AwsCredentials::from_sts(&response.body, "AssumeRoleWithWebIdentity")
+            .map_err(|reason| CredentialsError::Unavailable(with_context(reason)))?;
+        let path = [
+            "AssumeRoleWithWebIdentityResponse",
+            "AssumeRoleWithWebIdentityResult",
+            "Credentials",
+            "Expiration",
+        ];
+        Ok(SourcedCredentials {
+            credentials,
+            expires_at: xml::text(&response.body, &path).and_then(|text| time::parse_secs(&text)),
+        })
     }
 }
