@@ -139,3 +139,27 @@ async fn a_used_destination_counts_until_an_operator_deletes_it() {
     let id = path.rsplit('/').next().unwrap();
     assert!(backup::deleted_at(&core, id).await.unwrap().is_some());
 }
+
+#[tokio::test]
+async fn a_new_chain_needs_level_3_and_a_configuration() {
+    let lab = Lab::new(1).await;
+    let core = lab.nodes[0].core().unwrap();
+    let request = async || {
+        lab.ask(0, &format!("PUT {BASE}/new-chain"), &lab.root, json!({}))
+            .await
+    };
+    core.storage().raise_feature_level(2);
+    let early = request().await;
+    assert!(early.error().contains("needs feature level 3"), "{early:?}");
+    core.storage().raise_feature_level(3);
+    let refused = request().await;
+    assert!(refused.error().contains("not configured"), "{refused:?}");
+
+    lab.set(CONFIG, bucket()).await;
+    assert_eq!(backup::new_chain_requested_at(&core).await.unwrap(), None);
+    assert_eq!(request().await.status, 204);
+    assert!(
+        backup::new_chain_requested_at(&core).await.unwrap()
+            > backup::config_version(&core).await.unwrap()
+    );
+}

@@ -1,5 +1,5 @@
-//! Internal: the formats of snapshots and continuous backups, and the destinations that hold their
-//! files.
+//! Internal: the formats of snapshots and continuous backups, the destinations that hold their
+//! files, and the retention and verification of those files.
 #![allow(missing_docs, reason = "an internal crate")]
 #![cfg_attr(
     test,
@@ -13,4 +13,6 @@
 
 pub mod chain;
 pub mod destination;
+pub mod maintenance;
+pub mod retention;
 pub mod snapshot;

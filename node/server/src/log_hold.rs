@@ -1,6 +1,8 @@
 //! Keeps Raft from purging log entries that a reader of the change stream (the effects of committed
 //! commands) still needs. Raft has a single such hold, so the needs of continuous backup and DR
 //! replication are combined here.
+//!
+//! Invariant: after a start, the whole log is held until every consumer has stated its need.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -17,21 +19,63 @@ pub(crate) enum ChangeStreamConsumer {
 #[derive(Default)]
 pub(crate) struct LogHold(Mutex<ConsumerHolds>);
 
-/// The index after which each consumer needs the log.
+/// What a consumer needs of the log. The least value is the greatest need.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum LogNeed {
+    #[default]
+    Unknown,
+    After(u64),
+    Nothing,
+}
+
 #[derive(Default)]
 struct ConsumerHolds {
-    backup: Option<u64>,
-    replication: Option<u64>,
+    backup: LogNeed,
+    replication: LogNeed,
+}
+
+impl ConsumerHolds {
+    /// Returns the combined need.
+    fn set(&mut self, consumer: ChangeStreamConsumer, after: Option<u64>) -> LogNeed {
+        let need = after.map_or(LogNeed::Nothing, LogNeed::After);
+        match consumer {
+            ChangeStreamConsumer::Backup => self.backup = need,
+            ChangeStreamConsumer::Replication => self.replication = need,
+        }
+        self.backup.min(self.replication)
+    }
 }
 
 impl LogHold {
     /// Keeps the entries after index `after` for `consumer`. `None` releases its hold.
     pub(crate) fn set(&self, raft: &Raft, consumer: ChangeStreamConsumer, after: Option<u64>) {
         let mut holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match consumer {
-            ChangeStreamConsumer::Backup => holds.backup = after,
-            ChangeStreamConsumer::Replication => holds.replication = after,
+        match holds.set(consumer, after) {
+            LogNeed::Unknown => raft.hold_all_changes(),
+            LogNeed::After(index) => raft.hold_changes(Some(index)),
+            LogNeed::Nothing => raft.hold_changes(None),
         }
-        raft.hold_changes(holds.backup.into_iter().chain(holds.replication).min());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        ChangeStreamConsumer::{Backup, Replication},
+        *,
+    };
+
+    #[test]
+    fn nothing_is_released_until_every_consumer_has_stated_its_need() {
+        let mut holds = ConsumerHolds::default();
+        for (consumer, after, want) in [
+            (Replication, None, LogNeed::Unknown),
+            (Backup, Some(7), LogNeed::After(7)),
+            (Replication, Some(3), LogNeed::After(3)),
+            (Backup, None, LogNeed::After(3)),
+            (Replication, None, LogNeed::Nothing),
+        ] {
+            assert_eq!(holds.set(consumer, after), want);
+        }
     }
 }

@@ -482,3 +482,45 @@ fn a_damaged_list_of_locations_stays_and_stops_no_backup() {
         assert_eq!(fs::read_to_string(list).unwrap(), "damaged");
     }
 }
+
+#[test]
+fn a_damaged_chain_is_reported_and_replaced_and_an_operator_can_start_another() {
+    let (cluster, dir) = start();
+    let path = format!("{BACKUP}/status");
+    configure_backup(&cluster, &dir, 10);
+    let first = after_retention(&cluster);
+    let good = write_backed_up(&cluster, "good");
+    let older = snapshots(&dir);
+
+    let _ = cluster
+        .client(1)
+        .put(&format!("{BACKUP}/new-chain"), &json!({}))
+        .expect(204);
+    let second = wait_data(&cluster, &path, |status| status["chains"] == 2);
+    assert_ne!(second["chain"], first["chain"]);
+    assert!(second["verified_index"].as_u64() >= second["base_index"].as_u64());
+    assert_eq!(second["restorable_ranges"].as_array().unwrap().len(), 1);
+    assert_eq!(second["restorable_from"], first["base_time"]);
+
+    let lost = write_backed_up(&cluster, "lost");
+    let damaged = (&snapshots(&dir) - &older).pop_first().unwrap();
+    fs::write(&damaged, "cut").unwrap();
+    // A new writer verifies at once. The damaged chain must not count for `retain`.
+    configure_backup(&cluster, &dir, 2);
+    let third = wait_data(&cluster, &path, |status| {
+        status["chains"] == 3 && status["failing"] == false
+    });
+    let error = third["verification_errors"][0].as_str().unwrap();
+    assert!(
+        error.contains(damaged.file_name().unwrap().to_str().unwrap()),
+        "{error}"
+    );
+    let ranges = third["restorable_ranges"].as_array().unwrap();
+    assert_eq!(ranges.len(), 2, "{third}");
+    let until = ranges[0]["until_index"].as_u64().unwrap();
+    assert!((good..lost).contains(&until), "{third}");
+    assert_eq!(third["restorable_from"], third["base_time"]);
+
+    let _ = restore_until(&cluster, &dir, until).ok();
+    assert_eq!(read(&cluster.client(1), "kv/a").unwrap(), "good");
+}

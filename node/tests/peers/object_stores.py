@@ -256,14 +256,15 @@ def openssl(arguments: str, folder: Path | None = None) -> str:
     return subprocess.run(["openssl", *arguments.split()], cwd=folder, check=True, capture_output=True, text=True).stdout
 
 
-def private_ca(folder: Path) -> tuple[Path, ssl.SSLContext]:
-    """Gives the certificate of a new CA, and a server context with a certificate from it for 127.0.0.1."""
+def private_ca(folder: Path, is_own_ca: bool = False) -> tuple[Path, ssl.SSLContext]:
+    """Gives the certificate of a new CA, and a server context with a certificate for 127.0.0.1: one from the CA, or the CA's own."""
     create = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc"
-    openssl(f"{create} -subj /CN=CA -keyout ca.key -out ca.pem", folder)
+    openssl(f"{create} -subj /CN=CA -addext subjectAltName=IP:127.0.0.1 -keyout ca.key -out ca.pem", folder)
     extensions = "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
     openssl(f"{create} -subj /CN=s3 -CA ca.pem -CAkey ca.key {extensions} -keyout s3.key -out s3.pem", folder)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(folder / "s3.pem", folder / "s3.key")
+    name = "ca" if is_own_ca else "s3"
+    context.load_cert_chain(folder / f"{name}.pem", folder / f"{name}.key")
     return folder / "ca.pem", context
 
 

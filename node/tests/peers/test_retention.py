@@ -2,7 +2,9 @@
 
 import os
 import subprocess
+from base64 import b64encode
 from contextlib import contextmanager
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -195,3 +197,77 @@ def test_a_clock_step_is_reported_and_no_time_after_it_is_guessed(stepping, tmp_
     assert events(vault) == list("abcd")
     succeeded(restore(before))
     assert events(vault) == ["a"]
+
+
+def is_download(request):
+    return request.command == "GET" and "?" not in request.path
+
+
+def test_a_bucket_with_object_lock_gets_checksums(vault):
+    def fault(request, reply):
+        checksum = b64encode(sha256(request.body).digest()).decode()
+        if request.command == "PUT" and request.headers.get("x-amz-checksum-sha256") != checksum:
+            return 400, b"<Error><Code>InvalidRequest</Code></Error>", {}
+        return reply()
+
+    with faulty(S3Bucket) as bucket:
+        bucket.fault = fault
+        with Schedule(vault, bucket.fields()) as schedule:
+            assert [schedule.saved()] == bucket.objects()
+        start(vault, bucket.fields())
+        assert catch_up(vault)["last_error"] == ""
+
+
+def test_a_snapshot_that_is_damaged_on_the_way_supersedes_nothing(vault):
+    def fault(request, reply):
+        if request.command == "PUT":
+            request.body = request.body[:-100]
+        return reply()
+
+    with faulty(S3Bucket) as bucket:
+        bucket.put(old_snapshot(0), save(vault))
+        bucket.fault = fault
+        with Schedule(vault, bucket.fields(), retain=1) as schedule:
+            assert "was damaged when it was read back" in schedule.first_attempt()["last_snapshot_error"]
+        assert old_snapshot(0) in bucket.objects()
+
+
+def test_a_missing_read_permission_is_reported_at_once(vault):
+    with faulty(S3Bucket) as bucket:
+        bucket.fault = lambda request, reply: (403, b"", {}) if is_download(request) else reply()
+        with Schedule(vault, bucket.fields()) as schedule:
+            assert "could not be read back" in schedule.first_attempt()["last_snapshot_error"]
+        start(vault, bucket.fields())
+        wait_for(lambda: "could not be read back" in status(vault)["last_error"])
+        bucket.fault = None
+        wait_for(lambda: (now := status(vault))["verified_index"] and not now["failing"])
+
+
+def test_a_lower_retain_frees_a_full_destination(vault):
+    def bases():
+        return [key for key in bucket.objects() if "backup-base-" in key]
+
+    with faulty(S3Bucket) as bucket:
+        start(vault, bucket.fields(), base_interval="1s", retain=100)
+        wait_for(lambda: len(bases()) >= 5)
+        bucket.fault = lambda request, reply: (403, b"", {}) if request.command == "PUT" and len(bases()) > 3 else reply()
+        vault.write("kv/a", value="needs space")
+        start(vault, bucket.fields(), retain=2)
+        # The last base may be newer than the chain that is continued.
+        assert catch_up(vault)["chains"] in (2, 3)
+
+
+def test_a_rejected_token_is_replaced(vault):
+    with faulty(GcsBucket) as bucket:
+        tokens = []
+
+        def fault(request, reply):
+            if request.path == "/token":
+                tokens.append(request)
+            elif len(tokens) == 1:
+                return 401, b"", {}
+            return reply()
+
+        bucket.fault = fault
+        start(vault, bucket.fields())
+        assert len(tokens) == 2

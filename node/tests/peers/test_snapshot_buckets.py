@@ -259,8 +259,9 @@ def test_server_side_encryption_is_requested(vault, bucket, proxy, fields, algor
     assert sent == {(algorithm, kms_key)}
 
 
-def test_https_needs_the_private_ca(vault, s3, bucket, tmp_path):
-    ca, tls = private_ca(tmp_path)
+@pytest.mark.parametrize("is_own_ca", [False, True], ids=["issued", "self-signed"])
+def test_https_needs_the_private_ca(vault, s3, bucket, tmp_path, is_own_ca):
+    ca, tls = private_ca(tmp_path, is_own_ca)
     with Proxy(s3.url, tls) as proxy:
         with Schedule(vault, bucket.fields(proxy.url)) as schedule:
             assert "certificate" in schedule.failed()

@@ -41,8 +41,8 @@ pub fn piece(len: u32) -> [u8; 4] {
     len.to_be_bytes()
 }
 
-fn invalid(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
+fn invalid(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
 /// Reads the stream. Malformed input is `InvalidData`.

@@ -4,7 +4,10 @@
 //! - The header needs no key, and is authentic only once the body has been decrypted.
 //! - Reading allocates in proportion to the input, which is bounded.
 
-use std::{collections::BTreeSet, io};
+use std::{
+    collections::BTreeSet,
+    io::{self, Read as _},
+};
 
 use bytes::{Buf as _, Bytes};
 use serde::{Deserialize, Serialize};
@@ -17,8 +20,8 @@ use strongroom_seal::{
     wrap::{SealWrapper, wrapped_by},
 };
 
-const MAGIC: &[u8] = b"SRCHANGE";
-const FORMAT: u32 = 1;
+pub(super) const MAGIC: &[u8] = b"SRCHANGE";
+pub(super) const FORMAT: u32 = 1;
 const MAX_HEADER: usize = 4 << 20;
 /// The size limit of a change file.
 pub const MAX_FILE: usize = 256 << 20;
@@ -45,15 +48,25 @@ pub struct Header {
     pub seal: SealConfig,
 }
 
-fn invalid(why: &str) -> io::Error {
+fn invalid(reason: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("invalid change file: {why}"),
+        format!("invalid change file: {reason}"),
     )
 }
 
 pub fn sha256(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
+}
+
+/// Like [`sha256`], in constant memory. Blocks.
+pub fn sha256_of_stream(mut input: impl io::Read) -> io::Result<String> {
+    let (mut hash, mut piece) = (Sha256::new(), Vec::new());
+    while input.by_ref().take(1 << 20).read_to_end(&mut piece)? > 0 {
+        hash.update(&piece);
+        piece.clear();
+    }
+    Ok(hex::encode(hash.finalize()))
 }
 
 /// What the body is bound to.
@@ -184,7 +197,11 @@ impl ChangeFile {
     /// [`Header::seal`].
     pub async fn open(&self, wrapper: &SealWrapper) -> io::Result<Vec<AppliedChange>> {
         let body = Box::pin(wrapper.unwrap(&self.bound, &self.sealed)).await;
-        let mut body = body.map_err(io::Error::other)?;
+        self.parse_changes(body.map_err(io::Error::other)?)
+    }
+
+    /// Parses the decrypted body.
+    pub(super) fn parse_changes(&self, mut body: Bytes) -> io::Result<Vec<AppliedChange>> {
         let (mut changes, mut last) = (Vec::new(), self.header.after);
         while !body.is_empty() {
             let (index, time_ms) = (number(&mut body)?, number(&mut body)?);

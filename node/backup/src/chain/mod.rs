@@ -2,5 +2,8 @@
 
 pub mod bundle;
 pub mod file;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 pub mod merge;
 pub mod names;
+pub mod store;

@@ -50,6 +50,12 @@ impl Base {
         format!("backup-base-{cluster}-")
     }
 
+    /// The time for a new base, given that of the cluster's newest. Chains must sort in the order
+    /// of their creation, whatever the leaders' clocks say.
+    pub fn next_time_ms(now_ms: u64, newest_ms: Option<u64>) -> u64 {
+        now_ms.max(newest_ms.map_or(0, |ms| ms.saturating_add(1)))
+    }
+
     /// The chain's ID.
     pub fn chain(&self) -> String {
         format!("{:013}-{}", self.time_ms, short(&self.sha256))

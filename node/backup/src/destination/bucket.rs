@@ -1,11 +1,19 @@
 //! Objects in S3, Google Cloud Storage or Azure Blob Storage.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
+use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use object_store::{
     MultipartUpload, ObjectStore, ObjectStoreExt as _, RetryConfig,
-    aws::AmazonS3Builder,
+    aws::{AmazonS3Builder, Checksum},
     azure::MicrosoftAzureBuilder,
     gcp::GoogleCloudStorageBuilder,
     list::{PaginatedListOptions, PaginatedListStore},
@@ -14,7 +22,12 @@ use object_store::{
 use strongroom_core::destination::Destination;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use super::{Content, Listed, MAX_LISTED, credentials, too_many, transport::Transport};
+use super::{
+    Content, Listed, MAX_LISTED,
+    credentials::{AwsProvider, AzureProvider, GoogleProvider},
+    too_many,
+    transport::Transport,
+};
 
 /// Of a multipart upload, and the most that is in memory.
 const PART: usize = 8 << 20;
@@ -23,6 +36,11 @@ const MAX_PAGES: usize = 1000;
 pub(super) struct Bucket {
     objects: Arc<dyn ObjectStore>,
     pages: Arc<dyn PaginatedListStore>,
+    /// S3 only: the same bucket, with a checksum on each upload. Object Lock requires one, and some
+    /// compatible servers refuse it.
+    checksummed: Option<Arc<dyn ObjectStore>>,
+    /// Set for AWS's own endpoints, and once another server has accepted an upload only that way.
+    uses_checksums: AtomicBool,
 }
 
 fn retry() -> RetryConfig {
@@ -50,11 +68,15 @@ fn path(key: &str) -> io::Result<Path> {
 }
 
 impl Bucket {
-    fn of<S: ObjectStore + PaginatedListStore>(built: object_store::Result<S>) -> io::Result<Self> {
+    fn new<S: ObjectStore + PaginatedListStore>(
+        built: object_store::Result<S>,
+    ) -> io::Result<Self> {
         let store = Arc::new(built.map_err(failed)?);
         Ok(Self {
             objects: Arc::<S>::clone(&store),
             pages: store,
+            checksummed: None,
+            uses_checksums: AtomicBool::new(false),
         })
     }
 
@@ -73,7 +95,10 @@ impl Bucket {
             .with_endpoint(endpoint.as_str().trim_end_matches('/'))
             .with_virtual_hosted_style_request(host.is_some())
             .with_disable_bulk_delete(true)
-            .with_credentials(Arc::new(credentials::Aws(to.clone())))
+            .with_credentials(Arc::new(AwsProvider(
+                to.clone(),
+                transport.credential.clone(),
+            )))
             .with_retry(retry())
             .with_http_connector(transport);
         for (key, value) in [
@@ -85,20 +110,29 @@ impl Bucket {
                 builder = builder.with_config(key.parse().map_err(failed)?, value);
             }
         }
-        Self::of(builder.build())
+        let checksummed = builder.clone().with_checksum_algorithm(Checksum::SHA256);
+        Ok(Self {
+            checksummed: Some(Arc::new(checksummed.build().map_err(failed)?)),
+            uses_checksums: AtomicBool::new(to.endpoint.is_empty()),
+            ..Self::new(builder.build())?
+        })
     }
 
     pub(super) fn gcs(to: &Destination, transport: Transport) -> io::Result<Self> {
         let builder = GoogleCloudStorageBuilder::new()
             .with_bucket_name(&to.bucket)
             .with_base_url(&to.endpoint_url())
-            .with_credentials(Arc::new(credentials::Google(to.clone())))
+            .with_credentials(Arc::new(GoogleProvider(
+                to.clone(),
+                transport.credential.clone(),
+            )))
             .with_retry(retry())
             .with_http_connector(transport);
-        Self::of(builder.build())
+        Self::new(builder.build())
     }
 
     pub(super) fn azure(to: &Destination, transport: Transport) -> io::Result<Self> {
+        let credential = transport.credential.clone();
         let builder = MicrosoftAzureBuilder::new()
             .with_account(&to.account)
             .with_container_name(&to.bucket)
@@ -106,10 +140,10 @@ impl Bucket {
             .with_retry(retry())
             .with_http_connector(transport);
         let builder = match to.secret.reveal() {
-            "" => builder.with_credentials(Arc::new(credentials::Azure(to.clone()))),
+            "" => builder.with_credentials(Arc::new(AzureProvider(to.clone(), credential))),
             key => builder.with_access_key(key),
         };
-        Self::of(builder.build())
+        Self::new(builder.build())
     }
 
     pub(super) async fn write(
@@ -117,22 +151,38 @@ impl Bucket {
         key: &str,
         content: &mut (impl AsyncRead + Unpin),
     ) -> io::Result<()> {
-        let path = path(key)?;
-        let mut part = next_part(content).await?;
-        if part.len() < PART {
-            self.objects.put(&path, part.into()).await.map_err(failed)?;
+        let (path, first) = (path(key)?, next_part(content).await?);
+        let mut unfinished = self.start(&path, first).await.map_err(failed)?;
+        let Some(upload) = &mut unfinished.0 else {
             return Ok(());
-        }
-        let started = self.objects.put_multipart(&path).await.map_err(failed)?;
-        let mut unfinished = Unfinished(None);
-        let upload = unfinished.0.insert(started);
-        while !part.is_empty() {
+        };
+        loop {
+            let part = next_part(content).await?;
+            if part.is_empty() {
+                break;
+            }
             upload.put_part(part.into()).await.map_err(failed)?;
-            part = next_part(content).await?;
         }
         upload.complete().await.map_err(failed)?;
         unfinished.0 = None;
         Ok(())
+    }
+
+    /// Calls [`start_upload`], with checksums if the server needs them.
+    async fn start(&self, path: &Path, part: Bytes) -> object_store::Result<UnfinishedUpload> {
+        let Some(checksummed) = &self.checksummed else {
+            return start_upload(&*self.objects, path, part).await;
+        };
+        if !self.uses_checksums.load(Ordering::Relaxed) {
+            match start_upload(&*self.objects, path, part.clone()).await {
+                // `object_store` exposes this status only in the message.
+                Err(error) if error.to_string().contains("400 Bad Request") => {}
+                result => return result,
+            }
+        }
+        let started = start_upload(&**checksummed, path, part).await?;
+        self.uses_checksums.store(true, Ordering::Relaxed);
+        Ok(started)
     }
 
     pub(super) async fn read(&self, key: &str) -> io::Result<Content> {
@@ -187,16 +237,32 @@ impl Bucket {
     }
 }
 
-async fn next_part(content: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+async fn next_part(content: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
     let mut part = Vec::new();
     content.take(PART as u64).read_to_end(&mut part).await?;
-    Ok(part)
+    Ok(part.into())
+}
+
+/// Uploads the first part. If that cannot be the last, returns the multipart upload.
+async fn start_upload(
+    store: &dyn ObjectStore,
+    path: &Path,
+    part: Bytes,
+) -> object_store::Result<UnfinishedUpload> {
+    let mut unfinished = UnfinishedUpload(None);
+    if part.len() < PART {
+        store.put(path, part.into()).await?;
+    } else {
+        let upload = unfinished.0.insert(store.put_multipart(path).await?);
+        upload.put_part(part.into()).await?;
+    }
+    Ok(unfinished)
 }
 
 /// Aborts an upload that failed or was canceled.
-struct Unfinished(Option<Box<dyn MultipartUpload>>);
+struct UnfinishedUpload(Option<Box<dyn MultipartUpload>>);
 
-impl Drop for Unfinished {
+impl Drop for UnfinishedUpload {
     fn drop(&mut self) {
         if let (Some(mut upload), Ok(runtime)) =
             (self.0.take(), tokio::runtime::Handle::try_current())

@@ -1,28 +1,68 @@
 //! Credentials for a bucket: those of the destination, or the host's from the chains that the cloud
 //! seals use.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use object_store::{
     CredentialProvider, aws::AwsCredential, azure::AzureCredential, gcp::GcpCredential,
 };
 use strongroom_cloud::{
-    aws::credentials as aws_credentials, azure as azure_credentials, google as google_credentials,
+    access_token::AccessToken,
+    aws::credentials::{AwsCredentials, CachedAwsCredentials},
+    azure::{AzureCloud, AzureCredentials, EntraClient},
+    google::GoogleCredentials,
+    source::{CredentialsError, Environment},
 };
 use strongroom_core::destination::Destination;
 
 const GOOGLE_SCOPE: &str = "https://www.googleapis.com/auth/devstorage.read_write";
 const AZURE_RESOURCE: &str = "https://storage.azure.com";
 
-#[derive(Debug)]
-pub(super) struct Aws(pub(super) Destination);
+/// The cached credential that a bucket's last request used.
+#[derive(Clone, Default)]
+pub(super) struct LastCredential(Arc<Mutex<Option<CachedCredential>>>);
+
+enum CachedCredential {
+    Aws(Arc<CachedAwsCredentials>),
+    Bearer(Arc<AccessToken>),
+}
+
+impl LastCredential {
+    fn set(&self, credential: CachedCredential) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(credential);
+    }
+
+    /// Makes the next request fetch a new one.
+    pub(super) fn invalidate(&self) {
+        match &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(CachedCredential::Aws(credentials)) => credentials.invalidate(),
+            Some(CachedCredential::Bearer(token)) => token.invalidate(),
+            None => {}
+        }
+    }
+
+    fn set_bearer(&self, token: Arc<AccessToken>) -> String {
+        let bearer = token.reveal().to_owned();
+        self.set(CachedCredential::Bearer(token));
+        bearer
+    }
+}
+
+impl std::fmt::Debug for LastCredential {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("LastCredential")
+    }
+}
 
 #[derive(Debug)]
-pub(super) struct Google(pub(super) Destination);
+pub(super) struct AwsProvider(pub(super) Destination, pub(super) LastCredential);
+
+#[derive(Debug)]
+pub(super) struct GoogleProvider(pub(super) Destination, pub(super) LastCredential);
 
 /// For the modes without an account key.
 #[derive(Debug)]
-pub(super) struct Azure(pub(super) Destination);
+pub(super) struct AzureProvider(pub(super) Destination, pub(super) LastCredential);
 
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
@@ -32,7 +72,7 @@ fn now() -> u64 {
     strongroom_base::clock::now_ms() / 1000
 }
 
-fn failed(error: aws_credentials::CredentialsError) -> object_store::Error {
+fn failed(error: CredentialsError) -> object_store::Error {
     object_store::Error::Generic {
         store: "credentials",
         source: Box::new(error),
@@ -40,80 +80,125 @@ fn failed(error: aws_credentials::CredentialsError) -> object_store::Error {
 }
 
 #[async_trait::async_trait]
-impl CredentialProvider for Aws {
+impl CredentialProvider for AwsProvider {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let given = &self.0;
-        let found = if given.account.is_empty() {
+        let destination = &self.0;
+        let credentials = if destination.account.is_empty() {
             let environment = |name: &str| match name {
-                "AWS_REGION" if !given.region.is_empty() => Some(given.region.clone()),
+                "AWS_REGION" if !destination.region.is_empty() => Some(destination.region.clone()),
                 name => variable(name),
             };
-            Box::pin(aws_credentials::AwsCredentials::from_host(&environment))
+            let cached = Box::pin(CachedAwsCredentials::from_host(&environment, now()))
                 .await
-                .map_err(failed)?
+                .map_err(failed)?;
+            self.1.set(CachedCredential::Aws(Arc::clone(&cached)));
+            cached.credentials.clone()
         } else {
-            aws_credentials::AwsCredentials {
-                access_key_id: given.account.clone(),
-                secret_access_key: given.secret.clone(),
-                token: Some(given.session_token.clone()),
+            AwsCredentials {
+                access_key_id: destination.account.clone(),
+                secret_access_key: destination.secret.clone(),
+                token: Some(destination.session_token.clone()),
             }
         };
-        let token = found.token.as_ref().map(|token| token.reveal().to_owned());
+        let token = credentials
+            .token
+            .as_ref()
+            .map(|token| token.reveal().to_owned());
         Ok(Arc::new(AwsCredential {
-            key_id: found.access_key_id.clone(),
-            secret_key: found.secret_access_key.reveal().to_owned(),
+            key_id: credentials.access_key_id.clone(),
+            secret_key: credentials.secret_access_key.reveal().to_owned(),
             token: token.filter(|token| !token.is_empty()),
         }))
     }
 }
 
 #[async_trait::async_trait]
-impl CredentialProvider for Google {
+impl CredentialProvider for GoogleProvider {
     type Credential = GcpCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<GcpCredential>> {
-        let found = match self.0.secret.reveal() {
-            "" => Box::pin(google_credentials::GoogleCredentials::from_host(&variable)).await,
-            key => google_credentials::GoogleCredentials::from_json(key),
+        let credentials = match self.0.secret.reveal() {
+            "" => Box::pin(GoogleCredentials::from_host(&variable)).await,
+            key => GoogleCredentials::from_json(key),
         };
-        let found = found.map_err(failed)?;
-        let token = Box::pin(found.access_token(GOOGLE_SCOPE, now())).await;
-        let bearer = token.map_err(failed)?.reveal().to_owned();
+        let credentials = credentials.map_err(failed)?;
+        let token = Box::pin(credentials.access_token(GOOGLE_SCOPE, now())).await;
+        let bearer = self.1.set_bearer(token.map_err(failed)?);
         Ok(Arc::new(GcpCredential { bearer }))
     }
 }
 
 #[async_trait::async_trait]
-impl CredentialProvider for Azure {
+impl CredentialProvider for AzureProvider {
     type Credential = AzureCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AzureCredential>> {
-        use azure_credentials::{AzureCloud, AzureCredentials, EntraClient};
-        let given = &self.0;
+        let destination = &self.0;
         let defaults = EntraClient {
-            authority: AzureCloud::from_name(&given.region)
+            authority: AzureCloud::from_name(&destination.region)
                 .unwrap_or(AzureCloud::PUBLIC)
                 .authority,
             tenant_id: "",
-            client_id: &given.client_id,
+            client_id: &destination.client_id,
         };
-        // A managed identity is not replaced by an application that the environment names.
-        let environment = |name: &str| match name {
-            "AZURE_CLIENT_ID" if !given.client_id.is_empty() => Some(given.client_id.clone()),
-            "AZURE_CLIENT_SECRET"
-            | "AZURE_CLIENT_CERTIFICATE_PATH"
-            | "AZURE_FEDERATED_TOKEN_FILE"
-                if given.auth_mode == "managed" =>
-            {
-                None
-            }
-            name => variable(name),
-        };
-        let found = AzureCredentials::from_host(defaults, &environment).map_err(failed)?;
-        let token = Box::pin(found.access_token(AZURE_RESOURCE, now())).await;
-        let bearer = token.map_err(failed)?.reveal().to_owned();
+        let environment = |name: &str| azure_variable(destination, &variable, name);
+        let credentials = AzureCredentials::from_host(defaults, &environment).map_err(failed)?;
+        let token = Box::pin(credentials.access_token(AZURE_RESOURCE, now())).await;
+        let bearer = self.1.set_bearer(token.map_err(failed)?);
         Ok(Arc::new(AzureCredential::BearerToken(bearer)))
+    }
+}
+
+/// In the `managed` mode, hides the application that the environment may name, such as the seal's.
+/// Without `azure_client_id`, that selects the system-assigned identity.
+fn azure_variable(
+    destination: &Destination,
+    environment: Environment<'_>,
+    name: &str,
+) -> Option<String> {
+    const APPLICATION: [&str; 3] = [
+        "AZURE_CLIENT_SECRET",
+        "AZURE_CLIENT_CERTIFICATE_PATH",
+        "AZURE_FEDERATED_TOKEN_FILE",
+    ];
+    if destination.auth_mode != "managed" {
+        return environment(name);
+    }
+    // On its own, `AZURE_CLIENT_ID` names a user-assigned identity.
+    let names_application = APPLICATION.iter().any(|name| environment(name).is_some());
+    let hides_client_id = names_application || !destination.client_id.is_empty();
+    if APPLICATION.contains(&name) || (name == "AZURE_CLIENT_ID" && hides_client_id) {
+        return None;
+    }
+    environment(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_managed_identity_does_not_take_the_id_of_an_application() {
+        for (mode, client_id, has_secret, is_used) in [
+            ("managed", "", true, false),
+            ("managed", "", false, true),
+            ("managed", "configured", false, false),
+            ("environment", "", true, true),
+        ] {
+            let destination = Destination {
+                auth_mode: mode.to_owned(),
+                client_id: client_id.to_owned(),
+                ..Destination::default()
+            };
+            let environment = |name: &str| {
+                let is_set =
+                    name == "AZURE_CLIENT_ID" || (has_secret && name == "AZURE_CLIENT_SECRET");
+                is_set.then(|| "value".to_owned())
+            };
+            let id = azure_variable(&destination, &environment, "AZURE_CLIENT_ID");
+            assert_eq!(id.is_some(), is_used, "{mode} {client_id} {has_secret}");
+        }
     }
 }

@@ -18,9 +18,9 @@ use super::{Content, Listed, MAX_LISTED, Reserve, too_many};
 const PIECE: u64 = 1 << 20;
 
 /// Removes a file that did not get its final name.
-struct Aside(PathBuf);
+struct PartialFile(PathBuf);
 
-impl Drop for Aside {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.0);
     }
@@ -44,12 +44,12 @@ pub(super) async fn write(
     {
         room = strongroom_raft::free_bytes_above_reserve(&reserve.data_dir, reserve.bytes)?;
     }
-    let aside = Aside(dir.join(format!(".{name}.{:x}.part", rand::random::<u64>())));
+    let partial = PartialFile(dir.join(format!(".{name}.{:x}.part", rand::random::<u64>())));
     let mut file = fs::OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(0o600)
-        .open(&aside.0)
+        .open(&partial.0)
         .await?;
     while let Some(piece) = next_piece(content).await? {
         room = room.checked_sub(piece.len() as u64).ok_or_else(|| {
@@ -59,7 +59,7 @@ pub(super) async fn write(
     }
     file.flush().await?;
     file.sync_all().await?;
-    fs::rename(&aside.0, dir.join(name)).await?;
+    fs::rename(&partial.0, dir.join(name)).await?;
     fs::File::open(dir).await?.sync_all().await
 }
 

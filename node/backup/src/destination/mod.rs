@@ -12,12 +12,15 @@ mod folder;
 mod listing;
 mod transport;
 
-use std::{io, path::PathBuf};
+use std::{
+    io::{self, Read},
+    path::PathBuf,
+};
 
-use bytes::Bytes;
-use futures_util::stream::BoxStream;
+use bytes::{Buf as _, Bytes};
+use futures_util::{TryStreamExt as _, stream::BoxStream};
 use strongroom_core::destination::{Destination, StorageType};
-use tokio::io::AsyncRead;
+use tokio::{io::AsyncRead, sync::mpsc};
 
 use self::{bucket::Bucket, transport::Transport};
 
@@ -65,12 +68,11 @@ impl Client {
     pub async fn open(to: &Destination, reserve: Option<Reserve>) -> io::Result<Self> {
         let to = to.clone();
         let open = move || {
-            let transport = || Transport::new().map_err(io::Error::other);
             let bucket = match to.storage_type {
                 StorageType::Local => None,
-                StorageType::S3 => Some(Bucket::s3(&to, transport()?)?),
-                StorageType::Gcs => Some(Bucket::gcs(&to, transport()?)?),
-                StorageType::Azure => Some(Bucket::azure(&to, transport()?)?),
+                StorageType::S3 => Some(Bucket::s3(&to, Transport::new()?)?),
+                StorageType::Gcs => Some(Bucket::gcs(&to, Transport::new()?)?),
+                StorageType::Azure => Some(Bucket::azure(&to, Transport::new()?)?),
             };
             io::Result::Ok(Self {
                 to,
@@ -99,6 +101,39 @@ impl Client {
         }
     }
 
+    /// Reads the whole file if it has at most `limit` bytes, and otherwise more than `limit` bytes
+    /// of its start.
+    pub async fn read_start(&self, name: &str, limit: usize) -> io::Result<Bytes> {
+        let (mut content, mut bytes) = (Box::pin(self.read(name)).await?, Vec::new());
+        while bytes.len() <= limit
+            && let Some(piece) = content.try_next().await?
+        {
+            bytes.extend_from_slice(&piece);
+        }
+        Ok(bytes.into())
+    }
+
+    /// Streams a file to `consume`, on a thread that may block. If the download fails, that is the
+    /// error, so `consume` never passes judgment on a file that it has seen only in part.
+    pub async fn read_with<T: Send + 'static>(
+        &self,
+        name: &str,
+        consume: impl FnOnce(&mut dyn Read) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let mut content = Box::pin(self.read(name)).await?;
+        let (sender, pieces) = mpsc::channel(4);
+        let piece = Bytes::new();
+        let consumer =
+            tokio::task::spawn_blocking(move || consume(&mut BlockingDownload { pieces, piece }));
+        while let Some(piece) = content.try_next().await? {
+            if sender.send(piece).await.is_err() {
+                break;
+            }
+        }
+        drop(sender);
+        Ok(consumer.await?)
+    }
+
     /// The files whose names start with `prefix`, in no particular order. `QuotaExceeded`: there
     /// are too many.
     pub async fn list(&self, prefix: &str) -> io::Result<Vec<Listed>> {
@@ -121,11 +156,52 @@ impl Client {
     }
 }
 
+/// A download for a thread that blocks. It ends when the downloading task does.
+struct BlockingDownload {
+    pieces: mpsc::Receiver<Bytes>,
+    piece: Bytes,
+}
+
+impl Read for BlockingDownload {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        while self.piece.is_empty() {
+            match self.pieces.blocking_recv() {
+                Some(piece) => self.piece = piece,
+                None => return Ok(0),
+            }
+        }
+        (&mut self.piece).reader().read(out)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use futures_util::TryStreamExt as _;
-
     use super::*;
+
+    #[tokio::test]
+    async fn an_upload_that_is_a_bad_request_is_repeated_with_a_checksum() {
+        use strongroom_kit::testing::{MockHttpServer, MockResponse};
+        for (status, want) in [(400, &[false, true][..]), (403, &[false])] {
+            let server = MockHttpServer::start(move |_| MockResponse::new(status, ""));
+            let server = server.await.unwrap();
+            let to = Destination {
+                storage_type: StorageType::S3,
+                bucket: "locked".to_owned(),
+                endpoint: server.url.clone(),
+                account: "id".to_owned(),
+                secret: "secret".to_owned().into(),
+                ..Destination::default()
+            };
+            let client = Client::open(&to, None).await.unwrap();
+            let error = client.write("a", &b"one"[..]).await.unwrap_err();
+            assert!(error.to_string().contains(&status.to_string()), "{error}");
+            let requests = server.requests();
+            let checksums = requests
+                .iter()
+                .map(|request| !request.header("x-amz-checksum-sha256").is_empty());
+            assert_eq!(checksums.collect::<Vec<_>>(), want);
+        }
+    }
 
     #[tokio::test]
     async fn a_directory_holds_only_whole_files() {

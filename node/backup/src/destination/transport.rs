@@ -1,7 +1,7 @@
-//! The HTTP client of `object_store`: our TLS provider, the system's roots, timeouts and bounded
+//! The HTTP client of `object_store`: the shared TLS verifier, timeouts and bounded
 //! bodies.
 
-use std::time::Duration;
+use std::{io, sync::Arc, time::Duration};
 
 use http_body_util::{BodyExt as _, Limited};
 use object_store::{
@@ -11,9 +11,12 @@ use object_store::{
         HttpResponseBody, HttpService,
     },
 };
-use strongroom_kit::http_client::{self, EnvironmentProxies};
+use strongroom_kit::{
+    http_client::{self, EnvironmentProxies},
+    tls::{self, ServerVerificationMode, ServerVerifier},
+};
 
-use super::listing::ListingApi;
+use super::{credentials::LastCredential, listing::ListingApi};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Until the response starts, and between two pieces of it.
@@ -21,23 +24,34 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// For any response but an object's content.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_RESPONSE: usize = 16 << 20;
+const S3_CREDENTIAL_ERRORS: [&str; 4] = [
+    "ExpiredToken",
+    "InvalidAccessKeyId",
+    "InvalidToken",
+    "TokenRefreshRequired",
+];
 
 #[derive(Clone, Debug)]
-pub(super) struct Transport(reqwest::Client);
+pub(super) struct Transport {
+    client: reqwest::Client,
+    /// Invalidated when the service rejects it.
+    pub(super) credential: LastCredential,
+}
 
 impl Transport {
     /// Blocks, to read the root certificates.
-    pub(super) fn new() -> reqwest::Result<Self> {
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        let tls = rustls::ClientConfig::builder()
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        http_client::builder(tls, EnvironmentProxies::Use)
+    pub(super) fn new() -> io::Result<Self> {
+        let verifier = ServerVerifier::new(ServerVerificationMode::Full, tls::system_roots())
+            .map_err(io::Error::other)?;
+        let tls = tls::client_config(Arc::new(verifier), None).map_err(io::Error::other)?;
+        let client = http_client::builder(tls, EnvironmentProxies::Use)
             .connect_timeout(CONNECT_TIMEOUT)
             .read_timeout(READ_TIMEOUT)
-            .build()
-            .map(Self)
+            .build();
+        Ok(Self {
+            client: client.map_err(io::Error::other)?,
+            credential: LastCredential::default(),
+        })
     }
 }
 
@@ -56,7 +70,7 @@ impl HttpService for Transport {
         let listing = head.uri.query().and_then(ListingApi::of_query);
         let body = body.collect().await?.to_bytes();
         let mut request = self
-            .0
+            .client
             .request(head.method, head.uri.to_string())
             .headers(head.headers)
             .body(body);
@@ -82,7 +96,14 @@ impl HttpService for Transport {
             }
             HttpResponseBody::from(body)
         } else {
-            HttpResponseBody::from(error_code(&body))
+            let code = error_code(&body);
+            // S3 never responds with 401.
+            if head.status == http::StatusCode::UNAUTHORIZED
+                || S3_CREDENTIAL_ERRORS.contains(&code.as_str())
+            {
+                self.credential.invalidate();
+            }
+            HttpResponseBody::from(code)
         };
         Ok(HttpResponse::from_parts(head, body))
     }

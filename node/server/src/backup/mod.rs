@@ -2,6 +2,7 @@
 //! keys that they need.
 
 pub(crate) mod continuous;
+mod locations;
 mod names;
 pub(crate) mod retained;
 pub(crate) mod save;

@@ -5,18 +5,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub(super) const ENDING: &str = ".snap";
-
-/// Of the time in a name, which is in nanoseconds.
-pub(super) const TIME_DIGITS: usize = 19;
+pub(super) const SUFFIX: &str = ".snap";
 
 /// The time in a snapshot's name, in nanoseconds. `None` if the name does not have this prefix and
-/// ending.
-pub(super) fn taken_at(name: &str, prefix: &str, ending: &str) -> Option<u64> {
+/// suffix.
+pub(super) fn taken_at(name: &str, prefix: &str, suffix: &str) -> Option<u64> {
     let digits = name
         .strip_prefix(prefix)?
         .strip_prefix('-')?
-        .strip_suffix(ending)?;
+        .strip_suffix(suffix)?;
     digits
         .bytes()
         .all(|byte| byte.is_ascii_digit())
@@ -26,23 +23,19 @@ pub(super) fn taken_at(name: &str, prefix: &str, ending: &str) -> Option<u64> {
 /// The name for a snapshot at `now_ms`. After a clock was set back, that of the exact time can
 /// exist already.
 pub(super) fn unused_name(prefix: &str, now_ms: u64, is_used: impl Fn(&str) -> bool) -> String {
-    let mut names = (now_ms..u64::MAX).map(|ms| format!("{prefix}-{ms}000000{ENDING}"));
+    let mut names = (now_ms..u64::MAX).map(|ms| format!("{prefix}-{ms}000000{SUFFIX}"));
     names.find(|name| !is_used(name)).unwrap_or_default()
 }
 
-/// The files in `dir` that are named like the snapshots with this prefix.
-pub(super) fn listed(dir: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
-    named(dir, prefix, ENDING)
-}
-
-pub(super) fn named(dir: &Path, prefix: &str, ending: &str) -> io::Result<Vec<PathBuf>> {
+/// The files in `dir` that are named like snapshots with this prefix and suffix. Blocks.
+pub(super) fn matching_files(dir: &Path, prefix: &str, suffix: &str) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
         if name
             .to_str()
-            .is_some_and(|name| taken_at(name, prefix, ending).is_some())
+            .is_some_and(|name| taken_at(name, prefix, suffix).is_some())
         {
             found.push(entry.path());
         }
@@ -68,7 +61,7 @@ mod tests {
             ("automatic-1.snap", None),
             ("other-1.snap", None),
         ] {
-            assert_eq!(taken_at(name, "auto", ENDING), want, "{name}");
+            assert_eq!(taken_at(name, "auto", SUFFIX), want, "{name}");
         }
     }
 

@@ -8,9 +8,11 @@
 //! - They are sealed by the key that was active at the start, which the snapshot has on record. A
 //!   restore that drops it makes the save fail.
 //! - Packing takes half a processor at most for each snapshot, so that requests keep theirs.
-//! - A client that takes nothing for [`STALL`] is given up, and the checkpoint with it.
+//! - A client that reads nothing for [`STALL_TIMEOUT`] is disconnected, which releases the
+//!   checkpoint.
 
 use std::{
+    fs::File,
     io::{self, Write},
     sync::Arc,
     time::{Duration, Instant},
@@ -34,15 +36,15 @@ use tokio::{
 use super::state::Snapshots;
 use crate::process::options::cluster_uuid;
 
-/// Snapshots that are taken at the same time: each holds files that the state would give back.
+/// Snapshots that are taken at the same time: each keeps the state from deleting obsolete files.
 pub(crate) const AT_ONCE: usize = 2;
-/// Longest time a reader may take nothing.
-const STALL: Duration = Duration::from_secs(60);
-/// Bytes handed over at a time, and how many such pieces may wait.
-const PIECE: usize = 128 << 10;
-const PIECES: usize = 4;
-/// Longest rest after a piece.
-const MAX_REST: Duration = Duration::from_millis(10);
+/// The longest time that a client may read nothing.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Bytes handed over at a time, and how many such chunks may wait.
+const CHUNK_BYTES: usize = 128 << 10;
+const MAX_QUEUED_CHUNKS: usize = 4;
+/// Longest pause after a chunk.
+const MAX_PAUSE: Duration = Duration::from_millis(10);
 
 /// Names the schedule that saves a snapshot. Needs `Feature::BackupRetention`.
 pub(crate) struct ScheduleStamp {
@@ -61,9 +63,9 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Takes one of this node's state as it is now.
+    /// Takes a snapshot of this node's state as it is now.
     pub(crate) async fn take(snapshots: &Snapshots) -> Result<Self, SnapshotError> {
-        let unavailable = |why: String| SnapshotError::Unavailable(why);
+        let unavailable = |reason: String| SnapshotError::Unavailable(reason);
         let slot = Arc::clone(&snapshots.slots)
             .try_acquire_owned()
             .map_err(|_| unavailable("too many snapshots are being taken; try again".to_owned()))?;
@@ -116,7 +118,7 @@ impl Snapshot {
         self
     }
 
-    /// Names it.
+    /// The content of its `meta.json`.
     pub(crate) fn meta(&self) -> &Meta {
         &self.meta
     }
@@ -132,21 +134,28 @@ impl Snapshot {
         archive::write(out, &self.meta, each, seal)
     }
 
+    /// Like [`Snapshot::write`], with a buffer. Does not sync the file.
+    pub(super) fn write_file(&self, file: File, runtime: &Handle) -> io::Result<File> {
+        let out = self.write(io::BufWriter::with_capacity(256 << 10, file), runtime)?;
+        out.into_inner().map_err(io::IntoInnerError::into_error)
+    }
+
     /// The file as it is written.
     pub(crate) fn stream(self) -> BodyStream {
-        let (pieces, mut taken) = mpsc::channel(PIECES);
+        let (chunks, mut taken) = mpsc::channel(MAX_QUEUED_CHUNKS);
         let runtime = Handle::current();
         tokio::task::spawn_blocking(move || {
-            let out = ToReader {
-                pieces: pieces.clone(),
+            let out = ChannelWriter {
+                chunks: chunks.clone(),
                 runtime: runtime.clone(),
-                piece: BytesMut::with_capacity(PIECE),
+                chunk: BytesMut::with_capacity(CHUNK_BYTES),
             };
             let written = self.write(out, &runtime).and_then(|mut out| out.flush());
             if let Err(error) = written {
                 tracing::warn!(%error, "a snapshot download did not complete");
                 // The reader must not take what it has for the whole.
-                let _ = runtime.block_on(tokio::time::timeout(STALL, pieces.send(Err(error))));
+                let _ =
+                    runtime.block_on(tokio::time::timeout(STALL_TIMEOUT, chunks.send(Err(error))));
             }
         });
         BodyStream::from_stream(futures_util::stream::poll_fn(move |context| {
@@ -155,14 +164,13 @@ impl Snapshot {
     }
 }
 
-/// Rests as long as it has worked: the rows are read, hashed and packed as fast as a processor can,
-/// which all requests share.
-struct Pace {
+/// Pauses for as long as it has worked, so that a snapshot leaves CPU time for requests.
+struct Throttle {
     bytes: usize,
     since: Instant,
 }
 
-impl Pace {
+impl Throttle {
     fn new() -> Self {
         Self {
             bytes: 0,
@@ -171,21 +179,21 @@ impl Pace {
     }
 
     /// After `bytes` more.
-    fn keep(&mut self, bytes: usize) {
-        if let Some(rest) = self.rest(bytes, Instant::now()) {
-            std::thread::sleep(rest);
+    fn record(&mut self, bytes: usize) {
+        if let Some(pause) = self.pause(bytes, Instant::now()) {
+            std::thread::sleep(pause);
             self.since = Instant::now();
         }
     }
 
-    fn rest(&mut self, bytes: usize, now: Instant) -> Option<Duration> {
+    fn pause(&mut self, bytes: usize, now: Instant) -> Option<Duration> {
         self.bytes += bytes;
-        if self.bytes < PIECE {
+        if self.bytes < CHUNK_BYTES {
             return None;
         }
         self.bytes = 0;
         // Longer, it has waited for its reader or the disk.
-        Some((now - self.since).min(MAX_REST))
+        Some((now - self.since).min(MAX_PAUSE))
     }
 }
 
@@ -211,11 +219,11 @@ impl Source for Checkpoint {
     }
 
     fn each_row(&self, put: &mut PutRow<'_>) -> io::Result<()> {
-        let mut pace = Pace::new();
+        let mut throttle = Throttle::new();
         for row in self.rows()? {
             let (key, mod_index, value) = row?;
             put(&key, mod_index, &value)?;
-            pace.keep(key.len() + value.len());
+            throttle.record(key.len() + value.len());
         }
         Ok(())
     }
@@ -282,30 +290,30 @@ pub fn describe(source: &impl Source, facts: Own) -> io::Result<Meta> {
 }
 
 /// Hands bytes to an async reader, waiting for it within limits.
-struct ToReader {
-    pieces: mpsc::Sender<io::Result<Bytes>>,
+struct ChannelWriter {
+    chunks: mpsc::Sender<io::Result<Bytes>>,
     runtime: Handle,
-    piece: BytesMut,
+    chunk: BytesMut,
 }
 
-impl Write for ToReader {
+impl Write for ChannelWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.piece.extend_from_slice(bytes);
-        if self.piece.len() >= PIECE {
+        self.chunk.extend_from_slice(bytes);
+        if self.chunk.len() >= CHUNK_BYTES {
             self.flush()?;
         }
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if self.piece.is_empty() {
+        if self.chunk.is_empty() {
             return Ok(());
         }
-        let piece = self.piece.split().freeze();
-        let sending = self.pieces.send(Ok(piece));
+        let chunk = self.chunk.split().freeze();
+        let sending = self.chunks.send(Ok(chunk));
         match self
             .runtime
-            .block_on(async { tokio::time::timeout(STALL, sending).await })
+            .block_on(async { tokio::time::timeout(STALL_TIMEOUT, sending).await })
         {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(io::Error::new(
@@ -325,26 +333,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_of_the_time_is_rest() {
-        let mut pace = Pace::new();
-        let after = |ms| pace.since + Duration::from_millis(ms);
+    fn half_of_the_time_is_a_pause() {
+        let mut throttle = Throttle::new();
+        let after = |ms| throttle.since + Duration::from_millis(ms);
         let (soon, late) = (after(3), after(3000));
-        assert_eq!(pace.rest(PIECE - 1, soon), None);
-        assert_eq!(pace.rest(1, soon), Some(Duration::from_millis(3)));
-        assert_eq!(pace.rest(PIECE - 1, late), None);
-        assert_eq!(pace.rest(9 * PIECE, late), Some(MAX_REST));
+        assert_eq!(throttle.pause(CHUNK_BYTES - 1, soon), None);
+        assert_eq!(throttle.pause(1, soon), Some(Duration::from_millis(3)));
+        assert_eq!(throttle.pause(CHUNK_BYTES - 1, late), None);
+        assert_eq!(throttle.pause(9 * CHUNK_BYTES, late), Some(MAX_PAUSE));
     }
 
     #[tokio::test]
     async fn a_reader_that_went_away_ends_the_writer() {
-        let (pieces, taken) = mpsc::channel(PIECES);
-        let mut out = ToReader {
-            pieces,
+        let (chunks, taken) = mpsc::channel(MAX_QUEUED_CHUNKS);
+        let mut out = ChannelWriter {
+            chunks,
             runtime: Handle::current(),
-            piece: BytesMut::new(),
+            chunk: BytesMut::new(),
         };
         drop(taken);
-        let written = tokio::task::spawn_blocking(move || out.write(&[0; PIECE + 1]));
+        let written = tokio::task::spawn_blocking(move || out.write(&[0; CHUNK_BYTES + 1]));
         let error = written.await.unwrap().unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::BrokenPipe);
     }

@@ -6,7 +6,7 @@ use std::{
     os::unix::fs::OpenOptionsExt as _,
 };
 
-use strongroom_base::{clock, errors::format_chain};
+use strongroom_base::clock;
 use tokio::runtime::Handle;
 
 use super::{
@@ -14,15 +14,20 @@ use super::{
     state::Snapshots,
 };
 
-/// A snapshot in an unnamed file, its log index, and a time that none of its changes is later than.
+/// A snapshot in an unnamed file.
+pub(super) struct SpooledSnapshot {
+    pub(super) file: File,
+    pub(super) index: u64,
+    /// None of its changes is later than this.
+    pub(super) taken_ms: u64,
+}
+
 pub(super) async fn spool(
     snapshots: &Snapshots,
     stamp: Option<ScheduleStamp>,
-) -> Result<(File, u64, u64), String> {
-    let snapshot = Snapshot::take(snapshots)
-        .await
-        .map_err(|error| format_chain(&error))?
-        .stamped(stamp);
+) -> io::Result<SpooledSnapshot> {
+    let snapshot = Snapshot::take(snapshots).await;
+    let snapshot = snapshot.map_err(io::Error::other)?.stamped(stamp);
     let (index, taken_ms) = (snapshot.meta().index, clock::now_ms());
     let storage = &snapshots.host.config.storage;
     let (data, reserve, runtime) = (
@@ -43,16 +48,21 @@ pub(super) async fn spool(
             .mode(0o600)
             .open(&path)?;
         fs::remove_file(&path)?;
-        let out = snapshot.write(io::BufWriter::with_capacity(256 << 10, file), &runtime)?;
-        let mut file = out.into_inner().map_err(io::IntoInnerError::into_error)?;
+        let mut file = snapshot.write_file(file, &runtime)?;
         file.rewind()?;
         Ok(file)
     };
-    let written = tokio::task::spawn_blocking(write).await;
-    written
-        .map_err(|error| error.to_string())?
-        .map(|file| (file, index, taken_ms))
-        .map_err(|error| format!("the local copy for the upload: {error}"))
+    let file = tokio::task::spawn_blocking(write).await?.map_err(|error| {
+        io::Error::new(
+            error.kind(),
+            format!("the local copy for the upload: {error}"),
+        )
+    })?;
+    Ok(SpooledSnapshot {
+        file,
+        index,
+        taken_ms,
+    })
 }
 
 /// On the disk of the data directory: a snapshot must not take the room that the node itself needs.

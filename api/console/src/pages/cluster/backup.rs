@@ -1,6 +1,7 @@
 //! The state of the continuous backup.
 
 use maud::{Markup, html};
+use serde_json::Value;
 
 use crate::{
     client::api::ApiResponse,
@@ -82,9 +83,45 @@ fn facts(status: &ApiResponse, now_ms: u64) -> Markup {
                 }
             }
         }
+        (ranges(status))
         p.hint.after {
             "The age is that of the oldest change that is not in the backup yet. The other times \
              stand still in an idle cluster."
+        }
+    }
+}
+
+/// Renders the damaged chains, and the restorable ranges if there is more than one.
+fn ranges(status: &ApiResponse) -> Markup {
+    let list = |name: &str| {
+        status
+            .data_field(name)
+            .as_array()
+            .map_or(&[][..], Vec::as_slice)
+    };
+    let ranges = list("restorable_ranges");
+    let field = |range: &Value, name: &str| {
+        range
+            .get(name)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+            .to_owned()
+    };
+    html! {
+        @for error in list("verification_errors") {
+            p { b.act { "Verification failed: " } (error.as_str().unwrap_or_default()) }
+        }
+        @if ranges.len() > 1 {
+            p { "These ranges can be restored. The times between them cannot." }
+            ul {
+                @for range in ranges {
+                    li {
+                        (text::render_time(&field(range, "from_time"))) " to "
+                        (text::render_time(&field(range, "until_time"))) ", on timeline "
+                        code { (field(range, "timeline")) }
+                    }
+                }
+            }
         }
     }
 }
@@ -94,6 +131,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn gaps_and_damage_are_shown() {
+        let range = json!({"timeline": "t", "from_time": "1970-01-01T00:00:01Z", "until_time": "1970-01-01T00:00:02Z"});
+        let data =
+            json!({"restorable_ranges": [range, range], "verification_errors": ["a is damaged"]});
+        let status = ApiResponse {
+            status: 200,
+            body: json!({ "data": data }),
+        };
+        let shown = section(&status, 86_400_000).into_string();
+        assert_eq!(shown.matches("<li>").count(), 2, "{shown}");
+        assert!(shown.contains("a is damaged"), "{shown}");
+    }
 
     #[test]
     fn the_age_and_a_failure_are_shown_without_a_recorded_error() {

@@ -23,7 +23,7 @@ use super::{
     locations::{BucketLocation, LocationStore},
     snapshot_auto::{check_name, exclusive_batch, is_first_timeline, parse_number},
 };
-pub use crate::sys::node::Health;
+pub use crate::sys::node::{BackupInventory, Health, RestorableRange};
 use crate::{
     ports::RequestId,
     state::{core::Core, token::format_timestamp},
@@ -35,6 +35,8 @@ const CONFIG: &str = "core/backup/config";
 /// A copy of the configuration's revision that is not seal-wrapped.
 const REVISION: &str = "core/backup/revision";
 const STATUS: &str = "core/backup/status";
+/// Empty. A chain whose base snapshot precedes the last write of this key gets a successor.
+const NEW_CHAIN: &str = "core/backup/new-chain";
 const LOCATIONS: &str = "core/backup/location";
 const USED: &str = "core/backup/used";
 const DELETED: &str = "core/backup/deleted";
@@ -96,7 +98,7 @@ pub struct Status {
     pub last_change_ms: u64,
     /// When a file was last written.
     pub last_write_ms: u64,
-    /// The earliest restorable time.
+    /// The earliest time from which the backup has no gap.
     pub oldest_ms: u64,
     /// Chains at the destination.
     pub chains: u32,
@@ -145,6 +147,15 @@ pub async fn record(core: &Core, status: &Status, deadline: Instant) -> Result<(
     let request = RequestId::random();
     core.storage().commit(batch, &request, deadline).await?;
     Ok(())
+}
+
+/// The log index at which an operator last requested a new chain.
+///
+/// # Errors
+/// When the state cannot be read.
+pub async fn new_chain_requested_at(core: &Core) -> Result<Option<u64>, StorageError> {
+    let storage = core.storage();
+    storage.mod_index(&storage.stored_key(NEW_CHAIN)?).await
 }
 
 /// The stored key of the status.
@@ -233,8 +244,10 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
             .vault_equivalents("storage/raft/b", &[(Write, "storage/raft/snapshot-auto/config/+"), (Read, "storage/raft/snapshot")]),
         delete("storage/raft/backup/config",          delete_config,   "Stops continuous backup and keeps its files").runs_on(Placement::Leader).sudo()
             .vault_equivalents("storage/raft/b", &[(Delete, "storage/raft/snapshot-auto/config/+")]),
-        read  ("storage/raft/backup/status",          read_status,     "Returns the age, the restorable range and the last error of continuous backup").runs_on(Placement::Leader)
+        read  ("storage/raft/backup/status",          read_status,     "Returns the age, the restorable ranges and the last error of continuous backup").runs_on(Placement::Leader)
             .vault_equivalents("storage/raft/b", &[(Read, "storage/raft/snapshot-auto/status/+")]),
+        write ("storage/raft/backup/new-chain",       start_new_chain, "Starts a new chain of continuous backup with a base snapshot").runs_on(Placement::Leader).sudo()
+            .vault_equivalents("storage/raft/b", &[(Write, "storage/raft/snapshot-auto/config/+"), (Read, "storage/raft/snapshot")]),
         list  ("storage/raft/backup/location",        list_locations,  "Lists the current and former locations of continuous backup").sudo()
             .vault_equivalents("storage/raft/b", &[(List, "storage/raft/snapshot-auto/config")]),
         read  ("storage/raft/backup/location/{name}", read_location,   "Reads a location of continuous backup").sudo()
@@ -337,11 +350,65 @@ async fn read_config(cx: SysContext<'_>, (): ()) -> Result<Data<Map<String, Valu
 
 async fn delete_config(cx: SysContext<'_>, (): ()) -> Result<(), Failure> {
     let mut batch = Batch::default();
-    for path in [CONFIG, REVISION, STATUS] {
+    for path in [CONFIG, REVISION, STATUS, NEW_CHAIN] {
         batch.delete(path);
     }
     cx.engine.commit_with_response(batch);
     Ok(())
+}
+
+async fn start_new_chain(cx: SysContext<'_>, (): ()) -> Result<(), Failure> {
+    let core = cx.engine.core()?;
+    Feature::BackupRetention.require_for("new-chain", true, core.storage().feature_level())?;
+    if config_version(core).await?.is_none() {
+        return Err(Failure::bad_request("continuous backup is not configured"));
+    }
+    let mut batch = Batch::default();
+    batch.put(NEW_CHAIN, Vec::new(), Layer::Barrier);
+    cx.engine.commit_with_response(batch);
+    Ok(())
+}
+
+/// A part of one timeline that can be restored. Bounds are inclusive.
+#[derive(Serialize, JsonSchema)]
+struct RestorableRangeResponse {
+    /// The ID of the timeline.
+    timeline: String,
+    /// The log index of the first state.
+    from_index: u64,
+    /// The time of the first state, in RFC 3339 format.
+    from_time: Option<String>,
+    /// The log index of the last state.
+    until_index: u64,
+    /// The time of the last state, in RFC 3339 format.
+    until_time: Option<String>,
+}
+
+impl From<&RestorableRange> for RestorableRangeResponse {
+    fn from(range: &RestorableRange) -> Self {
+        Self {
+            timeline: range.timeline.clone(),
+            from_index: range.from_index,
+            from_time: format_timestamp(range.from_ms),
+            until_index: range.until_index,
+            until_time: format_timestamp(range.until_ms),
+        }
+    }
+}
+
+/// The first and last time of the current timeline's newest range. 0 stands for none.
+fn newest_range_ms(status: &Status, inventory: Option<&BackupInventory>) -> (u64, u64) {
+    let Some(inventory) = inventory else {
+        let from_ms = if status.oldest_ms > 0 {
+            status.oldest_ms
+        } else {
+            status.base_ms
+        };
+        return (from_ms, status.last_change_ms.max(status.base_ms));
+    };
+    let mut ranges = inventory.ranges.iter();
+    let newest = ranges.rfind(|range| range.timeline == status.timeline);
+    newest.map_or((0, 0), |range| (range.from_ms, range.until_ms))
 }
 
 /// The status of continuous backup.
@@ -353,14 +420,22 @@ struct BackupStatus {
     /// The age of the oldest change that is not in the backup yet, rounded up to seconds; 0 if
     /// there is none. Null if it is unknown, as in a stale read on a follower.
     age_seconds: Option<u64>,
-    /// Whether the last attempt failed, the backup's time is ahead of the clock, or the leader
-    /// cannot read the configuration.
+    /// Whether the last attempt failed, the current chain is damaged, the backup's time is ahead of
+    /// the clock, or the leader cannot read the configuration.
     failing: bool,
-    /// The earliest time that can be restored, in RFC 3339 format. Null if there is no backup yet.
+    /// The start of the newest range of the current timeline that has no gap, in RFC 3339 format.
+    /// Null if there is none.
     restorable_from: Option<String>,
-    /// The time of the latest state in the backup, in RFC 3339 format. Null if there is no backup
-    /// yet.
+    /// The end of that range, in RFC 3339 format. Null if there is none.
     restorable_until: Option<String>,
+    /// All ranges that can be restored, oldest first. What lies between two of them cannot. Null
+    /// until the leader has listed the destination.
+    restorable_ranges: Option<Vec<RestorableRangeResponse>>,
+    /// The current chain has been read back and is intact through this log index; 0 if not at all.
+    verified_index: u64,
+    /// One message for each chain in which the leader has found a damaged, missing or unreadable
+    /// file.
+    verification_errors: Vec<String>,
     /// The name of the current chain: a base snapshot and the change files that follow it.
     chain: String,
     /// The number of chains at the destination, as of the last retention run; 0 before the first.
@@ -416,13 +491,22 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, F
     );
     let health = cx.engine.node.snapshots().backup_health();
     let age_ms = health.and_then(|health| health.age_ms);
+    let inventory = cx.engine.node.snapshots().backup_inventory();
+    let inventory = inventory.filter(|inventory| inventory.revision == status.revision);
+    let (from_ms, until_ms) = newest_range_ms(&status, inventory.as_ref());
+    let restorable_ranges = inventory
+        .as_ref()
+        .map(|inventory| inventory.ranges.iter().map(Into::into).collect());
+    let inventory = inventory.unwrap_or_default();
     Ok(Data(BackupStatus {
         config_applied: revision.value.iter().eq(status.revision.as_bytes()),
         age_seconds: age_ms.map(|ms| ms.div_ceil(1000)),
         failing: status.consecutive_errors > 0 || health.is_some_and(|health| health.is_failing),
-        restorable_from: format_timestamp(status.oldest_ms)
-            .or_else(|| format_timestamp(status.base_ms)),
-        restorable_until: format_timestamp(status.last_change_ms.max(status.base_ms)),
+        restorable_from: format_timestamp(from_ms),
+        restorable_until: format_timestamp(until_ms),
+        restorable_ranges,
+        verified_index: inventory.verified_index,
+        verification_errors: inventory.verification_errors,
         chain: status.chain,
         chains: status.chains,
         keeps_earlier_timelines: !is_first

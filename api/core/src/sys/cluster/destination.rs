@@ -13,6 +13,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use strongroom_cloud::aws::partition::Partition;
 use strongroom_kit::{Failure, Params, Secret, fields::RawField};
 
 /// The kind of a destination.
@@ -399,12 +400,8 @@ impl Destination {
         let host = match self.storage_type {
             StorageType::Local => return String::new(),
             StorageType::S3 if endpoint.is_empty() => {
-                let country = if self.region.starts_with("cn-") {
-                    ".cn"
-                } else {
-                    ""
-                };
-                format!("s3.{}.amazonaws.com{country}", self.region)
+                let domain = Partition::from_region(&self.region).domain;
+                format!("s3.{}.{domain}", self.region)
             }
             StorageType::Gcs if endpoint.is_empty() => "storage.googleapis.com".to_owned(),
             StorageType::Azure if endpoint.is_empty() => {
@@ -516,6 +513,21 @@ mod tests {
             "https://s3.eu-west-1.amazonaws.com"
         );
         assert!(!format!("{destination:?} {:?}", destination.redacted()).contains("hidden"));
+    }
+
+    #[test]
+    fn the_default_endpoint_is_in_the_partition_of_the_region() {
+        for (region, domain) in [
+            ("cn-north-1", "amazonaws.com.cn"),
+            ("eusc-de-east-1", "amazonaws.eu"),
+            ("us-iso-east-1", "c2s.ic.gov"),
+        ] {
+            let destination = s3_with("aws_s3_region", json!(region)).unwrap();
+            assert_eq!(
+                destination.endpoint_url(),
+                format!("https://s3.{region}.{domain}")
+            );
+        }
     }
 
     #[test]

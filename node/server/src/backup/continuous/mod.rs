@@ -3,13 +3,12 @@
 //!
 //! Invariant: this loop never waits for a destination or the seal.
 
+mod attempts;
+mod maintainer;
 pub(crate) mod needs;
-mod retention;
 pub(crate) mod state;
-mod store;
 mod tail;
 mod writer;
-mod written;
 
 use std::{
     sync::{
@@ -36,7 +35,7 @@ use crate::{
     process::options::cluster_uuid,
 };
 
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 const FLUSH_POLL: Duration = Duration::from_millis(20);
 /// How much of the log is read to find the oldest change that is not in the backup.
@@ -44,9 +43,9 @@ const PEEK_BYTES: usize = 64 << 10;
 
 /// What the writer publishes. 0 stands for none.
 #[derive(Default)]
-struct Progress {
+struct WriterProgress {
     /// The last index in the current chain.
-    shipped: AtomicU64,
+    uploaded: AtomicU64,
     /// The next chain starts at this index or later.
     next_base: AtomicU64,
     errors: AtomicU64,
@@ -75,10 +74,10 @@ pub(crate) async fn flush(backup: &ContinuousBackup) {
 }
 
 /// A running writer. Dropping it stops the writer.
-struct Active {
-    /// The configuration's version, and the timeline.
-    of: (u64, [u8; 16]),
-    progress: Arc<Progress>,
+struct ActiveWriter {
+    config_version: u64,
+    timeline: [u8; 16],
+    progress: Arc<WriterProgress>,
     task: JoinSet<()>,
     /// The last index in the backup when a later change was first seen, and that change's time.
     behind: Option<(u64, u64)>,
@@ -100,19 +99,19 @@ pub(crate) async fn run(backup: Arc<ContinuousBackup>) {
     );
     metrics::describe_counter!(
         "strongroom.backup.gaps_total",
-        "Times that the log lacked changes that the backup needed"
+        "Times that the log lacked changes that the backup needed, or a chain was found damaged"
     );
     metrics::counter!("strongroom.backup.gaps_total").increment(0);
-    let mut active: Option<Active> = None;
+    let mut active: Option<ActiveWriter> = None;
     let mut was_unreadable = false;
     loop {
-        let looked = Box::pin(look(&backup, &mut active)).await;
-        if let Err(error) = &looked
+        let reconciled = Box::pin(reconcile(&backup, &mut active)).await;
+        if let Err(error) = &reconciled
             && !was_unreadable
         {
             tracing::warn!(error = %format_chain(error), "the backup configuration could not be read");
         }
-        was_unreadable = looked.is_err();
+        was_unreadable = reconciled.is_err();
         let leads = backup.cluster.raft.watch().borrow().is_ready_leader;
         let (mut failing, mut age_ms) = (leads && was_unreadable, 0);
         if let Some(active) = &mut active {
@@ -124,6 +123,9 @@ pub(crate) async fn run(backup: Arc<ContinuousBackup>) {
             failing |= active.progress.errors.load(Ordering::Relaxed) > 0;
             age_ms = Box::pin(active.age_ms(&backup.serving)).await;
         }
+        if active.is_none() {
+            backup.inventory.store(None);
+        }
         let health = backup::Health {
             age_ms: active.is_some().then_some(age_ms),
             is_failing: failing,
@@ -133,7 +135,7 @@ pub(crate) async fn run(backup: Arc<ContinuousBackup>) {
         metrics::gauge!("strongroom.backup.failing").set(f64::from(u8::from(failing)));
         metrics::gauge!("strongroom.backup.age_seconds")
             .set(Duration::from_millis(age_ms).as_secs_f64());
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -144,13 +146,14 @@ pub(crate) fn stamp_commands(raft: &Raft, level: u32) {
     raft.set_command_clock(is_allowed.then_some(now));
 }
 
-async fn look(
+/// Starts or stops the writer to match the configuration and this node's role, and holds the log.
+async fn reconcile(
     backup: &Arc<ContinuousBackup>,
-    active: &mut Option<Active>,
+    active: &mut Option<ActiveWriter>,
 ) -> Result<(), StorageError> {
     let leads = backup.cluster.raft.watch().borrow().is_ready_leader;
     let timeline = backup.cluster.raft.state().timeline();
-    drop(active.take_if(|active| !leads || active.of.1 != timeline));
+    drop(active.take_if(|active| !leads || active.timeline != timeline));
     let Some(core) = backup.serving.core() else {
         // A restore may have lowered the feature level.
         backup.cluster.raft.set_command_clock(None);
@@ -164,7 +167,7 @@ async fn look(
             .set(&backup.cluster.raft, ChangeStreamConsumer::Backup, None);
         return Ok(());
     };
-    drop(active.take_if(|active| active.of.0 != version));
+    drop(active.take_if(|active| active.config_version != version));
     let recorded = recorded_index(&backup.cluster.raft, &core).await?;
     let next_base = active
         .as_ref()
@@ -179,18 +182,21 @@ async fn look(
         && let Some(config) = Box::pin(backup::config(&core)).await?
     {
         let status = backup::status(&core).await?;
-        let progress = Arc::new(Progress::default());
-        progress.shipped.store(recorded, Ordering::Relaxed);
-        let writer = writer::Writer::new(
+        let progress = Arc::new(WriterProgress::default());
+        progress.uploaded.store(recorded, Ordering::Relaxed);
+        let writer = writer::ChainWriter::new(
             Arc::clone(backup),
             config,
-            (timeline, status),
+            timeline,
+            status,
             Arc::clone(&progress),
         );
+        backup.inventory.store(None);
         let mut task = JoinSet::new();
         task.spawn(Box::pin(writer.run()));
-        *active = Some(Active {
-            of: (version, timeline),
+        *active = Some(ActiveWriter {
+            config_version: version,
+            timeline,
             progress,
             task,
             behind: None,
@@ -212,7 +218,10 @@ fn is_own(cluster: &NodeClusterHandle, config: &Config) -> bool {
 }
 
 /// The first change that is more than a write of the backup's status.
-fn first_news<'c>(changes: &'c [AppliedChange], status_key: &[u8]) -> Option<&'c AppliedChange> {
+fn first_data_change<'c>(
+    changes: &'c [AppliedChange],
+    status_key: &[u8],
+) -> Option<&'c AppliedChange> {
     changes.iter().find(|change| {
         change.effects.iter().any(|effect| {
             let (KeyEffect::Put { key, .. } | KeyEffect::Delete { key }) = effect;
@@ -221,23 +230,23 @@ fn first_news<'c>(changes: &'c [AppliedChange], status_key: &[u8]) -> Option<&'c
     })
 }
 
-impl Active {
+impl ActiveWriter {
     async fn age_ms(&mut self, serving: &ServingHandle) -> u64 {
-        let (shipped, now) = (
-            self.progress.shipped.load(Ordering::Relaxed),
+        let (uploaded, now) = (
+            self.progress.uploaded.load(Ordering::Relaxed),
             clock::now_ms(),
         );
-        if self.behind.is_none_or(|(index, _)| index != shipped) {
+        if self.behind.is_none_or(|(index, _)| index != uploaded) {
             let key = serving
                 .core()
                 .and_then(|core| backup::status_key(&core).ok());
-            let since = match (serving.raft.changes(shipped, PEEK_BYTES).await, key) {
-                (Ok(found), Some(key)) if shipped > 0 => {
-                    first_news(&found.changes, &key).map(|change| change.time_ms)
+            let since = match (serving.raft.changes(uploaded, PEEK_BYTES).await, key) {
+                (Ok(found), Some(key)) if uploaded > 0 => {
+                    first_data_change(&found.changes, &key).map(|change| change.time_ms)
                 }
                 _ => Some(now),
             };
-            self.behind = since.map(|ms| (shipped, if ms == 0 { now } else { ms.min(now) }));
+            self.behind = since.map(|ms| (uploaded, if ms == 0 { now } else { ms.min(now) }));
         }
         self.behind.as_mut().map_or(0, |(_, since)| {
             // Otherwise the age would stay 0 after the clock was set back.

@@ -5,10 +5,13 @@
 //! - A file's name contains its digest, so its keys are read once.
 //! - At most one task reads, however often it is asked and however long a destination hangs.
 
-use std::{collections::HashMap, io, path::Path, sync::Arc, time::Instant};
+use std::{io, path::Path, sync::Arc, time::Instant};
 
 use strongroom_backup::{
-    chain::names::{self, Base},
+    chain::{
+        names::{self, Base},
+        store,
+    },
     destination::Client,
 };
 use strongroom_core::{
@@ -16,38 +19,29 @@ use strongroom_core::{
     core::Core,
     destination::{Destination, StorageType},
 };
-use strongroom_seal::physical::PhysicalKeyName;
 use tokio::sync::Mutex;
 
-use super::{
-    is_own, recorded_index, store,
-    written::{self, Directory},
+use super::{is_own, recorded_index};
+use crate::backup::{
+    locations::{LocationKind, WrittenLocation},
+    retained::scan::{KeyNeedsCache, RETRY, RetainedSnapshot, ScanError, read_keys, report_by},
+    state::Snapshots,
 };
-use crate::{
-    backup::{
-        retained::{RETRY, RetainedSnapshot, buckets::read_keys},
-        state::Snapshots,
-    },
-    keys::core_parameters::error_text,
-};
-
-/// Keys by file URL.
-type Known = HashMap<String, Vec<PhysicalKeyName>>;
 
 /// One entry for each chain, oldest first, and the index after which changes may be missing from
 /// those entries.
-type Chains = (Vec<RetainedSnapshot>, Option<u64>);
+type ChainNeeds = (Vec<RetainedSnapshot>, Option<u64>);
 
 #[derive(Default)]
-struct Cache {
-    known: Known,
+struct ChainScanState {
+    cache: KeyNeedsCache,
     /// A result whose caller did not wait for it, and when it was ready.
-    unclaimed: Option<(Instant, Result<Chains, String>)>,
+    unclaimed: Option<(Instant, Result<ChainNeeds, ScanError>)>,
 }
 
-/// See the module's description.
+/// The chains in all current and former destinations.
 #[derive(Default)]
-pub(crate) struct RetainedChains(Arc<Mutex<Cache>>);
+pub(crate) struct RetainedChains(Arc<Mutex<ChainScanState>>);
 
 impl RetainedChains {
     /// After `deadline`, reading goes on for the next call.
@@ -57,110 +51,119 @@ impl RetainedChains {
         core: &Core,
         data_dir: &Path,
         deadline: Instant,
-    ) -> Result<Chains, String> {
-        let list = async {
-            let mut cache = Arc::clone(&self.0).lock_owned().await;
-            if let Some((_, result)) = cache
-                .unclaimed
-                .take()
-                .filter(|(at, _)| at.elapsed() < RETRY)
-            {
-                return result;
+    ) -> Result<ChainNeeds, String> {
+        report_by(deadline, Box::pin(self.scan(snapshots, core, data_dir))).await
+    }
+
+    async fn scan(
+        &self,
+        snapshots: &Snapshots,
+        core: &Core,
+        data_dir: &Path,
+    ) -> Result<ChainNeeds, ScanError> {
+        let mut state = Arc::clone(&self.0).lock_owned().await;
+        if let Some((ready_at, result)) = state.unclaimed.take()
+            && ready_at.elapsed() < RETRY
+        {
+            return result;
+        }
+
+        // Before the listing: a file that is written in between is then in it.
+        let config = Box::pin(backup::config(core)).await?;
+        let mut since = snapshots.retained.writing_since();
+        if config.is_some_and(|config| is_own(&snapshots.cluster, &config)) {
+            let uploaded = recorded_index(&snapshots.cluster.raft, core).await?;
+            since = Some(uploaded.min(since.unwrap_or(u64::MAX)));
+        }
+
+        let destinations = Box::pin(backup::destinations(core)).await?;
+        let ids: Vec<_> = destinations.iter().map(backup::location_id).collect();
+        let mut written = Vec::new();
+        for location in LocationKind::Backup.load(data_dir).await? {
+            if location.counts(core, ids.contains(&location.id)).await? {
+                written.push(location);
             }
-            // Before the listing: a file that is written in between is then in it.
-            let config = Box::pin(backup::config(core)).await.map_err(error_text)?;
-            let config = config.filter(|config| is_own(&snapshots.cluster, config));
-            let mut since = snapshots.retained.writing_since();
-            if config.is_some() {
-                let shipped = recorded_index(&snapshots.cluster.raft, core)
-                    .await
-                    .map_err(error_text)?;
-                since = Some(shipped.min(since.unwrap_or(u64::MAX)));
-            }
-            let destinations = Box::pin(backup::destinations(core))
-                .await
-                .map_err(error_text)?;
-            let written = Box::pin(written::directories(core, data_dir, &destinations)).await?;
-            let cluster = hex::encode(snapshots.cluster.id);
-            let read = tokio::spawn(async move {
-                let found = Box::pin(scan(destinations, written, cluster, &mut cache.known)).await;
-                cache.unclaimed = Some((Instant::now(), found.map(|chains| (chains, since))));
-                cache
-            });
-            let mut cache = read.await.map_err(error_text)?;
-            let result = cache.unclaimed.take();
-            result.ok_or("the backups were not read")?.1
-        };
-        let listed = tokio::time::timeout_at(deadline.into(), Box::pin(list)).await;
-        listed.unwrap_or_else(|_| {
-            Err(
-                "the backup destinations are still being read, or do not respond; try again"
-                    .to_owned(),
-            )
-        })
+        }
+
+        let cluster = hex::encode(snapshots.cluster.id);
+        let task = tokio::spawn(async move {
+            let found = Box::pin(scan_destinations(
+                destinations,
+                written,
+                cluster,
+                &mut state.cache,
+            ))
+            .await;
+            state.unclaimed = Some((Instant::now(), found.map(|chains| (chains, since))));
+            state
+        });
+        let (_, result) = task.await?.unclaimed.take().ok_or(ScanError::Pending)?;
+        result
     }
 }
 
-/// `written`: the directories that this node has written to.
-async fn scan(
+async fn scan_destinations(
     destinations: Vec<Destination>,
-    written: Vec<Directory>,
+    written: Vec<WrittenLocation>,
     cluster: String,
-    known: &mut Known,
-) -> Result<Vec<RetainedSnapshot>, String> {
-    for directory in written {
-        directory.check().await?;
-    }
-    let (mut chains, mut current) = (Vec::new(), Known::new());
-    for to in destinations {
-        let about =
-            |error: io::Error| format!("the backups in {} cannot be listed: {error}", to.url(""));
-        let client = Client::open(&to, None).await.map_err(about)?;
-        // A folder need not exist on every node.
-        let may_be_absent = matches!(to.storage_type, StorageType::Local);
+    cache: &mut KeyNeedsCache,
+) -> Result<Vec<RetainedSnapshot>, ScanError> {
+    let check = move || {
+        written
+            .iter()
+            .try_for_each(WrittenLocation::check_directory)
+    };
+    tokio::task::spawn_blocking(check).await??;
+
+    let mut chains = Vec::new();
+    for destination in destinations {
+        let not_listed = |error| ScanError::List {
+            url: destination.url(""),
+            error,
+            api_path: Some(LocationKind::Backup.api_path(&backup::location_id(&destination))),
+        };
+        let client = Client::open(&destination, None).await.map_err(not_listed)?;
+        // A directory need not exist on every node.
+        let may_be_absent = destination.storage_type == StorageType::Local;
         let bases = match store::bases(&client, &cluster).await {
             Err(error) if may_be_absent && error.kind() == io::ErrorKind::NotFound => continue,
-            bases => bases.map_err(about)?,
+            bases => bases.map_err(not_listed)?,
         };
-        for base in bases {
-            let keys = Box::pin(keys_of(&client, &to, &base, known, &mut current)).await;
-            let chain = RetainedSnapshot {
-                path: to.url(&base.name()),
-                error: keys.as_ref().err().map(ToString::to_string),
-                keys: keys.unwrap_or_default(),
-            };
+        for base in bases.into_keys() {
+            let chain = Box::pin(scan_chain(&client, &destination, &base, cache)).await;
             chains.push((base.time_ms, chain));
         }
     }
-    *known = current;
+    cache.evict_unused();
     chains.sort_by_key(|(time_ms, _)| *time_ms);
     Ok(chains.into_iter().map(|(_, chain)| chain).collect())
 }
 
 /// A header lists the keys of all change files before it, so only the last ones are read.
-async fn keys_of(
+async fn scan_chain(
     client: &Client,
-    to: &Destination,
+    destination: &Destination,
     base: &Base,
-    known: &Known,
-    current: &mut Known,
-) -> io::Result<Vec<PhysicalKeyName>> {
-    let mut files = vec![(base.name(), None)];
-    for link in names::ends(&store::links(client, base).await?) {
-        files.push((base.name_of(&link), Some(link)));
+    cache: &mut KeyNeedsCache,
+) -> RetainedSnapshot {
+    let name = base.name();
+    let read = Box::pin(read_keys(client, &name));
+    let mut chain = cache
+        .get_or_read(destination.url(&name), String::new(), read)
+        .await;
+    let links: Vec<_> = match store::links(client, base).await {
+        Ok(links) => links.into_keys().collect(),
+        Err(error) => {
+            chain.error = Some(error.to_string());
+            return chain;
+        }
+    };
+    for link in names::ends(&links) {
+        let read = Box::pin(async { Ok(store::header(client, base, &link).await?.0.keys) });
+        let url = destination.url(&base.name_of(&link));
+        let file = cache.get_or_read(url, String::new(), read).await;
+        chain.keys.extend(file.keys);
+        chain.error = chain.error.or(file.error);
     }
-    let mut all = Vec::new();
-    for (name, link) in files {
-        let url = to.url(&name);
-        let keys = match (known.get(&url), link) {
-            (Some(keys), _) => keys.clone(),
-            (None, Some(link)) => store::header(client, base, &link).await?.0.keys,
-            (None, None) => {
-                store::within(store::BASE_TIMEOUT, Box::pin(read_keys(client, &name))).await?
-            }
-        };
-        all.extend_from_slice(&keys);
-        current.insert(url, keys);
-    }
-    Ok(all)
+    chain
 }

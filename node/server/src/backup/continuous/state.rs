@@ -23,6 +23,8 @@ pub(crate) struct ContinuousBackup {
     pub(crate) flush: Flush,
     /// The last measurement; on the leader only.
     pub(crate) health: ArcSwapOption<strongroom_core::backup::Health>,
+    /// What the writer has found at the destination; on the leader only.
+    pub(crate) inventory: ArcSwapOption<strongroom_core::backup::BackupInventory>,
 }
 
 /// Lets a restore wait for the writer.

@@ -1,15 +1,12 @@
 //! The end of a chain: found in a destination, started with a base, or extended by a change file.
 
-use std::{
-    fs::File,
-    io::{self, Read as _, Seek as _},
-};
+use std::io::{self, Seek as _};
 
-use sha2::{Digest as _, Sha256};
 use strongroom_backup::{
     chain::{
         file::{self, Header},
         names::{Base, Link, short},
+        store::{self, BASE_TIMEOUT, TIMEOUT, within},
     },
     destination::Client,
 };
@@ -17,15 +14,17 @@ use strongroom_base::clock;
 use strongroom_raft::ChangeStreamBatch;
 use strongroom_seal::physical::PhysicalKeyName;
 
-use super::store::{self, BASE_TIMEOUT, TIMEOUT, within};
 use crate::{
-    backup::{spool::spool, state::Snapshots},
+    backup::{
+        spool::{SpooledSnapshot, spool},
+        state::Snapshots,
+    },
     handles::ServingHandle,
     keys::bundle::SealBundle,
 };
 
 /// The last file of a chain.
-pub(super) struct Tail {
+pub(super) struct ChainTail {
     pub(super) base: Base,
     pub(super) through: u64,
     pub(super) last_ms: u64,
@@ -34,8 +33,8 @@ pub(super) struct Tail {
     keys: Vec<PhysicalKeyName>,
 }
 
-impl Tail {
-    fn of(base: Base) -> Self {
+impl ChainTail {
+    fn at_base(base: Base) -> Self {
         Self {
             through: base.index,
             last_ms: base.time_ms,
@@ -50,10 +49,10 @@ impl Tail {
     pub(super) async fn find(client: &Client, base: Base) -> io::Result<Option<Self>> {
         let links = store::links(client, &base).await?;
         let files = links.len();
-        let Some(last) = base.select(links).pop() else {
+        let Some(last) = base.select(links.into_keys().collect()).pop() else {
             return Ok(Some(Self {
                 files,
-                ..Self::of(base)
+                ..Self::at_base(base)
             }));
         };
         let found = store::header(client, &base, &last).await;
@@ -83,22 +82,29 @@ impl Tail {
     ) -> io::Result<Self> {
         let cluster = hex::encode(snapshots.cluster.id);
         // First, so that a destination that is down costs no snapshot.
-        let newest = store::bases(client, &cluster).await?.pop();
+        let newest = store::bases(client, &cluster).await?.pop_last();
         let _writing = snapshots
             .retained
             .begin_writing(snapshots.cluster.raft.state().applied());
-        let spooled = Box::pin(spool(snapshots, None)).await;
-        let (file, index, taken_ms) = spooled.map_err(io::Error::other)?;
+        let SpooledSnapshot {
+            mut file,
+            index,
+            taken_ms,
+        } = Box::pin(spool(snapshots, None)).await?;
         if snapshots.cluster.raft.state().timeline() != timeline {
             return Err(io::Error::other("a restore has replaced the data"));
         }
-        let (file, sha256) = tokio::task::spawn_blocking(move || digest(file)).await??;
+        let digest = move || {
+            let sha256 = file::sha256_of_stream(&mut file)?;
+            file.rewind().map(|()| (file, sha256))
+        };
+        let (file, sha256) = tokio::task::spawn_blocking(digest).await??;
         let base = Base {
-            // Chains sort in the order of their creation, whatever the leaders' clocks say. And a
-            // restore to a time must not select a base that contains later changes.
-            time_ms: taken_ms
-                .max(last_change_ms)
-                .max(newest.map_or(0, |base| base.time_ms.saturating_add(1))),
+            // A restore to a time must not select a base that contains later changes.
+            time_ms: Base::next_time_ms(
+                taken_ms.max(last_change_ms),
+                newest.map(|(base, _)| base.time_ms),
+            ),
             cluster,
             timeline: hex::encode(timeline),
             index,
@@ -111,15 +117,15 @@ impl Tail {
         )
         .await?;
         tracing::info!(file = %name, "started a backup chain");
-        Ok(Self::of(base))
+        Ok(Self::at_base(base))
     }
 
-    /// Uploads `found`, which must follow this file.
+    /// Uploads `batch`, which must follow this file.
     pub(super) async fn extend(
         &mut self,
         serving: &ServingHandle,
         client: &Client,
-        mut found: ChangeStreamBatch,
+        mut batch: ChangeStreamBatch,
     ) -> io::Result<()> {
         let served = serving
             .active_core()
@@ -131,7 +137,7 @@ impl Tail {
             bundle.filter(|_| hex::encode(serving.raft.state().timeline()) == self.base.timeline);
         let bundle = bundle.ok_or_else(|| io::Error::other("a restore has replaced the data"))?;
         let (now, mut last_ms) = (clock::now_ms(), self.last_ms);
-        for change in &mut found.changes {
+        for change in &mut batch.changes {
             // An unknown time counts as late, so that a restore to a time never includes a later
             // change.
             last_ms = last_ms.max(if change.time_ms == 0 {
@@ -146,10 +152,10 @@ impl Tail {
             timeline: self.base.timeline.clone(),
             chain: self.base.chain(),
             after: self.through,
-            through: found.through,
-            term: found.term,
-            put_count: found.put_count,
-            first_ms: found
+            through: batch.through,
+            term: batch.term,
+            put_count: batch.put_count,
+            first_ms: batch
                 .changes
                 .first()
                 .map_or(last_ms, |change| change.time_ms),
@@ -162,7 +168,7 @@ impl Tail {
             TIMEOUT,
             Box::pin(file::write(
                 &mut header,
-                &found.changes,
+                &batch.changes,
                 &served.keys.seal_wrapper,
             )),
         )
@@ -170,7 +176,7 @@ impl Tail {
         let sha256 = file::sha256(&bytes);
         let name = self.base.name_of(&Link {
             after: self.through,
-            through: found.through,
+            through: batch.through,
             last_ms,
             previous: short(&self.sha256),
             own: short(&sha256),
@@ -178,18 +184,8 @@ impl Tail {
         // A failed upload may have left a file too.
         self.files += 1;
         within(TIMEOUT, Box::pin(client.write(&name, bytes.as_slice()))).await?;
-        (self.through, self.last_ms) = (found.through, last_ms);
+        (self.through, self.last_ms) = (batch.through, last_ms);
         (self.sha256, self.keys) = (sha256, header.keys);
         Ok(())
     }
-}
-
-fn digest(mut file: File) -> io::Result<(File, String)> {
-    let (mut hash, mut piece) = (Sha256::new(), Vec::new());
-    while (&mut file).take(1 << 20).read_to_end(&mut piece)? > 0 {
-        hash.update(&piece);
-        piece.clear();
-    }
-    file.rewind()?;
-    Ok((file, hex::encode(hash.finalize())))
 }

@@ -1,12 +1,11 @@
 //! The leader's writer, for one configuration and one timeline.
 //!
 //! Invariants
-//! - A chain is extended until it reaches the next chain's base. Bases and retention are tasks of
+//! - A chain is extended until it reaches the next chain's base. Bases and maintenance are tasks of
 //!   their own, and end with the writer.
 //! - A chain that ends before the recorded status is not continued: its missing changes may need a
 //!   destroyed seal key. Nor is any chain without a recorded status.
-//! - Retention waits until the current chain has caught up, because the one before it may reach
-//!   further.
+//! - A damaged chain is extended until its replacement exists.
 //! - The backup counts as failing while its time is ahead of the clock, because new changes cannot
 //!   be restored by time.
 
@@ -17,8 +16,10 @@ use std::{
 };
 
 use strongroom_backup::{
-    chain::names::{Base, is_ahead},
+    chain::{names::is_ahead, store},
     destination::{Client, Reserve},
+    maintenance::CurrentChain,
+    retention::chains::{ChainRetention, EarlierTimelines},
 };
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{
@@ -30,94 +31,58 @@ use strongroom_raft::ChangesError;
 use tokio::task::JoinSet;
 
 use super::{
-    Progress, first_news, is_own, retention::EarlierTimelines, state::ContinuousBackup, store,
-    tail::Tail, written,
+    WriterProgress, attempts::Attempts, first_data_change, is_own, maintainer::Maintainer,
+    state::ContinuousBackup, tail::ChainTail,
 };
-use crate::backup::scheduled::STEP;
+use crate::backup::{locations::LocationKind, scheduled::COMMIT_TIMEOUT};
 
 const FILE_BYTES: usize = 4 << 20;
 /// A chain with this many change files gets a successor.
-const FULL: usize = 20_000;
+const FILES_PER_CHAIN: usize = 20_000;
 /// It is not extended beyond this many, so that it can still be listed.
 const MAX_FILES: usize = 90_000;
 const TICK: Duration = Duration::from_millis(250);
 const RECORD_EVERY: Duration = Duration::from_secs(3);
-/// How often retention runs without a new chain, to notice that the current base is gone.
-const PRUNE_EVERY: Duration = Duration::from_secs(300);
-const MAX_BACKOFF_SECS: u64 = 30;
 
-/// When one kind of work is due, and how it has failed.
-#[derive(Default)]
-struct Attempts {
-    /// The start and length of the pause.
-    pause: Option<(Instant, Duration)>,
-    errors: u32,
-    error: String,
+/// Whether changes are still waiting after a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum UploadBacklog {
+    Drained,
+    Pending,
 }
 
-impl Attempts {
-    fn is_due(&self) -> bool {
-        self.pause
-            .is_none_or(|(since, length)| since.elapsed() >= length)
-    }
-
-    fn note<T>(&mut self, result: io::Result<T>) -> Option<T> {
-        match result {
-            Ok(value) => {
-                *self = Self::default();
-                Some(value)
-            }
-            Err(error) => {
-                let error = format_chain(&error);
-                if error != self.error {
-                    tracing::error!(%error, "continuous backup failed");
-                }
-                let secs = 2_u64.saturating_pow(self.errors).min(MAX_BACKOFF_SECS);
-                *self = Self {
-                    pause: Some((Instant::now(), Duration::from_secs(secs))),
-                    errors: self.errors.saturating_add(1),
-                    error,
-                };
-                None
-            }
+impl UploadBacklog {
+    fn pending_if(condition: bool) -> Self {
+        if condition {
+            Self::Pending
+        } else {
+            Self::Drained
         }
     }
 }
 
-pub(super) struct Writer {
+pub(super) struct ChainWriter {
     backup: Arc<ContinuousBackup>,
     config: Config,
     timeline: [u8; 16],
-    progress: Arc<Progress>,
+    progress: Arc<WriterProgress>,
     status: Status,
     /// The status differs from the recorded one.
     is_dirty: bool,
     recorded_at: Option<Instant>,
     /// `None`: the destination has not been read yet.
     client: Option<Arc<Client>>,
-    tail: Option<Tail>,
+    tail: Option<ChainTail>,
     /// When `tail` became the current chain.
     adopted: Instant,
     /// A chain whose base is whole, and that `tail` has not reached yet.
-    next: Option<Tail>,
-    needs_pruning: bool,
+    next: Option<ChainTail>,
     /// The chain has caught up at this log index.
     caught_up_at: u64,
-    /// The base for which retention was last started, and when.
-    pruned: Option<(Base, Instant)>,
-    uploads: JoinSet<io::Result<Tail>>,
-    prunings: JoinSet<io::Result<Vec<Base>>>,
-    shipping: Attempts,
-    uploading: Attempts,
-    pruning: Attempts,
-}
-
-fn finished<T: 'static>(tasks: &mut JoinSet<io::Result<T>>) -> Option<io::Result<T>> {
-    Some(
-        tasks
-            .try_join_next()?
-            .unwrap_or_else(|error| Err(error.into())),
-    )
+    uploads: JoinSet<io::Result<ChainTail>>,
+    change_attempts: Attempts,
+    base_attempts: Attempts,
+    maintainer: Maintainer,
 }
 
 /// Removes what describes a destination's files. `last_index` stays, since it holds the log.
@@ -128,12 +93,13 @@ fn forget_files(status: &mut Status) {
     (status.oldest_ms, status.chains) = (0, 0);
 }
 
-impl Writer {
+impl ChainWriter {
     pub(super) fn new(
         backup: Arc<ContinuousBackup>,
         config: Config,
-        (timeline, mut status): ([u8; 16], Status),
-        progress: Arc<Progress>,
+        timeline: [u8; 16],
+        mut status: Status,
+        progress: Arc<WriterProgress>,
     ) -> Self {
         if status.timeline != hex::encode(timeline) {
             status = Status::default();
@@ -144,6 +110,16 @@ impl Writer {
         status.timeline = hex::encode(timeline);
         status.revision.clone_from(&config.revision);
         status.node.clone_from(&backup.host.config.storage.node_id);
+        let maintainer = Maintainer::new(ChainRetention {
+            cluster: hex::encode(backup.cluster.id),
+            timeline: status.timeline.clone(),
+            retain: config.retain,
+            earlier_timelines: if config.covers_earlier_timelines(&status.timeline) {
+                EarlierTimelines::Counted
+            } else {
+                EarlierTimelines::Kept
+            },
+        });
         Self {
             backup,
             config,
@@ -156,14 +132,11 @@ impl Writer {
             tail: None,
             adopted: Instant::now(),
             next: None,
-            needs_pruning: false,
             caught_up_at: 0,
-            pruned: None,
             uploads: JoinSet::new(),
-            prunings: JoinSet::new(),
-            shipping: Attempts::default(),
-            uploading: Attempts::default(),
-            pruning: Attempts::default(),
+            change_attempts: Attempts::default(),
+            base_attempts: Attempts::default(),
+            maintainer,
         }
     }
 
@@ -174,26 +147,27 @@ impl Writer {
             let is_current = leads && self.backup.cluster.raft.state().timeline() == self.timeline;
             if let Some(core) = self.backup.serving.core().filter(|_| is_current) {
                 let is_awaited = self.backup.flush.is_awaited();
-                if self.shipping.is_due() || (is_awaited && self.shipping.errors == 0) {
+                if self.change_attempts.is_due() || (is_awaited && self.change_attempts.errors == 0)
+                {
                     let (began, applied) =
                         (Instant::now(), self.backup.cluster.raft.state().applied());
-                    let shipped = Box::pin(self.ship(&core)).await;
-                    match self.shipping.note(shipped) {
-                        Some(true) => is_behind = true,
-                        Some(false) => {
+                    let backlog = Box::pin(self.upload_changes(&core)).await;
+                    match self.change_attempts.record(backlog) {
+                        Some(UploadBacklog::Pending) => is_behind = true,
+                        Some(UploadBacklog::Drained) => {
                             if self.tail.is_some() {
                                 self.caught_up_at = 0;
                                 let reached = &self.backup.flush.reached;
                                 reached.store(applied, Ordering::Relaxed);
                             }
-                            self.shipping.pause =
+                            self.change_attempts.pause =
                                 Some((began, Duration::from_secs(self.config.interval)))
                         }
                         None => {}
                     }
                 }
-                Box::pin(self.renew(&core)).await;
-                self.prune();
+                Box::pin(self.renew_base(&core)).await;
+                self.maintain();
                 Box::pin(self.record(&core)).await;
             }
             if !is_behind {
@@ -216,15 +190,25 @@ impl Writer {
         };
         let client = Client::open(&self.config.destination, Some(reserve)).await?;
         let mut bases = store::bases(&client, &hex::encode(self.backup.cluster.id)).await?;
-        let marked = backup::mark_used(core, &self.config.destination, Instant::now() + STEP);
+        let marked = backup::mark_used(
+            core,
+            &self.config.destination,
+            Instant::now() + COMMIT_TIMEOUT,
+        );
         Box::pin(marked).await.map_err(io::Error::other)?;
-        let remembered = written::remember(&storage.path, &self.config.destination);
+        let remembered = LocationKind::Backup.remember(
+            &storage.path,
+            backup::location_id(&self.config.destination),
+            &self.config.destination,
+        );
         store::within(store::TIMEOUT, Box::pin(remembered)).await?;
-        bases.retain(|base| base.timeline == self.status.timeline && self.status.last_index > 0);
+        bases.retain(|base, _| base.timeline == self.status.timeline && self.status.last_index > 0);
         // The newest chain may not have caught up with the one before it yet.
         for _ in 0..2 {
-            let Some(base) = bases.pop() else { break };
-            let found = Box::pin(Tail::find(&client, base)).await?;
+            let Some((base, _)) = bases.pop_last() else {
+                break;
+            };
+            let found = Box::pin(ChainTail::find(&client, base)).await?;
             let usable = self.status.last_index..=self.backup.cluster.raft.state().applied();
             if let Some(tail) = found.filter(|tail| usable.contains(&tail.through)) {
                 self.adopt(tail);
@@ -248,31 +232,49 @@ impl Writer {
         self.is_dirty = true;
     }
 
-    fn adopt(&mut self, tail: Tail) {
+    fn adopt(&mut self, tail: ChainTail) {
+        if self.status.chain != tail.base.chain() {
+            // Only the inventory tells whether a gap precedes the new chain.
+            self.status.oldest_ms = 0;
+        }
         self.status.chain = tail.base.chain();
         (self.status.base_index, self.status.base_ms) = (tail.base.index, tail.base.time_ms);
         self.tail = Some(tail);
         self.adopted = Instant::now();
-        self.needs_pruning = true;
+        self.maintainer.request_pass();
         self.caught_up_at = self.backup.cluster.raft.state().applied();
         self.publish();
     }
 
+    /// Updates the status and the inventory.
     fn publish(&mut self) {
         if let Some(tail) = &self.tail {
             (self.status.last_index, self.status.last_change_ms) = (tail.through, tail.last_ms);
-            self.progress.shipped.store(tail.through, Ordering::Relaxed);
-            self.is_dirty = true;
+            self.progress
+                .uploaded
+                .store(tail.through, Ordering::Relaxed);
         }
+        let inventory = self
+            .maintainer
+            .inventory(&self.config.revision, self.tail.as_ref());
+        if let Some(inventory) = &inventory {
+            let newest = inventory
+                .ranges
+                .last()
+                .filter(|range| range.timeline == self.status.timeline);
+            self.status.oldest_ms = newest.map_or(0, |range| range.from_ms);
+        }
+        self.backup.inventory.store(inventory.map(Arc::new));
+        self.is_dirty = true;
     }
 
-    /// Writes one change file, if there are changes. Returns whether more are waiting.
-    async fn ship(&mut self, core: &Core) -> io::Result<bool> {
+    /// Writes one change file, if there are changes.
+    async fn upload_changes(&mut self, core: &Core) -> io::Result<UploadBacklog> {
         let Some(client) = self.client.clone() else {
             self.client = Some(Box::pin(self.resume(core)).await?);
-            return Ok(true);
+            return Ok(UploadBacklog::Pending);
         };
-        let has_reached = |next: &mut Tail| {
+        let has_reached = |next: &mut ChainTail| {
             self.tail
                 .as_ref()
                 .is_none_or(|tail| tail.through >= next.through || tail.files >= MAX_FILES)
@@ -282,7 +284,7 @@ impl Writer {
             self.status.last_write_ms = clock::now_ms();
         }
         let Some(tail) = &mut self.tail else {
-            return Ok(false);
+            return Ok(UploadBacklog::Drained);
         };
         if tail.files >= MAX_FILES {
             return Err(io::Error::other(
@@ -298,13 +300,13 @@ impl Writer {
             .await
         {
             Ok(found) => found,
-            Err(ChangesError::Failed(why)) => {
+            Err(ChangesError::Failed(reason)) => {
                 // Only a base that is due anyway gets past it: one for each failure would soon
                 // replace all retained chains.
                 if self.next.is_some() {
                     self.tail = None;
                 }
-                return Err(io::Error::other(why));
+                return Err(io::Error::other(reason));
             }
             Err(ChangesError::Unavailable) => {
                 tracing::warn!(
@@ -313,11 +315,11 @@ impl Writer {
                 );
                 metrics::counter!("strongroom.backup.gaps_total").increment(1);
                 self.tail = None;
-                return Ok(true);
+                return Ok(UploadBacklog::Pending);
             }
             Err(ChangesError::Forked) => {
                 self.tail = None;
-                return Ok(true);
+                return Ok(UploadBacklog::Pending);
             }
         };
         if found.timeline != self.timeline {
@@ -325,43 +327,51 @@ impl Writer {
         }
         let is_behind = found.through < applied;
         let status_key = backup::status_key(core).map_err(io::Error::other)?;
-        let has_news = first_news(&found.changes, &status_key).is_some();
+        let has_data_change = first_data_change(&found.changes, &status_key).is_some();
         // Without a closing file, a restore could not tell an idle period before the next base from
         // a gap.
         let is_closing = self.next.is_some();
-        if found.through == tail.through || !(has_news || is_behind || is_closing) {
+        if found.through == tail.through || !(has_data_change || is_behind || is_closing) {
             // The chain lacks nothing that the next base has.
             if self.next.is_some() {
                 self.tail = None;
             }
-            return Ok(self.next.is_some());
+            return Ok(UploadBacklog::pending_if(self.next.is_some()));
         }
         Box::pin(tail.extend(&self.backup.serving, &client, found)).await?;
         self.status.last_write_ms = clock::now_ms();
         self.publish();
-        Ok(is_behind || self.next.is_some())
+        Ok(UploadBacklog::pending_if(is_behind || self.next.is_some()))
     }
 
     /// Starts the upload of a base when one is due, and collects it.
-    async fn renew(&mut self, core: &Core) {
-        if let Some(result) = finished(&mut self.uploads) {
-            self.next = self.uploading.note(result);
+    async fn renew_base(&mut self, core: &Core) {
+        if let Some(joined) = self.uploads.try_join_next() {
+            let result = joined.unwrap_or_else(|error| Err(error.into()));
+            self.next = self.base_attempts.record(result);
             if self.next.is_some() {
-                self.shipping.pause = None;
+                self.change_attempts.pause = None;
             }
         }
         if !self.uploads.is_empty() || self.next.is_some() {
             return;
         }
-        let Some(client) = self.client.clone().filter(|_| self.uploading.is_due()) else {
+        let Some(client) = self.client.clone().filter(|_| self.base_attempts.is_due()) else {
             return;
         };
         if let Some(tail) = &self.tail {
             let age_ms = clock::now_ms().saturating_sub(tail.base.time_ms);
             // The clock does not tell the age of a base that is dated in the future.
             let age = self.adopted.elapsed().as_secs().max(age_ms / 1000);
-            let is_due = tail.files >= FULL || age >= self.config.base_interval;
-            if !is_due && !is_rewrapped_since(core, tail.base.index).await {
+            let is_due = tail.files >= FILES_PER_CHAIN
+                || age >= self.config.base_interval
+                || self
+                    .maintainer
+                    .needs_replacement(&tail.base, self.adopted.elapsed());
+            if !is_due
+                && !is_rewrapped_since(core, tail.base.index).await
+                && !is_new_chain_requested_since(core, tail.base.index).await
+            {
                 return;
             }
         }
@@ -372,47 +382,37 @@ impl Writer {
         let (snapshots, timeline) = (Arc::clone(&self.backup.snapshots), self.timeline);
         let last_change_ms = self.status.last_change_ms;
         self.uploads.spawn(async move {
-            Box::pin(Tail::start(&snapshots, &client, timeline, last_change_ms)).await
+            Box::pin(ChainTail::start(
+                &snapshots,
+                &client,
+                timeline,
+                last_change_ms,
+            ))
+            .await
         });
     }
 
-    /// Starts retention after a change of chain, and collects it.
-    fn prune(&mut self) {
-        if let Some(result) = finished(&mut self.prunings) {
-            match self.pruning.note(result) {
-                Some(kept) => {
-                    if let (Some((base, _)), Some(tail)) = (&self.pruned, &self.tail)
-                        && *base == tail.base
-                        && !kept.contains(base)
-                    {
-                        self.lose_chain();
-                    }
-                    self.status.chains = u32::try_from(kept.len()).unwrap_or(u32::MAX);
-                    self.status.oldest_ms = kept.first().map_or(0, |base| base.time_ms);
-                    self.is_dirty = true;
-                }
-                None => self.needs_pruning = true,
+    /// Collects the last pass of verification and retention, and starts the next.
+    fn maintain(&mut self) {
+        if let Some(outcome) = self.maintainer.collect() {
+            if self
+                .tail
+                .as_ref()
+                .is_some_and(|tail| Some(&tail.base) == outcome.missing_base.as_ref())
+            {
+                self.lose_chain();
             }
+            self.status.chains = u32::try_from(outcome.chains).unwrap_or(u32::MAX);
+            self.publish();
         }
-        let pruned = self.pruned.as_ref();
-        self.needs_pruning |= pruned.is_some_and(|(_, at)| at.elapsed() >= PRUNE_EVERY);
-        if self.needs_pruning
-            && self.prunings.is_empty()
-            && self.pruning.is_due()
-            && let (Some(client), Some(tail)) = (self.client.clone(), &self.tail)
-            && tail.through >= self.caught_up_at
-        {
-            let (base, retain) = (tail.base.clone(), self.config.retain);
-            let earlier = if self.config.covers_earlier_timelines(&base.timeline) {
-                EarlierTimelines::Counted
-            } else {
-                EarlierTimelines::Kept
-            };
-            self.needs_pruning = false;
-            self.pruned = Some((base.clone(), Instant::now()));
-            self.prunings.spawn(async move {
-                Box::pin(store::prune(&client, &base, retain, earlier)).await
+        if let Some(client) = &self.client {
+            let current = self.tail.as_ref().map(|tail| CurrentChain {
+                base: tail.base.clone(),
+                through: tail.through,
+                has_caught_up: tail.through >= self.caught_up_at,
             });
+            let is_failing = self.change_attempts.errors > 0 || self.base_attempts.errors > 0;
+            self.maintainer.start_if_due(client, current, is_failing);
         }
     }
 
@@ -426,18 +426,29 @@ impl Writer {
     }
 
     async fn record(&mut self, core: &Core) {
-        let all = [&self.shipping, &self.uploading, &self.pruning];
+        let all = [
+            &self.change_attempts,
+            &self.base_attempts,
+            &self.maintainer.attempts,
+        ];
         let failed = all.into_iter().find(|attempts| attempts.errors > 0);
         let (errors, error) = failed
             .map(|failed| (failed.errors, failed.error.clone()))
-            .or_else(|| Some((1, self.clock_error()?)))
+            .or_else(|| {
+                Some((
+                    1,
+                    self.maintainer
+                        .damage_error()
+                        .or_else(|| self.clock_error())?,
+                ))
+            })
             .unwrap_or_default();
         self.progress
             .errors
             .store(u64::from(errors), Ordering::Relaxed);
         let is_urgent = error != self.status.last_error;
         if is_urgent && failed.is_none() && errors > 0 {
-            tracing::error!(%error, "continuous backup records wrong times");
+            tracing::error!(%error, "continuous backup is unhealthy");
         }
         self.is_dirty |= is_urgent || errors != self.status.consecutive_errors;
         (self.status.consecutive_errors, self.status.last_error) = (errors, error);
@@ -448,7 +459,12 @@ impl Writer {
         if !self.is_dirty || !is_due {
             return;
         }
-        let recorded = Box::pin(backup::record(core, &self.status, Instant::now() + STEP)).await;
+        let recorded = Box::pin(backup::record(
+            core,
+            &self.status,
+            Instant::now() + COMMIT_TIMEOUT,
+        ))
+        .await;
         self.recorded_at = Some(Instant::now());
         match recorded {
             Ok(()) => {
@@ -470,4 +486,11 @@ async fn is_rewrapped_since(core: &Core, index: u64) -> bool {
     counts.is_ok_and(|counts| {
         counts.since > index && counts.of_version(counts.keys.seal_key).is_some()
     })
+}
+
+async fn is_new_chain_requested_since(core: &Core, index: u64) -> bool {
+    // A restored value may carry an index of another cluster's log.
+    let since = index.saturating_add(1)..=core.storage().applied();
+    let requested = Box::pin(backup::new_chain_requested_at(core)).await;
+    requested.is_ok_and(|at| at.is_some_and(|at| since.contains(&at)))
 }

@@ -4,7 +4,8 @@
 //! Invariants
 //! - A file that cannot be read or deleted is reported, and does not keep the others from being
 //!   deleted.
-//! - Only the start of a file is read, once for each version of it.
+//! - A new snapshot supersedes nothing until it has been read back intact. Of the others, only the
+//!   start is read, once for each version.
 
 use std::{
     collections::HashMap,
@@ -13,16 +14,19 @@ use std::{
     time::Duration,
 };
 
-use futures_util::TryStreamExt as _;
 use strongroom_backup::{
+    chain::store::{BASE_TIMEOUT, within},
     destination::{Client, Listed},
+    retention::{
+        Ownership,
+        snapshots::{ScheduleRetention, SnapshotContent, SnapshotFile},
+    },
     snapshot::archive::{self, ArchiveError},
 };
 use strongroom_base::errors::format_chain;
 use strongroom_core::{destination::Destination, snapshot_auto::SnapshotSchedule};
 
-use super::retention::{Content, Ownership, Retention, SnapshotFile};
-use crate::backup::names::{ENDING, taken_at};
+use crate::backup::names::{SUFFIX, taken_at};
 
 /// Enough for `meta.json`, which comes first in a snapshot.
 const HEADER_BYTES: usize = 64 << 10;
@@ -30,12 +34,20 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// After this many failed reads or deletions, the rest is left for the next run.
 const MAX_FAILURES: usize = 10;
 
-/// What earlier runs have read, by URL and version.
+/// What earlier runs have read.
 #[derive(Clone, Default)]
-pub(super) struct ContentCache(Arc<Mutex<HashMap<(String, String), Content>>>);
+pub(super) struct ContentCache(Arc<Mutex<CachedContents>>);
+
+#[derive(Default)]
+struct CachedContents {
+    /// By URL and version.
+    files: HashMap<(String, String), SnapshotContent>,
+    /// The URL of the last snapshot that was read back intact.
+    verified: String,
+}
 
 impl ContentCache {
-    fn lock(&self) -> MutexGuard<'_, HashMap<(String, String), Content>> {
+    fn lock(&self) -> MutexGuard<'_, CachedContents> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -47,6 +59,14 @@ pub(super) enum PruneError {
     List(#[source] io::Error),
     #[error("it is not in the listing, so no older snapshot was deleted")]
     NewestMissing,
+    #[error("it could not be read back, so no older snapshot was deleted")]
+    NewestUnreadable(#[source] io::Error),
+    #[error("{name} was damaged when it was read back, so no older snapshot was deleted")]
+    NewestDamaged {
+        name: String,
+        #[source]
+        source: ArchiveError,
+    },
     #[error("{name} is kept, because it cannot be read as a snapshot: {reason}")]
     Unreadable { name: String, reason: String },
     #[error(
@@ -61,7 +81,7 @@ pub(super) enum PruneError {
     },
 }
 
-/// See the module's description.
+/// The files that have one schedule's location and prefix.
 pub(super) struct ScheduleFiles {
     pub(super) to: Destination,
     pub(super) client: Client,
@@ -97,14 +117,18 @@ impl ScheduleFiles {
         let listed = self.client.list(&format!("{}-", self.prefix)).await?;
         let mut found: Vec<_> = listed
             .into_iter()
-            .filter_map(|file| Some((taken_at(&file.name, &self.prefix, ENDING)?, file)))
+            .filter_map(|file| Some((taken_at(&file.name, &self.prefix, SUFFIX)?, file)))
             .collect();
         found.sort_by_key(|(named_at, _)| std::cmp::Reverse(*named_at));
         Ok(found)
     }
 
     /// The size of those of the `listed` files that may be the schedule's.
-    pub(super) async fn used_bytes(&self, listed: &[(u64, Listed)], retention: &Retention) -> u64 {
+    pub(super) async fn used_bytes(
+        &self,
+        listed: &[(u64, Listed)],
+        retention: &ScheduleRetention,
+    ) -> u64 {
         let files = self.inspect(listed).await;
         let sizes = listed.iter().map(|(_, file)| file.size);
         sizes
@@ -117,13 +141,13 @@ impl ScheduleFiles {
     /// Deletes what the snapshot named `newest` supersedes.
     pub(super) async fn prune(
         &self,
-        retention: &Retention,
+        retention: &ScheduleRetention,
         newest: &str,
     ) -> Result<(), PruneError> {
         let listed = self.list().await.map_err(PruneError::List)?;
-        if listed.iter().all(|(_, file)| file.name != newest) {
-            return Err(PruneError::NewestMissing);
-        }
+        let saved = listed.iter().find(|(_, file)| file.name == newest);
+        let (_, saved) = saved.ok_or(PruneError::NewestMissing)?;
+        Box::pin(self.verify(saved)).await?;
         if u32::try_from(listed.len()).is_ok_and(|count| count <= retention.retain) {
             return Ok(());
         }
@@ -143,7 +167,7 @@ impl ScheduleFiles {
         for file in files {
             let is_ambiguous = retention.ownership(&file) == Ownership::Ambiguous;
             let name = file.name;
-            if let Content::Unreadable(reason) = file.content {
+            if let SnapshotContent::Unreadable(reason) = file.content {
                 failures.push(PruneError::Unreadable { name, reason });
             } else if is_ambiguous && name != newest {
                 failures.push(PruneError::Ambiguous { name });
@@ -152,25 +176,52 @@ impl ScheduleFiles {
         failures.into_iter().next().map_or(Ok(()), Err)
     }
 
+    /// Reads the whole snapshot and verifies its checksums.
+    async fn verify(&self, file: &Listed) -> Result<(), PruneError> {
+        let url = self.to.url(&file.name);
+        if self.cache.lock().verified == url {
+            return Ok(());
+        }
+        let download = self
+            .client
+            .read_with(&file.name, |content| archive::read(content, |_, _| Ok(())));
+        let read = within(BASE_TIMEOUT, Box::pin(download)).await;
+        if let Err(source) = read.map_err(PruneError::NewestUnreadable)? {
+            // Its start may be intact, and it must not count for `retain`.
+            let content = SnapshotContent::Unreadable(format_chain(&source));
+            self.cache
+                .lock()
+                .files
+                .insert((url, file.version.clone()), content);
+            return Err(PruneError::NewestDamaged {
+                name: file.name.clone(),
+                source,
+            });
+        }
+        self.cache.lock().verified = url;
+        Ok(())
+    }
+
     /// One result for each of the `listed` files, in the same order.
     pub(super) async fn inspect(&self, listed: &[(u64, Listed)]) -> Vec<SnapshotFile> {
-        let mut earlier = std::mem::take(&mut *self.cache.lock());
+        let mut earlier = std::mem::take(&mut self.cache.lock().files);
         let mut files = Vec::new();
         let mut failures = 0;
         for (named_at, file) in listed {
             let key = (self.to.url(&file.name), file.version.clone());
+            let was_cached = earlier.contains_key(&key);
             let content = match earlier.remove(&key) {
                 Some(content) => content,
                 None if failures == MAX_FAILURES => {
-                    Content::Unreadable("too many other files could not be read".to_owned())
+                    SnapshotContent::Unreadable("too many other files could not be read".to_owned())
                 }
                 None => self.read(file).await.unwrap_or_else(|error| {
                     failures += 1;
-                    Content::Unreadable(format_chain(&error))
+                    SnapshotContent::Unreadable(format_chain(&error))
                 }),
             };
-            if !matches!(content, Content::Unreadable(_)) {
-                self.cache.lock().insert(key, content.clone());
+            if was_cached || !matches!(content, SnapshotContent::Unreadable(_)) {
+                self.cache.lock().files.insert(key, content.clone());
             }
             files.push(SnapshotFile {
                 name: file.name.clone(),
@@ -181,25 +232,16 @@ impl ScheduleFiles {
         files
     }
 
-    async fn read(&self, file: &Listed) -> io::Result<Content> {
+    async fn read(&self, file: &Listed) -> io::Result<SnapshotContent> {
         if !file.is_regular {
-            return Ok(Content::Foreign);
+            return Ok(SnapshotContent::Foreign);
         }
-        let download = async {
-            let mut content = self.client.read(&file.name).await?;
-            let mut start = Vec::new();
-            while start.len() < HEADER_BYTES
-                && let Some(piece) = content.try_next().await?
-            {
-                start.extend_from_slice(&piece);
-            }
-            io::Result::Ok(start)
-        };
+        let download = self.client.read_start(&file.name, HEADER_BYTES);
         let start = tokio::time::timeout(READ_TIMEOUT, Box::pin(download)).await??;
         Ok(match archive::read_meta(&start) {
-            Ok(meta) => Content::Snapshot(meta.into()),
-            Err(ArchiveError::Foreign) => Content::Foreign,
-            Err(error) => Content::Unreadable(format_chain(&error)),
+            Ok(meta) => SnapshotContent::Snapshot(meta.into()),
+            Err(ArchiveError::Foreign) => SnapshotContent::Foreign,
+            Err(error) => SnapshotContent::Unreadable(format_chain(&error)),
         })
     }
 }

@@ -3,7 +3,7 @@
 //! Invariant: a file gets its name only when it is complete and synced.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, OpenOptions},
     io,
     os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
     path::Path,
@@ -14,8 +14,8 @@ use tokio::runtime::Handle;
 
 use crate::{
     backup::{
-        names::named,
-        retained,
+        locations::SnapshotDirectory,
+        names::matching_files,
         save::{ScheduleStamp, Snapshot},
         spool::check_room,
         state::Snapshots,
@@ -23,7 +23,7 @@ use crate::{
     process::files,
 };
 
-const ASIDE: &str = ".snap.part";
+const PARTIAL_SUFFIX: &str = ".snap.part";
 
 /// Saves a snapshot as `name` in the schedule's directory, where its files take `used` bytes.
 pub(super) async fn save(
@@ -49,14 +49,14 @@ pub(super) async fn save(
             let room = strongroom_raft::free_bytes_above_reserve(&data, reserve)?;
             check_room(room, snapshot.meta().size)?;
         }
-        retained::remember(&data, &schedule)?;
-        clear_aside(dir, &schedule.file_prefix)?;
-        let aside = dir.join(format!("{name}.part"));
-        let written =
-            write(&snapshot, &aside, &runtime).and_then(|()| fs::rename(&aside, dir.join(name)));
+        SnapshotDirectory::of_schedule(&schedule).remember(&data)?;
+        remove_partial_files(dir, &schedule.file_prefix)?;
+        let partial = dir.join(format!("{name}.part"));
+        let written = write(&snapshot, &partial, &runtime)
+            .and_then(|()| fs::rename(&partial, dir.join(name)));
         if written.is_err() {
             // If it stays, the next attempt removes it.
-            let _ = fs::remove_file(&aside);
+            let _ = fs::remove_file(&partial);
         }
         written.and_then(|()| files::sync_dir(dir))
     });
@@ -69,17 +69,12 @@ fn write(snapshot: &Snapshot, path: &Path, runtime: &Handle) -> io::Result<()> {
         .create_new(true)
         .mode(0o600)
         .open(path)?;
-    let out = io::BufWriter::with_capacity(256 << 10, file);
-    let file: File = snapshot
-        .write(out, runtime)?
-        .into_inner()
-        .map_err(io::IntoInnerError::into_error)?;
-    file.sync_all()
+    snapshot.write_file(file, runtime)?.sync_all()
 }
 
 /// Removes what interrupted attempts have left.
-fn clear_aside(dir: &Path, prefix: &str) -> io::Result<()> {
-    for path in named(dir, prefix, ASIDE)? {
+fn remove_partial_files(dir: &Path, prefix: &str) -> io::Result<()> {
+    for path in matching_files(dir, prefix, PARTIAL_SUFFIX)? {
         if let Err(error) = fs::remove_file(&path) {
             tracing::warn!(%error, path = %path.display(), "an incomplete snapshot could not be deleted");
         }

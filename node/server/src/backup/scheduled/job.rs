@@ -8,7 +8,7 @@
 
 use std::{io, sync::Arc, time::Instant};
 
-use strongroom_backup::destination::Listed;
+use strongroom_backup::{destination::Listed, retention::snapshots::ScheduleRetention};
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{
     snapshot_auto::{
@@ -21,16 +21,15 @@ use strongroom_kit::Feature;
 use tokio::sync::Mutex;
 
 use super::{
-    STEP, bucket,
+    COMMIT_TIMEOUT, bucket,
     files::{ContentCache, PruneError, ScheduleFiles, directory_of},
     folder,
     history::{History, history, was_set_back},
-    retention::Retention,
     timeline,
 };
 use crate::{
     backup::{
-        names::{ENDING, taken_at, unused_name},
+        names::{SUFFIX, taken_at, unused_name},
         save::ScheduleStamp,
         state::Snapshots,
     },
@@ -68,11 +67,11 @@ pub(super) enum Work {
     Retention,
 }
 
-/// See the module's description.
+/// One attempt of one schedule.
 pub(super) struct Job {
     pub(super) snapshots: Arc<Snapshots>,
     /// Held with a checkpoint.
-    pub(super) turn: Arc<Mutex<()>>,
+    pub(super) checkpoint_lock: Arc<Mutex<()>>,
     pub(super) cache: ContentCache,
     pub(super) name: String,
     pub(super) schedule: SnapshotSchedule,
@@ -98,9 +97,13 @@ impl Job {
             Ok(url) => {
                 let pruned = Box::pin(self.prune(&url, outcome.last_start_ms)).await;
                 outcome.last_url = url;
-                pruned
-                    .err()
-                    .map(|error| outcome.retention_error(&format_chain(&error)))
+                pruned.err().map(|error| {
+                    // A damaged snapshot counts as not saved, so the next one is due sooner.
+                    if matches!(error, JobError::Prune(PruneError::NewestDamaged { .. })) {
+                        return format_chain(&error);
+                    }
+                    outcome.retention_error(&format_chain(&error))
+                })
             }
             Err(error) if outcome.is_retention_suspended() => {
                 Some(format!("{}; {RETENTION_SUSPENDED}", format_chain(&error)))
@@ -147,9 +150,9 @@ impl Job {
             return Err(JobError::OtherCluster);
         }
         let files = Box::pin(self.open()).await?;
-        let about = |error| JobError::Destination(files.to.url(""), error);
+        let at_destination = |error| JobError::Destination(files.to.url(""), error);
         // First, so that a destination that is down costs no snapshot.
-        let listed = files.list().await.map_err(about)?;
+        let listed = files.list().await.map_err(at_destination)?;
         Box::pin(self.enter_timeline(&files, &listed)).await?;
 
         let snapshots = &self.snapshots;
@@ -167,16 +170,15 @@ impl Job {
                 0 => 0,
                 _ => files.used_bytes(&listed, &self.retention()).await,
             };
-            let _turn = self.turn.lock().await;
+            let _guard = self.checkpoint_lock.lock().await;
             Box::pin(folder::save(snapshots, schedule, &name, stamp, used)).await
         } else {
-            let announced =
-                bucket::announce(&snapshots.host, &snapshots.serving, schedule, &files.to);
-            Box::pin(announced).await.map_err(about)?;
-            let (turn, client) = (&self.turn, &files.client);
-            Box::pin(bucket::save(snapshots, turn, client, &name, stamp)).await
+            let recorded = bucket::record_location(snapshots, schedule, &files.to);
+            Box::pin(recorded).await.map_err(at_destination)?;
+            let lock = &self.checkpoint_lock;
+            Box::pin(bucket::save(snapshots, lock, &files.client, &name, stamp)).await
         };
-        saved.map_err(about)?;
+        saved.map_err(at_destination)?;
 
         let url = files.to.url(&name);
         let file = url.strip_prefix("file://").unwrap_or(&url);
@@ -201,7 +203,7 @@ impl Job {
             History::Unrecorded if !can_record && self.outcome.last_url.is_empty() => false,
             History::Unrecorded => {
                 let last = file_name(&self.outcome.last_url);
-                let last = taken_at(last, &self.schedule.file_prefix, ENDING);
+                let last = taken_at(last, &self.schedule.file_prefix, SUFFIX);
                 if !is_first_timeline(&self.timeline) {
                     // A restored copy finds the last snapshot that it knows of, or a later one,
                     // under the original's ID.
@@ -251,15 +253,15 @@ impl Job {
                 .is_some();
         drop(core);
         let files = Box::pin(self.open()).await?;
-        let retention = Retention {
+        let retention = ScheduleRetention {
             is_location_shared,
             ..self.retention()
         };
         Ok(Box::pin(files.prune(&retention, file_name(newest_url))).await?)
     }
 
-    fn retention(&self) -> Retention {
-        Retention {
+    fn retention(&self) -> ScheduleRetention {
+        ScheduleRetention {
             cluster_id: cluster_uuid(&self.snapshots.cluster.id),
             schedule: self.name.clone(),
             timeline: self.timeline.clone(),
@@ -303,7 +305,10 @@ impl Job {
             return Err(JobError::Outdated);
         }
         let outcome = change(stored);
-        Ok(snapshot_auto::record(&core, &self.name, &outcome, Instant::now() + STEP).await?)
+        Ok(
+            snapshot_auto::record(&core, &self.name, &outcome, Instant::now() + COMMIT_TIMEOUT)
+                .await?,
+        )
     }
 }
 

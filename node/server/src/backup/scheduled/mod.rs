@@ -13,7 +13,6 @@ mod files;
 mod folder;
 mod history;
 mod job;
-mod retention;
 
 use std::{
     collections::HashMap,
@@ -39,9 +38,9 @@ use self::{
 use super::{names::unused_name, state::Snapshots};
 use crate::handles::{NodeClusterHandle, ServingHandle};
 
-const POLL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// For recording an outcome.
-pub(super) const STEP: Duration = Duration::from_secs(30);
+pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The last job that this node started for a schedule.
 struct LastJob {
@@ -58,11 +57,11 @@ pub(crate) async fn run(snapshots: Arc<Snapshots>) {
         "Snapshot schedules whose last attempt failed"
     );
     let failing = metrics::gauge!("strongroom.snapshot_schedules_failing");
-    let turn = Arc::new(Mutex::new(()));
+    let checkpoint_lock = Arc::new(Mutex::new(()));
     let mut tasks = JoinSet::new();
     let mut jobs: HashMap<String, LastJob> = HashMap::new();
     loop {
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         while let Some(ended) = tasks.try_join_next() {
             if let Err(Ok(panic)) = ended.map_err(tokio::task::JoinError::try_into_panic) {
                 std::panic::resume_unwind(panic);
@@ -110,7 +109,7 @@ pub(crate) async fn run(snapshots: Arc<Snapshots>) {
             let cache = last.map(|job| job.cache.clone()).unwrap_or_default();
             let job = Job {
                 snapshots: Arc::clone(&snapshots),
-                turn: Arc::clone(&turn),
+                checkpoint_lock: Arc::clone(&checkpoint_lock),
                 cache: cache.clone(),
                 name: name.clone(),
                 schedule: schedule.clone(),

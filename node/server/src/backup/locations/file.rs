@@ -20,7 +20,7 @@ fn continuation(name: &str) -> String {
 }
 
 /// The entries of the list `name`. Blocks.
-pub(crate) fn load<L>(data_dir: &Path, name: &str) -> io::Result<Vec<L::Item>>
+pub(super) fn load<L>(data_dir: &Path, name: &str) -> io::Result<Vec<L::Item>>
 where
     L: Default + DeserializeOwned + IntoIterator,
 {
@@ -30,12 +30,12 @@ where
 }
 
 /// Changes the list `name` durably. Blocks.
-pub(crate) fn update<L>(data_dir: &Path, name: &str, change: impl FnOnce(&mut L)) -> io::Result<()>
+pub(super) fn update<L>(data_dir: &Path, name: &str, change: impl FnOnce(&mut L)) -> io::Result<()>
 where
     L: Clone + Default + DeserializeOwned + PartialEq + Serialize,
 {
     static WRITER: Mutex<()> = Mutex::new(());
-    let _turn = WRITER.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = WRITER.lock().unwrap_or_else(PoisonError::into_inner);
     let (name, mut list) = match read::<L>(data_dir, name) {
         Ok(list) => (name.to_owned(), list),
         Err(error) => {

@@ -1,28 +1,27 @@
-//! Decides which snapshots a schedule may delete, in a directory or in a bucket. Does no I/O.
+//! The ownership and order of a schedule's snapshots, in a directory or in a bucket.
 //!
-//! Invariants
-//! - A file is deleted only if it is the schedule's own, and `retain` of its own files are newer.
-//! - The snapshot that was saved last is never deleted, nor is one with a later state.
-//! - Age is the position in the Raft log, not the time in a name, which is only as good as the
-//!   leader's clock.
+//! Invariant: age is the position in the Raft log, not the time in a name, which is only as good as
+//! the leader's clock.
 
-use strongroom_backup::snapshot::archive::Meta;
+use super::{Candidate, Ownership};
+use crate::snapshot::archive::Meta;
 
-use crate::backup::names::TIME_DIGITS;
+/// Of the time in a name, which is in nanoseconds.
+const TIME_DIGITS: usize = 19;
 
 /// A file that is named like the schedule's snapshots.
 #[derive(Clone, Debug)]
-pub(super) struct SnapshotFile {
-    pub(super) name: String,
+pub struct SnapshotFile {
+    pub name: String,
     /// The time in its name, in nanoseconds since the Unix epoch.
-    pub(super) named_at: u64,
-    pub(super) content: Content,
+    pub named_at: u64,
+    pub content: SnapshotContent,
 }
 
 /// What the start of a file shows.
 #[derive(Clone, Debug)]
-pub(super) enum Content {
-    Snapshot(Origin),
+pub enum SnapshotContent {
+    Snapshot(SnapshotOrigin),
     /// A snapshot of Vault or OpenBao, a link or a directory.
     Foreign,
     /// With the reason.
@@ -31,7 +30,7 @@ pub(super) enum Content {
 
 /// Who wrote a snapshot, and of which state.
 #[derive(Clone, Debug)]
-pub(super) struct Origin {
+pub struct SnapshotOrigin {
     cluster_id: String,
     /// Raft term and log index.
     position: (u64, u64),
@@ -40,7 +39,7 @@ pub(super) struct Origin {
     timeline: String,
 }
 
-impl From<Meta> for Origin {
+impl From<Meta> for SnapshotOrigin {
     fn from(meta: Meta) -> Self {
         Self {
             cluster_id: meta.strongroom.cluster_id,
@@ -53,37 +52,25 @@ impl From<Meta> for Origin {
 
 /// The schedule that applies its retention.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Retention {
-    pub(super) cluster_id: String,
-    pub(super) schedule: String,
-    pub(super) timeline: String,
-    pub(super) retain: u32,
+pub struct ScheduleRetention {
+    pub cluster_id: String,
+    pub schedule: String,
+    pub timeline: String,
+    pub retain: u32,
     /// When the schedule noticed a restore, unless it has been written with
     /// `delete_earlier_timelines` since.
-    pub(super) restored_ms: Option<u64>,
+    pub restored_ms: Option<u64>,
     /// Whether another schedule may write files with the same names.
-    pub(super) is_location_shared: bool,
-    pub(super) now_ms: u64,
+    pub is_location_shared: bool,
+    pub now_ms: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ownership {
-    Own,
-    /// The schedule's own, from before a restore.
-    History,
-    /// Of another cluster, schedule or product.
-    Foreign,
-    /// Of this schedule, or of another one with the same location.
-    Ambiguous,
-    Unknown,
-}
-
-impl Retention {
-    pub(super) fn ownership(&self, file: &SnapshotFile) -> Ownership {
+impl ScheduleRetention {
+    pub fn ownership(&self, file: &SnapshotFile) -> Ownership {
         let origin = match &file.content {
-            Content::Unreadable(_) => return Ownership::Unknown,
-            Content::Foreign => return Ownership::Foreign,
-            Content::Snapshot(origin) => origin,
+            SnapshotContent::Unreadable(_) => return Ownership::Unknown,
+            SnapshotContent::Foreign => return Ownership::Foreign,
+            SnapshotContent::Snapshot(origin) => origin,
         };
         if origin.cluster_id != self.cluster_id {
             Ownership::Foreign
@@ -115,32 +102,34 @@ impl Retention {
 
     /// The names of the files that may be deleted after `newest` was saved, oldest first. None if
     /// it is not among `files`.
-    pub(super) fn superseded<'f>(&self, files: &'f [SnapshotFile], newest: &str) -> Vec<&'f str> {
+    pub fn superseded<'f>(&self, files: &'f [SnapshotFile], newest: &str) -> Vec<&'f str> {
+        let candidate = |file: &'f SnapshotFile| {
+            // Of files with the same state, the one that was just saved is the newest.
+            let order = (file.name == newest, file.named_at);
+            Some(Candidate {
+                file,
+                ownership: self.ownership(file),
+                position: (file.position()?, order),
+            })
+        };
         let saved = files.iter().find(|file| file.name == newest);
-        let Some(latest) = saved.and_then(SnapshotFile::position) else {
+        let Some(saved) = saved.and_then(candidate) else {
             return Vec::new();
         };
-        let mut older: Vec<_> = files
-            .iter()
-            .filter(|file| file.name != newest && file.position() <= Some(latest))
-            .filter(|file| self.ownership(file) == Ownership::Own)
-            .collect();
-        older.sort_by_key(|file| (file.position(), file.named_at));
-        let kept = usize::try_from(self.retain.saturating_sub(1)).unwrap_or(usize::MAX);
-        older.truncate(older.len().saturating_sub(kept));
-        older.into_iter().map(|file| file.name.as_str()).collect()
+        let expired = super::superseded(files.iter().filter_map(candidate), &saved, self.retain);
+        expired.into_iter().map(|file| file.name.as_str()).collect()
     }
 }
 
 impl SnapshotFile {
-    pub(super) fn is_of_other_cluster(&self, own: &str) -> bool {
-        matches!(&self.content, Content::Snapshot(origin) if origin.cluster_id != own)
+    pub fn is_of_other_cluster(&self, own: &str) -> bool {
+        matches!(&self.content, SnapshotContent::Snapshot(origin) if origin.cluster_id != own)
     }
 
     fn position(&self) -> Option<(u64, u64)> {
         match &self.content {
-            Content::Snapshot(origin) => Some(origin.position),
-            Content::Foreign | Content::Unreadable(_) => None,
+            SnapshotContent::Snapshot(origin) => Some(origin.position),
+            SnapshotContent::Foreign | SnapshotContent::Unreadable(_) => None,
         }
     }
 }
@@ -152,7 +141,7 @@ mod tests {
     const START_MS: u64 = 1_700_000_000_000;
 
     /// `ms` is relative to [`START_MS`].
-    fn file(name: &str, ms: u64, content: Content) -> SnapshotFile {
+    fn file(name: &str, ms: u64, content: SnapshotContent) -> SnapshotFile {
         SnapshotFile {
             name: name.to_owned(),
             named_at: (START_MS + ms) * 1_000_000,
@@ -161,9 +150,9 @@ mod tests {
     }
 
     /// `owner` is `CLUSTER SCHEDULE TIMELINE`, or only the cluster.
-    fn snapshot(owner: &str, index: u64) -> Content {
+    fn snapshot(owner: &str, index: u64) -> SnapshotContent {
         let mut words = owner.split(' ').map(str::to_owned);
-        Content::Snapshot(Origin {
+        SnapshotContent::Snapshot(SnapshotOrigin {
             cluster_id: words.next().unwrap(),
             position: (1, index),
             schedule: words.next().unwrap_or_default(),
@@ -171,25 +160,25 @@ mod tests {
         })
     }
 
-    fn retention(retain: u32) -> Retention {
-        Retention {
+    fn retention(retain: u32) -> ScheduleRetention {
+        ScheduleRetention {
             cluster_id: "c".to_owned(),
             schedule: "s".to_owned(),
             timeline: "now".to_owned(),
             retain,
             now_ms: START_MS + 100,
-            ..Retention::default()
+            ..ScheduleRetention::default()
         }
     }
 
     #[test]
     fn ownership_needs_evidence() {
         use Ownership::{Ambiguous, Foreign, History, Own, Unknown};
-        let restored = Retention {
+        let restored = ScheduleRetention {
             restored_ms: Some(START_MS + 50),
             ..retention(1)
         };
-        let shared = Retention {
+        let shared = ScheduleRetention {
             is_location_shared: true,
             ..retention(1)
         };
@@ -202,8 +191,8 @@ mod tests {
             (49, snapshot("c", 1), [Own, History, Ambiguous]),
             (50, snapshot("c", 1), [Own, Own, Ambiguous]),
             (101, snapshot("c", 1), [Own, History, Ambiguous]),
-            (60, Content::Foreign, [Foreign; 3]),
-            (60, Content::Unreadable(String::new()), [Unknown; 3]),
+            (60, SnapshotContent::Foreign, [Foreign; 3]),
+            (60, SnapshotContent::Unreadable(String::new()), [Unknown; 3]),
         ] {
             let file = file("a", ms, content);
             let found = [&retention(1), &restored, &shared].map(|it| it.ownership(&file));
@@ -225,7 +214,7 @@ mod tests {
             file("unstamped", 20, snapshot("c", 2)),
             file("later state", 10, snapshot("c s now", 10)),
             file("other cluster", 40, snapshot("d s now", 8)),
-            file("unreadable", 45, Content::Unreadable(String::new())),
+            file("unreadable", 45, SnapshotContent::Unreadable(String::new())),
         ];
         let oldest_first = ["unstamped", "clock ahead", "clock behind"];
         for (retain, deleted) in [(1, 3), (2, 2), (3, 1), (4, 0), (u32::MAX, 0)] {

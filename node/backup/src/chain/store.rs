@@ -1,0 +1,97 @@
+//! One cluster's chains in a destination.
+
+use std::{collections::BTreeMap, io, time::Duration};
+
+use futures_util::future::try_join_all;
+
+use super::{
+    file::{self, ChangeFile, Header, MAX_FILE},
+    names::{Base, Link, short},
+};
+use crate::destination::Client;
+
+/// For a listing, or for one change file.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// For a base.
+pub const BASE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+const PARALLEL_DELETES: usize = 8;
+
+pub async fn within<T>(
+    limit: Duration,
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    let done = tokio::time::timeout(limit, work).await;
+    done.unwrap_or_else(|_| Err(io::Error::other("the request timed out")))
+}
+
+/// The cluster's base snapshots, oldest first, each with its file's version.
+pub async fn bases(client: &Client, cluster: &str) -> io::Result<BTreeMap<Base, String>> {
+    list(client, &Base::prefix(cluster), Base::parse).await
+}
+
+/// The chain's change files, each with its version.
+pub async fn links(client: &Client, base: &Base) -> io::Result<BTreeMap<Link, String>> {
+    list(client, &base.changes_prefix(), |name| base.parse_link(name)).await
+}
+
+async fn list<T: Ord>(
+    client: &Client,
+    prefix: &str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> io::Result<BTreeMap<T, String>> {
+    let files = within(TIMEOUT, Box::pin(client.list(prefix))).await?;
+    Ok(files
+        .into_iter()
+        .filter_map(|file| Some((parse(&file.name)?, file.version)))
+        .collect())
+}
+
+/// The header and SHA-256 of a change file. `InvalidData`: it is not what its name says.
+pub async fn header(client: &Client, base: &Base, link: &Link) -> io::Result<(Header, String)> {
+    let name = base.name_of(link);
+    let bytes = within(TIMEOUT, Box::pin(client.read_start(&name, MAX_FILE))).await?;
+    let (header, sha256) = (ChangeFile::parse(&bytes)?.header, file::sha256(&bytes));
+    let matches = short(&sha256) == link.own
+        && short(&header.previous) == link.previous
+        && (header.after, header.through) == (link.after, link.through)
+        && (&header.cluster, &header.timeline) == (&base.cluster, &base.timeline)
+        && header.chain == base.chain();
+    if !matches {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("{name} is damaged"),
+        ));
+    }
+    Ok((header, sha256))
+}
+
+/// Deletes a chain from its end, so that an interrupted deletion leaves a usable one.
+pub(crate) async fn delete_chain(client: &Client, base: &Base) -> io::Result<()> {
+    let mut files: Vec<_> = links(client, base).await?.into_keys().collect();
+    files.sort_by_key(|link| std::cmp::Reverse(link.through));
+    for batch in files.chunks(PARALLEL_DELETES) {
+        let mut deletes = Vec::new();
+        for link in batch {
+            deletes.push(delete(client, base.name_of(link)));
+        }
+        try_join_all(deletes).await?;
+    }
+    delete(client, base.name()).await
+}
+
+/// Deletes the change files of chains before `oldest`: a deposed leader's, or those whose base an
+/// operator has deleted.
+pub(crate) async fn delete_orphans(client: &Client, oldest: &Base) -> io::Result<()> {
+    let prefix = oldest.all_changes_prefix();
+    let files = within(TIMEOUT, Box::pin(client.list(&prefix))).await?;
+    for file in files {
+        if oldest.is_newer_than(&file.name) {
+            delete(client, file.name).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn delete(client: &Client, name: String) -> io::Result<()> {
+    within(TIMEOUT, Box::pin(client.delete(&name))).await
+}

@@ -1,0 +1,234 @@
+//! The background work on a cluster's chains: reads them back, deletes the superseded ones, and
+//! tells what can be restored.
+//!
+//! Invariants
+//! - A chain supersedes another only after its base has been read back intact.
+//! - A pass reads from the current chain and from one older chain, at most [`MAX_FILES_PER_CHAIN`]
+//!   files of each. Before a deletion, it also reads those retained bases that it has never read.
+//! - Until the current chain has caught up, the one before it is kept, because it may reach
+//!   further.
+
+mod ranges;
+#[cfg(test)]
+mod tests;
+mod verifier;
+
+use std::{collections::BTreeMap, io, time::Instant};
+
+use strongroom_base::errors::format_chain;
+
+pub use self::ranges::{ChainDamage, ChainPoint, ChainSummary, restorable_ranges};
+use self::verifier::{ChainVerifier, ExpectedEnd};
+use crate::{
+    chain::{names::Base, store},
+    destination::Client,
+    retention::{Ownership, chains::ChainRetention},
+};
+
+/// More than a chain grows between two passes.
+const MAX_FILES_PER_CHAIN: usize = 1000;
+
+#[derive(Debug, thiserror::Error)]
+pub enum MaintenanceError {
+    #[error("the backup's files could not be listed")]
+    List(#[source] io::Error),
+    #[error("chain {0} could not be read back, so no chain is deleted")]
+    Read(String, #[source] io::Error),
+    #[error("chain {0} could not be deleted")]
+    Delete(String, #[source] io::Error),
+}
+
+/// The chain that the leader is extending.
+#[derive(Clone, Debug)]
+pub struct CurrentChain {
+    pub base: Base,
+    /// Its files through this log index have been written.
+    pub through: u64,
+    /// It has every change that the chain before it has.
+    pub has_caught_up: bool,
+}
+
+/// What the passes so far have learned about one destination.
+#[derive(Default)]
+pub struct ChainMaintenance {
+    chains: BTreeMap<Base, ChainVerifier>,
+    is_listed: bool,
+}
+
+/// The inputs of one pass.
+pub struct MaintenancePass<'p> {
+    pub client: &'p Client,
+    pub retention: &'p ChainRetention,
+    pub current: Option<&'p CurrentChain>,
+    pub now: Instant,
+}
+
+impl ChainMaintenance {
+    /// All chains at the destination. `None` if the last pass could not list them.
+    pub fn summaries(&self) -> Option<BTreeMap<Base, ChainSummary>> {
+        let chains = self.chains.iter();
+        self.is_listed.then(|| {
+            chains
+                .map(|(base, chain)| (base.clone(), chain.summary.clone()))
+                .collect()
+        })
+    }
+
+    /// Runs one pass. After an error, [`ChainMaintenance::summaries`] has what it got to.
+    pub async fn run(&mut self, pass: &MaintenancePass<'_>) -> Result<(), MaintenanceError> {
+        self.is_listed = false;
+        Box::pin(self.list(pass))
+            .await
+            .map_err(MaintenanceError::List)?;
+        self.is_listed = true;
+
+        if let Some(current) = pass.current {
+            if !self.chains.contains_key(&current.base) {
+                return Ok(());
+            }
+            self.verify(pass, &current.base, MAX_FILES_PER_CHAIN)
+                .await?;
+        }
+        // Before the deletions, so that what it finds counts for them.
+        Box::pin(self.verify_an_older_chain(pass)).await;
+        Box::pin(self.prune(pass)).await
+    }
+
+    async fn list(&mut self, pass: &MaintenancePass<'_>) -> io::Result<()> {
+        let bases = store::bases(pass.client, &pass.retention.cluster).await?;
+        self.chains.retain(|base, _| bases.contains_key(base));
+        for (base, version) in bases {
+            let chain = self.chains.entry(base).or_default();
+            chain.is_closed &= chain.base_version == version;
+            chain.base_version = version;
+        }
+        let open = self.chains.iter().filter(|(_, chain)| !chain.is_closed);
+        let open: Vec<_> = open.map(|(base, _)| base.clone()).collect();
+        for base in open {
+            Box::pin(self.advance(pass, &base, 0)).await?;
+        }
+        Ok(())
+    }
+
+    async fn advance(
+        &mut self,
+        pass: &MaintenancePass<'_>,
+        base: &Base,
+        max_files: usize,
+    ) -> io::Result<()> {
+        let expected = match pass.current {
+            Some(current) if *base == current.base => ExpectedEnd::AtLeast(current.through),
+            Some(current) if *base < current.base => ExpectedEnd::LastFile,
+            // It may become the current chain during this pass.
+            Some(_) | None => ExpectedEnd::AtLeast(0),
+        };
+        match self.chains.get_mut(base) {
+            Some(chain) => {
+                chain
+                    .advance(pass.client, base, expected, max_files, pass.now)
+                    .await
+            }
+            None => Ok(()),
+        }
+    }
+
+    async fn verify(
+        &mut self,
+        pass: &MaintenancePass<'_>,
+        base: &Base,
+        max_files: usize,
+    ) -> Result<(), MaintenanceError> {
+        let result = Box::pin(self.advance(pass, base, max_files)).await;
+        if let Some(chain) = self.chains.get_mut(base) {
+            let error = result.as_ref().err();
+            chain.summary.read_error = error.map(|error| {
+                format!(
+                    "chain {} could not be read back: {}",
+                    base.chain(),
+                    format_chain(error)
+                )
+            });
+        }
+        result.map_err(|error| MaintenanceError::Read(base.chain(), error))
+    }
+
+    /// The chains take turns, the newest first.
+    async fn verify_an_older_chain(&mut self, pass: &MaintenancePass<'_>) {
+        let closed = self
+            .chains
+            .iter_mut()
+            .rev()
+            .filter(|(_, chain)| chain.is_closed);
+        let Some((base, chain)) = closed.min_by_key(|(_, chain)| chain.visited_at) else {
+            return;
+        };
+        chain.visited_at = Some(pass.now);
+        let base = base.clone();
+        // The chain's summary reports the error. It need not stop the retention.
+        let _ = self.verify(pass, &base, MAX_FILES_PER_CHAIN).await;
+    }
+
+    async fn prune(&mut self, pass: &MaintenancePass<'_>) -> Result<(), MaintenanceError> {
+        let expired = loop {
+            let (expired, unverified) = self.plan(pass);
+            match unverified {
+                // This ends: afterwards, the base is verified or damaged.
+                Some(base) => self.verify(pass, &base, 1).await?,
+                None => break expired,
+            }
+        };
+        for base in &expired {
+            if let Some(chain) = self.chains.get_mut(base) {
+                // If the deletion is interrupted, the next pass lists what is left.
+                chain.is_closed = false;
+            }
+            let deleted = Box::pin(store::delete_chain(pass.client, base)).await;
+            deleted.map_err(|error| MaintenanceError::Delete(base.chain(), error))?;
+            self.chains.remove(base);
+        }
+        if !expired.is_empty()
+            && let Some(oldest) = self.chains.keys().next()
+            && let Err(error) = Box::pin(store::delete_orphans(pass.client, oldest)).await
+        {
+            tracing::warn!(%error, "change files without a base snapshot may remain in the backup");
+        }
+        Ok(())
+    }
+
+    /// The chains to delete, and a base that must be verified first.
+    fn plan(&self, pass: &MaintenancePass<'_>) -> (Vec<Base>, Option<Base>) {
+        let is_damaged = |base: &Base| {
+            self.chains
+                .get(base)
+                .is_some_and(|chain| chain.summary.damage.is_some())
+        };
+        let counts = |base: &Base| {
+            pass.retention.ownership(base, is_damaged(base)) == Ownership::Own
+                && pass.current.is_none_or(|current| *base <= current.base)
+        };
+        let all: Vec<_> = self.chains.keys().cloned().collect();
+        let Some(newest) = all.iter().rfind(|base| counts(base)) else {
+            return (Vec::new(), None);
+        };
+
+        let mut retention = pass.retention.clone();
+        if !pass
+            .current
+            .is_some_and(|current| current.has_caught_up && current.base == *newest)
+        {
+            retention.retain = retention.retain.max(2);
+        }
+        let expired = retention.superseded(&all, newest, is_damaged);
+        let Some(last_expired) = expired.last() else {
+            return (Vec::new(), None);
+        };
+        let unverified = self
+            .chains
+            .iter()
+            .find(|(base, chain)| base > last_expired && counts(base) && !chain.is_base_verified());
+        (
+            expired.into_iter().cloned().collect(),
+            unverified.map(|(base, _)| base.clone()),
+        )
+    }
+}

@@ -1,0 +1,124 @@
+//! Joins chains into the ranges that can be restored. Does no I/O.
+
+use strongroom_core::backup::RestorableRange;
+
+use crate::chain::names::Base;
+
+/// A state in a chain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChainPoint {
+    pub index: u64,
+    pub time_ms: u64,
+}
+
+/// Why a chain cannot be restored in full.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChainDamage {
+    #[error("{0} is damaged")]
+    File(String),
+    #[error("the change file after index {after} of chain {chain} is missing")]
+    MissingFile { chain: String, after: u64 },
+}
+
+/// What is known about a chain.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChainSummary {
+    /// The last state before any damage. `None` if the base is damaged, or the chain is not listed
+    /// yet.
+    pub end: Option<ChainPoint>,
+    pub damage: Option<ChainDamage>,
+    /// Why the last attempt to read it back failed.
+    pub read_error: Option<String>,
+    /// Its files have been read back and are intact through this log index. 0 if none are.
+    pub verified_index: u64,
+}
+
+/// `chains`: oldest first.
+pub fn restorable_ranges<'c>(
+    chains: impl IntoIterator<Item = (&'c Base, &'c ChainSummary)>,
+) -> Vec<RestorableRange> {
+    let mut ranges: Vec<RestorableRange> = Vec::new();
+    for (base, summary) in chains {
+        let continued = ranges
+            .last_mut()
+            .filter(|range| range.timeline == base.timeline && range.until_index >= base.index);
+        match (continued, summary.end) {
+            (Some(range), Some(end)) => {
+                range.until_index = range.until_index.max(end.index);
+                range.until_ms = range.until_ms.max(end.time_ms);
+            }
+            // From its start on, a restore would select the damaged base.
+            (Some(range), None) => {
+                range.until_index = range.from_index.max(base.index.saturating_sub(1));
+                range.until_ms = range.until_ms.min(base.time_ms.saturating_sub(1));
+            }
+            (None, Some(end)) => ranges.push(RestorableRange {
+                timeline: base.timeline.clone(),
+                from_index: base.index,
+                from_ms: base.time_ms,
+                until_index: end.index,
+                until_ms: end.time_ms,
+            }),
+            (None, None) => {}
+        }
+    }
+    ranges
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gaps_damaged_bases_and_timelines_separate_ranges() {
+        let chains = [
+            ("a", 10, Some(21)),
+            ("a", 20, Some(30)),
+            ("a", 35, Some(41)),
+            ("a", 40, None),
+            ("a", 50, Some(60)),
+            ("b", 55, Some(55)),
+        ];
+        let chains = chains.map(|(timeline, index, end)| {
+            let base = Base {
+                time_ms: index * 10,
+                cluster: String::new(),
+                timeline: timeline.to_owned(),
+                index,
+                sha256: String::new(),
+            };
+            let end = end.map(|index| ChainPoint {
+                index,
+                time_ms: index * 10,
+            });
+            (
+                base,
+                ChainSummary {
+                    end,
+                    ..ChainSummary::default()
+                },
+            )
+        });
+        let ranges = restorable_ranges(chains.iter().map(|(base, summary)| (base, summary)));
+        let ranges: Vec<_> = ranges
+            .iter()
+            .map(|range| {
+                (
+                    &*range.timeline,
+                    range.from_index,
+                    range.until_index,
+                    range.until_ms,
+                )
+            })
+            .collect();
+        assert_eq!(
+            ranges,
+            [
+                ("a", 10, 30, 300),
+                ("a", 35, 39, 399),
+                ("a", 50, 60, 600),
+                ("b", 55, 55, 550)
+            ]
+        );
+    }
+}

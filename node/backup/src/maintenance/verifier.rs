@@ -1,0 +1,187 @@
+//! Reads one chain back, a part at a time, and compares each file with the digest in its name.
+//! Needs no key.
+//!
+//! Invariants
+//! - Only a complete download with another digest is damage. A failed one is an error.
+//! - A file counts as damaged until it has been read back intact.
+
+use std::{
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    io,
+    time::{Duration, Instant},
+};
+
+use super::ranges::{ChainDamage, ChainPoint, ChainSummary};
+use crate::{
+    chain::{
+        file::sha256_of_stream,
+        names::Base,
+        store::{self, BASE_TIMEOUT, TIMEOUT, within},
+    },
+    destination::Client,
+};
+
+/// A chain that has been read to its end is read again after this time.
+const REVERIFY_AFTER: Duration = Duration::from_secs(24 * 3600);
+/// One call starts no download after this time.
+const MAX_READING_TIME: Duration = Duration::from_secs(60);
+
+/// How far a chain must reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ExpectedEnd {
+    /// It is being extended, and had reached this index before the listing. A listing can miss a
+    /// later file and include its successor.
+    AtLeast(u64),
+    /// It has a successor, so each of its files must be reachable from the base.
+    LastFile,
+}
+
+/// A file in the unbroken sequence of a chain.
+struct ChainFile {
+    name: String,
+    version: String,
+    /// The SHA-256 in hex, or its start.
+    digest: String,
+    end: ChainPoint,
+}
+
+/// The progress of one chain's verification.
+#[derive(Default)]
+pub(super) struct ChainVerifier {
+    /// Of the base's file, in the last listing.
+    pub(super) base_version: String,
+    pub(super) summary: ChainSummary,
+    /// It has been listed since it got a successor.
+    pub(super) is_closed: bool,
+    /// When it last had its turn among the older chains.
+    pub(super) visited_at: Option<Instant>,
+    /// The number of files that were read back intact, the base included.
+    verified_files: usize,
+    /// Of the names and versions of those files.
+    fingerprint: u64,
+    started_at: Option<Instant>,
+    damaged_file: Option<String>,
+}
+
+impl ChainVerifier {
+    pub(super) fn is_base_verified(&self) -> bool {
+        self.verified_files > 0
+    }
+
+    /// Lists the chain, reads up to `max_files` of the files that are not verified yet, and updates
+    /// the summary.
+    pub(super) async fn advance(
+        &mut self,
+        client: &Client,
+        base: &Base,
+        expected: ExpectedEnd,
+        max_files: usize,
+        now: Instant,
+    ) -> io::Result<()> {
+        let (files, last_listed) = self.list(client, base).await?;
+        let is_stale = max_files > 0
+            && (self.verified_files == files.len() || self.damaged_file.is_some())
+            && self
+                .started_at
+                .is_some_and(|at| now.duration_since(at) >= REVERIFY_AFTER);
+        if is_stale || self.fingerprint != fingerprint(&files, self.verified_files) {
+            self.verified_files = 0;
+        }
+        if self.verified_files == 0 {
+            self.started_at = Some(now);
+        }
+        let read = self.read(client, &files, max_files).await;
+        self.fingerprint = fingerprint(&files, self.verified_files);
+
+        self.is_closed = expected == ExpectedEnd::LastFile;
+        let expected = match expected {
+            ExpectedEnd::AtLeast(index) => index,
+            ExpectedEnd::LastFile => last_listed,
+        };
+        self.summarize(base, &files, expected);
+        read
+    }
+
+    /// The unbroken sequence, and the highest index in any of the chain's files.
+    async fn list(&self, client: &Client, base: &Base) -> io::Result<(Vec<ChainFile>, u64)> {
+        let mut versions = store::links(client, base).await?;
+        let last_listed = versions.keys().map(|link| link.through).max();
+        let mut files = vec![ChainFile {
+            name: base.name(),
+            version: self.base_version.clone(),
+            digest: base.sha256.clone(),
+            end: ChainPoint {
+                index: base.index,
+                time_ms: base.time_ms,
+            },
+        }];
+        for link in base.select(versions.keys().cloned().collect()) {
+            files.push(ChainFile {
+                name: base.name_of(&link),
+                version: versions.remove(&link).unwrap_or_default(),
+                end: ChainPoint {
+                    index: link.through,
+                    time_ms: link.last_ms,
+                },
+                digest: link.own,
+            });
+        }
+        Ok((files, last_listed.unwrap_or(base.index)))
+    }
+
+    async fn read(
+        &mut self,
+        client: &Client,
+        files: &[ChainFile],
+        max_files: usize,
+    ) -> io::Result<()> {
+        let started = Instant::now();
+        for file in files.iter().skip(self.verified_files).take(max_files) {
+            let timeout = if self.verified_files == 0 {
+                BASE_TIMEOUT
+            } else {
+                TIMEOUT
+            };
+            let download = client.read_with(&file.name, |content| sha256_of_stream(content));
+            if !within(timeout, Box::pin(download))
+                .await??
+                .starts_with(&file.digest)
+            {
+                self.damaged_file = Some(file.name.clone());
+                break;
+            }
+            self.damaged_file.take_if(|name| *name == file.name);
+            self.verified_files += 1;
+            if started.elapsed() >= MAX_READING_TIME {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn summarize(&mut self, base: &Base, files: &[ChainFile], expected_index: u64) {
+        let is_damaged = |file: &ChainFile| self.damaged_file.as_ref() == Some(&file.name);
+        let intact = files.iter().take_while(|file| !is_damaged(file));
+        let end = intact.last().map(|file| file.end);
+        let damage = match (files.iter().find(|file| is_damaged(file)), end) {
+            (Some(file), _) => Some(ChainDamage::File(file.name.clone())),
+            (None, Some(end)) if end.index < expected_index => Some(ChainDamage::MissingFile {
+                chain: base.chain(),
+                after: end.index,
+            }),
+            (None, _) => None,
+        };
+        let verified = files.iter().take(self.verified_files).next_back();
+        self.summary.verified_index = verified.map_or(0, |file| file.end.index);
+        self.summary.end = end;
+        self.summary.damage = damage;
+    }
+}
+
+fn fingerprint(files: &[ChainFile], count: usize) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for file in files.iter().take(count) {
+        (&file.name, &file.version).hash(&mut hasher);
+    }
+    hasher.finish()
+}

@@ -1,0 +1,105 @@
+//! The ownership and order of the chains of a continuous backup.
+//!
+//! A base snapshot's name has its cluster and timeline. Names sort in the order of creation,
+//! because a leader dates a new base after all that exist, whatever its clock says.
+
+use super::{Candidate, Ownership};
+use crate::chain::names::Base;
+
+/// Whether `retain` applies to the chains from before a restore or a quorum recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EarlierTimelines {
+    /// They are neither counted nor deleted: the operator may still be looking for the right point
+    /// in them.
+    Kept,
+    /// The configuration was written with `delete_earlier_timelines` since.
+    Counted,
+}
+
+/// The backup that applies its retention. IDs are in hex.
+#[derive(Clone, Debug)]
+pub struct ChainRetention {
+    pub cluster: String,
+    pub timeline: String,
+    pub retain: u32,
+    pub earlier_timelines: EarlierTimelines,
+}
+
+impl ChainRetention {
+    pub fn ownership(&self, base: &Base, is_damaged: bool) -> Ownership {
+        if base.cluster != self.cluster {
+            Ownership::Foreign
+        } else if base.timeline != self.timeline && self.earlier_timelines == EarlierTimelines::Kept
+        {
+            Ownership::History
+        } else if is_damaged {
+            Ownership::Damaged
+        } else {
+            Ownership::Own
+        }
+    }
+
+    /// The chains that `newest` supersedes, oldest first. None if it is not among `all`.
+    pub fn superseded<'b>(
+        &self,
+        all: &'b [Base],
+        newest: &Base,
+        is_damaged: impl Fn(&Base) -> bool,
+    ) -> Vec<&'b Base> {
+        let candidate = |base: &'b Base| Candidate {
+            file: base,
+            ownership: self.ownership(base, is_damaged(base)),
+            position: base,
+        };
+        let Some(newest) = all.iter().find(|base| *base == newest) else {
+            return Vec::new();
+        };
+        super::superseded(all.iter().map(candidate), &candidate(newest), self.retain)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        EarlierTimelines::{Counted, Kept},
+        *,
+    };
+
+    fn base(time_ms: u64, timeline: char) -> Base {
+        Base {
+            time_ms,
+            cluster: String::new(),
+            timeline: timeline.to_string(),
+            index: 0,
+            sha256: String::new(),
+        }
+    }
+
+    #[test]
+    fn earlier_timelines_are_kept_until_they_count() {
+        // One letter for each chain, which names its timeline.
+        for (chains, current, retain, earlier, want) in [
+            ("aab", 2, 1, Kept, &[][..]),
+            ("aab", 2, 1, Counted, &[0, 1]),
+            ("aab", 2, 2, Counted, &[0]),
+            ("abccc", 4, 2, Kept, &[2]),
+            ("bbb", 1, 1, Kept, &[0]),
+            ("bbb", 9, 1, Counted, &[]),
+        ] {
+            let all: Vec<_> = (0..)
+                .zip(chains.chars())
+                .map(|(at, id)| base(at, id))
+                .collect();
+            let current = base(current, chains.chars().last().unwrap());
+            let retention = ChainRetention {
+                cluster: String::new(),
+                timeline: current.timeline.clone(),
+                retain,
+                earlier_timelines: earlier,
+            };
+            let found = retention.superseded(&all, &current, |_| false);
+            let found: Vec<_> = found.iter().map(|base| base.time_ms).collect();
+            assert_eq!(found, want, "{chains} {retain} {earlier:?}");
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Decides which snapshots and backup chains may be deleted. Does no I/O.
+//!
+//! [`snapshots`] and [`chains`] establish whose a file is and where it stands in the history.
+//! [`superseded`] is the one rule for both.
+//!
+//! Invariants
+//! - A file is deleted only if it is provably the caller's own, and `retain` intact files of its
+//!   own are newer.
+//! - The newest file is never deleted, nor is one with a later state, nor one that a restore has
+//!   made history.
+
+pub mod chains;
+#[cfg(test)]
+mod properties;
+pub mod snapshots;
+
+/// What is known about a file, from the view of the schedule or backup that applies its retention.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ownership {
+    Own,
+    /// Its own, but it cannot be restored in full, so it supersedes nothing.
+    Damaged,
+    /// Its own, from before a restore.
+    History,
+    /// Of another cluster, schedule or product.
+    Foreign,
+    /// Of this schedule, or of another one with the same location.
+    Ambiguous,
+    Unknown,
+}
+
+/// A snapshot or a chain. A greater `position` is a later state.
+struct Candidate<'f, F, P> {
+    file: &'f F,
+    ownership: Ownership,
+    position: P,
+}
+
+/// The files that may be deleted, oldest first. `newest` is the one that was written last.
+fn superseded<'f, F, P: Ord>(
+    files: impl Iterator<Item = Candidate<'f, F, P>>,
+    newest: &Candidate<'f, F, P>,
+    retain: u32,
+) -> Vec<&'f F> {
+    use Ownership::{Damaged, Foreign, Own, Unknown};
+    if matches!(newest.ownership, Damaged | Foreign | Unknown) {
+        return Vec::new();
+    }
+    let mut older: Vec<_> = files
+        .filter(|file| file.position < newest.position && matches!(file.ownership, Own | Damaged))
+        .collect();
+    older.sort_by(|a, b| a.position.cmp(&b.position));
+
+    let mut kept = 1;
+    while kept < retain
+        && let Some(file) = older.pop()
+    {
+        kept += u32::from(file.ownership == Own);
+    }
+    older.into_iter().map(|candidate| candidate.file).collect()
+}

@@ -1,0 +1,239 @@
+//! Runs the verification and retention of the chains beside the writer, and keeps their results.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use strongroom_backup::{
+    chain::names::Base,
+    destination::Client,
+    maintenance::{
+        ChainDamage, ChainMaintenance, ChainPoint, ChainSummary, CurrentChain, MaintenanceError,
+        MaintenancePass, restorable_ranges,
+    },
+    retention::chains::ChainRetention,
+};
+use strongroom_core::backup::BackupInventory;
+use tokio::task::JoinSet;
+
+use super::{attempts::Attempts, tail::ChainTail};
+
+/// The time between passes, unless a new chain starts.
+const PASS_INTERVAL: Duration = Duration::from_secs(300);
+/// The least age at which the replacement of a damaged chain is itself replaced. It doubles each
+/// time, so that a destination that damages every file is not flooded with base snapshots.
+const REPLACEMENT_DELAY: Duration = Duration::from_secs(60);
+
+struct FinishedPass {
+    maintenance: ChainMaintenance,
+    current: Option<CurrentChain>,
+    result: Result<(), MaintenanceError>,
+}
+
+/// The verification and retention for one writer.
+pub(super) struct Maintainer {
+    retention: ChainRetention,
+    /// Empty while a pass has it.
+    maintenance: ChainMaintenance,
+    task: JoinSet<FinishedPass>,
+    started_at: Option<Instant>,
+    /// A pass for the current chain is due as soon as that has caught up.
+    is_requested: bool,
+    pub(super) attempts: Attempts,
+    /// `None` until a pass has listed the destination.
+    chains: Option<BTreeMap<Base, ChainSummary>>,
+    /// The last chain that was damaged while it was the current one, until a later one is verified.
+    damaged: Option<(Base, ChainDamage)>,
+    /// Chains in a row that were damaged while they were the current one.
+    damaged_in_a_row: u32,
+}
+
+impl Maintainer {
+    pub(super) fn new(retention: ChainRetention) -> Self {
+        Self {
+            retention,
+            maintenance: ChainMaintenance::default(),
+            task: JoinSet::new(),
+            started_at: None,
+            is_requested: false,
+            attempts: Attempts::default(),
+            chains: None,
+            damaged: None,
+            damaged_in_a_row: 0,
+        }
+    }
+
+    pub(super) fn request_pass(&mut self) {
+        self.is_requested = true;
+    }
+
+    /// Starts a pass if one is due. A backup that `is_failing` does not wait for its chain to catch
+    /// up, because it may need the space.
+    pub(super) fn start_if_due(
+        &mut self,
+        client: &Arc<Client>,
+        current: Option<CurrentChain>,
+        is_failing: bool,
+    ) {
+        let has_caught_up = current.as_ref().is_some_and(|chain| chain.has_caught_up);
+        let is_overdue = self
+            .started_at
+            .is_none_or(|at| at.elapsed() >= PASS_INTERVAL);
+        let is_due = (has_caught_up && self.is_requested)
+            || ((has_caught_up || is_failing) && (is_overdue || self.attempts.errors > 0));
+        if !is_due || !self.task.is_empty() || !self.attempts.is_due() {
+            return;
+        }
+        self.is_requested &= !has_caught_up;
+        let now = Instant::now();
+        self.started_at = Some(now);
+
+        let (client, retention) = (Arc::clone(client), self.retention.clone());
+        let mut maintenance = std::mem::take(&mut self.maintenance);
+        self.task.spawn(async move {
+            let pass = MaintenancePass {
+                client: &client,
+                retention: &retention,
+                current: current.as_ref(),
+                now,
+            };
+            let result = Box::pin(maintenance.run(&pass)).await;
+            FinishedPass {
+                maintenance,
+                current,
+                result,
+            }
+        });
+    }
+
+    /// Takes the result of a pass that has finished, if there is one.
+    pub(super) fn collect(&mut self) -> Option<PassOutcome> {
+        let pass = match self.task.try_join_next()? {
+            Ok(pass) => pass,
+            Err(error) => {
+                self.attempts.record::<()>(Err(error));
+                return None;
+            }
+        };
+        self.attempts.record(pass.result);
+        self.maintenance = pass.maintenance;
+        let chains = self.maintenance.summaries()?;
+        self.report_new_damage(&chains);
+
+        let mut outcome = PassOutcome {
+            chains: chains.len(),
+            missing_base: None,
+        };
+        if let Some(CurrentChain { base, .. }) = pass.current {
+            match chains.get(&base) {
+                Some(summary) => self.track_damage(base, summary),
+                None => outcome.missing_base = Some(base),
+            }
+        }
+        self.chains = Some(chains);
+        Some(outcome)
+    }
+
+    fn report_new_damage(&self, chains: &BTreeMap<Base, ChainSummary>) {
+        for (base, summary) in chains {
+            let before = self.chains.as_ref().and_then(|chains| chains.get(base));
+            if let Some(damage) = &summary.damage
+                && before.is_none_or(|before| before.damage.is_none())
+            {
+                tracing::error!(%damage, "a backup chain cannot be restored in full");
+                metrics::counter!("strongroom.backup.gaps_total").increment(1);
+            }
+        }
+    }
+
+    fn track_damage(&mut self, current: Base, summary: &ChainSummary) {
+        if let Some(damage) = &summary.damage {
+            if self
+                .damaged
+                .as_ref()
+                .is_none_or(|(base, _)| *base != current)
+            {
+                self.damaged_in_a_row = self.damaged_in_a_row.saturating_add(1);
+            }
+            self.damaged = Some((current, damage.clone()));
+        } else if summary.verified_index > 0 {
+            self.damaged = None;
+            // Only a change file that was read back shows that the destination works again.
+            if summary.verified_index > current.index {
+                self.damaged_in_a_row = 0;
+            }
+        }
+    }
+
+    /// Whether the chain of `base`, which became the current one `age` ago, is due to be replaced.
+    pub(super) fn needs_replacement(&self, base: &Base, age: Duration) -> bool {
+        self.damaged
+            .as_ref()
+            .is_some_and(|(damaged, _)| damaged == base)
+            && age >= replacement_delay(self.damaged_in_a_row)
+    }
+
+    /// The backup's error, from the damage of the current chain until its successor is verified.
+    pub(super) fn damage_error(&self) -> Option<String> {
+        let (_, damage) = self.damaged.as_ref()?;
+        Some(format!("{damage}; a new chain replaces the damaged one"))
+    }
+
+    /// What can be restored, including what was added to `tail` since the last pass.
+    pub(super) fn inventory(
+        &mut self,
+        revision: &str,
+        tail: Option<&ChainTail>,
+    ) -> Option<BackupInventory> {
+        let chains = self.chains.as_mut()?;
+        let mut verified_index = 0;
+        if let Some(tail) = tail {
+            let summary = chains.entry(tail.base.clone()).or_default();
+            if summary.damage.is_none() {
+                summary.end = Some(ChainPoint {
+                    index: tail.through,
+                    time_ms: tail.last_ms,
+                });
+            }
+            verified_index = summary.verified_index;
+        }
+        let error = |summary: &ChainSummary| {
+            let damage = summary.damage.as_ref().map(ToString::to_string);
+            damage.or_else(|| summary.read_error.clone())
+        };
+        Some(BackupInventory {
+            revision: revision.to_owned(),
+            ranges: restorable_ranges(&*chains),
+            verification_errors: chains.values().filter_map(error).collect(),
+            verified_index,
+        })
+    }
+}
+
+/// What the writer must know about a finished pass.
+pub(super) struct PassOutcome {
+    /// The number of chains at the destination.
+    pub(super) chains: usize,
+    /// The base of the chain that was current, if it was not in the listing.
+    pub(super) missing_base: Option<Base>,
+}
+
+fn replacement_delay(damaged_in_a_row: u32) -> Duration {
+    match damaged_in_a_row.checked_sub(2) {
+        Some(doublings) => REPLACEMENT_DELAY.saturating_mul(2_u32.saturating_pow(doublings)),
+        None => Duration::ZERO,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_damaged_chain_is_replaced_at_once() {
+        let delays = [1, 2, 3, 4].map(|count| replacement_delay(count).as_secs());
+        assert_eq!(delays, [0, 60, 120, 240]);
+    }
+}

@@ -1,0 +1,239 @@
+//! Reads from snapshots, in directories and buckets, which seal keys they need.
+//!
+//! Invariants
+//! - A location that cannot be listed, or a file that cannot be read, is unknown, not empty.
+//! - The needs are read from the file itself, once for each version of it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    io,
+    os::unix::fs::MetadataExt as _,
+    time::{Duration, Instant},
+};
+
+use serde::{Deserialize, Serialize};
+use strongroom_backup::{
+    chain::store::{BASE_TIMEOUT, within},
+    destination::{Client, Listed},
+    snapshot::{archive, needs::Collector},
+};
+use strongroom_base::errors::format_chain;
+use strongroom_core::{
+    destination::{Destination, StorageType},
+    storage::StorageError,
+};
+use strongroom_seal::physical::PhysicalKeyName;
+
+use crate::backup::{
+    locations::LocationError,
+    names::{SUFFIX, taken_at},
+};
+
+/// A file that could not be read is tried again after this time.
+pub(in crate::backup) const RETRY: Duration = Duration::from_secs(30);
+
+/// One snapshot file or backup chain.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RetainedSnapshot {
+    pub(crate) path: String,
+    pub(crate) keys: Vec<PhysicalKeyName>,
+    /// Why `keys` is unknown.
+    pub(crate) error: Option<String>,
+}
+
+/// Why it is unknown which snapshots or chains exist.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::backup) enum ScanError {
+    #[error("{url} cannot be listed ({}){}", format_chain(.error), deletion_hint(.api_path.as_deref()))]
+    List {
+        url: String,
+        error: io::Error,
+        /// Where an operator deletes the location.
+        api_path: Option<String>,
+    },
+    #[error("they are still being read, or their location does not respond; try again")]
+    Pending,
+    #[error(transparent)]
+    Location(#[from] LocationError),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
+fn deletion_hint(api_path: Option<&str>) -> String {
+    api_path.map_or_else(String::new, |path| {
+        format!("; if those files are gone, delete {path}")
+    })
+}
+
+/// Waits for `scan` until `deadline`. An error becomes the text that the seal key report sends to
+/// the leader.
+pub(in crate::backup) async fn report_by<T>(
+    deadline: Instant,
+    scan: impl Future<Output = Result<T, ScanError>>,
+) -> Result<T, String> {
+    let result = tokio::time::timeout_at(deadline.into(), scan).await;
+    result
+        .unwrap_or(Err(ScanError::Pending))
+        .map_err(|error| format_chain(&error))
+}
+
+/// Where the snapshots of one schedule are.
+pub(super) struct SnapshotSource {
+    pub(super) destination: Destination,
+    pub(super) file_prefix: String,
+    /// Where an operator deletes the location.
+    pub(super) api_path: Option<String>,
+}
+
+struct CachedNeeds {
+    version: String,
+    read_at: Instant,
+    snapshot: RetainedSnapshot,
+}
+
+/// What earlier scans have read, by path or URL.
+#[derive(Default)]
+pub(in crate::backup) struct KeyNeedsCache {
+    files: HashMap<String, CachedNeeds>,
+    used: BTreeSet<String>,
+}
+
+impl KeyNeedsCache {
+    /// The needs of this `version` of the file at `path`. Awaits `read` unless they are cached.
+    pub(in crate::backup) async fn get_or_read(
+        &mut self,
+        path: String,
+        version: String,
+        read: impl Future<Output = io::Result<Vec<PhysicalKeyName>>>,
+    ) -> RetainedSnapshot {
+        self.used.insert(path.clone());
+        if let Some(cached) = self.files.get(&path)
+            && cached.version == version
+            && (cached.snapshot.error.is_none() || cached.read_at.elapsed() < RETRY)
+        {
+            return cached.snapshot.clone();
+        }
+        let keys = read.await;
+        let snapshot = RetainedSnapshot {
+            path: path.clone(),
+            error: keys.as_ref().err().map(|error| format_chain(error)),
+            keys: keys.unwrap_or_default(),
+        };
+        let cached = CachedNeeds {
+            version,
+            read_at: Instant::now(),
+            snapshot: snapshot.clone(),
+        };
+        self.files.insert(path, cached);
+        snapshot
+    }
+
+    /// Forgets the files that were not requested since the last call.
+    pub(in crate::backup) fn evict_unused(&mut self) {
+        let used = std::mem::take(&mut self.used);
+        self.files.retain(|path, _| used.contains(path));
+    }
+
+    /// One result for each file of `sources`, sorted by path.
+    pub(super) async fn scan(
+        &mut self,
+        sources: Vec<SnapshotSource>,
+    ) -> Result<Vec<RetainedSnapshot>, ScanError> {
+        let mut snapshots = BTreeMap::new();
+        for source in sources {
+            let found = Box::pin(self.scan_source(&source)).await;
+            let found = found.map_err(|error| ScanError::List {
+                url: source.destination.url(""),
+                error,
+                api_path: source.api_path,
+            })?;
+            snapshots.extend(
+                found
+                    .into_iter()
+                    .map(|snapshot| (snapshot.path.clone(), snapshot)),
+            );
+        }
+        self.evict_unused();
+        Ok(snapshots.into_values().collect())
+    }
+
+    async fn scan_source(&mut self, source: &SnapshotSource) -> io::Result<Vec<RetainedSnapshot>> {
+        let (destination, prefix) = (&source.destination, &source.file_prefix);
+        let client = Client::open(destination, None).await?;
+        let mut files = client.list(&format!("{prefix}-")).await?;
+        files.retain(|file| taken_at(&file.name, prefix, SUFFIX).is_some());
+
+        let mut snapshots = Vec::new();
+        for file in files {
+            let path = if destination.storage_type == StorageType::Local {
+                destination.key(&file.name)
+            } else {
+                destination.url(&file.name)
+            };
+            let version = content_version(&file, &path).await;
+            let cache_version = version.as_ref().cloned().unwrap_or_default();
+            let mut is_not_found = false;
+            let read = async {
+                let keys = match version {
+                    Ok(_) => read_keys(&client, &file.name).await,
+                    Err(error) => Err(error),
+                };
+                keys.inspect_err(|error| is_not_found = error.kind() == io::ErrorKind::NotFound)
+            };
+            let snapshot = self.get_or_read(path, cache_version, Box::pin(read)).await;
+            // Retention may just have deleted it. A 404 alone does not prove that: it can be a
+            // proxy's.
+            if !is_not_found || !client.list(&file.name).await?.is_empty() {
+                snapshots.push(snapshot);
+            }
+        }
+        Ok(snapshots)
+    }
+}
+
+/// For a symbolic link, the version of its target.
+async fn content_version(file: &Listed, path: &str) -> io::Result<String> {
+    if file.is_regular {
+        return Ok(file.version.clone());
+    }
+    let target = tokio::fs::metadata(path).await?;
+    // Opening a pipe would block.
+    if !target.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    Ok(format!(
+        "{} {} {}.{}",
+        target.ino(),
+        target.len(),
+        target.ctime(),
+        target.ctime_nsec()
+    ))
+}
+
+/// Every key that a snapshot uses, also where one of several seals would be enough.
+pub(in crate::backup) async fn read_keys(
+    client: &Client,
+    name: &str,
+) -> io::Result<Vec<PhysicalKeyName>> {
+    let download = client.read_with(name, |file| {
+        let mut collector = Collector::new();
+        let snapshot = archive::read(file, |_, row| {
+            collector.add(&row.key, &row.value);
+            Ok(())
+        });
+        // A restore without `-force` opens the sealed checksums too.
+        collector.add(&[], &snapshot.map_err(io::Error::other)?.sealed);
+        let found = collector.finish().map_err(io::Error::other)?;
+        let wrappings = found.needs.wrappings().into_iter();
+        let versions: BTreeSet<_> = wrappings.map(|wrapping| wrapping.version).collect();
+        let keys = versions
+            .into_iter()
+            .flat_map(|version| found.config.keys_of_version(version));
+        Ok(keys.collect())
+    });
+    within(BASE_TIMEOUT, Box::pin(download)).await?
+}
