@@ -15,7 +15,7 @@
 use std::{env, fs, sync::LazyLock};
 
 use strongroom_api::fuzz::{self as api, FuzzTarget};
-use strongroom_backup::snapshot;
+use strongroom_backup::{chain, snapshot};
 use strongroom_config as config;
 use strongroom_methods::fuzz as methods;
 use strongroom_pki::fuzz as pki;
@@ -32,6 +32,7 @@ static PARSERS: LazyLock<Vec<FuzzTarget>> = LazyLock::new(|| {
         "ldap" => &[methods::LDAP],
         "frames" => &[raft::FRAMES],
         "segments" => &[raft::SEGMENTS],
+        "chains" => &[chain::fuzz::PARSERS],
         "snapshots" => &[snapshot::fuzz::PARSERS],
         "imports" => &[strongroom_import::snapshot::fuzz::PARSERS],
         name => panic!("there is no target {name}"),

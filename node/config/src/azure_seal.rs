@@ -36,7 +36,8 @@ pub(super) fn parse_stanza(reader: SealStanzaReader<'_>) -> Option<SealSettings>
     let [vault, name] = [VAULT_NAME, KEY_NAME]
         .map(|setting| cloud.take_required_name(setting, "-").to_ascii_lowercase());
 
-    let environment = AzureCloud::from_name(&cloud.take_string(ENVIRONMENT).unwrap_or_default());
+    let environment =
+        AzureCloud::from_name_or_alias(&cloud.take_string(ENVIRONMENT).unwrap_or_default());
     if environment.is_none() {
         cloud.add_error(
             "environment must be AzurePublicCloud, AzureChinaCloud or AzureUSGovernmentCloud",

@@ -86,6 +86,7 @@ impl UnsealedNode {
             log_hold: Arc::clone(&log_hold),
             flush: Flush::default(),
             health: ArcSwapOption::empty(),
+            inventory: ArcSwapOption::empty(),
         });
 
         let seal_signal = CancellationToken::new();

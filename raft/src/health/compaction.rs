@@ -48,6 +48,8 @@ const MAX_RETAINED_LOG_BYTES: u64 = 1 << 30;
 /// Stands for `None` in [`crate::Raft::hold_changes`]: no consumer of the change stream needs log
 /// entries to be kept.
 pub(crate) const NO_CHANGE_STREAM_HOLD: u64 = u64::MAX;
+/// Stands for [`crate::Raft::hold_all_changes`].
+pub(crate) const FULL_CHANGE_STREAM_HOLD: u64 = u64::MAX - 1;
 /// No log is kept for a member that has not responded for this many election timeouts. It catches
 /// up by snapshot if necessary.
 const UNREACHABLE_ELECTION_TIMEOUTS: u32 = 5;
@@ -302,7 +304,10 @@ impl CompactionTask {
     /// enough free space.
     fn change_consumer_index(&self) -> Option<u64> {
         let purged = self.log.last_purged().map_or(0, |id| id.index);
-        let after = self.change_stream_hold.load(Ordering::Relaxed);
+        let after = match self.change_stream_hold.load(Ordering::Relaxed) {
+            FULL_CHANGE_STREAM_HOLD => purged,
+            after => after,
+        };
         let can_continue = (purged..NO_CHANGE_STREAM_HOLD).contains(&after);
         if can_continue && self.vitals.free_space() == FreeSpace::Sufficient {
             Some(after)

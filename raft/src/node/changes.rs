@@ -4,7 +4,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use crate::{
-    health::compaction::NO_CHANGE_STREAM_HOLD,
+    health::compaction::{FULL_CHANGE_STREAM_HOLD, NO_CHANGE_STREAM_HOLD},
     net::guest::GuestProtocol,
     node::Raft,
     process::now,
@@ -40,6 +40,12 @@ impl Raft {
     pub fn hold_changes(&self, after: Option<u64>) {
         let after = after.unwrap_or(NO_CHANGE_STREAM_HOLD);
         self.0.change_stream_hold.store(after, Ordering::Relaxed);
+    }
+
+    /// Like [`Raft::hold_changes`], for all entries that the log still has. For the time after a
+    /// start, when the consumers do not know their positions yet.
+    pub fn hold_all_changes(&self) {
+        self.hold_changes(Some(FULL_CHANGE_STREAM_HOLD));
     }
 
     /// Lets peers that are not members, such as a DR secondary, connect to this node's cluster port

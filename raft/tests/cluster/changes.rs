@@ -126,6 +126,10 @@ async fn a_hold_keeps_the_log_until_it_is_released() {
     assert_eq!(purged(), after);
     let changes = stream(raft, after, last, 1000).await;
     assert_eq!(changes.last().unwrap().index, last);
+    raft.hold_all_changes();
+    let last = write_randomly(&cluster, &mut 2).await;
+    let changes = stream(raft, after, last, 1000).await;
+    assert_eq!((purged(), changes.last().unwrap().index), (after, last));
     raft.hold_changes(None);
     cluster.until("the release", |_| purged() > after).await;
     let gone = raft.changes(after, 1000).await;

@@ -67,6 +67,7 @@ const OPERATOR_PATTERNS: &[&str] = &[
     "storage/raft/backup/config",
     "storage/raft/backup/location",
     "storage/raft/backup/location/{name}",
+    "storage/raft/backup/new-chain",
     "storage/raft/backup/status",
     "storage/raft/configuration",
     "storage/raft/demote",

@@ -41,6 +41,13 @@ pub(super) fn destination(from: &str, options: &[String]) -> Result<Destination,
     {
         fields.entry("aws_s3_region").or_insert(region.into());
     }
+    if kind == "aws-s3"
+        && let Some(endpoint) = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]
+            .into_iter()
+            .find_map(|name| std::env::var(name).ok().filter(|url| !url.is_empty()))
+    {
+        fields.entry("aws_s3_endpoint").or_insert(endpoint.into());
+    }
     if kind == "azure-blob" && !fields.contains_key("azure_account_key") {
         fields
             .entry("azure_auth_mode")

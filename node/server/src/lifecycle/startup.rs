@@ -117,6 +117,8 @@ pub(super) async fn start_unsealed_node(
     let raft = Raft::start(stores, options, Some(transport))
         .await
         .map_err(|error| fatal(error.into()))?;
+    // Until `LogHold` knows what backup and DR replication need.
+    raft.hold_all_changes();
     raft.set_recorded_level(recorded_level);
     raft.set_scrub_options(config.storage.scrub);
 

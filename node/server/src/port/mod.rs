@@ -614,6 +614,16 @@ impl NodeSnapshots for NodePort {
         self.0.unsealed()?.backup.health.load().as_deref().copied()
     }
 
+    fn backup_inventory(&self) -> Option<strongroom_core::backup::BackupInventory> {
+        self.0
+            .unsealed()?
+            .backup
+            .inventory
+            .load()
+            .as_deref()
+            .cloned()
+    }
+
     fn timeline(&self) -> Option<String> {
         Some(hex::encode(self.0.unsealed()?.raft.state().timeline()))
     }

@@ -22,5 +22,5 @@ pub use self::{
     local::LocalNode,
     parts::NodeParts,
     shares::NodeShares,
-    snapshots::{Health, NodeSnapshots},
+    snapshots::{BackupInventory, Health, NodeSnapshots, RestorableRange},
 };

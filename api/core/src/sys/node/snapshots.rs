@@ -17,11 +17,45 @@ pub struct Health {
     pub is_failing: bool,
 }
 
+/// What the leader has found at the destination of continuous backup. It is not stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupInventory {
+    /// The revision of the configuration that it describes.
+    pub revision: String,
+    /// What can be restored, oldest first.
+    pub ranges: Vec<RestorableRange>,
+    /// One message for each chain that has a damaged, missing or unreadable file.
+    pub verification_errors: Vec<String>,
+    /// The current chain has been read back and is intact through this log index. 0 if not at all.
+    pub verified_index: u64,
+}
+
+/// A part of one timeline that a continuous backup holds without a gap. Bounds are inclusive, and
+/// times are milliseconds since the Unix epoch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestorableRange {
+    /// The timeline, in hexadecimal.
+    pub timeline: String,
+    /// The log index of the first state.
+    pub from_index: u64,
+    /// The time of the first state.
+    pub from_ms: u64,
+    /// The log index of the last state.
+    pub until_index: u64,
+    /// The time of the last state.
+    pub until_ms: u64,
+}
+
 /// Snapshots, restores, and the status of continuous backup.
 #[async_trait]
 pub trait NodeSnapshots: Send + Sync {
     /// The health of the continuous backup; `None` unless this node is the leader. Cheap.
     fn backup_health(&self) -> Option<Health> {
+        None
+    }
+    /// What the destination of continuous backup holds; `None` unless this node is the leader and
+    /// has listed it. Cheap.
+    fn backup_inventory(&self) -> Option<BackupInventory> {
         None
     }
     /// The ID of the timeline that this node's data belongs to, in hexadecimal, as continuous
