@@ -5,20 +5,24 @@
 //! ID (`Caller::owner`).
 
 use strongroom_kit::{
-    Cx, Data, Endpoints, Failure, KeyList, Response, UntypedParams, delete, list, read, write,
+    Cx, Data, Endpoints, Failure, KeyList, Response, UnsupportedField, UntypedParams, delete, list,
+    read, write,
 };
 
-use crate::{
-    kv_v1::{self, KvSecretPath, is_secret_path},
-    snapshots::{READ_SNAPSHOT_FIELDS, RECOVER_SNAPSHOT_FIELDS},
-};
+use crate::kv_v1::{self, KvSecretPath, is_secret_path};
+
+/// Vault documents this parameter of a recovery as a field. In a body, it would replace the secret.
+const RECOVERY_FIELDS: &[UnsupportedField] = &[UnsupportedField::refused(
+    "recover_snapshot_id",
+    "send it in the query or as X-Vault-Recover-Snapshot-Id, not in the body",
+)];
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("cubbyhole", "Stores secrets that only the token that wrote them can access", [
-        read  ("{*path}", read_secret,   "Reads a secret").unsupported(READ_SNAPSHOT_FIELDS),
-        list  ("{*path}", list_secrets,  "Lists the secrets and folders under a path").unsupported(READ_SNAPSHOT_FIELDS),
-        write ("{*path}", write_secret,  "Creates or replaces a secret with the fields of the request body").existence_check(secret_exists).unsupported(RECOVER_SNAPSHOT_FIELDS),
+        read  ("{*path}", read_secret,   "Reads a secret"),
+        list  ("{*path}", list_secrets,  "Lists the secrets and folders under a path"),
+        write ("{*path}", write_secret,  "Creates or replaces a secret with the fields of the request body").existence_check(secret_exists).unsupported(RECOVERY_FIELDS),
         delete("{*path}", delete_secret, "Permanently deletes a secret"),
     ])
 }

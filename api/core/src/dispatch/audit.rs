@@ -86,7 +86,7 @@ pub(super) async fn log_request<'a>(
 
 /// Whether executing the request has no side effect, so that it may run while its record is being
 /// written. Seal wrap would call the HSM; a use of the token is written to storage, and so is a
-/// wrapped response.
+/// wrapped response. A loaded snapshot may have seal wrap where the live mount has none.
 fn is_plain_lookup(authorized: &AuthorizedRequest<'_>) -> bool {
     let ResponseSource::Handler(target) = authorized.source else {
         return false;
@@ -95,6 +95,7 @@ fn is_plain_lookup(authorized: &AuthorizedRequest<'_>) -> bool {
         && target.mount.was_never_seal_wrapped()
         && !token_use::consumes_use(authorized.routed, authorized.caller)
         && authorized.routed.request.wrap_ttl.is_none()
+        && authorized.routed.request.snapshot.is_none()
 }
 
 /// Waits for a record. `sys/metrics` is served even if that fails: it is how operators learn that

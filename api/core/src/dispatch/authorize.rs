@@ -5,7 +5,7 @@ use strongroom_kit::{AuthRequirement, Capabilities, Operation, Request, Transact
 use super::{
     DispatchMode, Replay,
     authenticate::AuthenticatedRequest,
-    boundary, context, import, replay,
+    boundary, context, import, loaded_snapshot, replay,
     route::{RouteTarget, RoutedRequest},
     secondary, token_use,
 };
@@ -83,6 +83,7 @@ pub(super) async fn authorize<'a>(
                 (!is_permitted(routed, granted_by_policies, exists))
                     .then(ApiError::permission_denied)
             })
+            .or_else(|| loaded_snapshot::refusal(routed))
             .or_else(|| import::refusal_until_activated(routed)),
     };
     let refusal = import::refusal_while_incomplete(authenticated).or(refusal);
@@ -141,6 +142,9 @@ fn granted_capabilities(
     caller: &AuthenticatedCaller,
 ) -> Option<Capabilities> {
     let request = routed.request;
+    if let Some(access) = request.recovery() {
+        return loaded_snapshot::recovery_capabilities(routed, caller, access);
+    }
     let acl = &caller.effective_policies.acl;
     let path = caller
         .effective_policies

@@ -9,6 +9,7 @@ use super::{
     audit::AuditedRequest,
     conditional,
     context::{self, NamespaceIdentities},
+    loaded_snapshot,
     route::{RouteTarget, RoutedRequest},
     token_use::TokenUse,
 };
@@ -153,8 +154,19 @@ impl<'a> Execution<'a> {
             ..context::base_engine_request(node, request, &namespace_mounts)
         };
 
-        let (response, effects) = match self.target.table {
-            MountEndpoints::Engine(table) => {
+        let (response, effects) = match (&request.snapshot, self.target.table) {
+            (Some(access), _) => {
+                let response = Box::pin(loaded_snapshot::handle(
+                    self.routed,
+                    self.target,
+                    caller,
+                    access,
+                    &transaction,
+                    &engine_request,
+                ));
+                (response.await?, HandlerEffects::default())
+            }
+            (None, MountEndpoints::Engine(table)) => {
                 let mut response = table
                     .handle_request(&(), &transaction, &engine_request)
                     .await?;
@@ -162,7 +174,7 @@ impl<'a> Execution<'a> {
                 conditional::apply_if_modified_since(&mut response, &request.headers, passthrough);
                 (response, HandlerEffects::default())
             }
-            MountEndpoints::System(table) => {
+            (None, MountEndpoints::System(table)) => {
                 let core = Some(Arc::clone(core));
                 let sys = Box::new(context::new_sys_context(
                     node, core, request, namespace, caller,
@@ -175,8 +187,10 @@ impl<'a> Execution<'a> {
         };
 
         let changes = transaction.finish();
-        let is_blind_write =
-            matches!(self.target.table, MountEndpoints::Engine(_)) && changes.reads.is_empty();
+        // The retry of a recovery needs the stored response: the next leader has no snapshot.
+        let is_blind_write = matches!(self.target.table, MountEndpoints::Engine(_))
+            && changes.reads.is_empty()
+            && request.snapshot.is_none();
         let mut batch = to_batch(&mount_storage, changes);
         mounts::bump_version_if_settings_change(mounts, &mut batch)?;
         Ok(HandlerOutput {

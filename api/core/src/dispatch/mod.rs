@@ -45,6 +45,7 @@ pub(crate) mod failover;
 mod handle;
 mod import;
 mod limit;
+mod loaded_snapshot;
 mod login;
 mod measure;
 mod origin;
@@ -71,8 +72,9 @@ use self::{
 pub(crate) use self::{
     context::serve_node_local,
     limit::enforce_rate_limit,
+    loaded_snapshot::unsupported_error as snapshot_unsupported_error,
     outcome::{FinalResponse, Replay},
-    request::{ApiRequest, DispatchMode},
+    request::{ApiRequest, DispatchMode, READ_SNAPSHOT_ID, RECOVER_SNAPSHOT_ID, SnapshotAccess},
     route::{EndpointProperties, endpoint_properties},
 };
 use crate::{message::error::ApiError, state::core::Core, sys::LocalNode};

@@ -4,8 +4,10 @@ use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use http::HeaderMap;
+use serde_json::{Map, Value};
 use strongroom_identity::MfaPasscodes;
 use strongroom_kit::{Operation, RequestFields};
+use uuid::Uuid;
 use zeroize::Zeroizing;
 
 use super::Replay;
@@ -19,6 +21,10 @@ use crate::{
     ports::RequestId,
     state::token::CachedToken,
 };
+
+pub(crate) const READ_SNAPSHOT_ID: &str = "read_snapshot_id";
+pub(crate) const RECOVER_SNAPSHOT_ID: &str = "recover_snapshot_id";
+const RECOVER_SOURCE_PATH: &str = "recover_source_path";
 
 /// A decoded request.
 #[derive(Clone)]
@@ -39,6 +45,8 @@ pub(crate) struct ApiRequest {
     pub(crate) body: Bytes,
     /// The body of a snapshot restore, which is streamed.
     pub(crate) upload: Option<UploadBody>,
+    /// Set if a read or a list is for a loaded snapshot, or a write is a recovery from one.
+    pub(crate) snapshot: Option<Arc<SnapshotAccess>>,
     /// Retained for forwarding to the leader, and for audit devices.
     pub(crate) headers: HeaderMap,
     /// `?help=1`.
@@ -72,7 +80,51 @@ pub(crate) struct ApiRequest {
     pub(crate) shared: Arc<SharedRequestState>,
 }
 
+/// The loaded snapshot that a request addresses.
+pub(crate) struct SnapshotAccess {
+    pub(crate) id: Uuid,
+    /// For a recovery, the full path of the secret in the snapshot, if the client has named one.
+    pub(crate) source_path: Option<String>,
+}
+
+impl SnapshotAccess {
+    /// The request fields that describe the access to audit devices, wherever the client has put
+    /// them. They are recorded in plaintext.
+    pub(crate) fn fields(&self, operation: Operation) -> impl Iterator<Item = (String, Value)> {
+        let id_name = if operation.is_write() {
+            RECOVER_SNAPSHOT_ID
+        } else {
+            READ_SNAPSHOT_ID
+        };
+        let fields = [
+            (id_name, Some(self.id.to_string())),
+            (RECOVER_SOURCE_PATH, self.source_path.clone()),
+        ];
+        let fields = fields.into_iter();
+        fields.filter_map(|(name, value)| Some((name.to_owned(), value?.into())))
+    }
+
+    /// `fields` without [those that describe the access](SnapshotAccess::fields).
+    pub(super) fn remove_from(
+        &self,
+        fields: &RequestFields,
+        operation: Operation,
+    ) -> RequestFields {
+        let mut fields = Map::clone(fields);
+        for (name, _) in self.fields(operation) {
+            fields.remove(&name);
+        }
+        fields.into()
+    }
+}
+
 impl ApiRequest {
+    /// The snapshot that the request recovers a secret from, if it is a recovery.
+    pub(super) fn recovery(&self) -> Option<&SnapshotAccess> {
+        let access = self.snapshot.as_deref();
+        access.filter(|_| self.operation.is_write())
+    }
+
     /// Whether the command at this log index, which has this request's ID, was sent by an attempt
     /// of this very HTTP request. Otherwise the client has used the ID before.
     pub(super) fn is_own_command(&self, index: u64) -> bool {

@@ -47,6 +47,8 @@ pub(super) struct AuditTrail<'a> {
     id: String,
     /// The caller's token policies and identity policies.
     policies: Cow<'a, [String]>,
+    /// The request fields that are recorded without an HMAC.
+    plain_request_keys: Cow<'a, [String]>,
     auth_key: Option<AuthKey>,
     request_record: OnceLock<LoggedRequest>,
     /// Set by [`AuditTrail::unauthenticated`]: how many such requests before this one were not
@@ -77,6 +79,19 @@ fn all_policies(caller: &AuthenticatedCaller) -> Cow<'_, [String]> {
     all.into()
 }
 
+/// The mount's plaintext fields, and those that say which snapshot and secret a request uses.
+fn plain_request_keys<'a>(subject: &AuditSubject<'a>) -> Cow<'a, [String]> {
+    let Some(mount) = subject.mount else {
+        return Cow::default();
+    };
+    let mut keys = Cow::from(&mount.config.audit_non_hmac_request_keys);
+    if let Some(access) = &subject.request.snapshot {
+        let fields = access.fields(subject.request.operation);
+        keys.to_mut().extend(fields.map(|(name, _)| name));
+    }
+    keys
+}
+
 impl<'a> AuditTrail<'a> {
     /// Returns `None` if no audit device is enabled.
     pub(super) fn new(audit: &'a AuditBroker, subject: AuditSubject<'a>) -> Option<Self> {
@@ -88,6 +103,7 @@ impl<'a> AuditTrail<'a> {
             subject,
             id: subject.request.request_id.to_string(),
             policies: subject.caller.map(all_policies).unwrap_or_default(),
+            plain_request_keys: plain_request_keys(&subject),
             auth_key: subject.caller.map(|caller| {
                 let token = &caller.cached_token;
                 let policy_version = caller.policy_version().unwrap_or_default();
@@ -152,7 +168,7 @@ impl<'a> AuditTrail<'a> {
             is_versioned: mount.is_kv_v2(),
             accessor: &mount.accessor,
             version: mounts::ENGINE_VERSION,
-            plain_request_keys: &mount.config.audit_non_hmac_request_keys,
+            plain_request_keys: &self.plain_request_keys,
             plain_response_keys: &mount.config.audit_non_hmac_response_keys,
         });
 
@@ -161,6 +177,8 @@ impl<'a> AuditTrail<'a> {
             id: &self.id,
             operation: if request.wants_help {
                 "help"
+            } else if request.recovery().is_some() {
+                "recover"
             } else {
                 operation(request.operation, subject.creates)
             },

@@ -8,9 +8,12 @@ use strongroom_kit::{Operation, Placement, RequestFields};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use super::{ApiConnection, HttpServer, admit::AdmissionRequest, certificate, client, request};
+use super::{
+    ApiConnection, HttpServer, admit::AdmissionRequest, certificate, client, request,
+    snapshot_access,
+};
 use crate::{
-    dispatch::{self, ApiRequest, EndpointProperties},
+    dispatch::{self, ApiRequest, EndpointProperties, SnapshotAccess},
     message::{
         client::{Certificates, ClientAddr},
         error::ApiError,
@@ -29,6 +32,7 @@ pub(super) struct RequestHead {
     pub(super) query: Vec<(String, String)>,
     pub(super) headers: HeaderMap,
     pub(super) wants_help: bool,
+    pub(super) snapshot: Option<Arc<SnapshotAccess>>,
     pub(super) token: Option<Zeroizing<String>>,
     pub(super) client: ClientAddr,
     pub(super) certificates: Certificates,
@@ -63,9 +67,16 @@ impl HttpServer {
         let mut path = request::parse_path(&parts.uri)?;
         let query = request::parse_query(&parts.uri);
         let operation = request::parse_operation(&parts.method, &headers, &query)?;
-        refuse_loaded_snapshot(&query, &headers)?;
 
         let mut namespace = request::namespace(&headers)?;
+        let wants_help = request::wants_help(&query);
+        let snapshot =
+            snapshot_access::parse(&parts.method, operation, &namespace, &query, &headers)?;
+        // The pipeline refuses the other endpoints, but some of `sys/` bypass it.
+        if snapshot.is_some() && (wants_help || path.starts_with("sys/")) {
+            return Err(dispatch::snapshot_unsupported_error());
+        }
+
         // Node-local endpoints, which work while the node is sealed, ignore the client's namespace.
         if !namespace.is_empty()
             && dispatch::endpoint_properties(None, operation, &path).placement
@@ -92,7 +103,8 @@ impl HttpServer {
             operation,
             path,
             namespace_header_len: namespace.len(),
-            wants_help: request::wants_help(&query),
+            wants_help,
+            snapshot,
             query,
             token: request::client_token(&headers),
             headers,
@@ -120,21 +132,6 @@ impl HttpServer {
     }
 }
 
-/// Vault Enterprise can read from a loaded snapshot, or recover a value from one, on any path. If
-/// that were ignored, the request would read or overwrite live data.
-fn refuse_loaded_snapshot(query: &[(String, String)], headers: &HeaderMap) -> Result<(), ApiError> {
-    let in_query = query.iter().any(|(name, value)| {
-        matches!(name.as_str(), "read_snapshot_id" | "recover_snapshot_id") && !value.is_empty()
-    });
-    let header = request::first_header(headers, "x-vault-recover-snapshot-id");
-    if in_query || header.is_some_and(|value| !value.is_empty()) {
-        return Err(ApiError::bad_request(
-            "unable to lock snapshot: loaded snapshots not supported",
-        ));
-    }
-    Ok(())
-}
-
 impl RequestHead {
     /// The endpoint's properties, according to this node's mount table.
     pub(super) fn endpoint_properties(&self, core: Option<&Core>) -> EndpointProperties {
@@ -143,6 +140,13 @@ impl RequestHead {
             // On an unsealed node, help goes through the pipeline, so that it is audited.
             return EndpointProperties {
                 placement: Placement::AnyNode,
+                ..endpoint
+            };
+        }
+        if self.snapshot.is_some() {
+            // Only the leader has the snapshot.
+            return EndpointProperties {
+                placement: Placement::Leader,
                 ..endpoint
             };
         }
@@ -177,6 +181,7 @@ impl RequestHead {
             fields,
             body: Bytes::new(),
             upload: None,
+            snapshot: self.snapshot,
             wants_help: self.wants_help,
             wrap_ttl: None,
             token: self.token,

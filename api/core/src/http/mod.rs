@@ -37,6 +37,7 @@ mod serve;
 mod settings;
 pub mod slots;
 mod snapshot;
+mod snapshot_access;
 mod timeouts;
 pub mod timer_pool;
 mod write;

@@ -92,7 +92,7 @@ pub(crate) fn parse_operation(
         "GET" if has_list_parameter(query)? => Ok(Operation::List),
         "GET" => Ok(Operation::Read),
         "LIST" => Ok(Operation::List),
-        "PUT" | "POST" => Ok(Operation::Write),
+        "PUT" | "POST" | "RECOVER" => Ok(Operation::Write),
         "DELETE" => Ok(Operation::Delete),
         "PATCH" => require_merge_patch(headers),
         "OPTIONS" => Err(ApiError::BadRequest(
@@ -131,25 +131,30 @@ pub(crate) fn parse_path(uri: &Uri) -> Result<String, ApiError> {
     let decoded = percent_encoding::percent_decode_str(encoded)
         .decode_utf8()
         .map_err(|_| ApiError::BadRequest("the path is not valid UTF-8".to_owned()))?;
+    validate_path(&decoded)?;
+    Ok(decoded.into_owned())
+}
 
+/// Checks the characters, length and segments of a decoded path.
+pub(super) fn validate_path(decoded: &str) -> Result<(), ApiError> {
     if decoded.chars().any(is_unprintable) {
         return Err(ApiError::BadPath);
     }
     if decoded.len() > MAX_PATH_BYTES {
         return Err(ApiError::BadRequest("the path is too long".to_owned()));
     }
-    if segments(&decoded).any(|segment| matches!(segment, b"." | b"..")) {
+    if segments(decoded).any(|segment| matches!(segment, b"." | b"..")) {
         return Err(ApiError::BadRequest(
             "relative paths not supported".to_owned(),
         ));
     }
-    let inner = decoded.strip_suffix('/').unwrap_or(&decoded);
+    let inner = decoded.strip_suffix('/').unwrap_or(decoded);
     if segments(inner).any(<[u8]>::is_empty) && !decoded.is_empty() {
         return Err(ApiError::BadRequest(
             "empty path segments are not supported".to_owned(),
         ));
     }
-    Ok(decoded.into_owned())
+    Ok(())
 }
 
 /// Splits a path at its slashes. For short texts this is much faster than `str::split`.

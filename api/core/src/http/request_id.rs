@@ -4,7 +4,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use super::{HttpServer, head::RequestHead, request};
+use super::{HttpServer, head::RequestHead, request, snapshot_access::RECOVER_HEADERS};
 use crate::{
     dispatch::EndpointProperties,
     message::{error::ApiError, headers::CLIENT_CHOSEN_ID},
@@ -76,6 +76,13 @@ fn id_binding_input(
         head.token.as_ref().map_or(&[], |token| token.as_bytes()),
         body,
     ];
+
+    if head.snapshot.is_some() {
+        for name in RECOVER_HEADERS {
+            let value = request::first_header(&head.headers, name);
+            parts.push(value.map_or(&[], |value| value.as_bytes()));
+        }
+    }
 
     let address;
     if facts.reads_credentials {

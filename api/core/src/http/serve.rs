@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Map, Value};
-use strongroom_kit::{Operation, Placement, cpu_pool::run_in_place_limited};
+use strongroom_kit::{Feature, Operation, Placement, cpu_pool::run_in_place_limited};
 
 use super::{
     ApiConnection, HttpServer, RequestBody,
@@ -27,6 +27,7 @@ use crate::{
     state::{core::Core, namespaces},
     sys::{
         self,
+        cluster::snapshot_load,
         diagnostics::{metrics, monitor},
     },
 };
@@ -97,6 +98,10 @@ impl HttpServer {
             return Box::pin(dispatch::serve_node_local(&self.node, &request)).await;
         }
         let core = &core.ok_or(ApiError::Sealed)?;
+        if request.snapshot.is_some() {
+            // Checked before forwarding: a leader of version 0.1.0 would use the live data.
+            Feature::LoadedSnapshots.require(core.storage().feature_level())?;
+        }
 
         // 5. Quotas apply on the node that has received the request from the client.
         if !self.from_follower {
@@ -166,9 +171,12 @@ impl HttpServer {
         core: Option<&Core>,
         head: RequestHead,
         body: &Bytes,
-        fields: Map<String, Value>,
+        mut fields: Map<String, Value>,
         endpoint: EndpointProperties,
     ) -> Result<ApiRequest, ApiError> {
+        if let Some(access) = &head.snapshot {
+            fields.extend(access.fields(head.operation));
+        }
         let (id, has_client_request_id) = self.request_id(core, &head, body, endpoint)?;
         let mut request = head.into_request(id, fields.into());
         request.has_client_request_id = has_client_request_id;
@@ -330,14 +338,21 @@ fn effective_consistency(
         // An unauthenticated client cannot make the node wait for an index.
         consistency.seen_index = None;
     }
-    if sys::seal::shares::is_share_endpoint(&request.path)
-        || !(request.operation.is_write() || endpoint.read_only)
+    if consistency.stale
+        && (needs_leader_memory(request) || !(request.operation.is_write() || endpoint.read_only))
     {
-        // Only the leader has the state of an operation that collects recovery shares, or can
-        // execute a read that writes.
+        // No other node has that state, or can execute a read that writes.
         consistency.stale = false;
     }
     Ok(consistency)
+}
+
+/// Whether the request is about an operation that collects recovery shares, or a loaded snapshot.
+fn needs_leader_memory(request: &ApiRequest) -> bool {
+    let sys_path = request.path.strip_prefix("sys/");
+    request.snapshot.is_some()
+        || sys_path.is_some_and(|path| path.starts_with(snapshot_load::LOAD_PATH))
+        || sys::seal::shares::is_share_endpoint(&request.path)
 }
 
 fn is_read_for_any_node(endpoint: EndpointProperties) -> bool {

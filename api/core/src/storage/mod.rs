@@ -29,6 +29,7 @@ mod local;
 mod pages;
 mod reencrypt;
 mod responses;
+mod snapshot_store;
 
 use std::{
     sync::{

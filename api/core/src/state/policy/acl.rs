@@ -9,7 +9,7 @@ use super::{
     AclPolicy, PolicySubject, RequestPath,
     index::{AclGrant, AclIndex, RuleSource},
     pattern::RuleSkipReason,
-    rules::CAPABILITY_NAMES,
+    rules::{CAPABILITY_NAMES, RECOVER},
 };
 
 /// The compiled rules of a token's policies. Immutable: a policy change produces a new ACL.
@@ -136,14 +136,45 @@ impl Acl {
         fields: &RequestFields,
         wrap_ttl: Option<u64>,
     ) -> Option<Capabilities> {
+        let capabilities = self.decide_with_constraints(&path.into(), operation, fields, wrap_ttl);
+        capabilities.filter(|capabilities| permits(*capabilities, operation))
+    }
+
+    /// Whether the token has `recover` on `path`, before parameter constraints are checked.
+    pub(crate) fn can_recover(&self, path: RequestPath<'_>) -> bool {
+        self.is_root
+            || self
+                .capabilities_for(path, Operation::Write)
+                .contains(RECOVER)
+    }
+
+    /// Whether the token may recover a secret with these `fields` to `path`.
+    pub(crate) fn allows_recovery(
+        &self,
+        path: RequestPath<'_>,
+        fields: &RequestFields,
+        wrap_ttl: Option<u64>,
+    ) -> bool {
+        let capabilities = self.decide_with_constraints(&path, Operation::Write, fields, wrap_ttl);
+        capabilities.is_some() && self.can_recover(path)
+    }
+
+    /// Like [`Acl::decide`], but also `None` if the request violates a grant's constraints.
+    fn decide_with_constraints(
+        &self,
+        path: &RequestPath<'_>,
+        operation: Operation,
+        fields: &RequestFields,
+        wrap_ttl: Option<u64>,
+    ) -> Option<Capabilities> {
         let mut constraints_hold = true;
-        let capabilities = self.decide(&path.into(), operation, |grant| {
+        let capabilities = self.decide(path, operation, |grant| {
             if let Some(constraints) = &grant.constraints {
                 constraints_hold =
                     constraints_hold && constraints.are_met(operation, fields, wrap_ttl);
             }
         })?;
-        (constraints_hold && permits(capabilities, operation)).then_some(capabilities)
+        constraints_hold.then_some(capabilities)
     }
 
     /// The sorted names of the token's capabilities on `path`, as `sys/capabilities` reports them.
@@ -203,10 +234,10 @@ impl Acl {
         operation: Operation,
         mut visit: impl FnMut(&'a AclGrant),
     ) -> Option<Capabilities> {
-        let mut capabilities = Capabilities::ROOT;
         if self.is_root {
-            return Some(capabilities);
+            return Some(Capabilities::ROOT);
         }
+        let mut capabilities = Capabilities::ROOT.union(RECOVER);
         for index in self.indexes() {
             let (literal_grant, other_spelling_grant) = index.deciding_grants(path, operation)?;
             for grant in std::iter::once(literal_grant).chain(other_spelling_grant) {

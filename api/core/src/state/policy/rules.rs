@@ -19,6 +19,11 @@ use super::{
 /// The size limit of a policy document. Storage normally accepts no larger values.
 const MAX_POLICY_BYTES: usize = 1024 * 1024;
 
+/// `recover`: writing a secret from a loaded snapshot. Engines never see it, because a recovery
+/// reaches them as a write.
+pub(super) const RECOVER: Capabilities = Capabilities(1 << 15);
+const _: () = assert!(Capabilities::ROOT.0 & RECOVER.0 == 0);
+
 /// One `path` block of a policy.
 #[derive(Debug)]
 pub(super) struct PolicyRule {
@@ -141,10 +146,10 @@ pub(super) const CAPABILITY_NAMES: [(&str, Capabilities); 11] = [
     ("list", Capabilities::LIST),
     ("patch", Capabilities::PATCH),
     ("read", Capabilities::READ),
-    // These three grant nothing here. `scan` is OpenBao's, for recursive lists, and the other two
-    // are Vault's.
+    ("recover", RECOVER),
+    // These two grant nothing here. `scan` is OpenBao's, for recursive lists, and `subscribe` is
+    // Vault's.
     ("scan", Capabilities(0)),
-    ("recover", Capabilities(0)),
     ("subscribe", Capabilities(0)),
     ("sudo", Capabilities::SUDO),
     ("update", Capabilities::UPDATE),

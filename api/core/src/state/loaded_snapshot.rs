@@ -1,0 +1,172 @@
+//! The snapshot that is loaded beside the live data, for reading and recovering single secrets.
+//!
+//! Invariants
+//! - Only the leader holds it, and only for the Raft term in which it was loaded. Nothing about it
+//!   is stored or replicated. So after a change of leader, a restart, a seal or a restore, every
+//!   node reports it as not loaded, and it never reappears.
+//! - It has this cluster's data: its keyring has the cluster's name key and HMAC key.
+//! - Of its content, only the mount table is kept in plaintext between requests.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use strongroom_kit::Failure;
+use uuid::Uuid;
+
+use super::mounts::{LeaseLimits, MountTable, MountTableCache};
+use crate::{
+    ports::{Barrier, OpenedSnapshot},
+    storage::Storage,
+};
+
+/// A snapshot that requests can read.
+pub(crate) struct LoadedSnapshot {
+    pub(crate) id: Uuid,
+    pub(crate) opened: OpenedSnapshot,
+    /// The mounts that the cluster had at the time of the snapshot.
+    pub(crate) mounts: Arc<MountTable>,
+    pub(crate) loaded_at_ms: u64,
+    pub(crate) expires_at_ms: u64,
+    /// The expiry on the monotonic clock, so that setting the wall clock back does not delay it.
+    deadline: Instant,
+    term: u64,
+}
+
+impl LoadedSnapshot {
+    /// Reads the mount table of `opened`. `live` is the storage of the node, which leads in `term`.
+    pub(crate) async fn new(
+        opened: OpenedSnapshot,
+        live: &Storage,
+        limits: LeaseLimits,
+        term: u64,
+        now_ms: u64,
+        ttl_secs: u64,
+    ) -> Result<Self, Failure> {
+        if !have_same_origin(&*opened.barrier, live.barrier()) {
+            return Err(Failure::bad_request(
+                "the snapshot has the data of another cluster, to which this cluster's policies \
+                 do not apply; restore it into a new cluster instead",
+            ));
+        }
+        let storage = Storage::from_snapshot(&opened);
+        let mounts = MountTableCache::new(limits).current(&storage).await?;
+        Ok(Self {
+            id: Uuid::new_v4(),
+            opened,
+            mounts,
+            loaded_at_ms: now_ms,
+            expires_at_ms: now_ms.saturating_add(ttl_secs * 1000),
+            deadline: Instant::now() + Duration::from_secs(ttl_secs),
+            term,
+        })
+    }
+
+    /// Why the snapshot may no longer be used, if that is so.
+    fn unload_reason(&self, live: &Storage, now_ms: u64) -> Option<&'static str> {
+        if live.leading_term() != Some(self.term) {
+            Some("leadership has changed")
+        } else if live.barrier().dr_role().is_secondary() {
+            Some("the cluster has become a DR secondary")
+        } else if now_ms >= self.expires_at_ms || Instant::now() >= self.deadline {
+            Some("it has expired")
+        } else {
+            None
+        }
+    }
+}
+
+/// The name key and the HMAC key are generated at initialization and never rotated. A restore and
+/// DR replication copy them with the data.
+fn have_same_origin(left: &dyn Barrier, right: &dyn Barrier) -> bool {
+    let fingerprint = |barrier: &dyn Barrier| (barrier.key("core"), barrier.hmac("origin", &[]));
+    fingerprint(left) == fingerprint(right)
+}
+
+/// Holds the loaded snapshot. As in Vault, there is at most one.
+#[derive(Default)]
+pub(crate) struct LoadedSnapshotSlot {
+    current: Mutex<Option<Arc<LoadedSnapshot>>>,
+    load_lock: tokio::sync::Mutex<()>,
+}
+
+/// The exclusive right to load a snapshot into an empty slot.
+pub(crate) struct SnapshotLoadPermit<'a> {
+    slot: &'a LoadedSnapshotSlot,
+    _guard: tokio::sync::MutexGuard<'a, ()>,
+}
+
+impl LoadedSnapshotSlot {
+    /// The loaded snapshot. One that may no longer be used is unloaded instead.
+    pub(crate) fn current(&self, live: &Storage, now_ms: u64) -> Option<Arc<LoadedSnapshot>> {
+        let snapshot = self.lock().clone()?;
+        let Some(reason) = snapshot.unload_reason(live, now_ms) else {
+            return Some(snapshot);
+        };
+        self.unload(snapshot.id, reason);
+        None
+    }
+
+    /// Like [`LoadedSnapshotSlot::current`], but only if the snapshot has this ID.
+    pub(crate) fn get(&self, id: Uuid, live: &Storage, now_ms: u64) -> Option<Arc<LoadedSnapshot>> {
+        self.current(live, now_ms)
+            .filter(|snapshot| snapshot.id == id)
+    }
+
+    /// Unloads the snapshot with this ID, if it is loaded. Requests in flight still finish.
+    pub(crate) fn unload(&self, id: Uuid, reason: &str) {
+        let unloaded = self.lock().take_if(|snapshot| snapshot.id == id);
+        if let Some(snapshot) = unloaded {
+            tracing::info!(
+                index = snapshot.opened.index,
+                "unloaded a snapshot: {reason}"
+            );
+            // Closing a large unlinked file blocks while its disk space is freed.
+            tokio::task::spawn_blocking(move || drop(snapshot));
+        }
+    }
+
+    /// Fails if a snapshot is loaded or is being loaded.
+    pub(crate) fn begin_load(
+        &self,
+        live: &Storage,
+        now_ms: u64,
+    ) -> Result<SnapshotLoadPermit<'_>, Failure> {
+        let Ok(guard) = self.load_lock.try_lock() else {
+            return Err(Failure::bad_request("another snapshot is being loaded"));
+        };
+        if let Some(snapshot) = self.current(live, now_ms) {
+            return Err(Failure::BadRequest(format!(
+                "snapshot {} is already loaded; use it, or unload it first",
+                snapshot.id
+            )));
+        }
+        Ok(SnapshotLoadPermit {
+            slot: self,
+            _guard: guard,
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Arc<LoadedSnapshot>>> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl SnapshotLoadPermit<'_> {
+    /// Makes `snapshot` available to requests.
+    pub(crate) fn finish(
+        self,
+        snapshot: LoadedSnapshot,
+        live: &Storage,
+        now_ms: u64,
+    ) -> Result<Arc<LoadedSnapshot>, Failure> {
+        if let Some(reason) = snapshot.unload_reason(live, now_ms) {
+            return Err(Failure::Unavailable(format!(
+                "the snapshot was not loaded, because {reason}; try again"
+            )));
+        }
+        tracing::info!(index = snapshot.opened.index, "loaded a snapshot");
+        Ok(Arc::clone(self.slot.lock().insert(Arc::new(snapshot))))
+    }
+}
