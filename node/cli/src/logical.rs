@@ -1,9 +1,9 @@
-//! The generic commands `read`, `write`, `patch`, `delete`, `list` and `unwrap`, which work on any
-//! API path without interpreting the response.
+//! The generic commands `read`, `write`, `patch`, `delete`, `list`, `recover` and `unwrap`, which
+//! work on any API path without interpreting the response.
 
 use std::collections::BTreeSet;
 
-use clap::Args;
+use clap::{Args, builder::NonEmptyStringValueParser};
 use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 use super::{
     CliError, CommandContext,
     api::{self, CliClient, CliRequestError},
-    key_value_args,
+    key_value_args, loaded_snapshot,
     options::RunCommand,
     output::{OutputFormat, display_value, render_table},
     response,
@@ -71,6 +71,20 @@ fn not_found_error(path: &str) -> CliError {
     CliError::Remote(format!("No value found at {path}"))
 }
 
+// The flag that directs a read or a list to a loaded snapshot.
+#[derive(Args)]
+pub(crate) struct ReadSnapshotArgs {
+    /// Read from the loaded snapshot with this ID instead of the live data.
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    snapshot_id: Option<String>,
+}
+
+impl ReadSnapshotArgs {
+    pub(crate) fn into_query(self) -> Option<(String, String)> {
+        Some(("read_snapshot_id".to_owned(), self.snapshot_id?))
+    }
+}
+
 /// `read`.
 #[derive(Args)]
 pub struct LogicalReadCommand {
@@ -79,6 +93,8 @@ pub struct LogicalReadCommand {
     /// Query parameters, as KEY=VALUE pairs.
     #[arg(value_name = "K=V")]
     data: Vec<String>,
+    #[command(flatten)]
+    snapshot: ReadSnapshotArgs,
 }
 
 impl RunCommand for LogicalReadCommand {
@@ -86,7 +102,8 @@ impl RunCommand for LogicalReadCommand {
 
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let path = sanitize_path(&self.path);
-        let query = parse_query(cx, &self.data)?;
+        let mut query = parse_query(cx, &self.data)?;
+        query.extend(self.snapshot.into_query());
         if cx.is_raw {
             let body = cx.api()?.get_raw(&path, &query);
             let body =
@@ -186,6 +203,28 @@ pub(crate) fn print_write_result(
     }
 }
 
+/// `recover`.
+#[derive(Args)]
+pub struct LogicalRecoverCommand {
+    /// ID of the loaded snapshot.
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    snapshot_id: String,
+    /// API path of the secret in the snapshot, in the same mount [default: PATH].
+    #[arg(long, value_name = "PATH", value_parser = NonEmptyStringValueParser::new())]
+    from: Option<String>,
+    /// API path to write, without /v1/.
+    path: String,
+}
+
+impl RunCommand for LogicalRecoverCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        let path = sanitize_path(&self.path);
+        let source = self.from.as_deref().map(sanitize_path);
+        let source = source.as_deref().unwrap_or(&path);
+        loaded_snapshot::recover(cx, &self.snapshot_id, source, &path, &json!({}))
+    }
+}
+
 /// `delete`.
 #[derive(Args)]
 pub struct LogicalDeleteCommand {
@@ -258,6 +297,8 @@ pub struct LogicalListCommand {
     path: String,
     #[command(flatten)]
     page: PaginationArgs,
+    #[command(flatten)]
+    snapshot: ReadSnapshotArgs,
     /// Also print the details that the server has for each key.
     ///
     /// Environment: STRONGROOM_DETAILED, VAULT_DETAILED, BAO_DETAILED.
@@ -274,7 +315,9 @@ impl RunCommand for LogicalListCommand {
         } else {
             ListDetail::KeysOnly
         };
-        list_keys(cx, &mut api, &path, self.page.into_query(), detail)
+        let mut query = self.page.into_query();
+        query.extend(self.snapshot.into_query());
+        list_keys(cx, &mut api, &path, query, detail)
     }
 }
 

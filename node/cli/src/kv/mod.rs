@@ -2,6 +2,7 @@
 //! paths.
 
 mod metadata;
+mod recover;
 mod versions;
 
 use clap::{Args, Subcommand};
@@ -10,6 +11,7 @@ use serde_json::{Map, Value, json};
 
 use self::{
     metadata::KvMetadataCommand,
+    recover::KvRecoverCommand,
     versions::{KvDeleteCommand, KvDestroyCommand, KvRollbackCommand, KvUndeleteCommand},
 };
 use super::{
@@ -61,6 +63,14 @@ pub enum KvCommand {
     /// input. "@FILE" or "-" without a key reads a JSON object.
     #[command(after_help = "Example:\n  $ strongroom kv put -mount=kv app password=x")]
     Put(WithServer<WithField<KvPutCommand>>),
+    /// Recover one secret from a snapshot or a continuous backup.
+    ///
+    /// Loads the snapshot, recovers the secret and unloads the snapshot. Nothing else changes. In
+    /// KV version 2, the secret gets a new version.
+    #[command(
+        after_help = "Example:\n  $ strongroom kv recover -snapshot=cluster.snap kv/app\n  $ strongroom kv recover -from=/var/backups/strongroom -until=2026-01-31T14:05:00Z kv/app"
+    )]
+    Recover(WithServer<WithFormat<KvRecoverCommand>>),
     /// Restore an earlier version of a secret as a new version.
     #[command(after_help = "Example:\n  $ strongroom kv rollback -mount=kv -version=2 app")]
     Rollback(WithServer<WithField<KvRollbackCommand>>),
@@ -80,6 +90,7 @@ impl RunCommand for KvCommand {
             Self::Metadata(command) => command.run(cx),
             Self::Patch(command) => command.run(cx),
             Self::Put(command) => command.run(cx),
+            Self::Recover(command) => command.run(cx),
             Self::Rollback(command) => command.run(cx),
             Self::Undelete(command) => command.run(cx),
         }
@@ -180,9 +191,18 @@ fn read_secret(
     path: &str,
     version: Option<u64>,
 ) -> Result<Option<Value>, CliError> {
+    read_secret_with_query(api, path, version, None)
+}
+
+fn read_secret_with_query(
+    api: &mut CliClient,
+    path: &str,
+    version: Option<u64>,
+    parameter: Option<(String, String)>,
+) -> Result<Option<Value>, CliError> {
     let version = version.filter(|version| *version > 0);
     let query = version.map(|version| ("version".to_owned(), version.to_string()));
-    let query: Vec<_> = query.into_iter().collect();
+    let query: Vec<_> = query.into_iter().chain(parameter).collect();
     ignore_not_found(api.call_with_query(Method::GET, path, &query))
         .map_err(|error| error.with_context(&format!("Error reading {path}")))
 }
@@ -199,6 +219,8 @@ pub struct KvGetCommand {
     version: Option<u64>,
     #[command(flatten)]
     path_args: KvPathArgs,
+    #[command(flatten)]
+    snapshot: logical::ReadSnapshotArgs,
 }
 
 impl RunCommand for KvGetCommand {
@@ -212,7 +234,8 @@ impl RunCommand for KvGetCommand {
             None
         };
         let response =
-            read_secret(&mut api, &path, version)?.ok_or_else(|| not_found_error(&path))?;
+            read_secret_with_query(&mut api, &path, version, self.snapshot.into_query())?
+                .ok_or_else(|| not_found_error(&path))?;
 
         if is_response_wrapped(&response) {
             return response::print(cx, &response);
@@ -475,6 +498,8 @@ pub struct KvListCommand {
     path: Option<String>,
     #[command(flatten)]
     page: logical::PaginationArgs,
+    #[command(flatten)]
+    snapshot: logical::ReadSnapshotArgs,
 }
 
 impl RunCommand for KvListCommand {
@@ -482,12 +507,9 @@ impl RunCommand for KvListCommand {
         let mut api = cx.api()?;
         let path = self.path.unwrap_or_default();
         let location = locate(&mut api, self.mount.as_deref(), &path)?;
-        logical::list(
-            cx,
-            &mut api,
-            &location.api_path("metadata"),
-            self.page.into_query(),
-        )
+        let mut query = self.page.into_query();
+        query.extend(self.snapshot.into_query());
+        logical::list(cx, &mut api, &location.api_path("metadata"), query)
     }
 }
 

@@ -1,0 +1,112 @@
+//! `kv recover`: loads a snapshot or a point in a continuous backup, recovers one secret from it,
+//! and unloads it.
+
+use std::path::PathBuf;
+
+use clap::{Args, builder::NonEmptyStringValueParser};
+use serde_json::{Value, json};
+
+use super::{KvPathArgs, locate};
+use crate::{
+    CliError, CommandContext,
+    loaded_snapshot::{self, adapt_backup_flag},
+    options::RunCommand,
+    point_in_time::PointInTime,
+    response,
+};
+
+/// How long the snapshot stays loaded if the command is interrupted.
+const SNAPSHOT_TTL_SECS: u64 = 600;
+
+/// `kv recover`.
+#[derive(Args)]
+#[command(mut_args(adapt_backup_flag))]
+pub struct KvRecoverCommand {
+    /// Snapshot file. Required without -from and -snapshot-id.
+    #[arg(
+        long = "snapshot",
+        value_name = "FILE",
+        required_unless_present_any = ["from", "snapshot_id"]
+    )]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    point: PointInTime,
+    /// Use the loaded snapshot with this ID, and leave it loaded.
+    #[arg(
+        long,
+        value_name = "ID",
+        value_parser = NonEmptyStringValueParser::new(),
+        conflicts_with_all = ["file", "PointInTime"]
+    )]
+    snapshot_id: Option<String>,
+    /// Write the secret to this path of the same mount instead, given in the same form as PATH.
+    #[arg(long, value_name = "PATH")]
+    to: Option<String>,
+    /// Version to recover; KV version 2 only [default: the latest in the snapshot].
+    #[arg(long, value_name = "NUMBER")]
+    version: Option<u64>,
+    /// Check-and-set: write only if this is the current version, or with 0, only if the secret does
+    /// not exist.
+    ///
+    /// KV version 2 only.
+    #[arg(long, value_name = "NUMBER")]
+    cas: Option<u64>,
+    /// Replace an existing secret in a mount without versions, which loses its current value.
+    #[arg(long)]
+    overwrite: bool,
+    #[command(flatten)]
+    path_args: KvPathArgs,
+}
+
+impl RunCommand for KvRecoverCommand {
+    fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
+        // Before the upload, which may take long.
+        let mut api = cx.api()?;
+        let source = self.path_args.locate(&mut api)?;
+        let source_path = source.api_path("data");
+        let path = match &self.to {
+            Some(to) => locate(&mut api, self.path_args.mount.as_deref(), to)?.api_path("data"),
+            None => source_path.clone(),
+        };
+        let body = self.request_body(source.is_versioned)?;
+        let recover = |cx: &mut CommandContext<'_>, snapshot_id: &str| {
+            loaded_snapshot::recover(cx, snapshot_id, &source_path, &path, &body)
+        };
+        if let Some(snapshot_id) = &self.snapshot_id {
+            return recover(cx, snapshot_id);
+        }
+
+        let loaded = loaded_snapshot::load(cx, self.file, &self.point, Some(SNAPSHOT_TTL_SECS))?;
+        response::print_warnings(cx, &loaded);
+        let field = |name| loaded.pointer(name).and_then(Value::as_str);
+        let snapshot_id = field("/data/snapshot_id")
+            .ok_or_else(|| CliError::Remote("The server returned no snapshot ID.".to_owned()))?;
+        let time = field("/data/snapshot_time").unwrap_or_default();
+        cx.print_stderr(&format!("Loaded the data of {time}."));
+
+        let recovered = recover(cx, snapshot_id);
+        if let Err(CliError::Remote(reason)) = loaded_snapshot::unload(cx, snapshot_id) {
+            cx.print_stderr(&format!(
+                "WARNING! Snapshot {snapshot_id} stays loaded for up to {} minutes. {reason}",
+                SNAPSHOT_TTL_SECS / 60
+            ));
+        }
+        recovered
+    }
+}
+
+impl KvRecoverCommand {
+    fn request_body(&self, is_versioned: bool) -> Result<Value, CliError> {
+        if is_versioned {
+            let options = self
+                .cas
+                .map_or_else(|| json!({}), |cas| json!({ "cas": cas }));
+            return Ok(json!({ "version": self.version.unwrap_or(0), "options": options }));
+        }
+        if self.version.is_some() || self.cas.is_some() {
+            let reason = "-version and -cas require KV version 2.";
+            return Err(CliError::Local(reason.to_owned()));
+        }
+        Ok(json!({ "overwrite": self.overwrite }))
+    }
+}
