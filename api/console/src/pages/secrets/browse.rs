@@ -123,6 +123,7 @@ fn render_sidebar(
                     dt { "Delete" } dd { (yes_or_no(capabilities.allows("delete", data_path))) }
                 }
                 p.hint.after { "Your capabilities on individual secrets may differ." }
+                p.after { a href={ (location.url()) "?recover" } { "Recover a secret" } }
             }
             section {
                 h2 { "Secrets engine" }

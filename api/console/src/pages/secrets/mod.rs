@@ -8,6 +8,7 @@ mod edit;
 mod location;
 mod metadata;
 mod read;
+mod recover;
 mod write;
 
 use axum::extract::Path;
@@ -139,6 +140,9 @@ pub(crate) async fn show_secret_or_folder(
     QueryParams(query): QueryParams,
 ) -> PageResult {
     let location = SecretLocation::resolve(&user, &path)?;
+    if location.is_folder && query.has("recover") {
+        return recover::show_form(&user, &location, &query, None).await;
+    }
     if location.is_folder {
         let draft = edit::SecretDraft {
             json: (query.get("new") == "json").then(|| "{}".to_owned()),

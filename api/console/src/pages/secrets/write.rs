@@ -47,6 +47,7 @@ pub(super) async fn dispatch_action(
 
     let (response, notice) = match action {
         "create" => return create_secret(user, location, form).await,
+        "recover" => return super::recover::recover_secret(user, location, form).await,
         "more-new" => {
             return edit::show_create_form(user, location, &draft_with_empty_row(form), None).await;
         }
