@@ -38,7 +38,7 @@ fn applied_index(client: &Client) -> u64 {
 
 #[test]
 fn secrets_are_recovered_through_a_follower_until_the_leader_changes() {
-    let mut cluster = Cluster::start(3, BINARY);
+    let mut cluster = Cluster::initialized(3, BINARY);
     cluster.mount_kv("kv", true);
     wait_fully_wrapped(&cluster, 1);
     let node = cluster.follower();
