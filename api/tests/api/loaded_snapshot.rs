@@ -282,6 +282,19 @@ async fn todays_policies_decide() {
 }
 
 #[tokio::test]
+async fn a_wildcard_loads_only_if_it_may_restore() {
+    let lab = start().await;
+    let file = snapshot_file::save(&lab.cluster);
+    let no_restore = r#"path "sys/storage/raft/snapshot" { capabilities = ["deny"] }"#;
+    for (path, code) in [("sys/*", 403), (LOAD, 200)] {
+        let policy = format!(r#"{no_restore} path "{path}" {{ capabilities = ["update"] }}"#);
+        let token = token_with(&lab, "operator", json!({ "policy": policy })).await;
+        let upload = request("POST", LOAD, &token, &file);
+        assert_eq!(lab.nodes[1].send(upload).await.code(), code, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn kv_2_gets_a_new_version_and_a_destroyed_one_needs_sudo() {
     let lab = start().await;
     let root = &lab.root;
@@ -387,9 +400,20 @@ async fn a_namespace_reaches_only_its_own_past() {
         create(name).await;
         lab.set(&format!("{name}/kv/a"), json!({ "v": name })).await;
     }
+    let kept = administrator("kept").await;
+    let own = may("cubbyhole/*", &["create", "read", "recover"]);
+    lab.set("kept/sys/policies/acl/own", own).await;
+    let wanted = json!({ "policies": ["own"] });
+    let owner = token_in(&lab.set("kept/auth/token/create", wanted).await);
+    let written = send(&lab, &owner, "PUT cubbyhole/a", json!({ "v": 1 })).await;
+    assert_eq!(written.code(), 204);
     let id = load(&lab).await;
 
-    let kept = administrator("kept").await;
+    // The source follows the request into the token's namespace.
+    let moved = copy(&lab, &owner, &id, "cubbyhole/a", "cubbyhole/b").await;
+    assert_eq!(moved.code(), 204, "{moved:?}");
+    assert_eq!(data(&lab, &owner, "GET cubbyhole/b").await["v"], 1);
+
     let mut in_namespace = copy_request(&kept, &id, "kv/a", "kv/b");
     let headers = in_namespace.headers_mut();
     headers.insert("x-vault-namespace", "kept".parse().unwrap());

@@ -9,10 +9,12 @@
 //!   accept any valid token. The one exception is `sys/internal/ui/mounts/` in an ancestor
 //!   namespace.
 
+use std::sync::Arc;
+
 use serde_json::Value;
 use strongroom_kit::{Operation, encoding};
 
-use super::ApiRequest;
+use super::{ApiRequest, SnapshotAccess};
 use crate::{
     message::error::ApiError,
     state::{
@@ -118,8 +120,14 @@ pub(super) async fn move_to_owning_namespace(
         return Ok(None);
     }
 
+    let move_path = |path: &str| owning_namespace.full_path(requested_namespace.local_path(path));
+    let snapshot = request.snapshot.as_deref().map(|access| SnapshotAccess {
+        id: access.id,
+        source_path: access.source_path.as_deref().map(move_path),
+    });
     Ok(Some(Box::new(ApiRequest {
-        path: owning_namespace.full_path(requested_namespace.local_path(&request.path)),
+        path: move_path(&request.path),
+        snapshot: snapshot.map(Arc::new),
         namespace_header_len: 0,
         moved_from: Some(requested_namespace.clone()),
         ..request.clone()

@@ -31,8 +31,10 @@ const UNLOAD_FIELDS: &[UnsupportedField] = &[UnsupportedField::ignored(
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use strongroom_kit::Operation::Write;
     let endpoints = [
-        write (LOAD_PATH,                                  load_snapshot,   "Loads the snapshot in the request body, for reading and recovering single secrets").requires_feature(Feature::LoadedSnapshots).response_schema::<LoadedSnapshotResponse>(),
+        write (LOAD_PATH,                                  load_snapshot,   "Loads the snapshot in the request body, for reading and recovering single secrets").requires_feature(Feature::LoadedSnapshots).response_schema::<LoadedSnapshotResponse>()
+            .vault_equivalents("storage/raft/snapshot-", &[(Write, "storage/raft/snapshot")]),
         list  (LOAD_PATH,                                  list_snapshots,  "Lists the ID of the loaded snapshot"),
         read  ("storage/raft/snapshot-load/{snapshot_id}", read_snapshot,   "Reads the status of a loaded snapshot"),
         delete("storage/raft/snapshot-load/{snapshot_id}", unload_snapshot, "Unloads a snapshot").unsupported(UNLOAD_FIELDS),
