@@ -45,6 +45,7 @@ pub mod ports {
     pub mod integrity;
     mod join;
     mod kms;
+    mod loaded_snapshot;
     pub mod replication;
     pub mod request_id;
     pub mod restore;
@@ -59,8 +60,8 @@ pub mod ports {
 
     pub(crate) use self::request_id::RequestId;
     pub use self::{
-        barrier::*, cluster::*, diagnostics::*, join::*, kms::*, seal::*, seal_report::*,
-        seal_wrap::*, snapshot::*, store::*, stream::*, timer::*,
+        barrier::*, cluster::*, diagnostics::*, join::*, kms::*, loaded_snapshot::*, seal::*,
+        seal_report::*, seal_wrap::*, snapshot::*, store::*, stream::*, timer::*,
     };
     #[doc(hidden)]
     #[allow(deprecated)]

@@ -31,6 +31,7 @@ mod large;
 mod leases;
 mod level_1;
 mod limits;
+mod loaded_snapshot;
 mod login_rules;
 mod mounts;
 mod name_case;

@@ -71,6 +71,8 @@ fn every_field_is_implemented_or_declared_as_unsupported() {
                 .iter()
                 .map(|field| field.name.to_owned()),
         );
+        // The core implements it, for every endpoint that supports loaded snapshots.
+        known.insert("read_snapshot_id".to_owned());
         let dropped: Vec<_> = words.filter(|name| !known.contains(*name)).collect();
         if !dropped.is_empty() {
             failures.push(format!(

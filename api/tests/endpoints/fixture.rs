@@ -205,6 +205,7 @@ impl Fixture {
         let bucket = json!({ "storage_type": "aws-s3", "interval": "1h", "path_prefix": "x", "aws_s3_bucket": "x", "aws_s3_endpoint": self.mocks.url(), "aws_access_key_id": "x", "aws_secret_access_key": key });
         self.post("sys/storage/raft/snapshot-auto/config/x", bucket).await;
         let location = self.get("sys/storage/raft/snapshot-auto/config/x").await["data"]["location"].take();
+        self.values("sys/storage/raft/snapshot-load/", json!({ "snapshot_id": "00000000-0000-4000-8000-000000000000" }));
         self.values("sys/storage/raft/snapshot-auto/location/", json!({ "name": location }));
         self.values("sys/storage/raft/snapshot-auto/config/", json!({ "aws_s3_endpoint": null, "google_endpoint": null, "azure_endpoint": null }));
         self.create_with("sys/storage/raft/snapshot-auto/config/{name}", json!({ "storage_type": "local", "interval": "1h", "path_prefix": "/x" })).await;

@@ -165,6 +165,11 @@ enum TopLevelCommand {
     /// Not included: use the proxy of Vault or OpenBao.
     #[command(hide = true)]
     Proxy(ExternalCommand),
+    /// Recover a secret from a loaded snapshot.
+    ///
+    /// Replaces the live data at PATH. "strongroom kv recover" also loads and unloads the snapshot.
+    #[command(after_help = "Example:\n  $ strongroom recover -snapshot-id=SNAPSHOT_ID kv/app")]
+    Recover(WithServer<WithFormat<logical::LogicalRecoverCommand>>),
     /// Interact with secrets engines.
     #[command(subcommand)]
     Secrets(SecretsCommand),
@@ -206,6 +211,7 @@ impl RunCommand for Cli {
             TopLevelCommand::Policy(command) => command.run(cx),
             TopLevelCommand::Print(command) => command.run(cx),
             TopLevelCommand::Proxy(_) => Err(ExternalCommand::not_included_error("proxy")),
+            TopLevelCommand::Recover(command) => command.run(cx),
             TopLevelCommand::Secrets(command) => command.run(cx),
             TopLevelCommand::Token(command) => command.run(cx),
             TopLevelCommand::Version(command) => command.run(cx),

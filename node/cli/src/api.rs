@@ -245,6 +245,11 @@ impl CliClient {
         self.headers.insert("x-strongroom-consistency", stale);
     }
 
+    /// Sends this header with later requests.
+    pub(crate) fn set_header(&mut self, name: &'static str, value: HeaderValue) {
+        self.headers.insert(name, value);
+    }
+
     pub(crate) fn disable_retries(&mut self) {
         self.client.set_max_retries(0);
     }

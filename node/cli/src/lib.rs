@@ -30,6 +30,7 @@ pub mod init;
 mod key_value_args;
 pub mod kv;
 pub mod leases;
+pub mod loaded_snapshot;
 pub mod logical;
 pub mod login;
 pub mod migrate;

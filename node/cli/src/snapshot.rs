@@ -20,7 +20,8 @@ use strongroom_seal::inspect::{StoredKeyName, describe_key};
 use super::{
     CliError, CommandContext,
     api::CliRequestError,
-    options::{RunCommand, WithFormat, WithServer},
+    loaded_snapshot::{SnapshotLoadCommand, SnapshotUnloadCommand},
+    options::{RunCommand, WithField, WithFormat, WithServer},
     output::{OutputFormat, display_value, render_columns},
     point_in_time::PointInTime,
     response,
@@ -39,6 +40,12 @@ pub enum SnapshotCommand {
     /// required, and nothing is decrypted.
     #[command(after_help = "Example:\n  $ strongroom operator raft snapshot inspect cluster.snap")]
     Inspect(WithFormat<SnapshotInspectCommand>),
+    /// Load a snapshot beside the live data, to read and recover single secrets.
+    ///
+    /// Changes no data. The snapshot stays loaded until it is unloaded or expires, or the leader
+    /// changes.
+    #[command(after_help = "Example:\n  $ strongroom operator raft snapshot load cluster.snap")]
+    Load(WithServer<WithField<SnapshotLoadCommand>>),
     /// Restore a snapshot, replacing all data in the cluster.
     ///
     /// Secrets, mounts and tokens are replaced; membership, addresses and the cluster ID are kept.
@@ -54,14 +61,19 @@ pub enum SnapshotCommand {
     /// cluster's seal key.
     #[command(after_help = "Example:\n  $ strongroom operator raft snapshot save cluster.snap")]
     Save(WithServer<WithFormat<SnapshotSaveCommand>>),
+    /// Unload a loaded snapshot.
+    #[command(after_help = "Example:\n  $ strongroom operator raft snapshot unload SNAPSHOT_ID")]
+    Unload(WithServer<WithFormat<SnapshotUnloadCommand>>),
 }
 
 impl RunCommand for SnapshotCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         match self {
             Self::Inspect(command) => command.run(cx),
+            Self::Load(command) => command.run(cx),
             Self::Restore(command) => command.run(cx),
             Self::Save(command) => command.run(cx),
+            Self::Unload(command) => command.run(cx),
         }
     }
 }

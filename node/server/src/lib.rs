@@ -16,6 +16,7 @@ mod cluster;
 mod handles;
 mod keys;
 mod lifecycle;
+mod loaded_snapshot;
 mod log_hold;
 mod net;
 mod port;

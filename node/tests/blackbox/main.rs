@@ -42,6 +42,7 @@ mod integrity;
 mod interrupted;
 mod join;
 mod limits;
+mod loaded_snapshot;
 mod managed_keys;
 mod members;
 mod misconfigured;

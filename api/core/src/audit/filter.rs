@@ -57,10 +57,10 @@ impl AuditFilter {
 
     /// Like [`AuditFilter::matches`]. Version 0.1.0 recorded `create` as `update` and `help` as
     /// `read`, so a filter that does not name the newer operation still matches the requests that
-    /// it matched then.
+    /// it matched then. A `recover` is a write too, and is treated like `create`.
     pub(super) fn matches_with_legacy_operations(&self, input: &FilterInput<'_>) -> bool {
         let operation = match input.operation {
-            "create" => "update",
+            "create" | "recover" => "update",
             "help" => "read",
             _ => return self.matches(input),
         };

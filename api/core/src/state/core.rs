@@ -8,6 +8,7 @@ use super::{
     attempts::OperatorAttempts,
     audit_budget::AuditBudget,
     effective_policies::PolicyCache,
+    loaded_snapshot::LoadedSnapshotSlot,
     mounts::{LeaseLimits, MountTableCache},
     token::TokenCache,
 };
@@ -42,6 +43,7 @@ pub struct Core {
     token_use_lock: Mutex<()>,
     audit_budget: AuditBudget,
     attempts: OperatorAttempts,
+    loaded_snapshot: LoadedSnapshotSlot,
     kms: Option<Arc<dyn Kms>>,
     cluster: ClusterIdentity,
 }
@@ -65,6 +67,7 @@ impl Core {
             token_use_lock: Mutex::default(),
             audit_budget: AuditBudget::default(),
             attempts: OperatorAttempts::default(),
+            loaded_snapshot: LoadedSnapshotSlot::default(),
             kms: None,
             cluster,
         }
@@ -196,6 +199,11 @@ impl Core {
     #[must_use]
     pub fn attempts(&self) -> &OperatorAttempts {
         &self.attempts
+    }
+
+    /// The snapshot that is loaded for recovering secrets, if this node leads.
+    pub(crate) fn loaded_snapshot(&self) -> &LoadedSnapshotSlot {
+        &self.loaded_snapshot
     }
 
     /// The name and ID of the cluster.

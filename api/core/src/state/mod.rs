@@ -5,7 +5,7 @@
 //! 1. The settings that the mount table holds besides mounts: `namespaces`, `quotas`, `web`,
 //!    `import_state`.
 //! 2. Records and caches, whose functions take a `Storage`: `mounts`, `effective_policies`,
-//!    `token`, `leases`, and `mount_storage`, the engines' view of storage.
+//!    `token`, `leases`, `loaded_snapshot`, and `mount_storage`, the engines' view of storage.
 //! 3. `core`, which owns the caches.
 //! 4. Operations that take a `Core`: `callers`, `managed_keys`, `engine_call`, `revocation`,
 //!    `import`, `usage`.
@@ -23,6 +23,7 @@ pub mod engines;
 pub(crate) mod import;
 pub(crate) mod import_state;
 pub(crate) mod leases;
+pub(crate) mod loaded_snapshot;
 pub(crate) mod managed_keys;
 pub(crate) mod mount_storage;
 pub mod mounts;

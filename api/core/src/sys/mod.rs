@@ -93,6 +93,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         mark_changing_mounts(access::web::endpoints()),
         diagnostics::metrics::endpoints(),
         cluster::snapshot::endpoints(),
+        cluster::snapshot_load::endpoints(),
         mark_changing_mounts(access::quotas::endpoints()),
         mounts::managed_keys::endpoints(),
     ];

@@ -5,6 +5,7 @@
 pub(crate) mod dr;
 pub(crate) mod lab;
 mod seal_report;
+pub(crate) mod snapshot_file;
 pub(crate) mod wait;
 pub(crate) mod watch;
 
@@ -1309,6 +1310,13 @@ impl NodeSnapshots for TestNode {
         }
         restored.push((self.id, file.len()));
         Ok(SnapshotReport::default())
+    }
+
+    async fn open_snapshot(
+        &self,
+        file: BodyStream,
+    ) -> Result<strongroom_api::ports::OpenedSnapshot, SnapshotError> {
+        snapshot_file::open(&self.cluster, &file.collect().await.unwrap().to_bytes())
     }
 
     fn is_empty(&self) -> bool {

@@ -126,33 +126,6 @@ async fn a_wrapped_secret_id_shows_its_accessor() {
 }
 
 #[tokio::test]
-async fn a_request_for_a_loaded_snapshot_never_reaches_live_data() {
-    let lab = Lab::new(2).await;
-    let refused = || json!("unable to lock snapshot: loaded snapshots not supported");
-    for node in &lab.nodes {
-        #[rustfmt::skip]
-        check(node, &lab.root, &[
-            ("GET", "kv/a?read_snapshot_id=x", Value::Null, 400, refused()),
-            ("LIST", "kv?read_snapshot_id=x", Value::Null, 400, refused()),
-            ("GET", "sys/mounts?read_snapshot_id=x", Value::Null, 400, refused()),
-            ("PUT", "kv/a?recover_snapshot_id=x", json!({ "v": 2 }), 400, refused()),
-        ]).await;
-        let mut recover = request("PUT", "kv/a", &lab.root, r#"{"v":2}"#);
-        recover
-            .headers_mut()
-            .insert("x-vault-recover-snapshot-id", 1.into());
-        assert_eq!(node.send(recover).await.code(), 400);
-        let unchanged = json!({ "data": { "v": 1 } });
-        check(
-            node,
-            &lab.root,
-            &[("GET", "kv/a?read_snapshot_id=", Value::Null, 200, unchanged)],
-        )
-        .await;
-    }
-}
-
-#[tokio::test]
 async fn a_policy_name_is_converted_with_a_warning() {
     let lab = Lab::new(1).await;
     let policy = crate::support::lab::may("kv/*", &["read"]);

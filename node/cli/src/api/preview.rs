@@ -183,6 +183,7 @@ fn required_policy(method: &Method, target: &str) -> String {
         "GET" => r#""read""#,
         "DELETE" => r#""delete""#,
         "PATCH" => r#""patch""#,
+        "RECOVER" => r#""recover""#,
         _ => r#""create", "update""#,
     };
     let matches_any =

@@ -45,7 +45,7 @@ pub(crate) struct Disk {
 
 impl Disk {
     /// Creates an unlinked file, if `bytes` fit above the reserve.
-    fn create_file(&self, bytes: u64) -> Result<File, SnapshotError> {
+    pub(crate) fn create_file(&self, bytes: u64) -> Result<File, SnapshotError> {
         let free_bytes = strongroom_raft::free_bytes_above_reserve(&self.dir, self.reserve);
         require_free_space(free_bytes.map_err(spool_error)?, bytes)?;
         create_unlinked_file(&self.dir).map_err(spool_error)

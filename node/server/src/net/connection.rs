@@ -178,6 +178,7 @@ fn is_streamed_path(path: &str) -> bool {
         path.trim_end_matches('/'),
         "/v1/sys/storage/raft/snapshot"
             | "/v1/sys/storage/raft/snapshot-force"
+            | "/v1/sys/storage/raft/snapshot-load"
             | "/v1/sys/storage/raft/snapshot-verify"
             | "/ui/cluster/snapshot"
     );
@@ -303,6 +304,7 @@ mod tests {
         for (path, is_exempt) in [
             ("/v1/sys/storage/raft/snapshot", true),
             ("/v1/sys/storage/raft/snapshot-force", true),
+            ("/v1/sys/storage/raft/snapshot-load", true),
             ("/v1/sys/storage/raft/snapshot-verify", true),
             ("/ui/cluster/snapshot", true),
             ("/v1/sys/monitor", true),

@@ -656,6 +656,14 @@ impl NodeSnapshots for NodePort {
         task.await.unwrap_or(Err(SnapshotError::Unknown))
     }
 
+    async fn open_snapshot(
+        &self,
+        file: BodyStream,
+    ) -> Result<strongroom_core::ports::OpenedSnapshot, SnapshotError> {
+        let unsealed = self.0.unsealed().ok_or_else(sealed_error)?;
+        crate::loaded_snapshot::open(&unsealed.restore_context.prover, file).await
+    }
+
     /// Whether this node belongs to no cluster, as far as it knows.
     fn is_empty(&self) -> bool {
         let phase = self.0.phase.load();

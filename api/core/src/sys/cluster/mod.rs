@@ -9,6 +9,7 @@ pub(super) mod members;
 pub(super) mod nodes;
 pub(crate) mod snapshot;
 pub mod snapshot_auto;
+pub(crate) mod snapshot_load;
 pub(super) mod snapshot_location_endpoints;
 pub mod snapshot_locations;
 pub(super) mod verify;

@@ -5,6 +5,7 @@ use strongroom_kit::{
     Endpoint, Failure, Operation, RequestFields, Response, UntypedParams, read, write,
 };
 
+use super::snapshot_load::LOAD_PATH;
 use crate::{
     message::{fields::parse_bool, response, upload::UploadBody},
     ports::restore::{RestoreOptions, WARNING_HEADER},
@@ -33,7 +34,10 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 pub(crate) fn is_streamed(operation: Operation, path: &str) -> bool {
     match operation {
         Operation::Read => path == SNAPSHOT_PATH,
-        Operation::Write => matches!(path, SNAPSHOT_PATH | FORCE_RESTORE_PATH | VERIFY_PATH),
+        Operation::Write => matches!(
+            path,
+            SNAPSHOT_PATH | FORCE_RESTORE_PATH | VERIFY_PATH | LOAD_PATH
+        ),
         Operation::List | Operation::Patch | Operation::Delete => false,
     }
 }
@@ -64,6 +68,10 @@ pub(crate) async fn create_cluster(
     query: &RequestFields,
     upload: &UploadBody,
 ) -> Result<Response, Failure> {
+    // A load is streamed too, but must never become a restore.
+    if path == LOAD_PATH {
+        return Err(Failure::Sealed);
+    }
     let options = RestoreOptions {
         creates_cluster: true,
         ..restore_options(path, query)?

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 
 use crate::ports::{
-    BodyStream, SnapshotError,
+    BodyStream, OpenedSnapshot, SnapshotError,
     restore::{RestoreOptions, SnapshotReport},
 };
 
@@ -45,6 +45,11 @@ pub trait NodeSnapshots: Send + Sync {
         file: BodyStream,
         options: RestoreOptions,
     ) -> Result<SnapshotReport, SnapshotError>;
+    /// Authenticates a snapshot file or a backup chain, and opens it for reading. Changes no data.
+    async fn open_snapshot(&self, _file: BodyStream) -> Result<OpenedSnapshot, SnapshotError> {
+        let reason = "this server cannot load snapshots";
+        Err(SnapshotError::BadSnapshot(reason.to_owned()))
+    }
     /// Whether this node belongs to no cluster yet, so that it can create one from a snapshot.
     fn is_empty(&self) -> bool;
 }
