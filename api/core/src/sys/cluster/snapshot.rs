@@ -6,6 +6,7 @@ use strongroom_kit::{
     request::Capabilities, write,
 };
 
+use super::snapshot_load::LOAD_PATH;
 use crate::{
     message::{fields::parse_bool, response, upload::UploadBody},
     ports::restore::{RestoreOptions, RestoreRequest, WARNING_HEADER},
@@ -51,6 +52,7 @@ pub(crate) fn is_streamed(operation: Operation, path: &str) -> bool {
                 | PAUSED_RESTORE_PATH
                 | FORCE_PAUSED_RESTORE_PATH
                 | VERIFY_PATH
+                | LOAD_PATH
         ),
         Operation::List | Operation::Patch | Operation::Delete => false,
     }
@@ -89,6 +91,10 @@ pub(crate) async fn create_cluster(
     query: &RequestFields,
     upload: &UploadBody,
 ) -> Result<Response, Failure> {
+    // A load is streamed too, but must never become a restore.
+    if path == LOAD_PATH {
+        return Err(Failure::Sealed);
+    }
     let mut call = RestoreCall::parse(path, query)?;
     call.request.options.creates_cluster = true;
     call.run(node, upload).await
