@@ -66,6 +66,10 @@ fn valid_change_file() -> Vec<u8> {
         shares: 1,
         threshold: 1,
     };
+    let key = serde_json::json!({
+        "version": 1, "state": "active", "origin": "generated", "label": "k", "cka_id": "",
+        "mechanism": "aes-gcm", "canary": "AA==", "fingerprint": "00",
+    });
     let header = Header {
         cluster: "c".to_owned(),
         timeline: "t".to_owned(),
@@ -78,7 +82,7 @@ fn valid_change_file() -> Vec<u8> {
         last_ms: 5,
         previous: String::new(),
         keys: Vec::new(),
-        seal: SealConfig::new(shares, Vec::new()),
+        seal: SealConfig::new(shares, vec![serde_json::from_value(key).unwrap()]),
     };
     let json = serde_json::to_vec(&header).unwrap();
     let mut file = MAGIC.to_vec();
