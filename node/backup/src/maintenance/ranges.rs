@@ -42,7 +42,12 @@ pub fn restorable_ranges<'c>(
         let continued = ranges
             .last_mut()
             .filter(|range| range.timeline == base.timeline && range.until_index >= base.index);
+        let has_damaged_file = matches!(summary.damage, Some(ChainDamage::File(_)));
         match (continued, summary.end) {
+            // A restore selects files by name, so it would not fall back to the earlier chain.
+            (Some(range), Some(end)) if has_damaged_file => {
+                (range.until_index, range.until_ms) = (end.index, end.time_ms);
+            }
             (Some(range), Some(end)) => {
                 range.until_index = range.until_index.max(end.index);
                 range.until_ms = range.until_ms.max(end.time_ms);

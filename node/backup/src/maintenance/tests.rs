@@ -154,6 +154,27 @@ async fn damage_to_the_current_chain_is_found_and_supersedes_nothing() {
 }
 
 #[tokio::test]
+async fn an_overlap_bridges_a_missing_file_but_not_a_damaged_one() {
+    let mut fixture = Fixture::new(2).await;
+    let older = &fixture.chains[0].0;
+    let overlap = older.name_of(&Link {
+        after: 10,
+        through: 12,
+        last_ms: 12,
+        previous: short(&older.sha256),
+        own: short(&older.sha256),
+    });
+    fs::write(fixture.path(0, 0).with_file_name(overlap), "content").unwrap();
+
+    fs::write(fixture.path(1, 1), "damaged").unwrap();
+    fixture.run(9).await;
+    assert_eq!(fixture.ranges(), [(0, 10)]);
+    fs::remove_file(fixture.path(1, 1)).unwrap();
+    fixture.run(9).await;
+    assert_eq!(fixture.ranges(), [(0, 12)]);
+}
+
+#[tokio::test]
 async fn a_new_leader_reads_the_retained_bases_before_it_deletes() {
     let mut fixture = Fixture::new(6).await;
     for chain in [0, 3] {
