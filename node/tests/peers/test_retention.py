@@ -232,6 +232,17 @@ def test_a_snapshot_that_is_damaged_on_the_way_supersedes_nothing(vault):
         assert old_snapshot(0) in bucket.objects()
 
 
+def test_an_older_snapshot_that_is_damaged_does_not_count(vault):
+    with faulty(S3Bucket) as bucket:
+        for number in range(2):
+            bucket.put(old_snapshot(number), save(vault))
+        bucket.put(old_snapshot(2), save(vault)[:-100])
+        with Schedule(vault, bucket.fields(), retain=2) as schedule:
+            first = schedule.first_attempt()
+        assert f"{Path(old_snapshot(2)).name} is kept" in first["last_snapshot_error"]
+        assert bucket.objects() == [old_snapshot(1), old_snapshot(2), key_of(first)]
+
+
 def test_a_missing_read_permission_is_reported_at_once(vault):
     with faulty(S3Bucket) as bucket:
         bucket.fault = lambda request, reply: (403, b"", {}) if is_download(request) else reply()

@@ -4,11 +4,11 @@
 //! Invariants
 //! - A file that cannot be read or deleted is reported, and does not keep the others from being
 //!   deleted.
-//! - A new snapshot supersedes nothing until it has been read back intact. Of the others, only the
-//!   start is read, once for each version.
+//! - A snapshot supersedes nothing until it has been read back intact. Only success is cached, so
+//!   a fault of the download is not taken for lasting damage.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -38,12 +38,14 @@ const MAX_FAILURES: usize = 10;
 #[derive(Clone, Default)]
 pub(super) struct ContentCache(Arc<Mutex<CachedContents>>);
 
+/// A file's URL and version.
+type FileVersion = (String, String);
+
 #[derive(Default)]
 struct CachedContents {
-    /// By URL and version.
-    files: HashMap<(String, String), SnapshotContent>,
-    /// The URL of the last snapshot that was read back intact.
-    verified: String,
+    files: HashMap<FileVersion, SnapshotContent>,
+    /// The snapshots that were read back intact.
+    verified: HashSet<FileVersion>,
 }
 
 impl ContentCache {
@@ -79,6 +81,15 @@ pub(super) enum PruneError {
         #[source]
         source: io::Error,
     },
+}
+
+/// The result of [`ScheduleFiles::plan`].
+#[derive(Default)]
+pub(super) struct PrunePlan {
+    /// The names of the files to delete, oldest first.
+    expired: Vec<String>,
+    /// Why a file is kept that `retain` may not allow.
+    problem: Option<PruneError>,
 }
 
 /// The files that have one schedule's location and prefix.
@@ -138,68 +149,123 @@ impl ScheduleFiles {
             .sum()
     }
 
-    /// Deletes what the snapshot named `newest` supersedes.
-    pub(super) async fn prune(
+    /// Finds what the snapshot named `newest` supersedes. It can take long, and deletes nothing.
+    pub(super) async fn plan(
         &self,
         retention: &ScheduleRetention,
         newest: &str,
-    ) -> Result<(), PruneError> {
+    ) -> Result<PrunePlan, PruneError> {
         let listed = self.list().await.map_err(PruneError::List)?;
+        let versions: HashSet<_> = listed
+            .iter()
+            .map(|(_, file)| self.version_of(file))
+            .collect();
+        self.cache
+            .lock()
+            .verified
+            .retain(|version| versions.contains(version));
+
         let saved = listed.iter().find(|(_, file)| file.name == newest);
         let (_, saved) = saved.ok_or(PruneError::NewestMissing)?;
-        Box::pin(self.verify(saved)).await?;
-        if u32::try_from(listed.len()).is_ok_and(|count| count <= retention.retain) {
-            return Ok(());
+        let verified = Box::pin(self.verify(saved)).await;
+        if let Err(source) = verified.map_err(PruneError::NewestUnreadable)? {
+            let name = newest.to_owned();
+            return Err(PruneError::NewestDamaged { name, source });
         }
-        let files = self.inspect(&listed).await;
+        if u32::try_from(listed.len()).is_ok_and(|count| count <= retention.retain) {
+            return Ok(PrunePlan::default());
+        }
 
+        let mut files = self.inspect(&listed).await;
+        let expired = Box::pin(self.expired(retention, newest, &listed, &mut files)).await;
+        let problem = files.into_iter().find_map(|file| {
+            let is_ambiguous = retention.ownership(&file) == Ownership::Ambiguous;
+            let name = file.name;
+            if let SnapshotContent::Unreadable(reason) = file.content {
+                return Some(PruneError::Unreadable { name, reason });
+            }
+            (is_ambiguous && name != newest).then_some(PruneError::Ambiguous { name })
+        });
+        Ok(PrunePlan { expired, problem })
+    }
+
+    /// Executes `plan`, and returns its first failure or problem.
+    pub(super) async fn prune(&self, plan: PrunePlan) -> Result<(), PruneError> {
         let mut failures = Vec::new();
-        for name in retention.superseded(&files, newest) {
-            if let Err(source) = self.client.delete(name).await {
-                let name = name.to_owned();
+        for name in plan.expired {
+            if let Err(source) = self.client.delete(&name).await {
                 failures.push(PruneError::Delete { name, source });
             }
             if failures.len() == MAX_FAILURES {
                 break;
             }
         }
-
-        for file in files {
-            let is_ambiguous = retention.ownership(&file) == Ownership::Ambiguous;
-            let name = file.name;
-            if let SnapshotContent::Unreadable(reason) = file.content {
-                failures.push(PruneError::Unreadable { name, reason });
-            } else if is_ambiguous && name != newest {
-                failures.push(PruneError::Ambiguous { name });
-            }
-        }
-        failures.into_iter().next().map_or(Ok(()), Err)
+        failures
+            .into_iter()
+            .next()
+            .or(plan.problem)
+            .map_or(Ok(()), Err)
     }
 
-    /// Reads the whole snapshot and verifies its checksums.
-    async fn verify(&self, file: &Listed) -> Result<(), PruneError> {
-        let url = self.to.url(&file.name);
-        if self.cache.lock().verified == url {
-            return Ok(());
+    /// The names of the `files` that intact snapshots supersede. A retained one that cannot be read
+    /// back becomes unreadable in `files`, and an older one takes its place.
+    async fn expired(
+        &self,
+        retention: &ScheduleRetention,
+        newest: &str,
+        listed: &[(u64, Listed)],
+        files: &mut [SnapshotFile],
+    ) -> Vec<String> {
+        let mut failures = 0;
+        loop {
+            let expired: Vec<String> = retention
+                .superseded(files, newest)
+                .into_iter()
+                .map(str::to_owned)
+                .collect();
+            if expired.is_empty() {
+                return expired;
+            }
+            let earlier_failures = failures;
+            for ((_, stored), file) in listed.iter().zip(files.iter_mut()) {
+                if retention.ownership(file) != Ownership::Own || expired.contains(&file.name) {
+                    continue;
+                }
+                let reason = match Box::pin(self.verify(stored)).await {
+                    Ok(Ok(())) => continue,
+                    Ok(Err(damage)) => format_chain(&damage),
+                    Err(error) => format_chain(&error),
+                };
+                file.content = SnapshotContent::Unreadable(reason);
+                failures += 1;
+                if failures == MAX_FAILURES {
+                    return Vec::new();
+                }
+            }
+            if failures == earlier_failures {
+                return expired;
+            }
+        }
+    }
+
+    /// Reads the whole snapshot and verifies its checksums. The outer error is the download's.
+    async fn verify(&self, file: &Listed) -> io::Result<Result<(), ArchiveError>> {
+        let version = self.version_of(file);
+        if self.cache.lock().verified.contains(&version) {
+            return Ok(Ok(()));
         }
         let download = self
             .client
             .read_with(&file.name, |content| archive::read(content, |_, _| Ok(())));
-        let read = within(BASE_TIMEOUT, Box::pin(download)).await;
-        if let Err(source) = read.map_err(PruneError::NewestUnreadable)? {
-            // Its start may be intact, and it must not count for `retain`.
-            let content = SnapshotContent::Unreadable(format_chain(&source));
-            self.cache
-                .lock()
-                .files
-                .insert((url, file.version.clone()), content);
-            return Err(PruneError::NewestDamaged {
-                name: file.name.clone(),
-                source,
-            });
+        if let Err(damage) = within(BASE_TIMEOUT, Box::pin(download)).await? {
+            return Ok(Err(damage));
         }
-        self.cache.lock().verified = url;
-        Ok(())
+        self.cache.lock().verified.insert(version);
+        Ok(Ok(()))
+    }
+
+    fn version_of(&self, file: &Listed) -> FileVersion {
+        (self.to.url(&file.name), file.version.clone())
     }
 
     /// One result for each of the `listed` files, in the same order.
@@ -208,8 +274,7 @@ impl ScheduleFiles {
         let mut files = Vec::new();
         let mut failures = 0;
         for (named_at, file) in listed {
-            let key = (self.to.url(&file.name), file.version.clone());
-            let was_cached = earlier.contains_key(&key);
+            let key = self.version_of(file);
             let content = match earlier.remove(&key) {
                 Some(content) => content,
                 None if failures == MAX_FAILURES => {
@@ -220,7 +285,7 @@ impl ScheduleFiles {
                     SnapshotContent::Unreadable(format_chain(&error))
                 }),
             };
-            if was_cached || !matches!(content, SnapshotContent::Unreadable(_)) {
+            if !matches!(content, SnapshotContent::Unreadable(_)) {
                 self.cache.lock().files.insert(key, content.clone());
             }
             files.push(SnapshotFile {

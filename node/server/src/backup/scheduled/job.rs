@@ -239,12 +239,6 @@ impl Job {
         if self.outcome.is_retention_suspended() {
             return Err(JobError::Suspended);
         }
-        let committed = self.record(|stored| SnapshotScheduleStatus {
-            last_start_ms,
-            ..stored
-        });
-        Box::pin(committed).await?;
-
         let core = self.snapshots.serving.core().ok_or(JobError::Sealed)?;
         let (_, unreadable) = snapshot_auto::schedules_and_unreadable(&core).await?;
         let is_location_shared = unreadable > 0
@@ -257,7 +251,15 @@ impl Job {
             is_location_shared,
             ..self.retention()
         };
-        Ok(Box::pin(files.prune(&retention, file_name(newest_url))).await?)
+        let plan = Box::pin(files.plan(&retention, file_name(newest_url))).await?;
+
+        // After the downloads: a restore, or a higher `retain`, may have come in the meantime.
+        let committed = self.record(|stored| SnapshotScheduleStatus {
+            last_start_ms,
+            ..stored
+        });
+        Box::pin(committed).await?;
+        Ok(Box::pin(files.prune(plan)).await?)
     }
 
     fn retention(&self) -> ScheduleRetention {
