@@ -243,6 +243,13 @@ def test_an_older_snapshot_that_is_damaged_does_not_count(vault):
         assert bucket.objects() == [old_snapshot(1), old_snapshot(2), key_of(first)]
 
 
+def test_a_bucket_that_loses_every_upload_is_reported(vault):
+    with faulty(S3Bucket) as bucket:
+        bucket.fault = lambda request, reply: (200, b"", {"ETag": '"1"'}) if request.command == "PUT" else reply()
+        vault.write(f"{BACKUP}/config", path_prefix="site/a", **bucket.fields())
+        wait_for(lambda: (now := status(vault))["failing"] and "is missing" in now["last_error"] and not now["chain"])
+
+
 def test_a_missing_read_permission_is_reported_at_once(vault):
     with faulty(S3Bucket) as bucket:
         bucket.fault = lambda request, reply: (403, b"", {}) if is_download(request) else reply()

@@ -18,6 +18,8 @@ pub enum ChainDamage {
     File(String),
     #[error("the change file after index {after} of chain {chain} is missing")]
     MissingFile { chain: String, after: u64 },
+    #[error("the base snapshot of chain {0} is missing")]
+    MissingBase(String),
 }
 
 /// What is known about a chain.

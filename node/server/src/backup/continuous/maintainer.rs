@@ -129,7 +129,10 @@ impl Maintainer {
         if let Some(CurrentChain { base, .. }) = pass.current {
             match chains.get(&base) {
                 Some(summary) => self.track_damage(base, summary),
-                None => outcome.missing_base = Some(base),
+                None => {
+                    self.record_damage(base.clone(), ChainDamage::MissingBase(base.chain()));
+                    outcome.missing_base = Some(base);
+                }
             }
         }
         self.chains = Some(chains);
@@ -148,16 +151,20 @@ impl Maintainer {
         }
     }
 
+    fn record_damage(&mut self, current: Base, damage: ChainDamage) {
+        if self
+            .damaged
+            .as_ref()
+            .is_none_or(|(base, _)| *base != current)
+        {
+            self.damaged_in_a_row = self.damaged_in_a_row.saturating_add(1);
+        }
+        self.damaged = Some((current, damage));
+    }
+
     fn track_damage(&mut self, current: Base, summary: &ChainSummary) {
         if let Some(damage) = &summary.damage {
-            if self
-                .damaged
-                .as_ref()
-                .is_none_or(|(base, _)| *base != current)
-            {
-                self.damaged_in_a_row = self.damaged_in_a_row.saturating_add(1);
-            }
-            self.damaged = Some((current, damage.clone()));
+            self.record_damage(current, damage.clone());
         } else if summary.verified_index > 0 {
             self.damaged = None;
             // Only a change file that was read back shows that the destination works again.
@@ -172,7 +179,12 @@ impl Maintainer {
         self.damaged
             .as_ref()
             .is_some_and(|(damaged, _)| damaged == base)
-            && age >= replacement_delay(self.damaged_in_a_row)
+            && age >= self.replacement_delay()
+    }
+
+    /// How long the replacement of the last damaged chain must wait.
+    pub(super) fn replacement_delay(&self) -> Duration {
+        replacement_delay(self.damaged_in_a_row)
     }
 
     /// The backup's error, from the damage of the current chain until its successor is verified.

@@ -401,6 +401,9 @@ impl ChainWriter {
                 .is_some_and(|tail| Some(&tail.base) == outcome.missing_base.as_ref())
             {
                 self.lose_chain();
+                let longest = Duration::from_secs(self.config.base_interval);
+                let pause = self.maintainer.replacement_delay().min(longest);
+                self.base_attempts.pause = Some((Instant::now(), pause));
             }
             self.status.chains = u32::try_from(outcome.chains).unwrap_or(u32::MAX);
             self.publish();
