@@ -59,6 +59,7 @@ const SUDO_PATHS: &[&str] = &[
     "sys/storage/raft/backup/config",
     "sys/storage/raft/backup/location",
     "sys/storage/raft/backup/location/*",
+    "sys/storage/raft/backup/new-chain",
     "sys/storage/raft/snapshot-auto/config",
     "sys/storage/raft/snapshot-auto/config/*",
     "sys/storage/raft/snapshot-auto/location",
