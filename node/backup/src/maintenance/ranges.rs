@@ -18,6 +18,8 @@ pub enum ChainDamage {
     File(String),
     #[error("the change file after index {after} of chain {chain} is missing")]
     MissingFile { chain: String, after: u64 },
+    #[error("the base snapshot of chain {0} is missing")]
+    MissingBase(String),
 }
 
 /// What is known about a chain.
@@ -42,7 +44,12 @@ pub fn restorable_ranges<'c>(
         let continued = ranges
             .last_mut()
             .filter(|range| range.timeline == base.timeline && range.until_index >= base.index);
+        let has_damaged_file = matches!(summary.damage, Some(ChainDamage::File(_)));
         match (continued, summary.end) {
+            // A restore selects files by name, so it would not fall back to the earlier chain.
+            (Some(range), Some(end)) if has_damaged_file => {
+                (range.until_index, range.until_ms) = (end.index, end.time_ms);
+            }
             (Some(range), Some(end)) => {
                 range.until_index = range.until_index.max(end.index);
                 range.until_ms = range.until_ms.max(end.time_ms);
