@@ -130,9 +130,11 @@ impl fmt::Display for Remedy {
                  sys/replication/dr/secondary/promote on this cluster"
             }
             Self::PromoteSecondary => {
-                "write force=true to sys/replication/dr/secondary/promote on the secondary; to \
-                 discard its extra writes instead, write to sys/replication/dr/primary/resume on \
-                 this cluster"
+                "if this cluster has served no clients since it lost those writes, write \
+                 force=true to sys/replication/dr/secondary/promote on the secondary, which \
+                 discards the writes that only this cluster has; otherwise write to \
+                 sys/replication/dr/primary/resume on this cluster, and recover the secondary's \
+                 writes from its replaced/"
             }
             Self::FollowNewPrimary => {
                 "write an activation token of the new primary to \

@@ -225,8 +225,8 @@ pub(crate) enum ReplicationError {
 
     // An operator must act.
     #[error(
-        "this secondary has writes that the primary has lost, so the primary is fenced; promote \
-         this cluster with force=true, or discard them at primary/resume on the primary"
+        "this secondary has writes that the primary has lost, so the primary is fenced; follow \
+         the recommended_action in the primary's status"
     )]
     SecondaryAhead,
     #[error(

@@ -39,9 +39,9 @@ pub(super) async fn has_diverged(raft: &Raft, point: &Point) -> Result<bool, Cha
     Ok(own != point.log_hash)
 }
 
-/// Whether this cluster's log has `point`, which is on an earlier timeline. The secondary then has
-/// nothing that a quorum recovery has lost.
-pub(super) async fn is_in_log(raft: &Raft, point: &Point) -> bool {
+/// Whether `point`, which is on an earlier timeline, is in this cluster's log or older than it. The
+/// secondary is then behind, and must not be promoted in this cluster's place.
+pub(super) async fn is_in_past(raft: &Raft, point: &Point) -> bool {
     if point.index >= raft.state().applied() {
         return false;
     }
@@ -49,7 +49,9 @@ pub(super) async fn is_in_log(raft: &Raft, point: &Point) -> bool {
         Ok(next) => hex::encode(next.timeline) == point.timeline,
         // The next entry starts a timeline.
         Err(ChangesError::Forked) => true,
-        Err(ChangesError::Unavailable | ChangesError::Failed(_)) => false,
+        // A recovery purges nothing, so this cluster has many later entries.
+        Err(ChangesError::Unavailable) => return true,
+        Err(ChangesError::Failed(_)) => false,
     };
     let own = hash_at(raft, point.index).await.unwrap_or_default();
     is_on_timeline && (own.is_empty() || point.log_hash.is_empty() || own == point.log_hash)

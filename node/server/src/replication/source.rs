@@ -334,7 +334,7 @@ async fn is_ahead(
     Ok(raft.state().recoveries() > 0
         && fork.is_none_or(|fork| fork.point.timeline != theirs.timeline || fork.is_own)
         && !lag::has_replicated(raft, active.core.storage()).await?
-        && !history::is_in_log(raft, theirs).await)
+        && !history::is_in_past(raft, theirs).await)
 }
 
 fn transit_key(connection: &Connection) -> Result<RootKey, ReplicationError> {

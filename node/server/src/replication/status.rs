@@ -65,6 +65,7 @@ pub(crate) async fn current(dr: &Replication) -> Option<DrStatus> {
                 dr.serving.active_core()?.keys.dr_role().mode,
                 format_chain(&error),
             );
+            status.fenced = fence::cause(dr).is_some();
             status
         }
     };
