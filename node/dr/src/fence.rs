@@ -74,6 +74,8 @@ pub enum FenceEvent {
         secondaries: usize,
         /// How many of them are replicating from this leader, or have just asked to.
         connected: usize,
+        /// How many of them have just called as a primary, without demoting this site.
+        promoted: usize,
         /// `dr_startup_wait` has passed.
         is_overdue: bool,
     },
@@ -123,11 +125,12 @@ impl Fence {
                     mut role,
                     secondaries,
                     connected,
+                    promoted,
                     is_overdue,
                 },
             ) => {
                 // A demoted primary keeps its fence: it still sends its data, and can be promoted.
-                let is_overdue = is_overdue && !role.is_demoted();
+                let is_overdue = is_overdue && promoted == 0 && !role.is_demoted();
                 if role.is_demoted() {
                     role.mode = Mode::Primary;
                 }
@@ -221,8 +224,21 @@ mod tests {
             role: PRIMARY,
             secondaries: 2,
             connected,
+            promoted: 0,
             is_overdue,
         }
+    }
+
+    #[test]
+    fn the_wait_does_not_end_while_a_secondary_calls_as_a_primary() {
+        let event = FenceEvent::Checked {
+            role: PRIMARY,
+            secondaries: 1,
+            connected: 0,
+            promoted: 1,
+            is_overdue: true,
+        };
+        assert_eq!(Fence::Starting.apply(event), Fence::Starting);
     }
 
     #[test]

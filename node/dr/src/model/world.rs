@@ -466,6 +466,8 @@ impl World {
             role: self.disk(id).role,
             secondaries: self.secondaries(id).count(),
             connected: self.secondaries(id).filter(is_connected).count(),
+            // The worst case: its calls were lost.
+            promoted: 0,
             is_overdue,
         };
         self.fence(id, event);

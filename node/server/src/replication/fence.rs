@@ -125,6 +125,10 @@ pub(super) async fn check(dr: &Replication) {
         dr.links
             .secondary(&known.certificate, |link| link.is_following(now_ms))
     });
+    let promoted = state.activated().filter(|(_, known)| {
+        dr.links
+            .secondary(&known.certificate, |link| link.is_promoted(now_ms))
+    });
     let (since, limit) = (
         dr.links.fence.waiting_since.get(),
         dr.host.config.dr_startup_wait,
@@ -133,6 +137,7 @@ pub(super) async fn check(dr: &Replication) {
         role: state.role(),
         secondaries: state.activated().count(),
         connected: connected.count(),
+        promoted: promoted.count(),
         is_overdue: since
             .zip(limit)
             .is_some_and(|(since, limit)| since.elapsed() >= limit),
