@@ -19,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use serde_json::json;
+use serde_json::{Value, json};
 use strongroom_core::ports::replication::{DrMode, DrState, DrStatus};
 use zeroize::Zeroizing;
 
@@ -423,13 +423,19 @@ impl Session<'_, '_> {
             }
             Ok(_) | Err(_) => json!({}),
         };
-        let promoted = steps::change_mode(
-            &mut self.old,
-            operator,
-            (site::PROMOTE, &body),
-            DrMode::Primary,
-            self.flags.timeout,
-        );
+        let (old, timeout) = (&mut self.old, self.flags.timeout);
+        let mut promote = |body: &Value| {
+            let request = (site::PROMOTE, body);
+            steps::change_mode(old, operator, request, DrMode::Primary, timeout)
+        };
+        let promoted = match promote(&body) {
+            // The token's policy may deny the parameter. Serving clients matters more.
+            Err(failed) if failed.error.is_denied() && body != json!({}) => promote(&json!({})),
+            promoted => promoted,
+        };
+        for warning in promoted.iter().flatten() {
+            self.warn(warning);
+        }
         promoted.map(drop).map_err(|failed| {
             format!(
                 "Error promoting {} again: {}\nNo cluster is known to serve clients. {}",

@@ -67,8 +67,21 @@ impl Operation {
                 drained = Box::pin(self.drain()).await?;
             }
         }
+        let state = self.active.keys.replication();
         self.commit(event, context()).await?;
         tracing::warn!("this cluster was promoted to the DR primary");
+
+        if let Some(authority) = &state.authority
+            && !authority.cluster_addr.is_empty()
+            && cluster_addr.is_empty()
+        {
+            warnings.push(format!(
+                "the primary_cluster_addr {} was removed, so the secondaries must reach the \
+                 cluster_addr of each node; to set it again, demote this cluster and promote it \
+                 with that address",
+                authority.cluster_addr
+            ));
+        }
 
         if role.has_primary && drained == Drained::Unconfirmed {
             // A failed read must not suppress the warning.

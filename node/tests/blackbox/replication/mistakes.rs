@@ -105,7 +105,8 @@ fn operators_are_warned_of_what_a_secondary_has_missed() {
     ok(call(&demoted, "secondary/promote", &body));
     assert_eq!(status(&sites.primary)["primary_cluster_addr"], address);
     ok(call(&root, "primary/demote", &none));
-    ok(call(&demoted, "secondary/promote", &none));
+    let warnings = ok(call(&demoted, "secondary/promote", &none))["warnings"].to_string();
+    assert!(warnings.contains(&address), "{warnings}");
     assert_eq!(status(&sites.primary)["primary_cluster_addr"], "");
 
     let body = json!({ "secret_shares": 3, "secret_threshold": 2 });

@@ -330,6 +330,15 @@ fn a_second_run_finishes_an_interrupted_switchover() {
 fn a_rejected_promotion_is_rolled_back() {
     let sites = replicating();
     let root = sites.primary.client(1);
+    // The rollback cannot keep this address, because the token may not set one.
+    let own_address = sites.primary.cluster_socket(1).to_string();
+    let body = json!({ "primary_cluster_addr": own_address });
+    let batch = dr::batch_token(&sites.primary);
+    sites.demote_and_drain();
+    let demoted = sites.primary.anonymous(1).with_token(&batch);
+    ok(call(&demoted, "secondary/promote", &body));
+    sites.wait_caught_up();
+
     // The checks see capabilities, and not constraints on parameters.
     let policy = r#"path "sys/replication/dr/secondary/*" {
         capabilities = ["update"]
@@ -344,7 +353,12 @@ fn a_rejected_promotion_is_rolled_back() {
     );
 
     let failed = switchover(&sites.primary, &sites.secondary, &[&operator, &address]).expect(2);
-    assert_says(&failed, &["Error promoting the secondary", "rolled back"]);
+    let parts = [
+        "Error promoting the secondary",
+        "rolled back",
+        "was removed",
+    ];
+    assert_says(&failed, &parts);
     write(&root, "secret/after", "served");
     assert_eq!(read(&root, "secret/before").as_deref(), Some("kept"));
     sites.wait_caught_up();
