@@ -16,6 +16,7 @@ use strongroom_seal::hsm::{
 };
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tracing::Instrument as _;
 use zeroize::Zeroizing;
 
 use super::{bundle::SealBundle, seals::hsm_config};
@@ -49,11 +50,13 @@ impl KmsPort {
 
         let reloaded_keys = Arc::clone(&keys);
         let stop = CancellationToken::new();
-        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+        let reload = stop.clone().run_until_cancelled_owned(async move {
             while seals.changed().await.is_ok() {
                 reloaded_keys.reload(hsm_configs(&seals.borrow_and_update()));
             }
-        }));
+        });
+        let span = tracing::error_span!(parent: None, "task", name = "managed key reload");
+        tokio::spawn(reload.instrument(span));
         Self {
             keys,
             raft,

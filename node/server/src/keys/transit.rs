@@ -24,6 +24,7 @@ use strongroom_seal::{
     secret::SecretBytes,
 };
 use tokio::task::JoinHandle;
+use tracing::Instrument as _;
 use zeroize::Zeroizing;
 
 use crate::process::jittered;
@@ -53,7 +54,9 @@ impl TransitSealKey {
     /// Creates the key, and starts renewing the token if `settings` enable that.
     pub fn start(settings: &Arc<TransitSealConfig>) -> Self {
         let renewal = if settings.renews_token {
-            Some(tokio::spawn(renew_token_loop(Arc::clone(settings))))
+            let span = tracing::error_span!(parent: None, "task", name = "transit token renewal");
+            let renewal = renew_token_loop(Arc::clone(settings));
+            Some(tokio::spawn(renewal.instrument(span)))
         } else {
             None
         };

@@ -10,6 +10,7 @@ use strongroom_core::ports::{
         DrOperationToken, DrReplication, DrStatus, DrVerificationResult, SecondaryTokenRequest,
     },
 };
+use tracing::Instrument as _;
 use zeroize::Zeroizing;
 
 use super::NodePort;
@@ -131,10 +132,11 @@ impl DrReplication for NodePort {
         let cluster_addr = cluster_addr.to_owned();
         // Runs in its own task, to outlive a client that disconnects: the primary may already have
         // stepped aside.
-        let promotion = tokio::spawn(async move {
+        let promotion = async move {
             let operation = Self(shared).operation(deadline).await?;
             Box::pin(operation.promote(&cluster_addr, force)).await
-        });
+        };
+        let promotion = tokio::spawn(promotion.in_current_span());
         let failed = |error: tokio::task::JoinError| ClusterError::Failed(error.to_string());
         promotion.await.map_err(failed)?
     }

@@ -16,6 +16,7 @@ use tokio::{
     task::{JoinError, JoinSet, spawn_blocking},
     time::Instant,
 };
+use tracing::Instrument as _;
 
 use super::{
     error::ReplicationError,
@@ -55,7 +56,7 @@ impl DigestScan {
         let state = raft.state();
         let checkpoint = spawn_blocking(move || state.checkpoint()).await??;
         let (index, mut task) = (checkpoint.index(), JoinSet::new());
-        task.spawn(Box::pin(scan(checkpoint, Arc::clone(active))));
+        task.spawn(Box::pin(scan(checkpoint, Arc::clone(active))).in_current_span());
         Ok(Self { index, task })
     }
 

@@ -54,6 +54,7 @@ use std::{sync::Arc, time::Duration};
 
 use strongroom_raft::{GuestProtocol, PeerStream, Raft};
 use tokio::{sync::mpsc, task::JoinSet};
+use tracing::Instrument as _;
 
 use self::state::Replication;
 use crate::{
@@ -84,7 +85,8 @@ impl Worker {
         *self = Self::default();
         if let Some(upstream) = wanted {
             self.certificate = Some(upstream.certificate.clone());
-            self.task.spawn(Box::pin(start(upstream.clone())));
+            self.task
+                .spawn(Box::pin(start(upstream.clone())).in_current_span());
         }
     }
 }
@@ -117,7 +119,7 @@ async fn accept(dr: &Arc<Replication>, mut incoming: mpsc::Receiver<PeerStream>)
         reap(&mut sessions);
         if sessions.len() < MAX_SESSIONS {
             let session = source::serve(Arc::clone(dr), stream);
-            sessions.spawn(Box::pin(session));
+            sessions.spawn(Box::pin(session).in_current_span());
         }
     }
 }

@@ -17,6 +17,7 @@ use strongroom_backup::{
 };
 use strongroom_core::backup::BackupInventory;
 use tokio::task::JoinSet;
+use tracing::Instrument as _;
 
 use super::{attempts::Attempts, tail::ChainTail};
 
@@ -92,7 +93,7 @@ impl Maintainer {
 
         let (client, retention) = (Arc::clone(client), self.retention.clone());
         let mut maintenance = std::mem::take(&mut self.maintenance);
-        self.task.spawn(async move {
+        let task = async move {
             let pass = MaintenancePass {
                 client: &client,
                 retention: &retention,
@@ -105,7 +106,8 @@ impl Maintainer {
                 current,
                 result,
             }
-        });
+        };
+        self.task.spawn(task.in_current_span());
     }
 
     /// Takes the result of a pass that has finished, if there is one.

@@ -27,6 +27,7 @@ use strongroom_core::{
 use strongroom_kit::Feature;
 use strongroom_raft::{AppliedChange, KeyEffect, Raft};
 use tokio::task::JoinSet;
+use tracing::Instrument as _;
 
 use self::state::ContinuousBackup;
 use crate::{
@@ -195,7 +196,7 @@ async fn reconcile(
         );
         backup.inventory.store(None);
         let mut task = JoinSet::new();
-        task.spawn(Box::pin(writer.run()));
+        task.spawn(Box::pin(writer.run()).in_current_span());
         *active = Some(ActiveWriter {
             config_version: version,
             timeline,

@@ -20,6 +20,7 @@ use strongroom_core::{
     destination::{Destination, StorageType},
 };
 use tokio::sync::Mutex;
+use tracing::Instrument as _;
 
 use super::{is_own, recorded_index};
 use crate::backup::{
@@ -86,7 +87,7 @@ impl RetainedChains {
         }
 
         let cluster = hex::encode(snapshots.cluster.id);
-        let task = tokio::spawn(async move {
+        let scan = async move {
             let found = Box::pin(scan_destinations(
                 destinations,
                 written,
@@ -96,7 +97,8 @@ impl RetainedChains {
             .await;
             state.unclaimed = Some((Instant::now(), found.map(|chains| (chains, since))));
             state
-        });
+        };
+        let task = tokio::spawn(scan.in_current_span());
         let (_, result) = task.await?.unclaimed.take().ok_or(ScanError::Pending)?;
         result
     }

@@ -29,6 +29,7 @@ use strongroom_core::{
 };
 use strongroom_raft::ChangesError;
 use tokio::task::JoinSet;
+use tracing::Instrument as _;
 
 use super::{
     WriterProgress, attempts::Attempts, first_data_change, is_own, maintainer::Maintainer,
@@ -381,7 +382,7 @@ impl ChainWriter {
         );
         let (snapshots, timeline) = (Arc::clone(&self.backup.snapshots), self.timeline);
         let last_change_ms = self.status.last_change_ms;
-        self.uploads.spawn(async move {
+        let upload = async move {
             Box::pin(ChainTail::start(
                 &snapshots,
                 &client,
@@ -389,7 +390,8 @@ impl ChainWriter {
                 last_change_ms,
             ))
             .await
-        });
+        };
+        self.uploads.spawn(upload.in_current_span());
     }
 
     /// Collects the last pass of verification and retention, and starts the next.

@@ -20,6 +20,7 @@ use strongroom_core::{
     core::Core, destination::Destination, snapshot_auto::SnapshotSchedule, snapshot_locations,
 };
 use tokio::sync::Mutex;
+use tracing::Instrument as _;
 
 pub(crate) use self::scan::RetainedSnapshot;
 use self::scan::{KeyNeedsCache, ScanError, SnapshotSource, report_by};
@@ -83,13 +84,13 @@ impl Retained {
         let current = local.map(SnapshotDirectory::of_schedule).collect();
         let scan = async {
             let mut cache = Arc::clone(&self.cache).lock_owned().await;
-            let task = tokio::spawn(async move {
+            let task = async move {
                 let sources = move || directory_sources(&data_dir, current);
                 cache
                     .scan(tokio::task::spawn_blocking(sources).await??)
                     .await
-            });
-            task.await?
+            };
+            tokio::spawn(task.in_current_span()).await?
         };
         report_by(deadline, Box::pin(scan)).await
     }
@@ -109,7 +110,8 @@ impl RetainedInBuckets {
                 return Ok(Vec::new());
             }
             let mut cache = Arc::clone(&self.0).lock_owned().await;
-            tokio::spawn(async move { cache.scan(sources).await }).await?
+            let task = async move { cache.scan(sources).await };
+            tokio::spawn(task.in_current_span()).await?
         };
         report_by(deadline, Box::pin(scan)).await
     }

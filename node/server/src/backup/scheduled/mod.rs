@@ -30,6 +30,7 @@ use tokio::{
     sync::Mutex,
     task::{AbortHandle, JoinSet},
 };
+use tracing::Instrument as _;
 
 use self::{
     files::ContentCache,
@@ -118,7 +119,7 @@ pub(crate) async fn run(snapshots: Arc<Snapshots>) {
             };
             let started = LastJob {
                 schedule,
-                task: tasks.spawn(Box::pin(job.run(work))),
+                task: tasks.spawn(Box::pin(job.run(work)).in_current_span()),
                 started: Instant::now(),
                 cache,
             };
