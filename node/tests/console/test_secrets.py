@@ -100,7 +100,7 @@ def test_versions_side_by_side(admin, secret):
 
 def test_delete_restore_destroy_remove(admin, server, secret):
     admin.go(f"/ui/secrets/secret/{secret}").press("Delete")
-    assert "This version is deleted" in admin.text
+    assert "This version is deleted" in admin.text and "compare=" not in admin.source
     admin.press("Undelete")
     assert "was undeleted" in admin.text
     admin.press("Destroy version 2").press("Destroy version")

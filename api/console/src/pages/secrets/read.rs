@@ -549,6 +549,9 @@ fn render_versions(
     capabilities: &SecretCapabilities,
 ) -> Markup {
     let link = |query: &[(&str, &str)]| with_query(&location.url(), query);
+    let is_shown_readable = history
+        .version(shown_version)
+        .is_some_and(|version| !version.is_deleted && !version.is_destroyed);
     html! {
         section {
             h2 { "Versions" }
@@ -596,7 +599,7 @@ fn render_versions(
                                             "button slim",
                                         ))
                                     }
-                                } @else if capabilities.read {
+                                } @else if capabilities.read && is_shown_readable {
                                     a href=(link(
                                         &[
                                             ("compare", &number),
