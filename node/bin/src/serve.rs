@@ -54,7 +54,7 @@ pub(crate) struct ServerCommand {
     #[arg(long, value_name = "LEVEL", value_parser = parse_log_level)]
     log_level: Option<LogLevel>,
     /// Log format: standard or json. Overrides the configuration.
-    #[arg(long, value_name = "FORM", value_parser = parse_log_format)]
+    #[arg(long, value_name = "FORMAT", value_parser = parse_log_format)]
     log_format: Option<LogFormat>,
     #[command(flatten)]
     log_file: LogFileFlags,
