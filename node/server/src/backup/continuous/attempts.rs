@@ -10,8 +10,9 @@ use strongroom_base::errors::format_chain;
 const MAX_BACKOFF_SECS: u64 = 30;
 
 /// When one kind of work is due, and how it has failed.
-#[derive(Default)]
 pub(super) struct Attempts {
+    /// The destination's URL, which starts each error.
+    location: String,
     /// The start and length of the pause.
     pub(super) pause: Option<(Instant, Duration)>,
     pub(super) errors: u32,
@@ -19,6 +20,15 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
+    pub(super) fn new(location: &str) -> Self {
+        Self {
+            location: location.to_owned(),
+            pause: None,
+            errors: 0,
+            error: String::new(),
+        }
+    }
+
     pub(super) fn is_due(&self) -> bool {
         self.pause
             .is_none_or(|(since, length)| since.elapsed() >= length)
@@ -27,22 +37,35 @@ impl Attempts {
     pub(super) fn record<T>(&mut self, result: Result<T, impl Error + 'static>) -> Option<T> {
         match result {
             Ok(value) => {
-                *self = Self::default();
+                *self = Self::new(&self.location);
                 Some(value)
             }
             Err(error) => {
-                let error = format_chain(&error);
+                let error = format!("{}: {}", self.location, format_chain(&error));
                 if error != self.error {
                     tracing::error!(%error, "continuous backup failed");
                 }
                 let secs = 2_u64.saturating_pow(self.errors).min(MAX_BACKOFF_SECS);
-                *self = Self {
-                    pause: Some((Instant::now(), Duration::from_secs(secs))),
-                    errors: self.errors.saturating_add(1),
-                    error,
-                };
+                self.pause = Some((Instant::now(), Duration::from_secs(secs)));
+                self.errors = self.errors.saturating_add(1);
+                self.error = error;
                 None
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_names_the_location_also_after_a_success() {
+        let mut attempts = Attempts::new("file:///backups/");
+        attempts.record(std::io::Result::Ok(()));
+        attempts.record(std::io::Result::<()>::Err(std::io::Error::other(
+            "no space",
+        )));
+        assert_eq!(attempts.error, "file:///backups/: no space");
     }
 }

@@ -52,14 +52,14 @@ pub(super) struct Maintainer {
 }
 
 impl Maintainer {
-    pub(super) fn new(retention: ChainRetention) -> Self {
+    pub(super) fn new(location: &str, retention: ChainRetention) -> Self {
         Self {
             retention,
             maintenance: ChainMaintenance::default(),
             task: JoinSet::new(),
             started_at: None,
             is_requested: false,
-            attempts: Attempts::default(),
+            attempts: Attempts::new(location),
             chains: None,
             damaged: None,
             damaged_in_a_row: 0,

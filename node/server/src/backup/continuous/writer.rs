@@ -111,7 +111,7 @@ impl ChainWriter {
         status.timeline = hex::encode(timeline);
         status.revision.clone_from(&config.revision);
         status.node.clone_from(&backup.host.config.storage.node_id);
-        let maintainer = Maintainer::new(ChainRetention {
+        let retention = ChainRetention {
             cluster: hex::encode(backup.cluster.id),
             timeline: status.timeline.clone(),
             retain: config.retain,
@@ -120,7 +120,8 @@ impl ChainWriter {
             } else {
                 EarlierTimelines::Kept
             },
-        });
+        };
+        let location = config.destination.url("");
         Self {
             backup,
             config,
@@ -135,9 +136,9 @@ impl ChainWriter {
             next: None,
             caught_up_at: 0,
             uploads: JoinSet::new(),
-            change_attempts: Attempts::default(),
-            base_attempts: Attempts::default(),
-            maintainer,
+            change_attempts: Attempts::new(&location),
+            base_attempts: Attempts::new(&location),
+            maintainer: Maintainer::new(&location, retention),
         }
     }
 
