@@ -122,6 +122,7 @@ fn describe_unconfirmed_members(
         return None;
     }
     let active = format_labels(&config.active_keys());
+    // The console's page of keys matches the start of this message.
     Some(format!(
         "the cluster uses {active}; {}",
         objections.join("; ")

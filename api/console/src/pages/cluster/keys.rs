@@ -23,6 +23,9 @@ use crate::{
 
 const TITLE: &str = "HSM and keys";
 const REWRAP_PATH: &str = "sys/sealwrap/rewrap";
+/// How `waits_for` starts if no key is pending, but a node is down or configured for other keys. No
+/// other field tells that from a pending seal migration.
+const UNCONFIRMED_NODES_PREFIX: &str = "the cluster uses ";
 /// The API path, button label and description of each action. The path is also its value of `do`.
 const KEY_ACTIONS: [(&str, &str, &str); 4] = [
     (
@@ -171,11 +174,6 @@ pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, Earl
     let (rewrap_status, seals) =
         tokio::join!(user.get(REWRAP_PATH), user.get("sys/seal-backend-status"));
     let rewrap_status: RewrapStatus = user.require_success(rewrap_status)?.parse_data()?;
-    let heading = match (rewrap_status.fully_wrapped, rewrap_status.is_running) {
-        (true, _) => "All data is encrypted with the current keys.",
-        (false, true) => "Values are being re-encrypted.",
-        (false, false) => "A key rotation is in progress.",
-    };
     let is_prepared = rewrap_status
         .seal_keys
         .iter()
@@ -184,9 +182,9 @@ pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, Earl
     Ok(html! {
         div.head {
             div {
-                h1 { (heading) }
+                h1 { (status_heading(&rewrap_status)) }
                 @if !rewrap_status.fully_wrapped {
-                    p { "Do not remove a seal until it has finished." }
+                    p { "Do not remove a seal yet." }
                 }
             }
         }
@@ -213,6 +211,19 @@ pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, Earl
         (render_seal_keys(&rewrap_status, &seals.parse_body()?))
         div.split.even { (render_rewrap_status(&rewrap_status)) (render_barrier_keys(&rewrap_status)) }
     })
+}
+
+fn status_heading(status: &RewrapStatus) -> &'static str {
+    let reason = status.waits_for.as_deref().unwrap_or_default();
+    if status.fully_wrapped {
+        "All data is encrypted with the current keys."
+    } else if status.is_running {
+        "Values are being re-encrypted."
+    } else if reason.starts_with(UNCONFIRMED_NODES_PREFIX) {
+        "Not every node has confirmed the current keys."
+    } else {
+        "A key rotation is in progress."
+    }
 }
 
 fn render_seal_keys(rewrap_status: &RewrapStatus, seals: &SealBackendStatus) -> Markup {
@@ -353,5 +364,28 @@ fn render_barrier_keys(rewrap_status: &RewrapStatus) -> Markup {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_is_down_is_not_reported_as_a_rotation() {
+        let heading = |reason: &str| {
+            status_heading(&RewrapStatus {
+                waits_for: Some(reason.to_owned()),
+                ..RewrapStatus::default()
+            })
+        };
+        assert_eq!(
+            heading("the cluster uses key-1; node-3 is unreachable or sealed"),
+            "Not every node has confirmed the current keys."
+        );
+        assert_eq!(
+            heading("the new seal key is not active yet"),
+            "A key rotation is in progress."
+        );
     }
 }
