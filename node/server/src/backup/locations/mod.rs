@@ -113,7 +113,8 @@ impl LocationKind {
                 })
             }
         };
-        tokio::task::spawn_blocking(write).await?
+        let span = tracing::Span::current();
+        tokio::task::spawn_blocking(move || span.in_scope(write)).await?
     }
 
     /// The locations that this node has written to.

@@ -43,7 +43,9 @@ pub(super) async fn save(
     let (schedule, name, runtime) = (schedule.clone(), name.to_owned(), Handle::current());
     let storage = &snapshots.host.config.storage;
     let (data, reserve) = (storage.path.clone(), storage.disk_reserve_bytes);
+    let span = tracing::Span::current();
     let written = tokio::task::spawn_blocking(move || {
+        let _entered = span.enter();
         let dir = Path::new(&schedule.path_prefix);
         if fs::metadata(dir)?.dev() == fs::metadata(&data)?.dev() {
             let room = strongroom_raft::free_bytes_above_reserve(&data, reserve)?;
