@@ -17,6 +17,7 @@ use strongroom_backup::{
 };
 use strongroom_core::backup::BackupInventory;
 use tokio::task::JoinSet;
+use tracing::Instrument as _;
 
 use super::{attempts::Attempts, tail::ChainTail};
 
@@ -51,14 +52,14 @@ pub(super) struct Maintainer {
 }
 
 impl Maintainer {
-    pub(super) fn new(retention: ChainRetention) -> Self {
+    pub(super) fn new(location: &str, retention: ChainRetention) -> Self {
         Self {
             retention,
             maintenance: ChainMaintenance::default(),
             task: JoinSet::new(),
             started_at: None,
             is_requested: false,
-            attempts: Attempts::default(),
+            attempts: Attempts::new(location),
             chains: None,
             damaged: None,
             damaged_in_a_row: 0,
@@ -92,7 +93,7 @@ impl Maintainer {
 
         let (client, retention) = (Arc::clone(client), self.retention.clone());
         let mut maintenance = std::mem::take(&mut self.maintenance);
-        self.task.spawn(async move {
+        let task = async move {
             let pass = MaintenancePass {
                 client: &client,
                 retention: &retention,
@@ -105,7 +106,8 @@ impl Maintainer {
                 current,
                 result,
             }
-        });
+        };
+        self.task.spawn(task.in_current_span());
     }
 
     /// Takes the result of a pass that has finished, if there is one.

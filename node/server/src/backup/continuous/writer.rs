@@ -29,6 +29,7 @@ use strongroom_core::{
 };
 use strongroom_raft::ChangesError;
 use tokio::task::JoinSet;
+use tracing::Instrument as _;
 
 use super::{
     WriterProgress, attempts::Attempts, first_data_change, is_own, maintainer::Maintainer,
@@ -110,7 +111,7 @@ impl ChainWriter {
         status.timeline = hex::encode(timeline);
         status.revision.clone_from(&config.revision);
         status.node.clone_from(&backup.host.config.storage.node_id);
-        let maintainer = Maintainer::new(ChainRetention {
+        let retention = ChainRetention {
             cluster: hex::encode(backup.cluster.id),
             timeline: status.timeline.clone(),
             retain: config.retain,
@@ -119,7 +120,8 @@ impl ChainWriter {
             } else {
                 EarlierTimelines::Kept
             },
-        });
+        };
+        let location = config.destination.url("");
         Self {
             backup,
             config,
@@ -134,9 +136,9 @@ impl ChainWriter {
             next: None,
             caught_up_at: 0,
             uploads: JoinSet::new(),
-            change_attempts: Attempts::default(),
-            base_attempts: Attempts::default(),
-            maintainer,
+            change_attempts: Attempts::new(&location),
+            base_attempts: Attempts::new(&location),
+            maintainer: Maintainer::new(&location, retention),
         }
     }
 
@@ -381,7 +383,7 @@ impl ChainWriter {
         );
         let (snapshots, timeline) = (Arc::clone(&self.backup.snapshots), self.timeline);
         let last_change_ms = self.status.last_change_ms;
-        self.uploads.spawn(async move {
+        let upload = async move {
             Box::pin(ChainTail::start(
                 &snapshots,
                 &client,
@@ -389,7 +391,8 @@ impl ChainWriter {
                 last_change_ms,
             ))
             .await
-        });
+        };
+        self.uploads.spawn(upload.in_current_span());
     }
 
     /// Collects the last pass of verification and retention, and starts the next.
