@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 use strongroom_api::{
     ports::LocalNode as _,
-    restore_plan::{self, OpenedSnapshot, SnapshotSource, StoredRows},
+    restore_plan::{self, SnapshotSource, SnapshotToRestore, StoredRows},
 };
 
 use crate::{
@@ -34,7 +34,7 @@ fn stream_of(rows: &Rows, prefixes: &[Vec<u8>]) -> StoredRows {
 async fn with_snapshot<T>(
     lab: &Lab,
     saved: &Rows,
-    action: impl AsyncFnOnce(&OpenedSnapshot<'_>) -> T,
+    action: impl AsyncFnOnce(&SnapshotToRestore<'_>) -> T,
 ) -> T {
     let source = SnapshotSource {
         rows: &|prefixes| stream_of(saved, &prefixes),
@@ -42,7 +42,7 @@ async fn with_snapshot<T>(
         seal_wrap: &TestWrap(Arc::clone(&lab.cluster)),
         feature_level: lab.nodes[0].core().unwrap().storage().feature_level(),
     };
-    action(&OpenedSnapshot::open(source).await.unwrap()).await
+    action(&SnapshotToRestore::open(source).await.unwrap()).await
 }
 
 /// For each kind of finding, its count and names.

@@ -122,8 +122,12 @@ fn rule_violation(
             .split([',', '('])
             .any(|part| part.trim() == flag)
     };
+    // Older nodes ignore a compatible field whatever its value, so its default may be written.
+    let is_harmless_at_default = has_flag("omitted")
+        || has_flag("read-only")
+        || matches!(declaration.gate, CompatibilityGate::Compatible(_));
     match kind {
-        "json" if !has_flag("default") || !(has_flag("omitted") || has_flag("read-only")) => Some(
+        "json" if !has_flag("default") || !is_harmless_at_default => Some(
             "an added field must be absent at its default: use `#[serde(default, \
              skip_serializing_if = …)]`"
                 .to_owned(),

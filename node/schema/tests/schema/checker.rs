@@ -222,6 +222,19 @@ fn a_declaration_needs_a_feature_of_its_level_or_a_reason() {
 }
 
 #[test]
+fn a_compatible_field_needs_a_default_but_may_always_be_written() {
+    for (new, is_accepted) in [
+        ("uses: u64, #[serde(default)] region: String", true),
+        ("uses: u64, region: String", false),
+    ] {
+        let declared = report(&("uses: u64", new, ".region"));
+        let level_2 = format!("compatible: Older nodes ignore it.\n{declared}");
+        let report = problems(&[("uses: u64", new)], &level_2);
+        assert_eq!(report.is_empty(), is_accepted, "{new}: {report}");
+    }
+}
+
+#[test]
 fn an_added_field_must_be_absent_at_its_default() {
     #[rustfmt::skip]
     let changes = [

@@ -10,7 +10,7 @@ use strongroom_core::{
     core::Core,
     ports::SnapshotError,
     restore::{RestoreImpact, RestoreRequest},
-    restore_plan::{OpenedSnapshot, SnapshotSource},
+    restore_plan::{SnapshotSource, SnapshotToRestore},
 };
 use strongroom_kit::Feature;
 use strongroom_raft::Raft;
@@ -97,7 +97,7 @@ pub(crate) async fn prepare(
         impact: cluster.map_or_else(RestoreImpact::default, |_| RestoreImpact::unknown()),
         warnings: Vec::new(),
     };
-    let snapshot = match OpenedSnapshot::open(source).await {
+    let snapshot = match SnapshotToRestore::open(source).await {
         Ok(snapshot) => snapshot,
         Err(error) if request.paused => return Err(pause_error(&error)),
         Err(error) => {

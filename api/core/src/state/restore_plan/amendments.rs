@@ -3,13 +3,13 @@
 
 use futures_util::TryStreamExt as _;
 
-use super::snapshot::{OpenedSnapshot, SnapshotReadError, StoredRow, setting_path};
+use super::snapshot::{SnapshotReadError, SnapshotToRestore, StoredRow, setting_path};
 use crate::{
     state::{catalog::catalog, core::Core, import_state::ImportState},
     storage::Layer,
 };
 
-/// The result of [`OpenedSnapshot::advance_counters`].
+/// The result of [`SnapshotToRestore::advance_counters`].
 #[derive(Debug, Default)]
 pub struct CounterAmendments {
     /// The new values.
@@ -18,7 +18,7 @@ pub struct CounterAmendments {
     pub is_incomplete: bool,
 }
 
-impl OpenedSnapshot<'_> {
+impl SnapshotToRestore<'_> {
     /// The value that makes the restored cluster paused. It needs
     /// [`Feature::PausedRestore`](strongroom_kit::Feature::PausedRestore).
     ///

@@ -17,7 +17,7 @@ use zeroize::{Zeroize as _, Zeroizing};
 use super::{
     rules::{Condition, Difference, MatchedRule, find_rule},
     snapshot::{
-        BACKUP_REVISION_PATH, MountFolders, OpenedSnapshot, SCHEDULES_FOLDER, SnapshotReadError,
+        BACKUP_REVISION_PATH, MountFolders, SCHEDULES_FOLDER, SnapshotReadError, SnapshotToRestore,
         StoredRows, strip_folder,
     },
 };
@@ -28,7 +28,7 @@ use crate::{
     storage::Layer,
 };
 
-impl OpenedSnapshot<'_> {
+impl SnapshotToRestore<'_> {
     /// Finds what a restore of this snapshot undoes in `core`, whose data `current_rows` reads.
     /// `will_pause` says that the restore is into the paused state. After `timeout`, the result is
     /// what was found until then, and says that it is incomplete.
@@ -62,7 +62,7 @@ impl OpenedSnapshot<'_> {
 }
 
 struct Comparison<'a> {
-    snapshot: &'a OpenedSnapshot<'a>,
+    snapshot: &'a SnapshotToRestore<'a>,
     core: &'a Core,
     now_ms: u64,
     current_mounts: MountFolders,

@@ -13,7 +13,7 @@ mod snapshot;
 
 pub use self::{
     amendments::CounterAmendments,
-    snapshot::{OpenedSnapshot, SnapshotReadError, SnapshotSource, StoredRow, StoredRows},
+    snapshot::{SnapshotReadError, SnapshotSource, SnapshotToRestore, StoredRow, StoredRows},
 };
 use super::core::Core;
 use crate::storage::StorageError;

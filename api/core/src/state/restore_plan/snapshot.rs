@@ -89,7 +89,7 @@ impl MountFolders {
 }
 
 /// A snapshot whose mounts and settings have been read.
-pub struct OpenedSnapshot<'a> {
+pub struct SnapshotToRestore<'a> {
     pub(super) source: SnapshotSource<'a>,
     pub(super) mounts: MountFolders,
     /// The number of mount entries that could not be read.
@@ -112,7 +112,7 @@ pub(super) fn strip_folder<'p>(path: &'p str, folder: &str) -> Option<&'p str> {
     }
 }
 
-impl<'a> OpenedSnapshot<'a> {
+impl<'a> SnapshotToRestore<'a> {
     /// Reads the mounts and the settings, in one pass over the snapshot.
     ///
     /// # Errors
