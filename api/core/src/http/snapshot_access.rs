@@ -1,7 +1,7 @@
 //! Decodes the parameters and headers with which a request addresses a loaded snapshot.
 //!
 //! Invariant: none of them is ever ignored, because the request would then read or overwrite live
-//! data. As in Vault, an empty one counts as absent.
+//! data. An empty one, as from a script's unset variable, is an error too.
 
 use std::sync::Arc;
 
@@ -28,11 +28,9 @@ pub(super) fn parse(
     headers: &HeaderMap,
 ) -> Result<Option<Arc<SnapshotAccess>>, ApiError> {
     let [id_header, source_header] = RECOVER_HEADERS;
-    let header = |name| first_header(headers, name).filter(|value| !value.is_empty());
+    let header = |name| first_header(headers, name);
     let in_query = |wanted: &'static str| {
-        let matching = query
-            .iter()
-            .filter(move |(name, value)| name == wanted && !value.is_empty());
+        let matching = query.iter().filter(move |(name, value)| name == wanted);
         matching.map(|(_, value)| value.as_bytes())
     };
     let read_id = single_id(in_query(READ_SNAPSHOT_ID))?;
@@ -89,6 +87,7 @@ fn single_id<'a>(mut values: impl Iterator<Item = &'a [u8]>) -> Result<Option<Uu
     }
     match Uuid::try_parse_ascii(first) {
         Ok(id) => Ok(Some(id)),
+        Err(_) if first.is_empty() => Err(ApiError::bad_request("the snapshot ID is empty")),
         Err(_) => Err(ApiError::bad_request("the snapshot ID must be a UUID")),
     }
 }
@@ -97,9 +96,37 @@ fn single_id<'a>(mut values: impl Iterator<Item = &'a [u8]>) -> Result<Option<Uu
 fn source_path(namespace: &str, header: &[u8]) -> Result<String, ApiError> {
     let path = str::from_utf8(header).map(|path| path.trim_start_matches('/'));
     match path {
-        Ok(path) if validate_path(path).is_ok() => Ok([namespace, path].concat()),
+        Ok(path) if !path.is_empty() && validate_path(path).is_ok() => {
+            Ok([namespace, path].concat())
+        }
         Ok(_) | Err(_) => Err(ApiError::bad_request(
             "X-Vault-Recover-Source-Path is not a valid path",
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn an_empty_header_is_refused() {
+        let [id_header, source_header] = RECOVER_HEADERS;
+        let id = "00000000-0000-4000-8000-000000000001";
+        for (pairs, is_valid) in [
+            (vec![(id_header, id)], true),
+            (vec![(id_header, "")], false),
+            (vec![(source_header, "")], false),
+            (vec![(id_header, id), (source_header, "")], false),
+        ] {
+            let mut headers = HeaderMap::new();
+            for &(name, value) in &pairs {
+                headers.insert(name, HeaderValue::from_static(value));
+            }
+            let parsed = parse(&Method::PUT, Operation::Write, "", &[], &headers);
+            assert_eq!(parsed.is_ok(), is_valid, "{pairs:?}");
+        }
     }
 }
