@@ -190,13 +190,18 @@ fn a_paused_restore_writes_no_backup_until_it_is_activated() {
     let _ = snapshot(&cluster, &paused).ok();
     cluster.wait_unsealed(1);
     let import = |flag| cluster.strongroom(1, &["operator", "import", flag]);
-    assert_prints(&import("-status").ok(), &["paused"]);
+    assert_prints(&import("-status").ok(), &["into the paused state"]);
     assert_prints(&import("-discard").expect(2), &["cannot be discarded"]);
     assert_eq!(read(&cluster.client(1), "kv/a").unwrap(), "a value");
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
 
     let _ = import("-activate").ok();
+    assert_prints(&import("-status").ok(), &["is not paused"]);
+    assert_prints(&import("-activate").expect(2), &["is not paused"]);
     wait_for_chain(&cluster);
+    // The file was saved while the cluster was paused.
+    let refused = snapshot(&cluster, &["restore", &file]).expect(2);
+    assert_prints(&refused, &["saved by a paused cluster", "is in service"]);
     // A drill that is sent to the wrong address.
     let refused = snapshot(&cluster, &paused).expect(2);
     assert_prints(&refused, &["this cluster is in service"]);
@@ -205,6 +210,6 @@ fn a_paused_restore_writes_no_backup_until_it_is_activated() {
     assert_prints(&snapshot(&cluster, &future).expect(1), &["in the future"]);
     let _ = snapshot(&cluster, &["restore", "-paused", "-force", &file]).ok();
     cluster.wait_unsealed(1);
-    assert_prints(&import("-status").ok(), &["paused"]);
+    assert_prints(&import("-status").ok(), &["into the paused state"]);
     cluster.assert_no_panics();
 }

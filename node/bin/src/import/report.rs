@@ -177,8 +177,8 @@ fn format_footer(state: &str, warnings: &[String]) -> String {
              credentials or write backups. If the original cluster is stopped, run\n\
              `strongroom operator import -activate`. To end a drill, wipe the nodes."
         }
-        "active" => "The import is active: the cluster revokes leases and rotates credentials.",
-        _ => "The cluster holds no import.",
+        "active" => "The cluster is active: it revokes leases and rotates credentials.",
+        _ => "The cluster is not paused, and holds no import.",
     };
     let mut lines: Vec<_> = warnings
         .iter()

@@ -60,10 +60,8 @@ pub(crate) async fn check_in_cluster(
     } = current_keys(&context.prover.host, &context.key_store).await?;
     check_replication(&cluster_keyring, candidate)?;
     if request.paused {
-        check_may_pause(&cluster_keyring, &current_config)?;
-        if !force {
-            Box::pin(require_paused(context)).await?;
-        }
+        let may_pause = check_may_pause(context, &cluster_keyring, &current_config, force);
+        Box::pin(may_pause).await?;
     }
 
     let wrappings = candidate.wrappings();
@@ -154,8 +152,29 @@ fn check_replication(
     }
 }
 
-/// A paused restore must not finalize an upgrade, or replace the data of DR secondaries.
-fn check_may_pause(cluster_keyring: &Keyring, config: &SealConfig) -> Result<(), SnapshotError> {
+/// Applies the checks of a paused restore to an ordinary restore of a paused cluster's snapshot.
+pub(super) async fn check_paused_snapshot(
+    context: &RestoreContext,
+    force: bool,
+) -> Result<(), SnapshotError> {
+    let current = current_keys(&context.prover.host, &context.key_store).await?;
+    let may_pause = check_may_pause(context, &current.keyring, &current.config, force);
+    match Box::pin(may_pause).await {
+        Err(SnapshotError::BadSnapshot(reason)) => Err(bad_snapshot(format!(
+            "the snapshot was saved by a paused cluster, so its restore is paused too: {reason}"
+        ))),
+        other => other,
+    }
+}
+
+/// A paused restore must not finalize an upgrade, replace the data of DR secondaries or, without
+/// `force`, pause a cluster that is in service.
+async fn check_may_pause(
+    context: &RestoreContext,
+    cluster_keyring: &Keyring,
+    config: &SealConfig,
+    force: bool,
+) -> Result<(), SnapshotError> {
     let is_active = Feature::PausedRestore.require(config.level());
     is_active.map_err(|failure| bad_snapshot(failure.to_string()))?;
     if ReplicationState::or_fenced(cluster_keyring).mode != DrMode::Disabled {
@@ -164,7 +183,10 @@ fn check_may_pause(cluster_keyring: &Keyring, config: &SealConfig) -> Result<(),
              empty node, or disable replication first; nothing was changed",
         ));
     }
-    Ok(())
+    if force {
+        return Ok(());
+    }
+    require_paused(context).await
 }
 
 /// A drill uses the original's tokens, so a wrong address would be enough to replace the original.

@@ -40,8 +40,8 @@ pub(crate) const CALL_NAME: &str = "restore-proof";
 pub(crate) const PROOF_TIMEOUT: Duration = Duration::from_secs(60);
 
 const NEEDS_SNAPSHOT_UNSEAL_KEYS: &str = "this node does not have the unseal keys that were valid \
-    when the snapshot was taken; provide them with `operator unseal` within an hour, and restore \
-    again";
+    when the snapshot was taken; provide them with `operator unseal` within an hour, and repeat \
+    the request";
 const NEEDS_MANUAL_UNSEAL: &str = "it requires unseal keys or break-glass shares that this node \
     has not received for its configuration; restore into an empty node, which asks for them";
 

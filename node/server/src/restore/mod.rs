@@ -80,7 +80,7 @@ const MAX_COMMIT_ATTEMPTS: usize = 5;
 pub(crate) async fn restore(
     context: &RestoreContext,
     upload: BodyStream,
-    request: RestoreRequest,
+    mut request: RestoreRequest,
 ) -> Result<RestoreOutcome, SnapshotError> {
     let options = request.options;
     let permit = context
@@ -112,6 +112,11 @@ pub(crate) async fn restore(
     };
     let mut report = checked.report;
     drop(checked.hsm);
+    if plan.is_snapshot_paused && !request.paused {
+        Box::pin(checks::check_paused_snapshot(context, options.force)).await?;
+        // So that the commit repeats the check.
+        request.paused = true;
+    }
     if options.verify_only {
         let warning = backup_guard::warn_unless_backed_up(&context.backup).await;
         report.warnings.extend(warning);

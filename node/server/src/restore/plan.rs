@@ -70,6 +70,8 @@ pub(crate) fn raise_level_for_pause(candidate: &mut RestoreCandidate) -> Result<
 pub(crate) struct RestorePlan {
     pub(crate) impact: RestoreImpact,
     pub(crate) warnings: Vec<String>,
+    /// Whether a paused cluster saved the snapshot, so that every restore of it is paused.
+    pub(crate) is_snapshot_paused: bool,
 }
 
 /// Sets the amendments of `candidate`, and compares it with `cluster`. `hsm` uses the snapshot's
@@ -96,6 +98,7 @@ pub(crate) async fn prepare(
     let mut plan = RestorePlan {
         impact: cluster.map_or_else(RestoreImpact::default, |_| RestoreImpact::unknown()),
         warnings: Vec::new(),
+        is_snapshot_paused: false,
     };
     let snapshot = match OpenedSnapshot::open(source).await {
         Ok(snapshot) => snapshot,
@@ -132,7 +135,8 @@ pub(crate) async fn prepare(
         candidate.amendments.push(pause);
     }
 
-    if request.paused || snapshot.is_paused() {
+    plan.is_snapshot_paused = snapshot.is_paused();
+    if request.paused || plan.is_snapshot_paused {
         plan.warnings.push(PAUSED_WARNING.to_owned());
         if cluster.is_none() && snapshot.may_audit_remotely() {
             plan.warnings.push(REMOTE_AUDIT_WARNING.to_owned());

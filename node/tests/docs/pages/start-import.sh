@@ -43,7 +43,7 @@ at_source enter 'save final.snap'
 kill "$source_pid"
 wait "$source_pid" || true
 enter '-seal-wrap final.snap' < <(printf '%s\n' "${keys[@]}")
-enter -activate; prints 'The import is active'
+enter -activate; prints 'The cluster is active'
 succeeds 'as_client strongroom read kv/app'; prints final
 succeeds "VAULT_TOKEN=$source_token strongroom token lookup"; prints root
 fails 'strongroom operator import -discard' permanently

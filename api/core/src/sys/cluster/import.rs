@@ -373,6 +373,11 @@ async fn activate_import(
         return activate_restore(sys, &state, &table).map(Data);
     }
     state.require_modifiable()?;
+    if state.phase == ImportPhase::None {
+        return Err(Failure::bad_request(
+            "the cluster is not paused and holds no import, so there is nothing to activate",
+        ));
+    }
     if state.phase != ImportPhase::Loaded {
         return Err(Failure::bad_request(
             "there is no completely loaded import to activate",
