@@ -351,7 +351,13 @@ impl SnapshotRestoreCommand {
             ("Until Time", "until_time"),
             ("Gap", "gap"),
         ];
-        cx.print(&render_object_table(&chains, &fields))
+        cx.print(&render_object_table(&chains, &fields))?;
+        cx.print_stderr(
+            "These ranges come from file names and sizes; contents were not checked. To check a \
+             point, use -verify-only.\nFor the cluster's own verification, see \
+             restorable_ranges and verified_index in sys/storage/raft/backup/status.",
+        );
+        Ok(())
     }
 
     fn verify(&self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {

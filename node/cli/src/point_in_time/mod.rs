@@ -65,8 +65,9 @@ pub(super) struct PointInTime {
     /// The timeline to use, if several contain the point.
     #[arg(long, value_name = "ID", conflicts_with = "file")]
     timeline: Option<String>,
-    /// List the backup's chains and their restorable ranges, and restore nothing. No server is
-    /// required.
+    /// List the backup's chains and their ranges, and restore nothing. No server is required.
+    /// Contents are not checked: use -verify-only, or see the ranges that the cluster has verified
+    /// in sys/storage/raft/backup/status.
     #[arg(long, conflicts_with_all = ["file", "until", "verify_only"])]
     pub(super) list: bool,
 }
@@ -159,11 +160,9 @@ impl PointInTime {
             let files = Box::pin(client.list(&prefix)).await?;
             let links = files
                 .iter()
-                .filter_map(|file| base.parse_link(&file.name))
+                .filter_map(|file| Some((base.parse_link(&file.name)?, file.size)))
                 .collect();
-            let mut chain = Chain::new(base, links);
-            chain.base_bytes = file.size;
-            chains.push(chain);
+            chains.push(Chain::from_sizes(base, file.size, links));
             listed.insert(file.name.clone(), file);
             listed.extend(files.into_iter().map(|file| (file.name.clone(), file)));
         }

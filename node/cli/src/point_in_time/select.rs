@@ -1,4 +1,4 @@
-//! Selects the files for a point in time from their names.
+//! Selects the files for a point in time from their names and sizes.
 //!
 //! Invariants
 //! - An ambiguous point is an error, and so is one that may lie in a gap.
@@ -11,12 +11,6 @@ use strongroom_backup::chain::{
     names::{Base, Link},
 };
 use strongroom_base::clock::rfc3339;
-
-/// The log entries that a restore takes besides its staged data, with a margin for those that
-/// precede the next base snapshot.
-const RESTORE_OVERHEAD_ENTRIES: u64 = 32;
-/// A log entry of a restore stages at least this much of a snapshot, on average.
-const MIN_STAGED_BYTES_PER_ENTRY: u64 = 256 << 10;
 
 /// Why no files can be selected for a point.
 #[derive(Debug, thiserror::Error)]
@@ -34,10 +28,16 @@ pub(super) enum SelectError {
     )]
     SeveralTimelines { timelines: String, newest: String },
     #[error(
-        "that point is after the end of an earlier timeline and before the newest; to use an \
-         earlier one, select it with -timeline: {timelines}"
+        "no timeline contains that point: timeline {timeline} ends before it, at {}, and the \
+         backup cannot tell what the cluster held afterwards; to restore the end of that \
+         timeline, repeat the command with -timeline={timeline} -until={index}",
+        rfc3339(*.time_ms)
     )]
-    BetweenTimelines { timelines: String },
+    BetweenTimelines {
+        timeline: String,
+        index: u64,
+        time_ms: u64,
+    },
     #[error(
         "the base snapshot of timeline {timeline} is missing; to use another timeline, select it \
          with -timeline"
@@ -84,8 +84,6 @@ pub(super) struct Chain {
     pub(super) links: Vec<Link>,
     /// If it is `false`, nothing can be restored, and `base` is derived from the change files.
     pub(super) has_base: bool,
-    /// The size of the base snapshot, or 0 if it is unknown.
-    pub(super) base_bytes: u64,
     /// The highest index in any of the chain's files, also beyond a gap.
     max_index: u64,
     /// The latest time in any of those files.
@@ -102,7 +100,20 @@ impl Chain {
             links: base.select(links),
             base,
             has_base: true,
-            base_bytes: 0,
+        }
+    }
+
+    /// Treats an empty file as missing, although its name still shows how far the backup went.
+    /// `files` has each change file with its size.
+    pub(super) fn from_sizes(base: Base, base_bytes: u64, files: Vec<(Link, u64)>) -> Self {
+        let links = files.iter().map(|(link, _)| link.clone()).collect();
+        if base_bytes == 0 {
+            return Self::without_base(base, links);
+        }
+        let usable = files.into_iter().filter(|(_, bytes)| *bytes > 0);
+        Self {
+            links: base.select(usable.map(|(link, _)| link).collect()),
+            ..Self::new(base, links)
         }
     }
 
@@ -214,30 +225,31 @@ fn select_timeline<'a>(
             timelines: join_ids(&covering),
             newest: newest.to_owned(),
         }),
-        None if started.is_empty() || started.contains(newest) => Ok(newest),
-        None => idle_timeline(chains, until).ok_or_else(|| SelectError::BetweenTimelines {
-            timelines: join_ids(&started),
-        }),
+        None => match chains.iter().rfind(|chain| chain.starts_by(until)) {
+            Some(last) if !started.contains(newest) => {
+                Err(between_timelines(chains, &last.base.timeline))
+            }
+            Some(_) | None => Ok(newest),
+        },
     }
 }
 
-/// For a time between two timelines, the earlier one, if the cluster was idle until the restore
-/// that ended it. Log indexes continue across a restore, so the next base snapshot must follow
-/// within the entries of that restore. Otherwise files are missing in between, such as the first
-/// chains of the next timeline, which retention deletes.
-fn idle_timeline<'a>(chains: &[&'a Chain], until: Until) -> Option<&'a str> {
-    if !matches!(until, Until::TimeMs(_)) {
-        return None;
-    }
-    let (started, later) = chains.split_at(chains.partition_point(|chain| chain.starts_by(until)));
-    let timeline = started.last()?.base.timeline.as_str();
-    let same_timeline = started
+/// The error for a point after the end of `timeline`. File names cannot prove that the cluster was
+/// idle from then on: the backup may have been off, or retention may have deleted chains.
+fn between_timelines(chains: &[&Chain], timeline: &str) -> SelectError {
+    let furthest = chains
         .iter()
-        .filter(|chain| chain.base.timeline == timeline);
-    let end = same_timeline.map(|chain| chain.end_index()).max()?;
-    let next = later.first()?;
-    let restore_entries = RESTORE_OVERHEAD_ENTRIES + next.base_bytes / MIN_STAGED_BYTES_PER_ENTRY;
-    (next.base.index.checked_sub(end)? <= restore_entries).then_some(timeline)
+        .filter(|chain| chain.has_base && chain.base.timeline == timeline)
+        .max_by_key(|chain| chain.end_index());
+    let timeline = timeline.to_owned();
+    match furthest {
+        Some(chain) => SelectError::BetweenTimelines {
+            timeline,
+            index: chain.end_index(),
+            time_ms: chain.end_ms(),
+        },
+        None => SelectError::MissingBase { timeline },
+    }
 }
 
 /// `chains` are those of one timeline, sorted from oldest to newest.
@@ -419,16 +431,33 @@ mod tests {
     }
 
     #[test]
-    fn a_time_between_timelines_is_restored_only_if_nothing_is_missing_there() {
-        let idle = [chain("a", 10, &[(10, 20)]), chain("b", 30, &[])];
-        assert_eq!(picked(&idle, Until::TimeMs(250)), (10, 1));
-        refused(&idle, Until::Index(25), "-timeline: a");
+    fn a_point_between_timelines_is_refused_with_the_end_of_the_earlier_one() {
+        let chains = [
+            chain("a", 10, &[(10, 20)]),
+            chain("b", 22, &[(22, 30)]),
+            chain("c", 500, &[]),
+        ];
+        for until in [Until::TimeMs(210), Until::Index(21)] {
+            refused(&chains, until, "-timeline=a -until=20");
+        }
+        refused(&chains, Until::TimeMs(400), "-timeline=b -until=30");
+        assert_eq!(picked(&chains[..1], Until::Index(20)), (10, 1));
+    }
 
-        let mut apart = [chain("a", 10, &[(10, 20)]), chain("b", 500, &[])];
-        refused(&apart, Until::TimeMs(250), "-timeline: a");
-        // A large snapshot takes many entries to restore.
-        apart[1].base_bytes = 200 << 20;
-        assert_eq!(picked(&apart, Until::TimeMs(250)), (10, 1));
+    #[test]
+    fn an_empty_file_is_a_gap() {
+        let sized = |base_bytes: u64, sizes: [u64; 3]| {
+            let whole = chain("a", 10, &[(10, 20), (20, 30), (30, 40)]);
+            let files = whole.links.into_iter().zip(sizes).collect();
+            Chain::from_sizes(whole.base, base_bytes, files)
+        };
+        assert!(!sized(1, [1, 1, 1]).has_gap());
+        assert!(!sized(0, [1, 1, 1]).has_base);
+        for (sizes, end) in [([1, 0, 1], 20), ([1, 1, 0], 30)] {
+            let chain = sized(1, sizes);
+            assert_eq!((chain.has_gap(), chain.end_index()), (true, end));
+            refused(&[chain], Until::End, "gap");
+        }
     }
 
     #[test]

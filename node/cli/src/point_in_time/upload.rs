@@ -34,7 +34,7 @@ pub(super) struct UploadFile {
     pub(super) name: String,
     /// The start of the file's SHA-256, in hexadecimal.
     pub(super) digest: String,
-    /// The last index that can be restored without this file.
+    /// The last index that does not need this file. The files that it needs may be damaged too.
     pub(super) fallback_index: Option<u64>,
 }
 
@@ -52,7 +52,9 @@ pub(super) enum UploadError {
     #[error(
         "{name} is damaged: its SHA-256 does not match its name; {}",
         match .fallback_index {
-            Some(index) => format!("the last point before it is index {index} (-until={index})"),
+            Some(index) => format!(
+                "the latest point that can be intact is index {index} (-until={index})"
+            ),
             None => "its timeline has no earlier base snapshot".to_owned(),
         }
     )]
@@ -180,5 +182,6 @@ mod tests {
         assert_eq!(sent, want.concat());
         let error = upload.failure.get().unwrap().to_string();
         assert!(error.starts_with("bad is damaged") && error.ends_with("(-until=7)"));
+        assert!(error.contains("can be intact"));
     }
 }
