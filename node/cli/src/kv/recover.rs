@@ -69,6 +69,11 @@ impl RunCommand for KvRecoverCommand {
             None => source_path.clone(),
         };
         let body = self.request_body(source.is_versioned)?;
+        if cx.server.output_policy {
+            // A preview would end at the first of the command's requests.
+            let policy = required_policy(&source_path, &path, self.snapshot_id.is_none());
+            return Err(CliError::Preview(policy));
+        }
         let recover = |cx: &mut CommandContext<'_>, snapshot_id: &str| {
             loaded_snapshot::recover(cx, snapshot_id, &source_path, &path, &body)
         };
@@ -108,5 +113,45 @@ impl KvRecoverCommand {
             return Err(CliError::Local(reason.to_owned()));
         }
         Ok(json!({ "overwrite": self.overwrite }))
+    }
+}
+
+/// The ACL policy for a recovery from `source` to `path`, both API paths.
+fn required_policy(source: &str, path: &str, loads_snapshot: bool) -> String {
+    let mut rules = vec![(path, "recover")];
+    if source != path {
+        rules.push((source, "read"));
+    }
+    if loads_snapshot {
+        rules.push(("sys/storage/raft/snapshot-load", "update"));
+        rules.push(("sys/storage/raft/snapshot-load/*", "delete"));
+    }
+    let rules = rules.into_iter().map(|(path, capability)| {
+        let path = Value::from(path);
+        format!("path {path} {{\n  capabilities = [\"{capability}\"]\n}}")
+    });
+    rules.collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_policy_covers_every_request() {
+        assert_eq!(
+            required_policy("kv/a", "kv/a", false),
+            "path \"kv/a\" {\n  capabilities = [\"recover\"]\n}"
+        );
+        let policy = required_policy("kv/a", "kv/b", true);
+        for (path, capability) in [
+            ("kv/b", "recover"),
+            ("kv/a", "read"),
+            ("snapshot-load", "update"),
+            ("snapshot-load/*", "delete"),
+        ] {
+            let rule = format!("{path}\" {{\n  capabilities = [\"{capability}\"]");
+            assert!(policy.contains(&rule), "{policy}");
+        }
     }
 }
