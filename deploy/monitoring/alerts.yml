@@ -238,8 +238,8 @@ groups:
         for: 1h
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} holds an import that is not activated"
-          description: "Leases are not revoked and credentials are not rotated. After the cut-over, run `strongroom operator import -activate`."
+          summary: "{{ $labels.instance }} is paused after an import or a restore"
+          description: "Leases are not revoked and credentials are not rotated. After a paused restore, no backup is written either. Once the original cluster is stopped, run `strongroom operator import -activate`."
       - alert: StrongroomStorageDamaged
         expr: strongroom_storage_damaged == 1
         for: 5m

@@ -313,6 +313,17 @@ async fn a_rehearsal_changes_no_other_system_and_activation_is_final() {
 }
 
 #[tokio::test]
+async fn a_rehearsal_does_not_suggest_a_forced_revocation() {
+    add_engine();
+    let lab = empty(1, 2).await;
+    import(&lab, &[mount(&Mount::new("things/", "things", ""))]).await;
+    let made = lab.ask(0, "GET things/thing", &lab.root, Value::Null).await;
+    assert_eq!(made.code(), 200);
+    let answer = lab.ask(0, "DELETE sys/mounts/things", &lab.root, Value::Null);
+    assert_refused(&answer.await, 400, "repeat the request after");
+}
+
+#[tokio::test]
 async fn a_rehearsal_rotates_no_key() {
     let lab = empty(1, 2).await;
     import(&lab, &[mount(&Mount::new("transit/", "transit", ""))]).await;

@@ -76,7 +76,7 @@ pub(crate) fn with_restorable_index(error: SnapshotError, index: u64) -> Snapsho
         return error;
     };
     bad_snapshot(format!(
-        "{reason}. The last point before that file is index {index} (-until={index})"
+        "{reason}. The latest point that can be intact is index {index} (-until={index})"
     ))
 }
 

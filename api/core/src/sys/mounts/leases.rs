@@ -481,6 +481,7 @@ pub(super) async fn execute_pending_revocations(
     let pending =
         PendingRevocationScan::for_mounts(core.storage(), |uuid| uuid == mount.uuid).await?;
     let result = revocation::revoke_matching(core, pending, |_| true, false, clock).await;
+    let table = core.mounts().current(core.storage()).await?;
     result.map_err(|error| {
         // These errors are not the engine's, so the message does not suggest `revoke-force`.
         if matches!(
@@ -488,6 +489,14 @@ pub(super) async fn execute_pending_revocations(
             Failure::NotLeader | Failure::NoLeader | Failure::Sealed | Failure::OutcomeUnknown
         ) {
             return error;
+        }
+        // A paused cluster rejects `revoke-force` too.
+        if table.import.1.is_unactivated() {
+            return Failure::BadRequest(format!(
+                "the mount is disabled, but cannot be removed until its leases are revoked: {}; \
+                 repeat the request after `strongroom operator import -activate`",
+                table.import.1.pause_reason()
+            ));
         }
         Failure::BadRequest(format!(
             "the mount is disabled, but cannot be removed yet: failed to revoke its leases: \
