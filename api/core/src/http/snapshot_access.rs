@@ -1,7 +1,8 @@
 //! Decodes the parameters and headers with which a request addresses a loaded snapshot.
 //!
 //! Invariant: none of them is ever ignored, because the request would then read or overwrite live
-//! data. An empty one, as from a script's unset variable, is an error too.
+//! data. An empty one, as from a script's unset variable, is an error too, except for
+//! `read_snapshot_id`, which then counts as absent, as in Vault and version 0.2.0.
 
 use std::sync::Arc;
 
@@ -33,7 +34,7 @@ pub(super) fn parse(
         let matching = query.iter().filter(move |(name, value)| name == wanted);
         matching.map(|(_, value)| value.as_bytes())
     };
-    let read_id = single_id(in_query(READ_SNAPSHOT_ID))?;
+    let read_id = single_id(in_query(READ_SNAPSHOT_ID).filter(|id| !id.is_empty()))?;
     let id_in_header = header(id_header).map(|value| value.as_bytes());
     let recover_id = single_id(in_query(RECOVER_SNAPSHOT_ID).chain(id_in_header))?;
 
