@@ -16,6 +16,14 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub const BASE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const PARALLEL_DELETES: usize = 8;
 
+/// What a listing tells about a file's content.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct ChainFileVersion {
+    id: String,
+    /// No intact file is empty.
+    pub(crate) is_empty: bool,
+}
+
 pub async fn within<T>(
     limit: Duration,
     work: impl Future<Output = io::Result<T>>,
@@ -25,12 +33,12 @@ pub async fn within<T>(
 }
 
 /// The cluster's base snapshots, oldest first, each with its file's version.
-pub async fn bases(client: &Client, cluster: &str) -> io::Result<BTreeMap<Base, String>> {
+pub async fn bases(client: &Client, cluster: &str) -> io::Result<BTreeMap<Base, ChainFileVersion>> {
     list(client, &Base::prefix(cluster), Base::parse).await
 }
 
 /// The chain's change files, each with its version.
-pub async fn links(client: &Client, base: &Base) -> io::Result<BTreeMap<Link, String>> {
+pub async fn links(client: &Client, base: &Base) -> io::Result<BTreeMap<Link, ChainFileVersion>> {
     list(client, &base.changes_prefix(), |name| base.parse_link(name)).await
 }
 
@@ -38,11 +46,17 @@ async fn list<T: Ord>(
     client: &Client,
     prefix: &str,
     parse: impl Fn(&str) -> Option<T>,
-) -> io::Result<BTreeMap<T, String>> {
+) -> io::Result<BTreeMap<T, ChainFileVersion>> {
     let files = within(TIMEOUT, Box::pin(client.list(prefix))).await?;
     Ok(files
         .into_iter()
-        .filter_map(|file| Some((parse(&file.name)?, file.version)))
+        .filter_map(|file| {
+            let version = ChainFileVersion {
+                is_empty: file.is_regular && file.size == 0,
+                id: file.version,
+            };
+            Some((parse(&file.name)?, version))
+        })
         .collect())
 }
 

@@ -2,9 +2,11 @@
 //! tells what can be restored.
 //!
 //! Invariants
-//! - A chain supersedes another only after its base has been read back intact.
+//! - A chain supersedes another only after all its files have been read back intact, and it has
+//!   been listed again in the pass that deletes.
 //! - A pass reads from the current chain and from one older chain, at most [`MAX_FILES_PER_CHAIN`]
-//!   files of each. Before a deletion, it also reads those retained bases that it has never read.
+//!   files of each. Before a deletion, it also reads the retained chains, within that limit and
+//!   [`MAX_READING_TIME`]. If they need more, the deletion waits for a later pass.
 //! - Until the current chain has caught up, the one before it is kept, because it may reach
 //!   further.
 
@@ -13,12 +15,16 @@ mod ranges;
 mod tests;
 mod verifier;
 
-use std::{collections::BTreeMap, io, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    time::Instant,
+};
 
 use strongroom_base::errors::format_chain;
 
 pub use self::ranges::{ChainDamage, ChainPoint, ChainSummary, restorable_ranges};
-use self::verifier::{ChainVerifier, ExpectedEnd};
+use self::verifier::{ChainVerifier, ExpectedEnd, MAX_READING_TIME};
 use crate::{
     chain::{names::Base, store},
     destination::Client,
@@ -53,6 +59,7 @@ pub struct CurrentChain {
 pub struct ChainMaintenance {
     chains: BTreeMap<Base, ChainVerifier>,
     is_listed: bool,
+    has_backlog: bool,
 }
 
 /// The inputs of one pass.
@@ -74,9 +81,15 @@ impl ChainMaintenance {
         })
     }
 
+    /// Whether the last pass left files unread, so that the next one should follow soon.
+    pub fn has_backlog(&self) -> bool {
+        self.has_backlog
+    }
+
     /// Runs one pass. After an error, [`ChainMaintenance::summaries`] has what it got to.
     pub async fn run(&mut self, pass: &MaintenancePass<'_>) -> Result<(), MaintenanceError> {
         self.is_listed = false;
+        self.has_backlog = false;
         Box::pin(self.list(pass))
             .await
             .map_err(MaintenanceError::List)?;
@@ -91,7 +104,12 @@ impl ChainMaintenance {
         }
         // Before the deletions, so that what it finds counts for them.
         Box::pin(self.verify_an_older_chain(pass)).await;
-        Box::pin(self.prune(pass)).await
+        Box::pin(self.prune(pass)).await?;
+        self.has_backlog |= self.chains.iter().any(|(base, chain)| {
+            let is_current = pass.current.is_some_and(|current| current.base == *base);
+            (chain.is_closed || is_current) && chain.has_backlog()
+        });
+        Ok(())
     }
 
     async fn list(&mut self, pass: &MaintenancePass<'_>) -> io::Result<()> {
@@ -116,9 +134,11 @@ impl ChainMaintenance {
         base: &Base,
         max_files: usize,
     ) -> io::Result<()> {
+        let has_successor = self.chains.keys().next_back() != Some(base);
         let expected = match pass.current {
             Some(current) if *base == current.base => ExpectedEnd::AtLeast(current.through),
             Some(current) if *base < current.base => ExpectedEnd::LastFile,
+            None if has_successor => ExpectedEnd::LastFile,
             // It may become the current chain during this pass.
             Some(_) | None => ExpectedEnd::AtLeast(0),
         };
@@ -152,14 +172,16 @@ impl ChainMaintenance {
         result.map_err(|error| MaintenanceError::Read(base.chain(), error))
     }
 
-    /// The chains take turns, the newest first.
+    /// The chains take turns, the newest first. Those with unread files precede the others.
     async fn verify_an_older_chain(&mut self, pass: &MaintenancePass<'_>) {
         let closed = self
             .chains
             .iter_mut()
             .rev()
             .filter(|(_, chain)| chain.is_closed);
-        let Some((base, chain)) = closed.min_by_key(|(_, chain)| chain.visited_at) else {
+        let Some((base, chain)) =
+            closed.min_by_key(|(_, chain)| (!chain.has_backlog(), chain.visited_at))
+        else {
             return;
         };
         chain.visited_at = Some(pass.now);
@@ -168,14 +190,47 @@ impl ChainMaintenance {
         let _ = self.verify(pass, &base, MAX_FILES_PER_CHAIN).await;
     }
 
-    async fn prune(&mut self, pass: &MaintenancePass<'_>) -> Result<(), MaintenanceError> {
-        let expired = loop {
-            let (expired, unverified) = self.plan(pass);
-            match unverified {
-                // This ends: afterwards, the base is verified or damaged.
-                Some(base) => self.verify(pass, &base, 1).await?,
-                None => break expired,
+    /// Whether the chain has been read back in full, or is known to be damaged.
+    fn is_assessed(&self, base: &Base) -> bool {
+        self.chains
+            .get(base)
+            .is_some_and(|chain| chain.summary.is_verified || chain.summary.damage.is_some())
+    }
+
+    /// The chains that verified ones supersede. `None` if this pass cannot read enough to tell.
+    async fn find_superseded(
+        &mut self,
+        pass: &MaintenancePass<'_>,
+    ) -> Result<Option<Vec<Base>>, MaintenanceError> {
+        let started = Instant::now();
+        let mut assessed: BTreeSet<Base> = BTreeSet::new();
+        // Damage in a retained chain changes the plan. Each round assesses another chain.
+        loop {
+            let (expired, mut retained) = self.plan(pass);
+            retained.retain(|base| !assessed.contains(base));
+            if retained.is_empty() {
+                return Ok(Some(expired));
             }
+            for base in retained {
+                // Its files may have changed since its last turn.
+                Box::pin(self.advance(pass, &base, 0))
+                    .await
+                    .map_err(MaintenanceError::List)?;
+                if !self.is_assessed(&base) {
+                    self.verify(pass, &base, MAX_FILES_PER_CHAIN).await?;
+                    if !self.is_assessed(&base) || started.elapsed() >= MAX_READING_TIME {
+                        return Ok(None);
+                    }
+                }
+                assessed.insert(base);
+            }
+        }
+    }
+
+    async fn prune(&mut self, pass: &MaintenancePass<'_>) -> Result<(), MaintenanceError> {
+        let Some(expired) = Box::pin(self.find_superseded(pass)).await? else {
+            self.has_backlog = true;
+            return Ok(());
         };
         for base in &expired {
             if let Some(chain) = self.chains.get_mut(base) {
@@ -195,8 +250,8 @@ impl ChainMaintenance {
         Ok(())
     }
 
-    /// The chains to delete, and a base that must be verified first.
-    fn plan(&self, pass: &MaintenancePass<'_>) -> (Vec<Base>, Option<Base>) {
+    /// The chains to delete, and those that must be intact to justify it.
+    fn plan(&self, pass: &MaintenancePass<'_>) -> (Vec<Base>, Vec<Base>) {
         let is_damaged = |base: &Base| {
             self.chains
                 .get(base)
@@ -208,7 +263,7 @@ impl ChainMaintenance {
         };
         let all: Vec<_> = self.chains.keys().cloned().collect();
         let Some(newest) = all.iter().rfind(|base| counts(base)) else {
-            return (Vec::new(), None);
+            return (Vec::new(), Vec::new());
         };
 
         let mut retention = pass.retention.clone();
@@ -220,15 +275,13 @@ impl ChainMaintenance {
         }
         let expired = retention.superseded(&all, newest, is_damaged);
         let Some(last_expired) = expired.last() else {
-            return (Vec::new(), None);
+            return (Vec::new(), Vec::new());
         };
-        let unverified = self
-            .chains
+        let retained = all
             .iter()
-            .find(|(base, chain)| base > last_expired && counts(base) && !chain.is_base_verified());
-        (
-            expired.into_iter().cloned().collect(),
-            unverified.map(|(base, _)| base.clone()),
-        )
+            .filter(|base| base > last_expired && counts(base))
+            .cloned()
+            .collect();
+        (expired.into_iter().cloned().collect(), retained)
     }
 }

@@ -33,6 +33,8 @@ pub struct ChainSummary {
     pub read_error: Option<String>,
     /// Its files have been read back and are intact through this log index. 0 if none are.
     pub verified_index: u64,
+    /// Every file of its last listing has been read back, up to any damage.
+    pub is_verified: bool,
 }
 
 /// `chains`: oldest first.
@@ -49,10 +51,12 @@ pub fn restorable_ranges<'c>(
             // A restore selects files by name, so it would not fall back to the earlier chain.
             (Some(range), Some(end)) if has_damaged_file => {
                 (range.until_index, range.until_ms) = (end.index, end.time_ms);
+                range.is_verified &= summary.is_verified;
             }
             (Some(range), Some(end)) => {
                 range.until_index = range.until_index.max(end.index);
                 range.until_ms = range.until_ms.max(end.time_ms);
+                range.is_verified &= summary.is_verified;
             }
             // From its start on, a restore would select the damaged base.
             (Some(range), None) => {
@@ -65,6 +69,7 @@ pub fn restorable_ranges<'c>(
                 from_ms: base.time_ms,
                 until_index: end.index,
                 until_ms: end.time_ms,
+                is_verified: summary.is_verified,
             }),
             (None, None) => {}
         }

@@ -230,3 +230,79 @@ async fn an_unreadable_or_missing_base_is_no_reason_to_delete() {
     assert_eq!(fixture.summary(2).damage, None);
     assert_eq!(fixture.remaining(), [0, 1, 2]);
 }
+
+#[tokio::test]
+async fn a_damaged_change_file_keeps_its_chain_from_displacing_an_intact_one() {
+    for content in [Some(""), Some("cut"), None] {
+        for (is_new_writer, has_current) in [(true, true), (true, false), (false, true)] {
+            let mut fixture = Fixture::new(4).await;
+            if !is_new_writer {
+                for _ in 0..3 {
+                    fixture.run(9).await;
+                }
+            }
+            match content {
+                Some(content) => fs::write(fixture.path(1, 1), content).unwrap(),
+                None => fs::remove_file(fixture.path(1, 1)).unwrap(),
+            }
+            let current = fixture.current(true).filter(|_| has_current);
+            fixture.run_with(3, current).await.unwrap();
+            assert_eq!(fixture.remaining(), [0, 1, 2, 3], "{content:?}");
+            assert_eq!(fixture.ranges(), [(0, 10), (20, 40)], "{content:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_empty_file_is_damage_at_once_and_unread_ranges_are_marked() {
+    let mut fixture = Fixture::new(3).await;
+    fs::write(fixture.path(0, 2), "").unwrap();
+    for is_verified in [false, true] {
+        fixture.run(9).await;
+        assert_eq!(fixture.ranges(), [(0, 5), (10, 30)]);
+        let ranges = restorable_ranges(&fixture.maintenance.summaries().unwrap());
+        assert_eq!(ranges[0].is_verified, is_verified);
+        assert!(ranges[1].is_verified);
+        assert_eq!(fixture.maintenance.has_backlog(), !is_verified);
+    }
+}
+
+#[tokio::test]
+async fn a_deletion_waits_for_a_chain_that_one_pass_cannot_read() {
+    let mut fixture = Fixture::new(2).await;
+    let base = &fixture.chains[1].0;
+    for after in (20..).take(MAX_FILES_PER_CHAIN) {
+        let name = base.name_of(&Link {
+            after,
+            through: after + 1,
+            last_ms: after + 1,
+            previous: short(&base.sha256),
+            own: short(&base.sha256),
+        });
+        fs::write(fixture.path(1, 0).with_file_name(name), "content").unwrap();
+    }
+    let newest = Base {
+        time_ms: 5000,
+        index: 5000,
+        ..base.clone()
+    };
+    fs::write(fixture.path(1, 0).with_file_name(newest.name()), "content").unwrap();
+    // It takes the turn of the older chains, so only the retention reads the long one.
+    let short_chain = Base {
+        time_ms: 4000,
+        index: 4000,
+        ..base.clone()
+    };
+    fs::write(
+        fixture.path(1, 0).with_file_name(short_chain.name()),
+        "content",
+    )
+    .unwrap();
+
+    fixture.run_with(3, None).await.unwrap();
+    assert_eq!(fixture.remaining(), [0, 1]);
+    assert!(fixture.maintenance.has_backlog());
+    fixture.run_with(3, None).await.unwrap();
+    assert_eq!(fixture.remaining(), [1]);
+    assert!(!fixture.maintenance.has_backlog());
+}

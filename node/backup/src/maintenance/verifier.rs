@@ -2,7 +2,8 @@
 //! Needs no key.
 //!
 //! Invariants
-//! - Only a complete download with another digest is damage. A failed one is an error.
+//! - An empty file, or a complete download with another digest, is damage. A failed download is an
+//!   error.
 //! - A file counts as damaged until it has been read back intact.
 
 use std::{
@@ -16,7 +17,7 @@ use crate::{
     chain::{
         file::sha256_of_stream,
         names::Base,
-        store::{self, BASE_TIMEOUT, TIMEOUT, within},
+        store::{self, BASE_TIMEOUT, ChainFileVersion, TIMEOUT, within},
     },
     destination::Client,
 };
@@ -24,7 +25,7 @@ use crate::{
 /// A chain that has been read to its end is read again after this time.
 const REVERIFY_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// One call starts no download after this time.
-const MAX_READING_TIME: Duration = Duration::from_secs(60);
+pub(super) const MAX_READING_TIME: Duration = Duration::from_secs(60);
 
 /// How far a chain must reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +40,7 @@ pub(super) enum ExpectedEnd {
 /// A file in the unbroken sequence of a chain.
 struct ChainFile {
     name: String,
-    version: String,
+    version: ChainFileVersion,
     /// The SHA-256 in hex, or its start.
     digest: String,
     end: ChainPoint,
@@ -49,7 +50,7 @@ struct ChainFile {
 #[derive(Default)]
 pub(super) struct ChainVerifier {
     /// Of the base's file, in the last listing.
-    pub(super) base_version: String,
+    pub(super) base_version: ChainFileVersion,
     pub(super) summary: ChainSummary,
     /// It has been listed since it got a successor.
     pub(super) is_closed: bool,
@@ -64,8 +65,9 @@ pub(super) struct ChainVerifier {
 }
 
 impl ChainVerifier {
-    pub(super) fn is_base_verified(&self) -> bool {
-        self.verified_files > 0
+    /// Whether it has unread files, and no failure suggests that reading them must wait.
+    pub(super) fn has_backlog(&self) -> bool {
+        !self.summary.is_verified && self.summary.read_error.is_none()
     }
 
     /// Lists the chain, reads up to `max_files` of the files that are not verified yet, and updates
@@ -160,7 +162,9 @@ impl ChainVerifier {
     }
 
     fn summarize(&mut self, base: &Base, files: &[ChainFile], expected_index: u64) {
-        let is_damaged = |file: &ChainFile| self.damaged_file.as_ref() == Some(&file.name);
+        let is_damaged = |file: &ChainFile| {
+            file.version.is_empty || self.damaged_file.as_ref() == Some(&file.name)
+        };
         let intact = files.iter().take_while(|file| !is_damaged(file));
         let end = intact.last().map(|file| file.end);
         let damage = match (files.iter().find(|file| is_damaged(file)), end) {
@@ -173,6 +177,7 @@ impl ChainVerifier {
         };
         let verified = files.iter().take(self.verified_files).next_back();
         self.summary.verified_index = verified.map_or(0, |file| file.end.index);
+        self.summary.is_verified = files.get(self.verified_files).is_none_or(is_damaged);
         self.summary.end = end;
         self.summary.damage = damage;
     }
