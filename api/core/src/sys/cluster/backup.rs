@@ -26,7 +26,7 @@ use super::{
 pub use crate::sys::node::{BackupInventory, Health, RestorableRange};
 use crate::{
     ports::RequestId,
-    state::{core::Core, token::format_timestamp},
+    state::{core::Core, restore_plan, token::format_timestamp},
     storage::{Batch, Layer, StorageError},
     sys::{Sys, SysContext},
 };
@@ -360,6 +360,11 @@ async fn delete_config(cx: SysContext<'_>, (): ()) -> Result<(), Failure> {
 async fn start_new_chain(cx: SysContext<'_>, (): ()) -> Result<(), Failure> {
     let core = cx.engine.core()?;
     Feature::BackupRetention.require_for("new-chain", true, core.storage().feature_level())?;
+    if restore_plan::is_paused(core).await? {
+        return Err(Failure::bad_request(
+            "a paused cluster writes no backups; activate it with `operator import -activate` first",
+        ));
+    }
     if config_version(core).await?.is_none() {
         return Err(Failure::bad_request("continuous backup is not configured"));
     }
@@ -382,6 +387,9 @@ struct RestorableRangeResponse {
     until_index: u64,
     /// The time of the last state, in RFC 3339 format.
     until_time: Option<String>,
+    /// Whether the leader has read the range's files back, except those of the current chain after
+    /// `verified_index`. If false, the range relies on file names, and may still shrink.
+    verified: bool,
 }
 
 impl From<&RestorableRange> for RestorableRangeResponse {
@@ -392,6 +400,7 @@ impl From<&RestorableRange> for RestorableRangeResponse {
             from_time: format_timestamp(range.from_ms),
             until_index: range.until_index,
             until_time: format_timestamp(range.until_ms),
+            verified: range.is_verified,
         }
     }
 }
@@ -423,6 +432,8 @@ struct BackupStatus {
     /// Whether the last attempt failed, the current chain is damaged, the backup's time is ahead of
     /// the clock, or the leader cannot read the configuration.
     failing: bool,
+    /// Whether the cluster is paused after a restore. It writes no backup until it is activated.
+    paused: bool,
     /// The start of the newest range of the current timeline that has no gap, in RFC 3339 format.
     /// Null if there is none.
     restorable_from: Option<String>,
@@ -466,6 +477,7 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, F
     let revision = core.storage().get(REVISION, Layer::Barrier).await?;
     let revision = revision.ok_or(Failure::NotFound)?;
     let mut status = status(core).await?;
+    let paused = restore_plan::is_paused(core).await?;
 
     // A restore brings the status of another timeline, whose chain does not contain the current
     // data.
@@ -502,6 +514,7 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, F
         config_applied: revision.value.iter().eq(status.revision.as_bytes()),
         age_seconds: age_ms.map(|ms| ms.div_ceil(1000)),
         failing: status.consecutive_errors > 0 || health.is_some_and(|health| health.is_failing),
+        paused,
         restorable_from: format_timestamp(from_ms),
         restorable_until: format_timestamp(until_ms),
         restorable_ranges,

@@ -501,8 +501,10 @@ async fn read_schedule_status(
     let is_restored = status.restored_ms.is_some()
         || status.is_retention_suspended()
         || (!status.timeline.is_empty() && status.timeline != timeline);
+    let is_paused = crate::state::restore_plan::is_paused(core).await?;
 
     Ok(Data(to_json_object(&json!({
+        "paused": is_paused,
         "keeps_earlier_timelines": is_restored,
         "consecutive_errors": status.consecutive_errors,
         "last_snapshot_start": format_timestamp(status.last_start_ms),

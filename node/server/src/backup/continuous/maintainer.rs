@@ -23,6 +23,8 @@ use super::{attempts::Attempts, tail::ChainTail};
 
 /// The time between passes, unless a new chain starts.
 const PASS_INTERVAL: Duration = Duration::from_secs(300);
+/// The time between passes while files are unread.
+const BACKLOG_INTERVAL: Duration = Duration::from_secs(1);
 /// The least age at which the replacement of a damaged chain is itself replaced. It doubles each
 /// time, so that a destination that damages every file is not flooded with base snapshots.
 const REPLACEMENT_DELAY: Duration = Duration::from_secs(60);
@@ -79,9 +81,12 @@ impl Maintainer {
         is_failing: bool,
     ) {
         let has_caught_up = current.as_ref().is_some_and(|chain| chain.has_caught_up);
-        let is_overdue = self
-            .started_at
-            .is_none_or(|at| at.elapsed() >= PASS_INTERVAL);
+        let interval = if self.maintenance.has_backlog() {
+            BACKLOG_INTERVAL
+        } else {
+            PASS_INTERVAL
+        };
+        let is_overdue = self.started_at.is_none_or(|at| at.elapsed() >= interval);
         let is_due = (has_caught_up && self.is_requested)
             || ((has_caught_up || is_failing) && (is_overdue || self.attempts.errors > 0));
         if !is_due || !self.task.is_empty() || !self.attempts.is_due() {

@@ -88,7 +88,7 @@ struct ActiveWriter {
 pub(crate) async fn run(backup: Arc<ContinuousBackup>) {
     metrics::describe_gauge!(
         "strongroom.backup.enabled",
-        "1 on the leader if continuous backup is configured"
+        "1 on the leader if continuous backup is configured and the cluster is not paused"
     );
     metrics::describe_gauge!(
         "strongroom.backup.age_seconds",

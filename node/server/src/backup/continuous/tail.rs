@@ -1,6 +1,9 @@
 //! The end of a chain: found in a destination, started with a base, or extended by a change file.
 
-use std::io::{self, Seek as _};
+use std::{
+    io::{self, Seek as _},
+    ops::RangeInclusive,
+};
 
 use strongroom_backup::{
     chain::{
@@ -22,6 +25,9 @@ use crate::{
     handles::ServingHandle,
     keys::bundle::SealBundle,
 };
+
+/// The newest chain, one that an earlier writer abandoned, and the one that was being extended.
+const RESUME_CANDIDATES: usize = 3;
 
 /// The last file of a chain.
 pub(super) struct ChainTail {
@@ -45,8 +51,34 @@ impl ChainTail {
         }
     }
 
+    /// The chain to extend, and the chain that follows once it has reached that one's base.
+    ///
+    /// `bases` are oldest first. `usable` runs from the recorded index to the applied one: changes
+    /// before it may need a seal key that has been destroyed.
+    pub(super) async fn find_resumable(
+        client: &Client,
+        mut bases: Vec<Base>,
+        usable: RangeInclusive<u64>,
+    ) -> io::Result<(Option<Self>, Option<Self>)> {
+        let mut newest = None;
+        for _ in 0..RESUME_CANDIDATES {
+            let Some(base) = bases.pop() else {
+                break;
+            };
+            let found = Box::pin(Self::find(client, base)).await?;
+            let Some(tail) = found.filter(|tail| usable.contains(&tail.through)) else {
+                continue;
+            };
+            if newest.is_some() || tail.base.index <= *usable.start() {
+                return Ok((Some(tail), newest));
+            }
+            newest = Some(tail);
+        }
+        Ok((newest, None))
+    }
+
     /// `None`: the last file is damaged.
-    pub(super) async fn find(client: &Client, base: Base) -> io::Result<Option<Self>> {
+    async fn find(client: &Client, base: Base) -> io::Result<Option<Self>> {
         let links = store::links(client, &base).await?;
         let files = links.len();
         let Some(last) = base.select(links.into_keys().collect()).pop() else {
@@ -187,5 +219,41 @@ impl ChainTail {
         (self.through, self.last_ms) = (batch.through, last_ms);
         (self.sha256, self.keys) = (sha256, header.keys);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use strongroom_core::destination::Destination;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_chain_that_has_not_reached_its_successor_is_resumed_first() {
+        let dir = tempfile::tempdir().unwrap();
+        let destination = Destination {
+            path_prefix: dir.path().display().to_string(),
+            ..Destination::default()
+        };
+        let client = Client::open(&destination, None).await.unwrap();
+        let bases = [10, 20].map(|index| Base {
+            time_ms: index,
+            cluster: "1".repeat(32),
+            timeline: "2".repeat(32),
+            index,
+            sha256: "3".repeat(64),
+        });
+        for (recorded, want) in [
+            (10, (Some(10), Some(20))),
+            // The older chain ends before the recorded index, so it must not be extended.
+            (15, (Some(20), None)),
+            (20, (Some(20), None)),
+            (25, (None, None)),
+        ] {
+            let found = ChainTail::find_resumable(&client, bases.to_vec(), recorded..=30);
+            let (tail, next) = Box::pin(found).await.unwrap();
+            let ends = (tail.map(|tail| tail.through), next.map(|next| next.through));
+            assert_eq!(ends, want, "{recorded}");
+        }
     }
 }

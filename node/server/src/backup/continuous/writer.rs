@@ -1,8 +1,9 @@
 //! The leader's writer, for one configuration and one timeline.
 //!
 //! Invariants
-//! - A chain is extended until it reaches the next chain's base. Bases and maintenance are tasks of
-//!   their own, and end with the writer.
+//! - A chain is extended until it reaches the next chain's base, also by the next writer.
+//!   Otherwise the gap is reported. Bases and maintenance are tasks of their own, and end with the
+//!   writer.
 //! - A chain that ends before the recorded status is not continued: its missing changes may need a
 //!   destroyed seal key. Nor is any chain without a recorded status.
 //! - A damaged chain is extended until its replacement exists.
@@ -92,6 +93,15 @@ fn forget_files(status: &mut Status) {
     (status.base_index, status.base_ms) = (0, 0);
     (status.last_change_ms, status.last_write_ms) = (0, 0);
     (status.oldest_ms, status.chains) = (0, 0);
+}
+
+fn report_gap(after: u64, next_base: u64) {
+    tracing::warn!(
+        after,
+        next_base,
+        "the backup chain cannot be extended to the next one; the states between them cannot be restored"
+    );
+    metrics::counter!("strongroom.backup.gaps_total").increment(1);
 }
 
 impl ChainWriter {
@@ -205,17 +215,20 @@ impl ChainWriter {
         );
         store::within(store::TIMEOUT, Box::pin(remembered)).await?;
         bases.retain(|base, _| base.timeline == self.status.timeline && self.status.last_index > 0);
-        // The newest chain may not have caught up with the one before it yet.
-        for _ in 0..2 {
-            let Some((base, _)) = bases.pop_last() else {
-                break;
-            };
-            let found = Box::pin(ChainTail::find(&client, base)).await?;
-            let usable = self.status.last_index..=self.backup.cluster.raft.state().applied();
-            if let Some(tail) = found.filter(|tail| usable.contains(&tail.through)) {
-                self.adopt(tail);
-                break;
+        let bases: Vec<_> = bases.into_keys().collect();
+        let usable = self.status.last_index..=self.backup.cluster.raft.state().applied();
+        let (tail, next) = Box::pin(ChainTail::find_resumable(&client, bases, usable)).await?;
+        if let Some(next) = &next {
+            self.progress
+                .next_base
+                .store(next.through, Ordering::Relaxed);
+        }
+        self.next = next;
+        if let Some(tail) = tail {
+            if !self.status.chain.is_empty() && tail.base.index > self.status.last_index {
+                report_gap(self.status.last_index, tail.base.index);
             }
+            self.adopt(tail);
         }
         if self.tail.is_none() && !self.status.chain.is_empty() {
             self.lose_chain();
@@ -279,9 +292,14 @@ impl ChainWriter {
         let has_reached = |next: &mut ChainTail| {
             self.tail
                 .as_ref()
-                .is_none_or(|tail| tail.through >= next.through || tail.files >= MAX_FILES)
+                .is_none_or(|tail| tail.through >= next.base.index || tail.files >= MAX_FILES)
         };
         if let Some(next) = self.next.take_if(has_reached) {
+            if let Some(tail) = &self.tail
+                && tail.through < next.base.index
+            {
+                report_gap(tail.through, next.base.index);
+            }
             self.adopt(next);
             self.status.last_write_ms = clock::now_ms();
         }
@@ -305,7 +323,8 @@ impl ChainWriter {
             Err(ChangesError::Failed(reason)) => {
                 // Only a base that is due anyway gets past it: one for each failure would soon
                 // replace all retained chains.
-                if self.next.is_some() {
+                if let Some(next) = &self.next {
+                    report_gap(tail.through, next.base.index);
                     self.tail = None;
                 }
                 return Err(io::Error::other(reason));
