@@ -233,6 +233,7 @@ async fn a_paused_restore_changes_no_other_system_and_cannot_be_discarded() {
         "POST transit/keys/k/rotate",
         "POST sys/import/discard",
         "POST sys/import/begin/a",
+        "POST sys/storage/raft/backup/new-chain",
     ] {
         let refused = lab.ask(0, what, &lab.root, Value::Null).await;
         assert_eq!(refused.code(), 400, "{what}: {refused:?}");

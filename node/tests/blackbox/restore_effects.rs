@@ -193,6 +193,11 @@ fn a_paused_restore_writes_no_backup_until_it_is_activated() {
     assert_prints(&import("-status").ok(), &["paused"]);
     assert_prints(&import("-discard").expect(2), &["cannot be discarded"]);
     assert_eq!(read(&cluster.client(1), "kv/a").unwrap(), "a value");
+    for path in ["backup/status", "snapshot-auto/status/s"] {
+        let path = format!("sys/storage/raft/{path}");
+        let status = cluster.client(1).get(&path).expect(200).json();
+        assert_eq!(status["data"]["paused"], true, "{status}");
+    }
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
 
     let _ = import("-activate").ok();

@@ -44,6 +44,8 @@ pub struct RestorableRange {
     pub until_index: u64,
     /// The time of the last state.
     pub until_ms: u64,
+    /// Its files have been read back, except those written since the last verification.
+    pub is_verified: bool,
 }
 
 /// Snapshots, restores, and the status of continuous backup.
