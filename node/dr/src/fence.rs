@@ -2,7 +2,8 @@
 //!
 //! The fence is in memory, so it needs neither a quorum nor the seal. Every node starts with it
 //! closed, and adopts the fence of the members that kept running. So only a start of the whole
-//! cluster, which includes every quorum recovery, waits for the secondaries.
+//! cluster, which includes every quorum recovery, waits for the secondaries. One fence
+//! [survives a restart](Fence::survives_restart), in a file of each node.
 
 use serde::{Deserialize, Serialize};
 
@@ -164,6 +165,13 @@ impl Fence {
             | Self::SecondaryAhead
             | Self::DemotionNotStored { .. } => None,
         }
+    }
+
+    /// Whether a node must keep it on its disk: the secondary that is ahead may be down at the next
+    /// start, and the wait would then end without it.
+    #[must_use]
+    pub fn survives_restart(self) -> bool {
+        self == Self::SecondaryAhead
     }
 
     /// Whether a full copy may replace the data of a secondary that is ahead of this site.

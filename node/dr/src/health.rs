@@ -34,6 +34,8 @@ pub enum PrimaryLink {
     Streaming,
     /// It is connected to a demoted primary.
     Demoted,
+    /// The primary refuses it, because the secondary has writes that the primary has lost.
+    Ahead,
 }
 
 /// What a site's leader knows.
@@ -45,6 +47,8 @@ pub struct Observation<'a> {
     pub fence: Fence,
     /// On a secondary, whose data it has.
     pub copy: LocalCopy,
+    /// On a secondary: see [`Stream::is_different`](crate::Stream::is_different).
+    pub is_different: bool,
     /// On a secondary, its link.
     pub primary: PrimaryLink,
     /// On a primary or a demoted primary, its secondaries.
@@ -66,6 +70,15 @@ pub enum Problem<'a> {
     /// See [`Role::is_superseded`].
     #[error("another cluster has been promoted, and the secondary does not have its data yet")]
     Superseded,
+    /// The site is a demoted primary that was fenced for this reason.
+    #[error("a secondary has writes that this cluster has lost")]
+    SecondaryAhead,
+    /// See [`PrimaryLink::Ahead`].
+    #[error("this secondary has writes that the primary has lost")]
+    Ahead,
+    /// See [`Observation::is_different`].
+    #[error("the secondary's data differs from the primary's, and needs a full copy")]
+    Different,
     /// The site is a demoted primary.
     #[error("the secondary has no primary")]
     NoPrimary,
@@ -84,6 +97,9 @@ pub enum Problem<'a> {
     /// Nothing protects the primary.
     #[error("the primary has no activated secondary")]
     NoSecondary,
+    /// See [`SecondaryLink::is_promoted`].
+    #[error("the secondary {0:?} has been promoted")]
+    SecondaryPromoted(&'a str),
     /// See [`SecondaryLink::is_connected`].
     #[error("the secondary {0:?} is disconnected")]
     SecondaryDisconnected(&'a str),
@@ -108,6 +124,14 @@ pub enum Remedy {
     Promote,
     /// `secondary/promote` with `force` on the secondary; failing that, `primary/resume` here.
     PromoteSecondary,
+    /// `secondary/promote` with `force` on the secondary; failing that, on this demoted primary.
+    PromoteSecondaryOrSelf,
+    /// `secondary/promote` with `force` on this site, which is ahead of its primary.
+    PromoteAhead,
+    /// `secondary/promote` with `force` on this site, whose data differs from its primary's.
+    PromoteDifferent,
+    /// No command: the site must store its demotion, or stop.
+    RepairOrStop,
     /// `secondary/update-primary` on this site; failing that, `secondary/promote` with `force`.
     FollowNewPrimary,
     /// `primary/demote` on the former primary; failing that, on this site.
@@ -135,6 +159,26 @@ impl fmt::Display for Remedy {
                  discards the writes that only this cluster has; otherwise write to \
                  sys/replication/dr/primary/resume on this cluster, and recover the secondary's \
                  writes from its replaced/"
+            }
+            Self::PromoteSecondaryOrSelf => {
+                "if this cluster has served no clients since it lost those writes, write \
+                 force=true to sys/replication/dr/secondary/promote on the secondary, which \
+                 discards the writes that only this cluster has; otherwise do so on this cluster, \
+                 and recover the secondary's writes from its replaced/"
+            }
+            Self::PromoteAhead => {
+                "if the primary has served no clients since it lost those writes, write \
+                 force=true to sys/replication/dr/secondary/promote on this cluster, which \
+                 discards the writes that only the primary has; otherwise follow the \
+                 recommended_action in the primary's status"
+            }
+            Self::PromoteDifferent => {
+                "wait for the full copy; only if the primary is lost, write force=true to \
+                 sys/replication/dr/secondary/promote on this cluster"
+            }
+            Self::RepairOrStop => {
+                "repair this cluster's seal or quorum, so that it stores its demotion, or stop all \
+                 its nodes; a restart lifts this fence"
             }
             Self::FollowNewPrimary => {
                 "write an activation token of the new primary to \
@@ -165,7 +209,8 @@ pub struct Health<'a> {
     pub is_fenced: bool,
     /// See [`Role::is_superseded`].
     pub is_superseded: bool,
-    /// The site is a secondary with a complete copy, and is not superseded.
+    /// The site is a secondary with a complete copy that is not known to differ, and is not
+    /// superseded.
     pub is_promotable: bool,
     /// The loss of the primary would leave no promotable copy, as far as this site knows.
     pub is_unprotected: bool,
@@ -202,7 +247,9 @@ impl<'a> Observation<'a> {
             health.problems.push(Problem::NoSecondary);
         }
         for link in self.secondaries {
-            if !link.is_connected {
+            if link.is_promoted {
+                health.problems.push(Problem::SecondaryPromoted(link.id));
+            } else if !link.is_connected {
                 let problem = Problem::SecondaryDisconnected(link.id);
                 health.problems.push(problem);
                 // A connected secondary receives them within a second.
@@ -218,7 +265,8 @@ impl<'a> Observation<'a> {
 
     fn judge_secondary(&self, health: &mut Health<'a>) {
         health.is_superseded = self.role.is_superseded(self.copy);
-        health.is_promotable = self.copy != LocalCopy::Missing && !health.is_superseded;
+        health.is_promotable =
+            self.copy != LocalCopy::Missing && !health.is_superseded && !self.is_different;
         health.is_unprotected = !self.role.has_primary || !health.is_promotable;
 
         let mut promoted = self.secondaries.iter().filter(|link| link.is_promoted);
@@ -227,6 +275,11 @@ impl<'a> Observation<'a> {
         }
         if health.is_superseded {
             health.problems.push(Problem::Superseded);
+        } else if self.role.is_demoted() && !self.fence.allows_overwriting() {
+            health.problems.push(Problem::SecondaryAhead);
+        }
+        if self.is_different {
+            health.problems.push(Problem::Different);
         }
         if self.copy == LocalCopy::Missing {
             health.problems.push(Problem::NoCopy);
@@ -235,6 +288,7 @@ impl<'a> Observation<'a> {
             _ if !self.role.has_primary => Some(Problem::NoPrimary),
             PrimaryLink::Disconnected => Some(Problem::PrimaryDisconnected),
             PrimaryLink::Demoted => Some(Problem::PrimaryDemoted),
+            PrimaryLink::Ahead => Some(Problem::Ahead),
             PrimaryLink::Copying => Some(Problem::Copying),
             PrimaryLink::Streaming => None,
         });
@@ -243,6 +297,14 @@ impl<'a> Observation<'a> {
     fn remedy(&self, problem: Problem<'_>) -> Option<Remedy> {
         match problem {
             Problem::Fenced(FenceCause::SecondaryAhead) => Some(Remedy::PromoteSecondary),
+            Problem::SecondaryAhead => Some(Remedy::PromoteSecondaryOrSelf),
+            Problem::Ahead => Some(Remedy::PromoteAhead),
+            Problem::Different => Some(Remedy::PromoteDifferent),
+            Problem::Fenced(FenceCause::DemotionNotStored)
+                if self.secondaries.iter().any(|link| link.is_promoted) =>
+            {
+                Some(Remedy::RepairOrStop)
+            }
             Problem::Fenced(FenceCause::Starting | FenceCause::DemotionNotStored) => {
                 Some(Remedy::Resume)
             }
@@ -253,7 +315,9 @@ impl<'a> Observation<'a> {
             Problem::Superseded => match self.primary {
                 // The new primary's data is arriving.
                 PrimaryLink::Copying | PrimaryLink::Streaming => None,
-                PrimaryLink::Disconnected | PrimaryLink::Demoted => Some(Remedy::FollowNewPrimary),
+                PrimaryLink::Disconnected | PrimaryLink::Demoted | PrimaryLink::Ahead => {
+                    Some(Remedy::FollowNewPrimary)
+                }
             },
             Problem::NoPrimary | Problem::PrimaryDemoted | Problem::PrimaryDisconnected => {
                 (self.copy != LocalCopy::Missing).then_some(Remedy::Promote)
@@ -262,6 +326,7 @@ impl<'a> Observation<'a> {
             Problem::FormerPrimaryUnconfirmed
             | Problem::NoCopy
             | Problem::Copying
+            | Problem::SecondaryPromoted(_)
             | Problem::SecondaryDisconnected(_)
             | Problem::SecondaryWithoutCopy(_)
             | Problem::SecondaryWithoutRecoveryKeys(_) => None,
@@ -274,6 +339,75 @@ mod tests {
     use super::*;
     use crate::Event;
 
+    const LINK: SecondaryLink<'static> = SecondaryLink {
+        id: "b",
+        is_connected: false,
+        has_copy: true,
+        has_recovery_keys: true,
+        is_promoted: false,
+    };
+
+    fn primary<'a>(fence: Fence, secondaries: &'a [SecondaryLink<'a>]) -> Observation<'a> {
+        Observation {
+            role: Role::default().apply(Event::EnablePrimary).unwrap().role,
+            fence,
+            copy: LocalCopy::Own,
+            is_different: false,
+            primary: PrimaryLink::Disconnected,
+            secondaries,
+        }
+    }
+
+    fn secondary(link: PrimaryLink) -> Observation<'static> {
+        Observation {
+            role: Role {
+                mode: Mode::Secondary,
+                epoch: 1,
+                has_primary: true,
+                ..Role::default()
+            },
+            copy: LocalCopy::Replicated,
+            primary: link,
+            ..primary(Fence::Lifted, &[])
+        }
+    }
+
+    #[test]
+    fn both_sites_recommend_force_while_the_secondary_is_ahead() {
+        let fenced = primary(Fence::SecondaryAhead, &[LINK]);
+        let demoted = Observation {
+            role: fenced.role.apply(Event::Demote).unwrap().role,
+            ..fenced
+        };
+        for site in [fenced, demoted, secondary(PrimaryLink::Ahead)] {
+            let remedy = site.health().remedy.unwrap().to_string();
+            assert!(remedy.contains("force=true"), "{site:?}: {remedy}");
+        }
+    }
+
+    #[test]
+    fn a_primary_that_cannot_yield_to_a_promoted_secondary_is_not_told_to_resume() {
+        let fence = Fence::DemotionNotStored { epoch: 1 };
+        let promoted = [SecondaryLink {
+            is_promoted: true,
+            ..LINK
+        }];
+        let health = primary(fence, &promoted).health();
+        assert_eq!(health.problems[1..], [Problem::SecondaryPromoted("b")]);
+        assert_eq!(health.remedy, Some(Remedy::RepairOrStop));
+        let remedy = primary(fence, &[LINK]).health().remedy;
+        assert_eq!(remedy, Some(Remedy::Resume));
+    }
+
+    #[test]
+    fn a_copy_that_differs_is_not_promotable() {
+        let mut site = secondary(PrimaryLink::Disconnected);
+        assert!(site.health().is_promotable);
+        site.is_different = true;
+        assert!(!site.health().is_promotable);
+        assert_eq!(site.health().remedy, Some(Remedy::PromoteDifferent));
+    }
+
     #[test]
     fn a_primary_is_unprotected_until_the_first_copy_is_complete() {
         for has_copy in [false, true] {
@@ -281,6 +415,7 @@ mod tests {
                 role: Role::default().apply(Event::EnablePrimary).unwrap().role,
                 fence: Fence::Lifted,
                 copy: LocalCopy::Missing,
+                is_different: false,
                 primary: PrimaryLink::Disconnected,
                 secondaries: &[SecondaryLink {
                     id: "b",

@@ -6,13 +6,14 @@
 //!
 //! - [`Role`]: the stored role, and the [`Event`]s that change it.
 //! - [`Promotion`]: whether a promotion without `force` may proceed.
-//! - [`Fence`]: whether a primary may act, which is kept in memory.
+//! - [`Fence`]: whether a primary may act, which needs neither a quorum nor the seal.
 //! - [`Observation`]: what the status reports and recommends.
 
 mod fence;
 mod health;
 #[cfg(test)]
 mod model;
+mod position;
 mod promotion;
 mod response;
 mod role;
@@ -21,6 +22,7 @@ mod safeguard;
 pub use self::{
     fence::{Fence, FenceCause, FenceEvent, VersionedFence},
     health::{Health, Observation, PrimaryLink, Problem, Remedy, SecondaryLink},
+    position::{HistoryPoint, LogPosition},
     promotion::{
         Obstacle, Progress, Promotion, PromotionPlan, PromotionRefusal, PromotionStep, Service,
         Stream,

@@ -1,6 +1,6 @@
 //! Decides whether a promotion without `force` may proceed.
 //!
-//! `P` is a point in a primary's history, which is only compared for equality.
+//! `P` is a [`HistoryPoint`].
 //!
 //! Invariants
 //! - A promotion proceeds only if the site has the primary's last change, or nothing more can be
@@ -9,6 +9,7 @@
 //!   before the request. If the promotion then fails, the primary is asked to resume.
 
 use crate::{
+    position::HistoryPoint,
     response::Response,
     role::{LocalCopy, Mode, Role, RoleError, SUPERSEDED},
     safeguard::Safeguard,
@@ -72,6 +73,10 @@ pub struct Stream {
     pub is_connected: bool,
     /// It has reported an error, or is receiving a full copy.
     pub is_stalled: bool,
+    /// The primary refuses it, because this site has writes that the primary has lost.
+    pub is_ahead: bool,
+    /// A verification has found a difference, and no full copy has replaced the data yet.
+    pub is_different: bool,
     /// The primary has announced that its changes will end.
     pub will_end: bool,
     /// The time through which all changes are stored, by the slower of the two sites' clocks.
@@ -140,10 +145,22 @@ pub enum Obstacle {
     PrimaryFailing(String),
     /// The stream has not reached the beginning of the request.
     #[error(
-        "the primary serves clients, and this cluster has not caught up with it; try again when \
-         the status has the state stream-wals and a low lag_ms"
+        "the primary is running, and this cluster has not caught up with it; check that the \
+         clocks of both sites agree, and try again when the status has the state stream-wals and \
+         a low lag_ms"
     )]
     Behind,
+    /// See [`Stream::is_ahead`].
+    #[error(
+        "this cluster has writes that the primary has lost, and cannot fetch any that the primary \
+         has taken since; follow the recommended_action in the primary's status"
+    )]
+    Ahead,
+    /// See [`Stream::is_different`].
+    #[error(
+        "this cluster's data was found to differ from the primary's; try again after the full copy"
+    )]
+    Different,
     /// The position is not the end of the primary's history.
     #[error("the demoted primary has changes that this cluster lacks; try again")]
     NotDrained,
@@ -215,7 +232,7 @@ impl<P> Default for Promotion<P> {
     }
 }
 
-impl<P: PartialEq> Promotion<P> {
+impl<P: HistoryPoint> Promotion<P> {
     /// Decides the next step, from the response to a probe and what was read after it.
     pub fn step(&mut self, probe: Response<P>, progress: &Progress<'_, P>) -> PromotionStep {
         // A demoted primary that is restarting is waited for.
@@ -230,6 +247,12 @@ impl<P: PartialEq> Promotion<P> {
             // The primary's data may be about to arrive.
             Response::Accepted | Response::Demoted { .. } if is_superseded => Obstacle::Superseded,
             _ if is_superseded => return self.refuse(Obstacle::Superseded),
+            Response::Accepted if progress.stream.is_ahead => Obstacle::Ahead,
+            Response::Accepted | Response::Demoted { .. } | Response::Unreachable
+                if progress.stream.is_different =>
+            {
+                Obstacle::Different
+            }
             Response::Accepted if !Safeguard::DrainServingPrimary.is_enabled() => {
                 return PromotionStep::Promote { is_drained: false };
             }
@@ -246,9 +269,10 @@ impl<P: PartialEq> Promotion<P> {
                 superseded_by: Some(epoch),
                 ..
             } if *epoch > progress.role.epoch => Obstacle::Superseded,
-            Response::Demoted { end, .. } if end == progress.position => {
+            Response::Demoted { end, .. } if end.matches(progress.position) => {
                 return PromotionStep::Promote { is_drained: true };
             }
+            Response::Demoted { .. } if progress.stream.is_ahead => Obstacle::Ahead,
             Response::Demoted { .. } => Obstacle::NotDrained,
             Response::Refusing(why) => return self.refuse(Obstacle::Rejected(why.clone())),
             Response::Failing(why) => Obstacle::PrimaryFailing(why.clone()),
@@ -289,7 +313,11 @@ impl<P: PartialEq> Promotion<P> {
     ) -> Result<(), PromotionRefusal> {
         let service = match probe {
             Response::Unreachable if *resume != Response::Unreachable => Service::Unknown,
-            Response::Unreachable if obstacle != Obstacle::Superseded => return Ok(()),
+            Response::Unreachable
+                if !matches!(obstacle, Obstacle::Superseded | Obstacle::Different) =>
+            {
+                return Ok(());
+            }
             Response::Accepted | Response::Refusing(_) => Service::Resumed,
             Response::Demoted { .. } | Response::Failing(_) | Response::Unreachable => {
                 Service::Stopped
@@ -328,10 +356,15 @@ impl<P> Progress<'_, P> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::LogPosition;
+
+    impl HistoryPoint for u64 {}
 
     const STREAMING: Stream = Stream {
         is_connected: true,
         is_stalled: false,
+        is_ahead: false,
+        is_different: false,
         will_end: false,
         stored_through_ms: Some(10_100),
         waiting_since_ms: None,
@@ -407,6 +440,69 @@ mod tests {
         ] {
             assert_eq!(step(probe, &progress(Stream::default())), expected);
         }
+    }
+
+    #[test]
+    fn the_same_index_of_another_history_is_not_drained() {
+        let at = |is_final, log_hash: &str| LogPosition {
+            timeline: "t".to_owned(),
+            index: 20,
+            is_final,
+            log_hash: log_hash.to_owned(),
+        };
+        for (position, is_drained) in [
+            (at(true, "01"), true),
+            (at(true, ""), true),
+            (at(true, "02"), false),
+            (at(false, ""), false),
+        ] {
+            let base = progress(Stream::default());
+            let progress = Progress {
+                role: base.role,
+                copy: base.copy,
+                position: &position,
+                is_final: position.is_final,
+                stream: base.stream,
+                began_ms: base.began_ms,
+                now_ms: base.now_ms,
+                is_overdue: true,
+            };
+            let probe = Response::Demoted {
+                end: at(true, "01"),
+                superseded_by: None,
+            };
+            let expected = if is_drained {
+                PromotionStep::Promote { is_drained }
+            } else {
+                refused(Obstacle::NotDrained)
+            };
+            let step = Promotion::default().step(probe, &progress);
+            assert_eq!(step, expected, "{position:?}");
+        }
+    }
+
+    #[test]
+    fn a_secondary_that_is_ahead_is_told_so() {
+        let progress = progress(Stream {
+            is_ahead: true,
+            ..Stream::default()
+        });
+        for probe in [Response::Accepted, demoted(6, None)] {
+            assert_eq!(step(probe, &progress), refused(Obstacle::Ahead));
+        }
+    }
+
+    #[test]
+    fn a_copy_that_differs_never_proceeds() {
+        let progress = progress(Stream {
+            is_different: true,
+            ..Stream::default()
+        });
+        for probe in [Response::Accepted, demoted(7, None), Response::Unreachable] {
+            assert_eq!(step(probe, &progress), refused(Obstacle::Different));
+        }
+        let lost = Response::<u64>::Unreachable;
+        assert!(Promotion::after_resume(Obstacle::Different, &lost, &lost).is_err());
     }
 
     #[test]

@@ -20,6 +20,8 @@ pub(super) struct Findings {
     /// Each prevents the switchover.
     pub(super) problems: Vec<String>,
     pub(super) warnings: Vec<String>,
+    /// Why each check that did not run was skipped.
+    pub(super) skipped: Vec<String>,
 }
 
 impl Findings {
@@ -89,7 +91,7 @@ impl Findings {
         let lag = own.first().map_or(0, |peer| peer.lag_ms).max(new.lag_ms);
         if Duration::from_millis(lag) > max_lag {
             self.problems.push(format!(
-                "the secondary is {lag} ms behind, which is more than -max-lag"
+                "the secondary is {lag} ms behind, which is more than -max-lag; a difference between the clocks of the sites counts as lag"
             ));
         }
         if !others.is_empty() {
@@ -240,7 +242,7 @@ impl Findings {
         for (id, node) in members(nodes.as_ref(), "nodes") {
             let error = node.get("error").and_then(Value::as_str);
             if error.is_some_and(|error| error.ends_with("status 403")) {
-                self.warnings.push(format!(
+                self.skipped.push(format!(
                     "a check of the {role}'s node {id:?} was skipped: it requires read on {}",
                     site::EACH_NODE
                 ));
@@ -307,7 +309,7 @@ impl Findings {
             };
             // Version 0.2.0 does not serve the tests on a secondary.
             if error.is_denied() || error.to_string().contains(DISABLED_ON_SECONDARY) {
-                self.warnings.push(format!(
+                self.skipped.push(format!(
                     "the test of the managed key {name:?} on the secondary was skipped: {error}"
                 ));
             } else if test_managed_key(primary, reader, &name).is_err_and(|it| !it.is_denied()) {
@@ -341,7 +343,7 @@ impl Findings {
                 }
             }
             // By the token's policies, or below feature level 3.
-            Err(error) if error.is_rejected() => self.warnings.push(format!(
+            Err(error) if error.is_rejected() => self.skipped.push(format!(
                 "the check that the primary reaches the secondary's cluster port was skipped: {error}"
             )),
             Err(error) => self
@@ -366,7 +368,7 @@ impl Findings {
         match &response {
             Ok(_) => {}
             Err(error) if error.is_denied() => self
-                .warnings
+                .skipped
                 .push(format!("a check of the {role} was skipped: {error}")),
             Err(error) => self
                 .problems

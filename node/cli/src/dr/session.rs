@@ -157,8 +157,12 @@ impl Session<'_, '_> {
     }
 
     fn start(&mut self, old: &DrStatus, new: &DrStatus) -> Result<(), String> {
-        let Findings { problems, warnings } = self.check(old, new);
-        for warning in &warnings {
+        let Findings {
+            problems,
+            warnings,
+            skipped,
+        } = self.check(old, new);
+        for warning in warnings.iter().chain(&skipped) {
             self.warn(warning);
         }
         let unchanged = if serves(old) && serves(new) && old.cluster_id == new.cluster_id {
@@ -182,7 +186,12 @@ impl Session<'_, '_> {
                 problems.join("\n  * ")
             ));
         };
-        self.say("All checks passed.");
+        match skipped.len() {
+            0 => self.say("All checks passed."),
+            count => self.say(&format!(
+                "Skipped checks: {count}. The other checks passed."
+            )),
+        }
         if self.flags.check {
             return Ok(());
         } else if self.interrupted.load(Ordering::Relaxed) {

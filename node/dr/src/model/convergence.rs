@@ -61,8 +61,10 @@ fn commands_for(
             vec![(id, Command::Resume)]
         }
         (Remedy::Promote, false) if none_serves => vec![(id, Command::Promote { force: false })],
-        (Remedy::FollowNewPrimary, true) if none_serves => vec![(id, forced)],
-        (Remedy::PromoteSecondary, false) => {
+        (Remedy::FollowNewPrimary | Remedy::PromoteSecondaryOrSelf, true) if none_serves => {
+            vec![(id, forced)]
+        }
+        (Remedy::PromoteSecondary | Remedy::PromoteSecondaryOrSelf, false) => {
             let secondaries = others.filter(|other| world.primary_of(*other) == Some(id));
             secondaries.map(|other| (other, forced)).collect()
         }

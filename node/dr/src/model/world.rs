@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use crate::{
-    Call, Effect, Event, Fence, FenceEvent, Health, Issuer, LocalCopy, Mode, Observation,
-    PrimaryLink, Problem, Progress, Promotion, PromotionPlan, PromotionStep, Response, Role,
-    SecondaryLink, Stream,
+    Call, Effect, Event, Fence, FenceEvent, Health, HistoryPoint, Issuer, LocalCopy, Mode,
+    Observation, PrimaryLink, Problem, Progress, Promotion, PromotionPlan, PromotionStep, Response,
+    Role, SecondaryLink, Stream,
 };
 
 pub(super) type SiteId = usize;
@@ -18,6 +18,8 @@ const MAX_WRITES: u8 = 2;
 /// A history: the site that writes it, and how many restores that site has had.
 type Timeline = (SiteId, u8);
 type Point = (Timeline, Writes);
+
+impl HistoryPoint for Point {}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Credential {
@@ -344,6 +346,7 @@ impl World {
             role: self.disk(id).role,
             fence: self.sites[id].fence,
             copy: self.copy(id),
+            is_different: false,
             primary: match self.sites[id].session {
                 Session::Closed => PrimaryLink::Disconnected,
                 Session::Copying => PrimaryLink::Copying,
@@ -647,7 +650,10 @@ impl World {
     pub(super) fn command(&mut self, id: SiteId, command: Command) -> Option<()> {
         match command {
             Command::EnablePrimary => self.store(id, Event::EnablePrimary, None),
-            Command::DisablePrimary => self.store(id, Event::DisablePrimary, None),
+            Command::DisablePrimary => {
+                self.serves(id).then_some(())?;
+                self.store(id, Event::DisablePrimary, None)
+            }
             Command::DisableSecondary => self.store(id, Event::DisableSecondary, None),
             Command::Demote => {
                 let role = self.disk(id).role;
@@ -672,6 +678,7 @@ impl World {
             }
             Command::Revoke(other) => {
                 self.disk(id).role.require(Mode::Primary).ok()?;
+                self.serves(id).then_some(())?;
                 self.sites[id].disk.secondaries[other] = false;
                 Some(())
             }
@@ -821,6 +828,11 @@ impl World {
         let site = &mut self.sites[id];
         *site = Site {
             disk: site.disk,
+            fence: if site.fence.survives_restart() {
+                site.fence
+            } else {
+                Fence::default()
+            },
             is_isolated: site.is_isolated,
             ..Site::default()
         };

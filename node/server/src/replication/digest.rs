@@ -5,13 +5,15 @@
 //!
 //! Invariants
 //! - A value that cannot be read or unwrapped fails the scan; none is skipped.
+//! - So does a seal that is unavailable, even if the data keys of all values are cached.
 //! - Memory does not grow with the data.
 
 use std::{io, sync::Arc};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use strongroom_core::storage::StorageError;
 use strongroom_kit::crypto::Sha256;
-use strongroom_raft::{Checkpoint, Raft, StateError};
+use strongroom_raft::{Checkpoint, StateError};
 use tokio::{
     task::{JoinError, JoinSet, spawn_blocking},
     time::Instant,
@@ -21,9 +23,10 @@ use tracing::Instrument as _;
 use super::{
     error::ReplicationError,
     rows::{Layers, LocalKeys, read_batches},
+    state::Replication,
     wire::{DataDigest, Row},
 };
-use crate::handles::ActiveCore;
+use crate::{handles::ActiveCore, rotation};
 
 /// Values that are unwrapped at a time. Few, so that clients and replication keep most of the HSM.
 const CONCURRENT_UNWRAPS: usize = 4;
@@ -37,6 +40,8 @@ pub(super) enum ScanError {
     Read(#[from] io::Error),
     #[error("deriving the names of the local values failed")]
     LocalKeys(#[source] ReplicationError),
+    #[error("using the seal failed")]
+    Seal(#[source] StorageError),
     #[error("unwrapping a value failed")]
     Unwrap(#[source] ReplicationError),
     #[error("the scan was interrupted")]
@@ -52,11 +57,24 @@ pub(super) struct DigestScan {
 
 impl DigestScan {
     /// Returns once the checkpoint exists, which takes one flush of the state.
-    pub(super) async fn start(raft: &Raft, active: &Arc<ActiveCore>) -> Result<Self, ScanError> {
-        let state = raft.state();
+    pub(super) async fn start(
+        dr: &Replication,
+        active: &Arc<ActiveCore>,
+    ) -> Result<Self, ScanError> {
+        let state = dr.cluster.raft.state();
         let checkpoint = spawn_blocking(move || state.checkpoint()).await??;
         let (index, mut task) = (checkpoint.index(), JoinSet::new());
-        task.spawn(Box::pin(scan(checkpoint, Arc::clone(active))).in_current_span());
+        let (cluster, host) = (Arc::clone(&dr.cluster), Arc::clone(&dr.host));
+        let (key_store, active) = (Arc::clone(&dr.key_store), Arc::clone(active));
+        let work = async move {
+            {
+                let _guard = key_store.update_lock.lock().await;
+                let opened = rotation::decrypt_stored_keys(&cluster.raft, &host.hsm).await;
+                opened.map(drop).map_err(ScanError::Seal)?;
+            }
+            scan(checkpoint, active).await
+        };
+        task.spawn(Box::pin(work).in_current_span());
         Ok(Self { index, task })
     }
 

@@ -7,11 +7,14 @@ use strongroom_core::{
     ports::{BarrierError, ClusterError, StoreError},
     storage::StorageError,
 };
-use strongroom_dr::RoleError;
+use strongroom_dr::{FenceCause, RoleError};
 use strongroom_kit::Failure;
 use strongroom_seal::hsm::HsmError;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+/// The primary sends this failure as text, by which the secondary recognizes it.
+pub(super) const SECONDARY_AHEAD: &str = "this secondary has writes that the primary has lost";
 
 /// A request that a retry would not change. Nothing was stored.
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +51,17 @@ pub(crate) enum Refusal {
     SecondaryExists(String),
     #[error("there is no secondary {0:?}")]
     UnknownSecondary(String),
+    #[error(
+        "{0}. This request would make it serve clients; if no other cluster does, write to \
+         sys/replication/dr/primary/resume first"
+    )]
+    Fenced(FenceCause),
+    #[error(
+        "the secondary {0:?} has been promoted, and this cluster could not store its demotion; \
+         repair its seal or quorum, or stop it. To undo the promotion, demote that cluster, and \
+         try again after 10 seconds"
+    )]
+    SecondaryPromoted(String),
     #[error("a primary has at most {0} secondaries")]
     TooManySecondaries(usize),
     #[error("this is a DR primary; generate the key on the cluster that is to follow it")]
@@ -225,8 +239,8 @@ pub(crate) enum ReplicationError {
 
     // An operator must act.
     #[error(
-        "this secondary has writes that the primary has lost, so the primary is fenced; follow \
-         the recommended_action in the primary's status"
+        "{SECONDARY_AHEAD}, so the primary is fenced; follow the recommended_action in the \
+         primary's status"
     )]
     SecondaryAhead,
     #[error(

@@ -5,10 +5,17 @@
 //!   sent to all members at once, and a fenced node keeps exchanging its own.
 //! - Nothing here needs the seal or a quorum, except the leader's check.
 
-use std::time::{Duration, Instant};
+use std::{
+    fs, io,
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use futures_util::future::join_all;
-use strongroom_base::clock;
+use strongroom_base::{
+    clock,
+    files::{self, WriteMode},
+};
 use strongroom_dr::{Fence, FenceCause, FenceEvent, Mode, VersionedFence};
 
 use super::state::Replication;
@@ -16,6 +23,8 @@ use crate::net::member_call::{self, MemberCallError};
 
 /// The name of the call between members.
 pub(crate) const CALL: &str = "dr-fence";
+/// In the data directory, while the fence is one that [survives a restart](Fence::survives_restart).
+const FILE: &str = "dr-fence.json";
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long after the first election requests are held instead of refused: a secondary that is
@@ -73,7 +82,14 @@ fn update(dr: &Replication, next: impl FnOnce(VersionedFence) -> VersionedFence)
     let before = cause(dr);
     let has_changed = dr.links.fence.current.send_if_modified(|own| {
         let next = next(*own);
-        std::mem::replace(own, next) != next
+        let previous = std::mem::replace(own, next);
+        // Under the lock, so that the file changes in the same order.
+        if previous != next
+            && (previous.fence().survives_restart() || next.fence().survives_restart())
+        {
+            store(&dr.host.config.storage.path, next);
+        }
+        previous != next
     });
     match cause(dr) {
         after if after == before => {}
@@ -81,6 +97,34 @@ fn update(dr: &Replication, next: impl FnOnce(VersionedFence) -> VersionedFence)
         None => tracing::info!("this DR primary serves clients"),
     }
     has_changed
+}
+
+/// Writes or removes [`FILE`]. The fence in memory does not depend on the result.
+fn store(dir: &Path, fence: VersionedFence) {
+    let path = dir.join(FILE);
+    let stored = if fence.fence().survives_restart() {
+        serde_json::to_vec(&fence)
+            .map_err(io::Error::from)
+            .and_then(|json| files::write_atomically(&path, &json, WriteMode::Replace))
+    } else {
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.and_then(|()| files::sync_dir(dir)),
+        }
+    };
+    if let Err(error) = stored {
+        tracing::error!(%error, path = %path.display(), "storing the DR fence failed");
+    }
+}
+
+/// The fence in [`FILE`]. One that cannot be read still fences, but yields to any later change.
+fn load(dir: &Path) -> Option<VersionedFence> {
+    let stored = match fs::read(dir.join(FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+        Err(_) => None,
+        Ok(json) => serde_json::from_slice(&json).ok(),
+    };
+    Some(stored.unwrap_or_else(|| VersionedFence::default().apply(FenceEvent::SecondaryAhead, 0)))
 }
 
 async fn exchange_with_members(dr: &Replication) {
@@ -147,6 +191,14 @@ pub(super) async fn check(dr: &Replication) {
 
 /// Runs while the node is unsealed.
 pub(super) async fn run(dr: &Replication) {
+    let dir = &dr.host.config.storage.path;
+    if let Some(stored) = load(dir) {
+        // A member may already have sent a later fence.
+        let newest = exchange(dr, stored);
+        if newest != stored {
+            store(dir, newest);
+        }
+    }
     let mut has_warned = false;
     loop {
         let Some(active) = dr.serving.active_core() else {
@@ -166,12 +218,31 @@ pub(super) async fn run(dr: &Replication) {
             let since = dr.links.fence.waiting_since.get();
             if !has_warned
                 && since.is_some_and(|since| since.elapsed() >= HOLD)
-                && let Some(cause @ FenceCause::Starting) = cause(dr)
+                && let Some(cause @ (FenceCause::Starting | FenceCause::SecondaryAhead)) = cause(dr)
             {
                 has_warned = true;
                 tracing::warn!("{cause}");
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fence_for_a_secondary_that_is_ahead_is_stored_until_it_is_lifted() {
+        let dir = tempfile::tempdir().unwrap();
+        let ahead = VersionedFence::default().apply(FenceEvent::SecondaryAhead, 5);
+        store(dir.path(), ahead);
+        assert_eq!(load(dir.path()), Some(ahead));
+
+        fs::write(dir.path().join(FILE), "damaged").unwrap();
+        assert_eq!(load(dir.path()).unwrap().fence(), Fence::SecondaryAhead);
+
+        store(dir.path(), ahead.apply(FenceEvent::Lift, 6));
+        assert_eq!(load(dir.path()), None);
     }
 }

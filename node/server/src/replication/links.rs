@@ -13,6 +13,7 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    error::SECONDARY_AHEAD,
     verification_state::VerificationState,
     wire::{Ack, Addresses, Point, VerificationReport},
 };
@@ -127,9 +128,12 @@ impl Uplink {
         let reached = self.reached.as_ref();
         Stream {
             is_connected: self.is_connected,
-            is_stalled: !self.error.is_empty()
-                || self.copied_rows.is_some()
-                || self.verification.needs_full_copy,
+            is_stalled: !self.error.is_empty() || self.copied_rows.is_some(),
+            // The error outlasts the refusal until the first changes after a full copy.
+            is_ahead: self.error.contains(SECONDARY_AHEAD)
+                && !self.is_connected
+                && self.copied_rows.is_none(),
+            is_different: self.verification.needs_full_copy,
             will_end: self.is_demoted,
             stored_through_ms: reached.map(|(point, at_ms)| point.time_ms.min(*at_ms)),
             waiting_since_ms: self.waiting_since_ms,

@@ -12,7 +12,7 @@ use strongroom_core::{
     ports::{ClusterError, StoreError, replication::SecondaryTokenRequest},
     storage::StorageError,
 };
-use strongroom_dr::{Event, FenceEvent, Mode};
+use strongroom_dr::{Event, FenceCause, FenceEvent, Mode};
 use strongroom_kit::{Feature, Secret};
 use strongroom_raft::Op;
 use strongroom_seal::keyring::Keyring;
@@ -86,6 +86,15 @@ impl Operation {
         Ok(self.active.keys.replication().role().require(mode)?)
     }
 
+    /// For requests that remove secondaries. A fence waits for those, so it would be lifted, and
+    /// the next start would not wait either.
+    async fn require_unfenced(&self) -> Result<(), Refusal> {
+        match fence::wait(&self.dr, self.deadline).await {
+            Some(cause) => Err(Refusal::Fenced(cause)),
+            None => Ok(()),
+        }
+    }
+
     /// See [`transition::commit`].
     pub(super) async fn commit(
         &self,
@@ -125,6 +134,7 @@ impl Operation {
     }
 
     pub(crate) async fn disable_primary(&self) -> Result<(), ClusterError> {
+        self.require_unfenced().await?;
         self.commit(Event::DisablePrimary, EventContext::default())
             .await?;
         tracing::warn!("disabled DR replication; the secondaries receive no more changes");
@@ -157,10 +167,27 @@ impl Operation {
     pub(crate) async fn resume(&self) -> Result<(), ClusterError> {
         self.require_mode(Mode::Primary)?;
         if let Some(cause) = fence::cause(&self.dr) {
+            // Its next call would fence this cluster again.
+            if cause == FenceCause::DemotionNotStored
+                && let Some(id) = self.promoted_secondary()
+            {
+                return Err(Refusal::SecondaryPromoted(id).into());
+            }
             tracing::warn!(%cause, "an operator has lifted the fence");
         }
         fence::apply(&self.dr, FenceEvent::Lift).await;
         Ok(())
+    }
+
+    /// The ID of a secondary that has recently called as a primary.
+    fn promoted_secondary(&self) -> Option<String> {
+        let (state, now_ms) = (self.active.keys.replication(), clock::now_ms());
+        let promoted = state.activated().find(|(_, known)| {
+            self.dr
+                .links
+                .secondary(&known.certificate, |link| link.is_promoted(now_ms))
+        });
+        promoted.map(|(id, _)| id.to_owned())
     }
 
     pub(crate) async fn clear_former_primary(&self) -> Result<(), ClusterError> {
@@ -230,6 +257,11 @@ impl Operation {
     }
 
     pub(crate) async fn revoke_secondary(&self, id: &str) -> Result<(), ClusterError> {
+        let state = self.active.keys.replication();
+        let is_activated = state.activated().any(|(known, _)| known == id);
+        if is_activated {
+            self.require_unfenced().await?;
+        }
         self.change(Mode::Primary, |state, _| {
             match authority(state)?.secondaries.remove(id) {
                 Some(_) => Ok(Vec::new()),

@@ -7,7 +7,7 @@ use std::{
 };
 
 use strongroom_base::errors::format_chain;
-use strongroom_dr::Response;
+use strongroom_dr::{LogPosition, Response};
 
 use super::{
     dial,
@@ -20,11 +20,13 @@ use crate::keys::replication::Upstream;
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The timeline and the log index of a [`Point`].
-pub(super) type LogPosition = (String, u64);
-
 pub(super) fn log_position(point: &Point) -> LogPosition {
-    (point.timeline.clone(), point.index)
+    LogPosition {
+        timeline: point.timeline.clone(),
+        index: point.index,
+        is_final: point.is_final,
+        log_hash: point.log_hash.clone(),
+    }
 }
 
 /// The hello of a [`request`]. The primary ignores the position, but without one it would take a

@@ -10,8 +10,8 @@ use std::{
 use strongroom_base::clock;
 use strongroom_core::ports::ClusterError;
 use strongroom_dr::{
-    Event, Mode, Progress, Promotion, PromotionPlan, PromotionRefusal, PromotionStep, Response,
-    RoleError,
+    Event, LogPosition, Mode, Progress, Promotion, PromotionPlan, PromotionRefusal, PromotionStep,
+    Response, RoleError,
 };
 use strongroom_kit::Feature;
 
@@ -20,7 +20,7 @@ use super::{
     fence,
     operations::{Operation, check_cluster_addr},
     position::{self, Position},
-    probe::{self, LogPosition, POLL_INTERVAL, PROBE_TIMEOUT},
+    probe::{self, POLL_INTERVAL, PROBE_TIMEOUT},
     transition::{self, EventContext, active_core},
     wire::Purpose,
 };

@@ -92,6 +92,11 @@ async fn respond(
     let refreshed = refresh(&active).await;
     let state = active.keys.replication();
     let authenticated = authenticate(&state, certificate, purpose, hello);
+    if authenticated.is_ok() {
+        let promoted_ms = if hello.is_primary { clock::now_ms() } else { 0 };
+        dr.links
+            .secondary(certificate, |link| link.promoted_ms = promoted_ms);
+    }
     if let Err(error) = refreshed {
         // A node without a quorum or a seal must not serve when it gets them back.
         if is_report && authenticated.is_ok() {
@@ -103,10 +108,7 @@ async fn respond(
     let (id, known) = authenticated?;
 
     let seal = protection::reported(hello);
-    dr.links.secondary(certificate, |link| {
-        link.seal = seal;
-        link.promoted_ms = if hello.is_primary { clock::now_ms() } else { 0 };
-    });
+    dr.links.secondary(certificate, |link| link.seal = seal);
     if matches!(purpose, Purpose::Activate | Purpose::Replicate) && !known.allow_without_hsm {
         let config = &dr.key_store.bundle.load().config;
         protection::check(seal, protection::of(config), purpose, config.level())
@@ -183,13 +185,18 @@ async fn probe(
     hello: &Hello,
 ) -> Result<Welcome, ReplicationError> {
     let state = active.keys.replication();
-    let demotion = match position::demotion(&dr.cluster.raft, &state).await? {
+    let mut demotion = match position::demotion(&dr.cluster.raft, &state).await? {
         None if hello.position.is_none() => {
             let operation = Operation::begin(dr, Instant::now() + STEP_TIMEOUT).await?;
             Some(operation.end_for_old_secondary(certificate).await?)
         }
         demotion => demotion.map(|position| position.point),
     };
+    if let Some(end) = &mut demotion {
+        history::add_hash(&dr.cluster.raft, end)
+            .await
+            .map_err(internal)?;
+    }
     Ok(Welcome {
         demotion,
         superseded_by: Some(state.superseded_by),
@@ -258,7 +265,8 @@ async fn replicate(
         .as_ref()
         .filter(|_| relation == Relation::Diverged)
         && fence::current(dr) != Fence::Lifted
-        && is_ahead(dr, &active, theirs, fork.as_ref()).await?
+        && (!fence::current(dr).allows_overwriting()
+            || is_ahead(dr, &active, theirs, fork.as_ref()).await?)
     {
         fence::apply(dr, FenceEvent::SecondaryAhead).await;
         if !fence::current(dr).allows_overwriting() {

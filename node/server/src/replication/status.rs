@@ -119,6 +119,7 @@ pub(super) async fn report(
 
     // Before the position, which must be at least as new as the state that is reported.
     let link = dr.links.primary().clone();
+    let stream = link.stream();
     let (mut position, mut primary) = (None, PrimaryLink::Disconnected);
     if state.is_secondary() {
         position = Position::load(raft).await?;
@@ -128,6 +129,7 @@ pub(super) async fn report(
             DrState::MerkleSync => PrimaryLink::Copying,
             DrState::StreamWals if is_demoted => PrimaryLink::Demoted,
             DrState::StreamWals => PrimaryLink::Streaming,
+            DrState::Connecting if stream.is_ahead => PrimaryLink::Ahead,
             DrState::Running | DrState::Idle | DrState::Connecting => PrimaryLink::Disconnected,
         };
     } else {
@@ -139,6 +141,7 @@ pub(super) async fn report(
         role: state.role(),
         fence: fence::current(dr),
         copy: position::local_copy(raft, position.as_ref()),
+        is_different: stream.is_different,
         primary,
         secondaries: &secondaries,
     };

@@ -108,7 +108,7 @@ impl PrimaryVerifier {
     ) -> Option<Down> {
         if request_id != 0 && request_id != self.request_id {
             (self.request_id, self.scan, self.has_sent_point) = (request_id, None, false);
-            match DigestScan::start(&dr.cluster.raft, active).await {
+            match DigestScan::start(dr, active).await {
                 Ok(scan) => self.scan = Some(scan),
                 Err(error) => return Some(Down::Digest(digest_or_error(Err(error)))),
             }
@@ -153,7 +153,7 @@ impl<'v> SecondaryVerifier<'v> {
     /// Starts the scan of this cluster's data, which the primary expects to be at `point`.
     pub(super) async fn start_scan(&mut self, point: &Point) {
         (self.scan, self.own, self.primary) = (None, None, None);
-        match DigestScan::start(&self.dr.cluster.raft, &self.active).await {
+        match DigestScan::start(self.dr, &self.active).await {
             Ok(scan) if self.is_copy_at(point, scan.index).await => self.scan = Some(scan),
             Ok(_) => {
                 let why = "the data was not at the primary's log index".to_owned();

@@ -16,7 +16,7 @@ use strongroom_jepsen_tests::{
 };
 
 use super::{
-    assert_no_panics, call, create_token, ok, replaced, status, text, with_unlimited_wait,
+    assert_no_panics, call, create_token, ok, rejected, replaced, status, text, with_unlimited_wait,
 };
 use crate::recovery::list_peers;
 
@@ -192,7 +192,10 @@ fn a_primary_that_cannot_store_its_demotion_stops_and_is_drained() {
     let promoted = sites.secondary.anonymous(1).with_token(&operator);
     let forced = json!({ "force": true });
     ok(call(&promoted, "secondary/promote", &forced));
-    wait_fenced(primary, "could not store");
+    let fenced = wait_fenced(primary, "could not store");
+    assert!(text(&fenced["recommended_action"]).contains("repair"));
+    let refusal = rejected("resuming", call(&admin, "primary/resume", &none));
+    assert!(refusal.contains("has been promoted"), "{refusal}");
     assert_refuses_clients(&admin);
     assert_eq!(status(&sites.secondary)["former_primary_unconfirmed"], true);
     let value = read(&sites.secondary.client(1), "kv/a");
@@ -226,9 +229,28 @@ fn a_quorum_recovery_does_not_overwrite_a_secondary_that_has_more() {
     recover_from(&mut sites.primary, &survivor);
     let fenced = wait_fenced(&sites.primary, "has writes that it has lost");
     assert!(text(&fenced["recommended_action"]).contains("secondary/promote"));
+
+    // Neither a restart without the secondary nor its removal lifts the fence.
+    assert!(sites.secondary.terminate(1).success());
+    assert!(sites.primary.terminate(1).success());
+    sites.primary.start_node(1);
+    wait_fenced(&sites.primary, "has writes that it has lost");
+    for (operation, body) in [
+        ("primary/revoke-secondary", json!({ "id": "secondary-1" })),
+        ("primary/disable", json!({})),
+    ] {
+        let refusal = rejected(operation, call(&root, operation, &body));
+        assert!(refusal.contains("primary/resume"), "{refusal}");
+    }
     assert_refuses_clients(&root);
+    sites.secondary.start_node(1);
     dr::wait_status(&sites.secondary, "the explanation", |status| {
-        text(&status["last_error"]).contains("the primary has lost")
+        status["last_error"]
+            .to_string()
+            .contains("the primary has lost")
+            && status["recommended_action"]
+                .to_string()
+                .contains("force=true")
     });
 
     let client = sites.secondary.anonymous(1).with_token(&operator);

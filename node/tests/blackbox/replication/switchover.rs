@@ -85,7 +85,7 @@ fn a_switchover_and_the_switch_back_lose_nothing_and_need_no_full_copy() {
     assert_eq!(printed["state"], "stream-wals");
 
     let checked = switchover(&sites.primary, &sites.secondary, &["-check"]).ok();
-    assert_says(&checked, &["All checks passed"]);
+    assert_says(&checked, &["checks passed"]);
     assert_eq!(status(&sites.primary)["mode"], "primary");
     assert_no_temporary_policy(&sites.primary);
 
@@ -121,7 +121,12 @@ fn clusters_of_three_nodes_switch_over_but_not_through_a_load_balancer() {
     let flags = [balanced.as_str(), "-direct-address", "-check"];
     wait_for("every check to run and pass", dr::TIMEOUT, || {
         let checked = switchover(&sites.primary, &sites.secondary, &flags).all();
-        (checked.contains("All checks passed") && !checked.contains("was skipped")).then_some(())
+        let has_passed = checked.contains("All checks passed");
+        assert!(
+            !(has_passed && checked.contains("was skipped")),
+            "{checked}"
+        );
+        has_passed.then_some(())
     });
 
     sites.switch_over_with_cli();

@@ -67,6 +67,24 @@ fn a_secondary_detects_that_the_primary_has_reused_its_last_log_index() {
 }
 
 #[test]
+fn a_comparison_fails_without_the_hsm_although_the_data_keys_are_cached() {
+    let mut sites = Sites::start(1, BINARY);
+    sites.replicate();
+    wait_verified(&sites.secondary, &json!(""));
+    wait_verified(&sites.primary, &json!(""));
+    sites.secondary.token(1).take_away();
+    sites.secondary.wait_warning(1, "HSM: ");
+    let response = sites.primary.client(1).put(MERKLE_CHECK, &json!({}));
+    assert_ne!(response.json()["data"]["result"], "equal");
+    dr::wait_status(&sites.secondary, "the failure", |status| {
+        status["verification_error"]
+            .to_string()
+            .contains("using the seal failed")
+    });
+    assert_no_panics(&sites);
+}
+
+#[test]
 fn the_sites_verify_their_data_and_a_full_copy_repairs_a_difference() {
     let mut sites = Sites::start(1, BINARY);
     let (root, none) = (sites.primary.client(1), json!({}));
