@@ -31,7 +31,7 @@ pub(super) fn parse(
     let [id_header, source_header] = RECOVER_HEADERS;
     let header = |name| first_header(headers, name);
     let in_query = |wanted: &'static str| {
-        let matching = query.iter().filter(move |(name, value)| name == wanted);
+        let matching = query.iter().filter(move |(name, _)| name == wanted);
         matching.map(|(_, value)| value.as_bytes())
     };
     let read_id = single_id(in_query(READ_SNAPSHOT_ID).filter(|id| !id.is_empty()))?;
