@@ -59,7 +59,7 @@ STAGES = (
     # Not alone: its tests wait for their servers for about a third of the time.
     Stage("cluster-tests", RUST, "the other Rust tests, all with real clusters", BUILD, tier="integration", required=True),
     Stage("console", CLIENTS, "the console in Chromium, against three nodes behind HAProxy", BUILD, tier="integration"),
-    Stage("docs", CLIENTS, 'the commands in docs/; needs root; PAGES="ssh pki" selects pages', BUILD, tier="integration"),
+    Stage("docs", CLIENTS, 'the commands in docs/; needs root; PAGES="secrets/ssh" selects pages', BUILD, tier="integration"),
     Stage("hvac", CLIENTS, "the integration tests of the Python client", BUILD, tier="integration"),
     Stage("peers", CLIENTS, "the server with slapd, moto and OpenBao", BUILD, tier="integration"),
     Stage("acme", CLIENTS, "certificates by http-01, dns-01 and tls-alpn-01; needs root", BUILD, tier="integration"),
