@@ -1,9 +1,73 @@
-//! Converts between Unix times and RFC 3339. Never reads the clock.
+//! Unix times, and their conversion to and from RFC 3339. Never reads the clock.
 //!
 //! Output is in UTC, ends in `Z`, and has no trailing zeros in the fraction. The supported range
 //! ends on 9999-12-30.
 
+use std::{
+    fmt,
+    ops::{Add, Sub},
+    time::Duration,
+};
+
 use jiff::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// A wall-clock time, in milliseconds since the Unix epoch. It is serialized and displayed as that
+/// number. Arithmetic saturates, and ignores fractions of a millisecond.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+)]
+#[serde(transparent)]
+#[schemars(inline)]
+pub struct UnixMillis(pub u64);
+
+impl UnixMillis {
+    /// Returns the time from `earlier` to `self`, or zero if `earlier` is later.
+    #[must_use]
+    pub const fn saturating_duration_since(self, earlier: Self) -> Duration {
+        Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
+}
+
+impl Add<Duration> for UnixMillis {
+    type Output = Self;
+
+    fn add(self, span: Duration) -> Self {
+        Self(self.0.saturating_add(saturating_millis(span)))
+    }
+}
+
+impl Sub<Duration> for UnixMillis {
+    type Output = Self;
+
+    fn sub(self, span: Duration) -> Self {
+        Self(self.0.saturating_sub(saturating_millis(span)))
+    }
+}
+
+impl fmt::Display for UnixMillis {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.0, f)
+    }
+}
+
+/// Returns the whole milliseconds in `span`, or `u64::MAX` if there are more.
+#[must_use]
+pub fn saturating_millis(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
 
 /// Formats milliseconds since the Unix epoch. Returns `None` for a time out of range.
 #[must_use]
@@ -46,6 +110,19 @@ pub fn parse_secs(text: &str) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unix_millis_saturates_and_is_written_as_a_number() {
+        let time = UnixMillis(1500);
+        let second = Duration::from_secs(1);
+        assert_eq!(time + second, UnixMillis(2500));
+        assert_eq!(time + Duration::MAX, UnixMillis(u64::MAX));
+        assert_eq!(time - Duration::MAX, UnixMillis(0));
+        assert_eq!(time.saturating_duration_since(time - second), second);
+        assert!(time.saturating_duration_since(time + second).is_zero());
+        assert_eq!(time.to_string(), "1500");
+        assert_eq!(serde_json::to_string(&time).unwrap(), "1500");
+    }
 
     #[test]
     fn formats_and_parses_rfc3339() {
