@@ -16,3 +16,4 @@ pub mod destination;
 pub mod maintenance;
 pub mod retention;
 pub mod snapshot;
+pub mod timeline;

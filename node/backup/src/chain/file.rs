@@ -20,6 +20,8 @@ use strongroom_seal::{
     wrap::{SealWrapper, wrapped_by},
 };
 
+use crate::timeline::TimelineId;
+
 pub(super) const MAGIC: &[u8] = b"SRCHANGE";
 pub(super) const FORMAT: u32 = 1;
 const MAX_HEADER: usize = 4 << 20;
@@ -30,7 +32,7 @@ pub const MAX_FILE: usize = 256 << 20;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Header {
     pub cluster: String,
-    pub timeline: String,
+    pub timeline: TimelineId,
     pub chain: String,
     /// The file holds all changes in `(after, through]`.
     pub after: u64,
@@ -260,7 +262,7 @@ mod tests {
         let wrapper = SealWrapper::new(hsm);
         let mut header = Header {
             cluster: "c".to_owned(),
-            timeline: "t".to_owned(),
+            timeline: [2; 16].into(),
             chain: "chain-1".to_owned(),
             after: 1,
             through: 3,

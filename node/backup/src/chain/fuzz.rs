@@ -23,7 +23,7 @@ fn valid_listing() -> Vec<u8> {
     let base = Base {
         time_ms: 5,
         cluster: "1".repeat(32),
-        timeline: "2".repeat(32),
+        timeline: [2; 16].into(),
         index: 1,
         sha256: "0".repeat(64),
     };
@@ -72,7 +72,7 @@ fn valid_change_file() -> Vec<u8> {
     });
     let header = Header {
         cluster: "c".to_owned(),
-        timeline: "t".to_owned(),
+        timeline: [2; 16].into(),
         chain: "n".to_owned(),
         after: 1,
         through: 9,

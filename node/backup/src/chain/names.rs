@@ -2,6 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
+use crate::timeline::TimelineId;
+
 /// Hex digits of a SHA-256 in the name of a change file.
 const LINK: usize = 16;
 /// How far the clocks of two machines may differ before a time counts as wrong.
@@ -17,7 +19,7 @@ pub fn is_ahead(time_ms: u64, now_ms: u64) -> bool {
 pub struct Base {
     pub time_ms: u64,
     pub cluster: String,
-    pub timeline: String,
+    pub timeline: TimelineId,
     pub index: u64,
     pub sha256: String,
 }
@@ -83,7 +85,7 @@ impl Base {
         let base = Self {
             cluster: hex_of(parts.next(), 32)?,
             time_ms: parts.next()?.parse().ok()?,
-            timeline: hex_of(parts.next(), 32)?,
+            timeline: TimelineId::from_stored(hex_of(parts.next(), 32)?),
             index: parts.next()?.parse().ok()?,
             sha256: hex_of(parts.next(), 64)?,
         };
@@ -97,7 +99,7 @@ impl Base {
         let base = Self {
             cluster: hex_of(parts.next(), 32)?,
             time_ms: parts.next()?.parse().ok()?,
-            timeline: String::new(),
+            timeline: TimelineId::default(),
             index: 0,
             sha256: hex_of(parts.next(), LINK)?,
         };
@@ -191,7 +193,7 @@ mod tests {
         Base {
             time_ms: 5,
             cluster: "1".repeat(32),
-            timeline: "2".repeat(32),
+            timeline: [2; 16].into(),
             index: 10,
             sha256: "0".repeat(64),
         }

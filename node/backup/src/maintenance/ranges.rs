@@ -43,9 +43,9 @@ pub fn restorable_ranges<'c>(
 ) -> Vec<RestorableRange> {
     let mut ranges: Vec<RestorableRange> = Vec::new();
     for (base, summary) in chains {
-        let continued = ranges
-            .last_mut()
-            .filter(|range| range.timeline == base.timeline && range.until_index >= base.index);
+        let continued = ranges.last_mut().filter(|range| {
+            range.timeline == base.timeline.as_str() && range.until_index >= base.index
+        });
         let has_damaged_file = matches!(summary.damage, Some(ChainDamage::File(_)));
         match (continued, summary.end) {
             // A restore selects files by name, so it would not fall back to the earlier chain.
@@ -64,7 +64,7 @@ pub fn restorable_ranges<'c>(
                 range.until_ms = range.until_ms.min(base.time_ms.saturating_sub(1));
             }
             (None, Some(end)) => ranges.push(RestorableRange {
-                timeline: base.timeline.clone(),
+                timeline: base.timeline.to_string(),
                 from_index: base.index,
                 from_ms: base.time_ms,
                 until_index: end.index,
@@ -80,6 +80,7 @@ pub fn restorable_ranges<'c>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::timeline::TimelineId;
 
     #[test]
     fn gaps_damaged_bases_and_timelines_separate_ranges() {
@@ -95,7 +96,7 @@ mod tests {
             let base = Base {
                 time_ms: index * 10,
                 cluster: String::new(),
-                timeline: timeline.to_owned(),
+                timeline: TimelineId::from_stored(timeline),
                 index,
                 sha256: String::new(),
             };

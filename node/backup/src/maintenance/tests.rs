@@ -35,7 +35,7 @@ impl Fixture {
             let base = Base {
                 time_ms: index,
                 cluster: "1".repeat(32),
-                timeline: "2".repeat(32),
+                timeline: [2; 16].into(),
                 index,
                 sha256: sha256(b"content"),
             };
@@ -81,7 +81,7 @@ impl Fixture {
         self.now += Duration::from_secs(300);
         let retention = ChainRetention {
             cluster: "1".repeat(32),
-            timeline: "2".repeat(32),
+            timeline: [2; 16].into(),
             retain,
             earlier_timelines: EarlierTimelines::Kept,
         };

@@ -4,7 +4,7 @@
 //! because a leader dates a new base after all that exist, whatever its clock says.
 
 use super::{Candidate, Ownership};
-use crate::chain::names::Base;
+use crate::{chain::names::Base, timeline::TimelineId};
 
 /// Whether `retain` applies to the chains from before a restore or a quorum recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub enum EarlierTimelines {
 #[derive(Clone, Debug)]
 pub struct ChainRetention {
     pub cluster: String,
-    pub timeline: String,
+    pub timeline: TimelineId,
     pub retain: u32,
     pub earlier_timelines: EarlierTimelines,
 }
@@ -69,7 +69,7 @@ mod tests {
         Base {
             time_ms,
             cluster: String::new(),
-            timeline: timeline.to_string(),
+            timeline: TimelineId::from_stored(timeline),
             index: 0,
             sha256: String::new(),
         }

@@ -10,7 +10,11 @@ use super::{
     chains::{ChainRetention, EarlierTimelines},
     snapshots::{ScheduleRetention, SnapshotContent, SnapshotFile},
 };
-use crate::{chain::names::Base, snapshot::archive::Meta};
+use crate::{
+    chain::names::Base,
+    snapshot::archive::Meta,
+    timeline::{ScheduleTimeline, TimelineId},
+};
 
 #[derive(Clone, Copy, Debug)]
 enum Event {
@@ -86,7 +90,7 @@ impl World {
         let retention = ScheduleRetention {
             cluster_id: "own".to_owned(),
             schedule: "daily".to_owned(),
-            timeline: self.timeline.to_string(),
+            timeline: ScheduleTimeline::from_stored(self.timeline.to_string()),
             retain: self.retain,
             restored_ms: self.restored_ms,
             is_location_shared: false,
@@ -101,13 +105,13 @@ impl World {
         let base = |file: &StoredFile| Base {
             time_ms: file.named_ms,
             cluster: file.cluster.to_owned(),
-            timeline: file.timeline.to_string(),
+            timeline: TimelineId::from_stored(file.timeline.to_string()),
             index: file.serial,
             sha256: String::new(),
         };
         let retention = ChainRetention {
             cluster: "own".to_owned(),
-            timeline: self.timeline.to_string(),
+            timeline: TimelineId::from_stored(self.timeline.to_string()),
             retain: self.retain,
             earlier_timelines: match self.restored_ms {
                 Some(_) => EarlierTimelines::Kept,

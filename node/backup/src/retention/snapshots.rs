@@ -4,7 +4,7 @@
 //! the leader's clock.
 
 use super::{Candidate, Ownership};
-use crate::snapshot::archive::Meta;
+use crate::{snapshot::archive::Meta, timeline::ScheduleTimeline};
 
 /// Of the time in a name, which is in nanoseconds.
 const TIME_DIGITS: usize = 19;
@@ -36,7 +36,7 @@ pub struct SnapshotOrigin {
     position: (u64, u64),
     /// Empty if the snapshot was saved manually, or below feature level 3. So is `timeline`.
     schedule: String,
-    timeline: String,
+    timeline: ScheduleTimeline,
 }
 
 impl From<Meta> for SnapshotOrigin {
@@ -45,7 +45,7 @@ impl From<Meta> for SnapshotOrigin {
             cluster_id: meta.strongroom.cluster_id,
             position: (meta.term, meta.index),
             schedule: meta.strongroom.schedule,
-            timeline: meta.strongroom.schedule_timeline,
+            timeline: ScheduleTimeline::from_stored(meta.strongroom.schedule_timeline),
         }
     }
 }
@@ -55,7 +55,7 @@ impl From<Meta> for SnapshotOrigin {
 pub struct ScheduleRetention {
     pub cluster_id: String,
     pub schedule: String,
-    pub timeline: String,
+    pub timeline: ScheduleTimeline,
     pub retain: u32,
     /// When the schedule noticed a restore, unless it has been written with
     /// `delete_earlier_timelines` since.
@@ -156,7 +156,7 @@ mod tests {
             cluster_id: words.next().unwrap(),
             position: (1, index),
             schedule: words.next().unwrap_or_default(),
-            timeline: words.next().unwrap_or_default(),
+            timeline: ScheduleTimeline::from_stored(words.next().unwrap_or_default()),
         })
     }
 
@@ -164,7 +164,7 @@ mod tests {
         ScheduleRetention {
             cluster_id: "c".to_owned(),
             schedule: "s".to_owned(),
-            timeline: "now".to_owned(),
+            timeline: ScheduleTimeline::from_stored("now"),
             retain,
             now_ms: START_MS + 100,
             ..ScheduleRetention::default()

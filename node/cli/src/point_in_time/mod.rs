@@ -25,6 +25,7 @@ use strongroom_backup::{
         names::{Base, is_ahead},
     },
     destination::{Client, Listed},
+    timeline::TimelineId,
 };
 use strongroom_base::{
     clock::{self, rfc3339},
@@ -102,7 +103,7 @@ struct Listing {
 }
 
 impl Listing {
-    fn dated_files(&self, timeline: &str) -> Vec<DatedFile> {
+    fn dated_files(&self, timeline: &TimelineId) -> Vec<DatedFile> {
         let dated = |name: String, index, recorded_ms| DatedFile {
             recorded_ms,
             index,
@@ -110,7 +111,7 @@ impl Listing {
         };
         let mut found = Vec::new();
         for Chain { base, links, .. } in &self.chains {
-            if base.timeline == timeline {
+            if base.timeline == *timeline {
                 found.push(dated(base.name(), base.index, base.time_ms));
                 let links = links.iter();
                 found.extend(
@@ -125,7 +126,7 @@ impl Listing {
 impl PointInTime {
     fn includes(&self, base: &Base) -> bool {
         matches_filter(self.cluster_id.as_deref(), &base.cluster)
-            && matches_filter(self.timeline.as_deref(), &base.timeline)
+            && matches_filter(self.timeline.as_deref(), base.timeline.as_str())
     }
 
     fn list_files(&self) -> Result<Listing, CliError> {

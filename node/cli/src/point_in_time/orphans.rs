@@ -14,6 +14,7 @@ use strongroom_backup::{
         names::{Base, Link},
     },
     destination::{Client, Listed},
+    timeline::TimelineId,
 };
 
 use super::select::Chain;
@@ -59,7 +60,7 @@ async fn change_files(client: &Client) -> io::Result<Vec<Listed>> {
 }
 
 /// The timeline in a change file's header.
-async fn timeline(client: &Client, name: &str) -> io::Result<String> {
+async fn timeline(client: &Client, name: &str) -> io::Result<TimelineId> {
     let (mut content, mut bytes) = (Box::pin(client.read(name)).await?, Vec::new());
     while bytes.len() <= MAX_FILE {
         let Some(piece) = content.try_next().await? else {
@@ -88,7 +89,7 @@ pub(super) async fn find(client: &Client) -> io::Result<Vec<Chain>> {
         {
             // An unreadable leftover must not prevent the restore of other chains.
             let read = timeline(client, &base.name_of(first)).await;
-            base.timeline = read.unwrap_or_else(|_| "unknown".to_owned());
+            base.timeline = read.unwrap_or_else(|_| TimelineId::from_stored("unknown"));
             base.index = first.after;
             chains.push(Chain::without_base(base, links));
         }
@@ -105,7 +106,7 @@ mod tests {
         let base = |time_ms: u64| Base {
             time_ms,
             cluster: "1".repeat(32),
-            timeline: String::new(),
+            timeline: TimelineId::default(),
             index: 0,
             sha256: "0".repeat(64),
         };

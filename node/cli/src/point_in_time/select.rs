@@ -6,9 +6,12 @@
 
 use std::collections::BTreeSet;
 
-use strongroom_backup::chain::{
-    bundle::Until,
-    names::{Base, Link},
+use strongroom_backup::{
+    chain::{
+        bundle::Until,
+        names::{Base, Link},
+    },
+    timeline::TimelineId,
 };
 use strongroom_base::clock::rfc3339;
 
@@ -26,7 +29,10 @@ pub(super) enum SelectError {
         "several timelines contain that point, because of an earlier restore; select one with \
          -timeline: {timelines} (the newest timeline is {newest})"
     )]
-    SeveralTimelines { timelines: String, newest: String },
+    SeveralTimelines {
+        timelines: String,
+        newest: TimelineId,
+    },
     #[error(
         "no timeline contains that point: timeline {timeline} ends before it, at {}, and the \
          backup cannot tell what the cluster held afterwards; to restore the end of that \
@@ -34,7 +40,7 @@ pub(super) enum SelectError {
         rfc3339(*.time_ms)
     )]
     BetweenTimelines {
-        timeline: String,
+        timeline: TimelineId,
         index: u64,
         time_ms: u64,
     },
@@ -42,14 +48,14 @@ pub(super) enum SelectError {
         "the base snapshot of timeline {timeline} is missing; to use another timeline, select it \
          with -timeline"
     )]
-    MissingBase { timeline: String },
+    MissingBase { timeline: TimelineId },
     #[error(
         "that point is before the oldest base snapshot of timeline {timeline}; its first \
          restorable point is index {index} at {}",
         rfc3339(*.time_ms)
     )]
     BeforeOldestBase {
-        timeline: String,
+        timeline: TimelineId,
         index: u64,
         time_ms: u64,
     },
@@ -161,8 +167,11 @@ impl Chain {
     }
 }
 
-fn join_ids(ids: &BTreeSet<&str>) -> String {
-    ids.iter().copied().collect::<Vec<_>>().join(", ")
+fn join_ids(ids: &BTreeSet<impl ToString>) -> String {
+    ids.iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Returns the base snapshot and the change files to upload.
@@ -179,7 +188,7 @@ pub(super) fn select(chains: &[Chain], until: Until) -> Result<(&Base, &[Link]),
         });
     }
 
-    let timeline = select_timeline(&chains, &newest.timeline, until)?.to_owned();
+    let timeline = select_timeline(&chains, &newest.timeline, until)?.clone();
     chains.retain(|chain| chain.base.timeline == timeline);
     let chain = select_chain(&chains, until)?;
     Ok((&chain.base, chain.through(until)))
@@ -199,12 +208,12 @@ pub(super) fn last_index_before(chains: &[Chain], base: &Base) -> Option<u64> {
 /// `chains` are sorted from oldest to newest.
 fn select_timeline<'a>(
     chains: &[&'a Chain],
-    newest: &'a str,
+    newest: &'a TimelineId,
     until: Until,
-) -> Result<&'a str, SelectError> {
+) -> Result<&'a TimelineId, SelectError> {
     let (mut started, mut not_ended) = (BTreeSet::new(), BTreeSet::new());
     for chain in chains {
-        let timeline = chain.base.timeline.as_str();
+        let timeline = &chain.base.timeline;
         if chain.starts_by(until) {
             started.insert(timeline);
         }
@@ -218,12 +227,12 @@ fn select_timeline<'a>(
         }
     }
 
-    let covering: BTreeSet<&str> = started.intersection(&not_ended).copied().collect();
+    let covering: BTreeSet<_> = started.intersection(&not_ended).copied().collect();
     match covering.first() {
         Some(only) if covering.len() == 1 => Ok(only),
         Some(_) => Err(SelectError::SeveralTimelines {
             timelines: join_ids(&covering),
-            newest: newest.to_owned(),
+            newest: newest.clone(),
         }),
         None => match chains.iter().rfind(|chain| chain.starts_by(until)) {
             Some(last) if !started.contains(newest) => {
@@ -236,12 +245,12 @@ fn select_timeline<'a>(
 
 /// The error for a point after the end of `timeline`. File names cannot prove that the cluster was
 /// idle from then on: the backup may have been off, or retention may have deleted chains.
-fn between_timelines(chains: &[&Chain], timeline: &str) -> SelectError {
+fn between_timelines(chains: &[&Chain], timeline: &TimelineId) -> SelectError {
     let furthest = chains
         .iter()
-        .filter(|chain| chain.has_base && chain.base.timeline == timeline)
+        .filter(|chain| chain.has_base && chain.base.timeline == *timeline)
         .max_by_key(|chain| chain.end_index());
-    let timeline = timeline.to_owned();
+    let timeline = timeline.clone();
     match furthest {
         Some(chain) => SelectError::BetweenTimelines {
             timeline,
@@ -318,7 +327,7 @@ mod tests {
         let base = Base {
             time_ms: index * 10,
             cluster: "c".to_owned(),
-            timeline: timeline.to_owned(),
+            timeline: TimelineId::from_stored(timeline),
             index,
             sha256: digest(index),
         };

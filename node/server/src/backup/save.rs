@@ -19,10 +19,13 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use strongroom_backup::snapshot::{
-    SEAL_CONFIG,
-    archive::{self, Configuration, Meta, Own, PutRow, SUMS_PATH, SealKeyName, Server},
-    rows,
+use strongroom_backup::{
+    snapshot::{
+        SEAL_CONFIG,
+        archive::{self, Configuration, Meta, Own, PutRow, SUMS_PATH, SealKeyName, Server},
+        rows,
+    },
+    timeline::ScheduleTimeline,
 };
 use strongroom_base::{VERSION, clock, errors::format_chain};
 use strongroom_core::ports::{BodyStream, SnapshotError};
@@ -49,7 +52,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(10);
 /// Names the schedule that saves a snapshot. Needs `Feature::BackupRetention`.
 pub(crate) struct ScheduleStamp {
     pub(crate) name: String,
-    pub(crate) timeline: String,
+    pub(crate) timeline: ScheduleTimeline,
 }
 
 /// A snapshot that is ready to be written.
@@ -113,7 +116,10 @@ impl Snapshot {
     pub(crate) fn stamped(mut self, stamp: Option<ScheduleStamp>) -> Self {
         if let Some(stamp) = stamp {
             self.meta.strongroom.schedule = stamp.name;
-            self.meta.strongroom.schedule_timeline = stamp.timeline;
+            stamp
+                .timeline
+                .as_str()
+                .clone_into(&mut self.meta.strongroom.schedule_timeline);
         }
         self
     }

@@ -7,6 +7,7 @@ use std::{
 };
 
 use strongroom_base::clock;
+use strongroom_kit::time::UnixMillis;
 use tokio::runtime::Handle;
 
 use super::{
@@ -19,7 +20,7 @@ pub(super) struct SpooledSnapshot {
     pub(super) file: File,
     pub(super) index: u64,
     /// None of its changes is later than this.
-    pub(super) taken_ms: u64,
+    pub(super) taken_at: UnixMillis,
 }
 
 pub(super) async fn spool(
@@ -28,7 +29,8 @@ pub(super) async fn spool(
 ) -> io::Result<SpooledSnapshot> {
     let snapshot = Snapshot::take(snapshots).await;
     let snapshot = snapshot.map_err(io::Error::other)?.stamped(stamp);
-    let (index, taken_ms) = (snapshot.meta().index, clock::now_ms());
+    let index = snapshot.meta().index;
+    let taken_at = UnixMillis(clock::now_ms());
     let storage = &snapshots.host.config.storage;
     let (data, reserve, runtime) = (
         storage.path.clone(),
@@ -61,7 +63,7 @@ pub(super) async fn spool(
     Ok(SpooledSnapshot {
         file,
         index,
-        taken_ms,
+        taken_at,
     })
 }
 

@@ -630,7 +630,8 @@ impl NodeSnapshots for NodePort {
 
     fn schedule_timeline(&self) -> Option<String> {
         let unsealed = self.0.unsealed()?;
-        Some(crate::backup::scheduled::timeline(&unsealed.cluster))
+        let timeline = crate::backup::scheduled::timeline(&unsealed.cluster);
+        Some(timeline.as_str().to_owned())
     }
 
     async fn snapshot(&self) -> Result<BodyStream, SnapshotError> {

@@ -18,13 +18,17 @@ use std::{
     time::{Duration, Instant},
 };
 
+use strongroom_backup::timeline::TimelineId;
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{
     backup::{self, Config},
     core::Core,
     storage::StorageError,
 };
-use strongroom_kit::Feature;
+use strongroom_kit::{
+    Feature,
+    time::{UnixMillis, saturating_millis},
+};
 use strongroom_raft::{AppliedChange, KeyEffect, Raft};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
@@ -77,11 +81,18 @@ pub(crate) async fn flush(backup: &ContinuousBackup) {
 /// A running writer. Dropping it stops the writer.
 struct ActiveWriter {
     config_version: u64,
-    timeline: [u8; 16],
+    timeline: TimelineId,
     progress: Arc<WriterProgress>,
     task: JoinSet<()>,
-    /// The last index in the backup when a later change was first seen, and that change's time.
-    behind: Option<(u64, u64)>,
+    lag: Option<BackupLag>,
+}
+
+/// The oldest change that is not in the backup.
+#[derive(Clone, Copy)]
+struct BackupLag {
+    /// The last index in the backup when the change was first seen.
+    uploaded_through: u64,
+    changed_at: UnixMillis,
 }
 
 /// Runs as long as the node.
@@ -114,7 +125,8 @@ pub(crate) async fn run(backup: Arc<ContinuousBackup>) {
         }
         was_unreadable = reconciled.is_err();
         let leads = backup.cluster.raft.watch().borrow().is_ready_leader;
-        let (mut failing, mut age_ms) = (leads && was_unreadable, 0);
+        let mut failing = leads && was_unreadable;
+        let mut age = Duration::ZERO;
         if let Some(active) = &mut active {
             if let Some(Err(error)) = active.task.try_join_next()
                 && let Ok(panic) = error.try_into_panic()
@@ -122,20 +134,19 @@ pub(crate) async fn run(backup: Arc<ContinuousBackup>) {
                 std::panic::resume_unwind(panic);
             }
             failing |= active.progress.errors.load(Ordering::Relaxed) > 0;
-            age_ms = Box::pin(active.age_ms(&backup.serving)).await;
+            age = Box::pin(active.age(&backup.serving)).await;
         }
         if active.is_none() {
             backup.inventory.store(None);
         }
         let health = backup::Health {
-            age_ms: active.is_some().then_some(age_ms),
+            age_ms: active.is_some().then_some(saturating_millis(age)),
             is_failing: failing,
         };
         backup.health.store(leads.then(|| Arc::new(health)));
         metrics::gauge!("strongroom.backup.enabled").set(f64::from(u8::from(active.is_some())));
         metrics::gauge!("strongroom.backup.failing").set(f64::from(u8::from(failing)));
-        metrics::gauge!("strongroom.backup.age_seconds")
-            .set(Duration::from_millis(age_ms).as_secs_f64());
+        metrics::gauge!("strongroom.backup.age_seconds").set(age.as_secs_f64());
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -153,7 +164,7 @@ async fn reconcile(
     active: &mut Option<ActiveWriter>,
 ) -> Result<(), StorageError> {
     let leads = backup.cluster.raft.watch().borrow().is_ready_leader;
-    let timeline = backup.cluster.raft.state().timeline();
+    let timeline = TimelineId::of(&backup.cluster.raft.state());
     drop(active.take_if(|active| !leads || active.timeline != timeline));
     let Some(core) = backup.serving.core() else {
         // A restore may have lowered the feature level.
@@ -162,8 +173,7 @@ async fn reconcile(
     };
     stamp_commands(&backup.cluster.raft, core.storage().feature_level());
     let is_paused = strongroom_core::restore_plan::is_paused(&core).await?;
-    let version = backup::config_version(&core).await?;
-    let Some(version) = version.filter(|_| !is_paused) else {
+    let (Some(version), false) = (backup::config_version(&core).await?, is_paused) else {
         *active = None;
         backup
             .log_hold
@@ -190,7 +200,7 @@ async fn reconcile(
         let writer = writer::ChainWriter::new(
             Arc::clone(backup),
             config,
-            timeline,
+            timeline.clone(),
             status,
             Arc::clone(&progress),
         );
@@ -202,7 +212,7 @@ async fn reconcile(
             timeline,
             progress,
             task,
-            behind: None,
+            lag: None,
         });
     }
     Ok(())
@@ -212,7 +222,7 @@ async fn reconcile(
 /// status.
 async fn recorded_index(raft: &Raft, core: &Core) -> Result<u64, StorageError> {
     let status = Box::pin(backup::status(core)).await?;
-    let is_current = status.timeline == hex::encode(raft.state().timeline());
+    let is_current = status.timeline == TimelineId::of(&raft.state()).as_str();
     Ok(if is_current { status.last_index } else { 0 })
 }
 
@@ -234,27 +244,31 @@ fn first_data_change<'c>(
 }
 
 impl ActiveWriter {
-    async fn age_ms(&mut self, serving: &ServingHandle) -> u64 {
-        let (uploaded, now) = (
-            self.progress.uploaded.load(Ordering::Relaxed),
-            clock::now_ms(),
-        );
-        if self.behind.is_none_or(|(index, _)| index != uploaded) {
+    /// The age of the oldest change that is not in the backup.
+    async fn age(&mut self, serving: &ServingHandle) -> Duration {
+        let uploaded = self.progress.uploaded.load(Ordering::Relaxed);
+        let now = UnixMillis(clock::now_ms());
+        if self.lag.is_none_or(|lag| lag.uploaded_through != uploaded) {
             let key = serving
                 .core()
                 .and_then(|core| backup::status_key(&core).ok());
-            let since = match (serving.raft.changes(uploaded, PEEK_BYTES).await, key) {
-                (Ok(found), Some(key)) if uploaded > 0 => {
-                    first_data_change(&found.changes, &key).map(|change| change.time_ms)
-                }
+            let changed_at = match (serving.raft.changes(uploaded, PEEK_BYTES).await, key) {
+                (Ok(found), Some(key)) if uploaded > 0 => first_data_change(&found.changes, &key)
+                    .map(|change| match change.time_ms {
+                        0 => now,
+                        ms => UnixMillis(ms),
+                    }),
                 _ => Some(now),
             };
-            self.behind = since.map(|ms| (uploaded, if ms == 0 { now } else { ms.min(now) }));
+            self.lag = changed_at.map(|changed_at| BackupLag {
+                uploaded_through: uploaded,
+                changed_at,
+            });
         }
-        self.behind.as_mut().map_or(0, |(_, since)| {
+        self.lag.as_mut().map_or(Duration::ZERO, |lag| {
             // Otherwise the age would stay 0 after the clock was set back.
-            *since = now.min(*since);
-            now - *since
+            lag.changed_at = now.min(lag.changed_at);
+            now.saturating_duration_since(lag.changed_at)
         })
     }
 }

@@ -12,8 +12,10 @@ use strongroom_backup::{
         store::{self, BASE_TIMEOUT, TIMEOUT, within},
     },
     destination::Client,
+    timeline::TimelineId,
 };
 use strongroom_base::clock;
+use strongroom_kit::time::UnixMillis;
 use strongroom_raft::ChangeStreamBatch;
 use strongroom_seal::physical::PhysicalKeyName;
 
@@ -105,12 +107,12 @@ impl ChainTail {
         }
     }
 
-    /// Uploads a base. `last_change_ms` is the time of the last change in the backup.
+    /// Uploads a base. `last_change_at` is the time of the last change in the backup.
     pub(super) async fn start(
         snapshots: &Snapshots,
         client: &Client,
-        timeline: [u8; 16],
-        last_change_ms: u64,
+        timeline: TimelineId,
+        last_change_at: UnixMillis,
     ) -> io::Result<Self> {
         let cluster = hex::encode(snapshots.cluster.id);
         // First, so that a destination that is down costs no snapshot.
@@ -121,9 +123,9 @@ impl ChainTail {
         let SpooledSnapshot {
             mut file,
             index,
-            taken_ms,
+            taken_at,
         } = Box::pin(spool(snapshots, None)).await?;
-        if snapshots.cluster.raft.state().timeline() != timeline {
+        if TimelineId::of(&snapshots.cluster.raft.state()) != timeline {
             return Err(io::Error::other("a restore has replaced the data"));
         }
         let digest = move || {
@@ -134,11 +136,11 @@ impl ChainTail {
         let base = Base {
             // A restore to a time must not select a base that contains later changes.
             time_ms: Base::next_time_ms(
-                taken_ms.max(last_change_ms),
+                taken_at.max(last_change_at).0,
                 newest.map(|(base, _)| base.time_ms),
             ),
             cluster,
-            timeline: hex::encode(timeline),
+            timeline,
             index,
             sha256,
         };
@@ -164,9 +166,10 @@ impl ChainTail {
             .ok_or_else(|| io::Error::other("the node is sealed"))?;
         // From the state, which is at least as new as the changes.
         let bundle = SealBundle::from_state(&serving.raft.state()).map_err(io::Error::other)?;
-        let bundle = bundle.filter(|bundle| bundle.restores == served.restores);
-        let bundle =
-            bundle.filter(|_| hex::encode(serving.raft.state().timeline()) == self.base.timeline);
+        let bundle = bundle.filter(|bundle| {
+            bundle.restores == served.restores
+                && TimelineId::of(&serving.raft.state()) == self.base.timeline
+        });
         let bundle = bundle.ok_or_else(|| io::Error::other("a restore has replaced the data"))?;
         let (now, mut last_ms) = (clock::now_ms(), self.last_ms);
         for change in &mut batch.changes {
@@ -239,7 +242,7 @@ mod tests {
         let bases = [10, 20].map(|index| Base {
             time_ms: index,
             cluster: "1".repeat(32),
-            timeline: "2".repeat(32),
+            timeline: [2; 16].into(),
             index,
             sha256: "3".repeat(64),
         });

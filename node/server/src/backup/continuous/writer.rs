@@ -21,6 +21,7 @@ use strongroom_backup::{
     destination::{Client, Reserve},
     maintenance::CurrentChain,
     retention::chains::{ChainRetention, EarlierTimelines},
+    timeline::TimelineId,
 };
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{
@@ -28,6 +29,7 @@ use strongroom_core::{
     core::Core,
     rewrap,
 };
+use strongroom_kit::time::UnixMillis;
 use strongroom_raft::ChangesError;
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
@@ -66,7 +68,7 @@ impl UploadBacklog {
 pub(super) struct ChainWriter {
     backup: Arc<ContinuousBackup>,
     config: Config,
-    timeline: [u8; 16],
+    timeline: TimelineId,
     progress: Arc<WriterProgress>,
     status: Status,
     /// The status differs from the recorded one.
@@ -80,7 +82,7 @@ pub(super) struct ChainWriter {
     /// A chain whose base is whole, and that `tail` has not reached yet.
     next: Option<ChainTail>,
     /// The chain has caught up at this log index.
-    caught_up_at: u64,
+    caught_up_index: u64,
     uploads: JoinSet<io::Result<ChainTail>>,
     change_attempts: Attempts,
     base_attempts: Attempts,
@@ -108,22 +110,22 @@ impl ChainWriter {
     pub(super) fn new(
         backup: Arc<ContinuousBackup>,
         config: Config,
-        timeline: [u8; 16],
+        timeline: TimelineId,
         mut status: Status,
         progress: Arc<WriterProgress>,
     ) -> Self {
-        if status.timeline != hex::encode(timeline) {
+        if status.timeline != timeline.as_str() {
             status = Status::default();
         }
         if status.revision != config.revision {
             forget_files(&mut status);
         }
-        status.timeline = hex::encode(timeline);
+        status.timeline = timeline.to_string();
         status.revision.clone_from(&config.revision);
         status.node.clone_from(&backup.host.config.storage.node_id);
         let retention = ChainRetention {
             cluster: hex::encode(backup.cluster.id),
-            timeline: status.timeline.clone(),
+            timeline: timeline.clone(),
             retain: config.retain,
             earlier_timelines: if config.covers_earlier_timelines(&status.timeline) {
                 EarlierTimelines::Counted
@@ -144,7 +146,7 @@ impl ChainWriter {
             tail: None,
             adopted: Instant::now(),
             next: None,
-            caught_up_at: 0,
+            caught_up_index: 0,
             uploads: JoinSet::new(),
             change_attempts: Attempts::new(&location),
             base_attempts: Attempts::new(&location),
@@ -156,7 +158,8 @@ impl ChainWriter {
         loop {
             let mut is_behind = false;
             let leads = self.backup.cluster.raft.watch().borrow().is_ready_leader;
-            let is_current = leads && self.backup.cluster.raft.state().timeline() == self.timeline;
+            let is_current =
+                leads && TimelineId::of(&self.backup.cluster.raft.state()) == self.timeline;
             if let Some(core) = self.backup.serving.core().filter(|_| is_current) {
                 let is_awaited = self.backup.flush.is_awaited();
                 if self.change_attempts.is_due() || (is_awaited && self.change_attempts.errors == 0)
@@ -168,7 +171,7 @@ impl ChainWriter {
                         Some(UploadBacklog::Pending) => is_behind = true,
                         Some(UploadBacklog::Drained) => {
                             if self.tail.is_some() {
-                                self.caught_up_at = 0;
+                                self.caught_up_index = 0;
                                 let reached = &self.backup.flush.reached;
                                 reached.store(applied, Ordering::Relaxed);
                             }
@@ -214,7 +217,7 @@ impl ChainWriter {
             &self.config.destination,
         );
         store::within(store::TIMEOUT, Box::pin(remembered)).await?;
-        bases.retain(|base, _| base.timeline == self.status.timeline && self.status.last_index > 0);
+        bases.retain(|base, _| base.timeline == self.timeline && self.status.last_index > 0);
         let bases: Vec<_> = bases.into_keys().collect();
         let usable = self.status.last_index..=self.backup.cluster.raft.state().applied();
         let (tail, next) = Box::pin(ChainTail::find_resumable(&client, bases, usable)).await?;
@@ -253,18 +256,20 @@ impl ChainWriter {
             self.status.oldest_ms = 0;
         }
         self.status.chain = tail.base.chain();
-        (self.status.base_index, self.status.base_ms) = (tail.base.index, tail.base.time_ms);
+        self.status.base_index = tail.base.index;
+        self.status.base_ms = tail.base.time_ms;
         self.tail = Some(tail);
         self.adopted = Instant::now();
         self.maintainer.request_pass();
-        self.caught_up_at = self.backup.cluster.raft.state().applied();
+        self.caught_up_index = self.backup.cluster.raft.state().applied();
         self.publish();
     }
 
     /// Updates the status and the inventory.
     fn publish(&mut self) {
         if let Some(tail) = &self.tail {
-            (self.status.last_index, self.status.last_change_ms) = (tail.through, tail.last_ms);
+            self.status.last_index = tail.through;
+            self.status.last_change_ms = tail.last_ms;
             self.progress
                 .uploaded
                 .store(tail.through, Ordering::Relaxed);
@@ -343,7 +348,7 @@ impl ChainWriter {
                 return Ok(UploadBacklog::Pending);
             }
         };
-        if found.timeline != self.timeline {
+        if TimelineId::from(found.timeline) != self.timeline {
             return Err(io::Error::other("a restore has replaced the data"));
         }
         let is_behind = found.through < applied;
@@ -400,14 +405,15 @@ impl ChainWriter {
             self.backup.cluster.raft.state().applied(),
             Ordering::Relaxed,
         );
-        let (snapshots, timeline) = (Arc::clone(&self.backup.snapshots), self.timeline);
-        let last_change_ms = self.status.last_change_ms;
+        let snapshots = Arc::clone(&self.backup.snapshots);
+        let timeline = self.timeline.clone();
+        let last_change_at = UnixMillis(self.status.last_change_ms);
         let upload = async move {
             Box::pin(ChainTail::start(
                 &snapshots,
                 &client,
                 timeline,
-                last_change_ms,
+                last_change_at,
             ))
             .await
         };
@@ -434,7 +440,7 @@ impl ChainWriter {
             let current = self.tail.as_ref().map(|tail| CurrentChain {
                 base: tail.base.clone(),
                 through: tail.through,
-                has_caught_up: tail.through >= self.caught_up_at,
+                has_caught_up: tail.through >= self.caught_up_index,
             });
             let is_failing = self.change_attempts.errors > 0 || self.base_attempts.errors > 0;
             self.maintainer.start_if_due(client, current, is_failing);

@@ -1,7 +1,8 @@
 //! Notices that a schedule came back with a restore or a quorum recovery, from its recorded
 //! outcome. Does no I/O.
 
-use strongroom_core::snapshot_auto::{SnapshotScheduleStatus, is_first_timeline};
+use strongroom_backup::timeline::ScheduleTimeline;
+use strongroom_core::snapshot_auto::SnapshotScheduleStatus;
 
 /// Where the schedule's last attempt took place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,22 +17,12 @@ pub(super) enum History {
     Unrecorded,
 }
 
-/// The value of [`SnapshotScheduleStatus::timeline`]. Version 0.2.0 compares it too, and does not
-/// know the last part.
-pub(super) fn timeline(cluster_id: &[u8; 16], restores: u64, recoveries: u64) -> String {
-    let cluster = hex::encode(cluster_id);
-    match recoveries {
-        0 => format!("{cluster}/{restores}"),
-        _ => format!("{cluster}/{restores}/{recoveries}"),
-    }
-}
-
-pub(super) fn history(outcome: &SnapshotScheduleStatus, timeline: &str) -> History {
+pub(super) fn history(outcome: &SnapshotScheduleStatus, timeline: &ScheduleTimeline) -> History {
     if outcome.timeline.is_empty() {
         History::Unrecorded
-    } else if outcome.timeline == timeline {
+    } else if outcome.timeline == timeline.as_str() {
         History::Continuous
-    } else if outcome.is_of_other_cluster(timeline) {
+    } else if outcome.is_of_other_cluster(timeline.as_str()) {
         History::OtherCluster
     } else {
         History::Restored
@@ -39,21 +30,20 @@ pub(super) fn history(outcome: &SnapshotScheduleStatus, timeline: &str) -> Histo
 }
 
 /// Whether no restore can have followed the attempt that `outcome` describes.
-pub(super) fn is_current(outcome: &SnapshotScheduleStatus, timeline: &str) -> bool {
-    outcome.timeline == timeline || (outcome.timeline.is_empty() && is_first_timeline(timeline))
+pub(super) fn is_current(outcome: &SnapshotScheduleStatus, timeline: &ScheduleTimeline) -> bool {
+    outcome.timeline == timeline.as_str() || (outcome.timeline.is_empty() && timeline.is_first())
 }
 
 /// For [`History::Unrecorded`]: whether the data may have been set back behind the schedule's
 /// files. `last_saved` and `listed` are the times in the names of the last recorded snapshot and of
 /// the files, in nanoseconds.
 pub(super) fn was_set_back(
-    timeline: &str,
+    timeline: &ScheduleTimeline,
     last_saved: Option<u64>,
     mut listed: impl Iterator<Item = u64>,
     now_ms: u64,
 ) -> bool {
-    !is_first_timeline(timeline)
-        && listed.any(|at| Some(at) > last_saved && at / 1_000_000 <= now_ms)
+    !timeline.is_first() && listed.any(|at| Some(at) > last_saved && at / 1_000_000 <= now_ms)
 }
 
 #[cfg(test)]
@@ -62,16 +52,16 @@ mod tests {
 
     #[test]
     fn a_restore_and_a_recovery_change_the_timeline() {
-        let current = timeline(&[1; 16], 1, 1);
+        let current = ScheduleTimeline::new(&[1; 16], 1, 1);
         for (recorded, want) in [
             (current.clone(), History::Continuous),
-            (timeline(&[1; 16], 0, 1), History::Restored),
-            (timeline(&[1; 16], 1, 0), History::Restored),
-            (timeline(&[2; 16], 1, 1), History::OtherCluster),
-            (String::new(), History::Unrecorded),
+            (ScheduleTimeline::new(&[1; 16], 0, 1), History::Restored),
+            (ScheduleTimeline::new(&[1; 16], 1, 0), History::Restored),
+            (ScheduleTimeline::new(&[2; 16], 1, 1), History::OtherCluster),
+            (ScheduleTimeline::default(), History::Unrecorded),
         ] {
             let outcome = SnapshotScheduleStatus {
-                timeline: recorded,
+                timeline: recorded.as_str().to_owned(),
                 ..SnapshotScheduleStatus::default()
             };
             assert_eq!(history(&outcome, &current), want, "{outcome:?}");
@@ -88,7 +78,8 @@ mod tests {
             ("c/1", None, 2, true),
             ("c/1", Some(1), u64::MAX, false),
         ] {
-            let found = was_set_back(timeline, last_saved, [1, newest].into_iter(), 5);
+            let current = ScheduleTimeline::from_stored(timeline);
+            let found = was_set_back(&current, last_saved, [1, newest].into_iter(), 5);
             assert_eq!(found, want, "{timeline} {last_saved:?} {newest}");
         }
     }

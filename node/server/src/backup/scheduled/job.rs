@@ -8,12 +8,12 @@
 
 use std::{io, sync::Arc, time::Instant};
 
-use strongroom_backup::{destination::Listed, retention::snapshots::ScheduleRetention};
+use strongroom_backup::{
+    destination::Listed, retention::snapshots::ScheduleRetention, timeline::ScheduleTimeline,
+};
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{
-    snapshot_auto::{
-        self, RETENTION_SUSPENDED, SnapshotSchedule, SnapshotScheduleStatus, is_first_timeline,
-    },
+    snapshot_auto::{self, RETENTION_SUSPENDED, SnapshotSchedule, SnapshotScheduleStatus},
     snapshot_locations,
     storage::StorageError,
 };
@@ -76,7 +76,7 @@ pub(super) struct Job {
     pub(super) name: String,
     pub(super) schedule: SnapshotSchedule,
     /// The one that `schedule` and `outcome` were read on.
-    pub(super) timeline: String,
+    pub(super) timeline: ScheduleTimeline,
     pub(super) outcome: SnapshotScheduleStatus,
 }
 
@@ -204,7 +204,7 @@ impl Job {
             History::Unrecorded => {
                 let last = file_name(&self.outcome.last_url);
                 let last = taken_at(last, &self.schedule.file_prefix, SUFFIX);
-                if !is_first_timeline(&self.timeline) {
+                if !self.timeline.is_first() {
                     // A restored copy finds the last snapshot that it knows of, or a later one,
                     // under the original's ID.
                     let own = cluster_uuid(&self.snapshots.cluster.id);
@@ -225,7 +225,7 @@ impl Job {
             return Ok(());
         }
         let mut entered = self.outcome.clone();
-        entered.timeline.clone_from(&self.timeline);
+        self.timeline.as_str().clone_into(&mut entered.timeline);
         entered.restored_ms = is_restored.then_some(now_ms);
         if entered.is_retention_suspended() {
             entered.last_error.clear();

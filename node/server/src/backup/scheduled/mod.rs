@@ -21,6 +21,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use strongroom_backup::timeline::ScheduleTimeline;
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{
     snapshot_auto::{self, SnapshotSchedule, SnapshotScheduleStatus},
@@ -129,9 +130,9 @@ pub(crate) async fn run(snapshots: Arc<Snapshots>) {
 }
 
 /// Changes with every restore and quorum recovery.
-pub(crate) fn timeline(cluster: &NodeClusterHandle) -> String {
+pub(crate) fn timeline(cluster: &NodeClusterHandle) -> ScheduleTimeline {
     let state = cluster.raft.state();
-    history::timeline(&cluster.id, state.restores(), state.recoveries())
+    ScheduleTimeline::new(&cluster.id, state.restores(), state.recoveries())
 }
 
 /// The schedules if this node leads, and the number of those that cannot be read.
@@ -156,7 +157,7 @@ async fn schedules_to_run(
 fn due(
     schedule: &SnapshotSchedule,
     outcome: &SnapshotScheduleStatus,
-    timeline: &str,
+    timeline: &ScheduleTimeline,
     now_ms: u64,
     since_last_job: Option<Duration>,
 ) -> Option<Work> {
@@ -221,7 +222,8 @@ mod tests {
                 ..SnapshotScheduleStatus::default()
             };
             let elapsed = Duration::from_secs(now.saturating_sub(START));
-            let found = due(&schedule, &outcome, timeline, now * 1000, Some(elapsed));
+            let current = ScheduleTimeline::from_stored(timeline);
+            let found = due(&schedule, &outcome, &current, now * 1000, Some(elapsed));
             assert_eq!(found, want, "{error:?} {timeline} {now}");
         }
     }
