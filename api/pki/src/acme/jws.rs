@@ -187,9 +187,18 @@ impl AcmeJwk {
             .filter(|(algorithm, _)| requested == Some(*algorithm))
             .ok_or_else(bad_signature_algorithm)?;
 
+        let is_ed25519 = algorithm == JwsAlgorithm::EdDsa;
+        let curve_key_type = if is_ed25519 { "OKP" } else { "EC" };
+        if self.kty != curve_key_type {
+            return Err(AcmeProblem::new(
+                AcmeProblemType::BadPublicKey,
+                "the key type 'kty' does not match the curve 'crv'",
+            ));
+        }
+
         let x = decode_base64url(&self.x)?;
         let y = decode_base64url(&self.y)?;
-        let key = if self.kty == "OKP" {
+        let key = if is_ed25519 {
             x
         } else if x.len() == coordinate_len && y.len() == coordinate_len {
             // The prefix 4 marks an uncompressed point.
@@ -244,6 +253,27 @@ fn bad_signature_algorithm() -> AcmeProblem {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_key_type_must_match_the_curve() {
+        for (kty, crv, algorithm, is_accepted) in [
+            ("EC", "P-256", "ES256", true),
+            ("OKP", "Ed25519", "EdDSA", true),
+            ("OKP", "P-256", "ES256", false),
+            ("EC", "Ed25519", "EdDSA", false),
+            ("oct", "P-256", "ES256", false),
+        ] {
+            let key = AcmeJwk {
+                kty: kty.to_owned(),
+                crv: crv.to_owned(),
+                x: encode_base64url([1_u8; 32]),
+                y: encode_base64url([2_u8; 32]),
+                ..AcmeJwk::default()
+            };
+            let outcome = key.verify_signature(algorithm, b"message", &[3; 64]);
+            assert_eq!(outcome.is_ok(), is_accepted, "{kty} {crv}");
+        }
+    }
 
     /// RFC 7638 §3.1.
     #[test]
