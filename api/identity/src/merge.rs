@@ -68,7 +68,8 @@ pub(crate) async fn merge_entities(
     for entity in &sources {
         merge_into(&mut new, entity, &alias_ids_to_keep)?;
     }
-    let warnings = mfa::merge_secrets(cx.store, &sources, &new.id, params.force).await?;
+    let mut warnings = mfa::merge_secrets(cx.store, &sources, &new.id, params.force).await?;
+    warnings.extend(mfa::merge_enforcements(cx.store, &sources, &new.id).await?);
     new.changed = cx.request.now_ms;
     sources.push(old);
     save_records(cx.store, &sources, &[new])?;

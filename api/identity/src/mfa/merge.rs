@@ -1,8 +1,11 @@
-//! Moves the MFA secrets of merged entities.
+//! Moves the MFA secrets and login enforcements of merged entities.
 
 use strongroom_kit::{Failure, Transaction};
 
-use super::records::{MfaMethodRecord, MfaSecretRecord, MfaUsageRecord, secret_record_name};
+use super::{
+    enforcements::load_enforcements,
+    records::{MfaMethodRecord, MfaSecretRecord, MfaUsageRecord, secret_record_name},
+};
 use crate::records::Entity;
 
 /// Moves the secrets of `sources` to the entity `target_id`, with their used codes and lockouts.
@@ -42,6 +45,34 @@ pub(crate) async fn merge_secrets(
             store.remove::<MfaSecretRecord>(&source);
             store.remove::<MfaUsageRecord>(&source);
         }
+    }
+    Ok(warnings)
+}
+
+/// Makes the enforcements that name one of `sources` name `target_id` instead, because the logins
+/// of the sources now resolve to the target. Returns a warning for each that is new to the target.
+pub(crate) async fn merge_enforcements(
+    store: &Transaction<'_>,
+    sources: &[Entity],
+    target_id: &str,
+) -> Result<Vec<String>, Failure> {
+    let is_source = |id: &String| sources.iter().any(|source| source.id == *id);
+    let mut warnings = Vec::new();
+    for (name, mut enforcement) in load_enforcements(store).await? {
+        let entity_ids = &mut enforcement.identity_entity_ids;
+        if !entity_ids.iter().any(is_source) {
+            continue;
+        }
+
+        entity_ids.retain(|id| !is_source(id));
+        if !entity_ids.iter().any(|id| id == target_id) {
+            entity_ids.push(target_id.to_owned());
+            warnings.push(format!(
+                "the MFA login enforcement {name} named a merged entity, and now applies to every \
+                 login of the target entity"
+            ));
+        }
+        store.put(&name, &enforcement)?;
     }
     Ok(warnings)
 }

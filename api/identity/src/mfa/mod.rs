@@ -29,7 +29,7 @@ pub use logins::{
     MfaConstraint, MfaConstraintAny, MfaConstraints, MfaOutcome, MfaPasscodes, PendingMfaLogin,
     find_pending_login, required_mfa, store_pending_login, validate_mfa,
 };
-pub(super) use merge::merge_secrets;
+pub(super) use merge::{merge_enforcements, merge_secrets};
 
 const UNSUPPORTED_TOTP_FIELDS: &[UnsupportedField] = &[UnsupportedField::refused(
     "enable_self_enrollment",

@@ -362,3 +362,24 @@ async fn a_merge_moves_a_secret_and_replaces_one_only_with_force() {
         );
     }
 }
+
+#[tokio::test]
+async fn an_enforcement_by_entity_id_follows_a_merge() {
+    let mut lab = Lab::new();
+    let write = |path: &str, body: Value| lab.mount.data(Operation::Write, path, body).unwrap();
+    let target = write("entity", json!({}))["id"].clone();
+    let other = write("entity", json!({}))["id"].clone();
+    let path = "mfa/login-enforcement/all";
+    let body = json!({"auth_method_accessors": [], "identity_entity_ids": [lab.entity, other]});
+    write(path, body);
+
+    let body = json!({"to_entity_id": target, "from_entity_ids": lab.entity});
+    let response = lab.mount.run(Operation::Write, "entity/merge", body).await;
+    assert_eq!(response.unwrap().warnings.len(), 1);
+    let enforcement = lab.mount.data(Operation::Read, path, "{}").unwrap();
+    assert_eq!(enforcement["identity_entity_ids"], json!([other, target]));
+
+    target.as_str().unwrap().clone_into(&mut lab.entity);
+    assert_ne!(lab.check("app", "x").await, MfaOutcome::Right);
+    assert_eq!(lab.check("app", &lab.code(0)).await, MfaOutcome::Right);
+}
