@@ -356,6 +356,7 @@ async fn a_rehearsal_rotates_no_key() {
     for path in [
         "transit/keys/k/rotate",
         "transit/keys/k/import_version",
+        "transit/derive-key/k",
         "identity/oidc/key/k/rotate",
     ] {
         let what = format!("POST {path}");

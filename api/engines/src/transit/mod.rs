@@ -133,7 +133,7 @@ fn key_rows() -> impl IntoIterator<Item = Endpoint> {
         write ("keys/{name}/import_version",                   import::import_key_version,                   "Imports a new version of an imported key").rotates_key(),
         read  ("byok-export/{destination}/{source}",           import::byok_export,                          "Exports a key, wrapped for import into another server"),
         read  ("byok-export/{destination}/{source}/{version}", import::byok_export,                          "Exports one version of a key, wrapped for import into another server"),
-        write ("derive-key/{name}",                            agreement::derive_key,                        "Derives a symmetric key by ECDH from an ECDSA key and a peer's public key")
+        write ("derive-key/{name}",                            agreement::derive_key,                        "Derives a symmetric key by ECDH from an ECDSA key and a peer's public key").rotates_key()
             .vault_equivalents("de", &[(Write, "keys/{name}/import"), (Write, "keys/{name}/import_version"), (Write, "sign/{base_key_name}")]),
         write ("keys/{name}/csr",                              certificates::generate_csr,                   "Generates a CSR for a key").read_only(),
         write ("keys/{name}/set-certificate",                  certificates::set_certificate,                "Stores the certificate chain of a key version"),
