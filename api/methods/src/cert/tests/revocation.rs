@@ -177,3 +177,12 @@ async fn a_revocation_that_a_login_has_seen_is_stored() {
     let stored = first.data(Read, "crls/one", "{}").unwrap();
     assert_eq!(stored["serials"], json!({"1": {}, "4711": {}}));
 }
+
+#[tokio::test]
+async fn a_crl_applies_by_its_issuer_name_whichever_key_signed_it() {
+    let ca = root("ca");
+    let mount = mount(&ca, vec![signed(&client("web"), &ca)]).await;
+    let crl = json!({"crl": list(&root("ca"), &[4711])});
+    mount.run(Write, "crls/one", crl).await.unwrap();
+    assert_eq!(log_in(&mount, "").await.unwrap_err().to_string(), UNFIT);
+}
