@@ -24,6 +24,9 @@ use crate::{
 
 pub(super) const LOCATIONS_UNVERIFIABLE_MESSAGE: &str = "bound_locations cannot be checked until \
     the mount has client_secret or use_server_credentials, so this role rejects every login";
+const SCALE_SETS_UNVERIFIED_MESSAGE: &str = "until the mount has client_secret or \
+    use_server_credentials, bound_scale_sets also admits any virtual machine that is named like a \
+    member of the scale set; set bound_subscription_ids and bound_resource_groups too";
 
 with_token_settings! {
     /// Settings of an Azure role. A login must satisfy every constraint that is set.
@@ -147,6 +150,16 @@ fn is_unrestricted(bound: &[String]) -> bool {
 }
 
 impl AzureRole {
+    /// The warning for this role on a mount that cannot query Resource Manager.
+    fn warning_without_credentials(&self) -> Option<&'static str> {
+        if !self.bound_locations.is_empty() {
+            return Some(LOCATIONS_UNVERIFIABLE_MESSAGE);
+        }
+        let is_confined =
+            !self.bound_subscription_ids.is_empty() && !self.bound_resource_groups.is_empty();
+        (!self.bound_scale_sets.is_empty() && !is_confined).then_some(SCALE_SETS_UNVERIFIED_MESSAGE)
+    }
+
     /// Whether the role restricts where a principal runs.
     pub(super) fn has_resource_bounds(&self) -> bool {
         let bounds = [
@@ -242,14 +255,13 @@ pub(super) async fn write_role(
     )?;
 
     cx.store.put(&change.name.fold_case(), &role)?;
-    let response = Response::default();
-    if role.bound_locations.is_empty() || cx.store.contains::<AzureClientSecret>("").await? {
-        return Ok(response);
-    }
+
+    let Some(warning) = role.warning_without_credentials() else {
+        return Ok(Response::default());
+    };
     let config: AzureConfig = cx.store.get("").await?.unwrap_or_default();
-    Ok(if config.use_server_credentials {
-        response
-    } else {
-        response.with_warning(LOCATIONS_UNVERIFIABLE_MESSAGE)
-    })
+    if config.use_server_credentials || cx.store.contains::<AzureClientSecret>("").await? {
+        return Ok(Response::default());
+    }
+    Ok(Response::default().with_warning(warning))
 }

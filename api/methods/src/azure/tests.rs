@@ -492,3 +492,18 @@ async fn the_old_secret_is_removed_only_after_the_new_one_works() {
     assert_eq!(slow.lookup_token().await, "Bearer old");
     assert!(slow.application.lock().unwrap().secrets.contains("old"));
 }
+
+#[tokio::test]
+async fn a_role_that_relies_on_machine_names_alone_gets_a_warning() {
+    let mount = mount("azure");
+    let by_name = json!({"bound_scale_sets": "web"});
+    let warnings = write(&mount, "role/a", by_name.clone()).await.warnings;
+    assert!(warnings[0].contains("bound_scale_sets"), "{warnings:?}");
+
+    let confined = json!({"bound_subscription_ids": "s", "bound_resource_groups": "g"});
+    assert!(write(&mount, "role/a", confined).await.warnings.is_empty());
+
+    let config = json!({"tenant_id": "t", "resource": "r", "client_id": "c", "client_secret": "s"});
+    write(&mount, "config", config).await;
+    assert!(write(&mount, "role/b", by_name).await.warnings.is_empty());
+}
