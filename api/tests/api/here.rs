@@ -212,3 +212,25 @@ async fn what_is_generated_for_a_request_is_given_out_once_on_any_node() {
     let unknown = Err(StorageError::Store(StoreError::Unknown));
     assert_eq!(leader.idempotency_record(&other).await, unknown);
 }
+
+#[tokio::test]
+async fn a_non_idempotent_write_is_not_sent_again_after_an_unknown_outcome() {
+    crate::leases::add_engine();
+    for (path, expected_forwards) in [("things/once", 0), ("things/leader-once", 1)] {
+        // The follower caches the token, and a mount table that lacks `things/`.
+        let (cluster, nodes, token) = with_mount().await;
+        let read = request("GET", "kv/a", &token, "");
+        assert_eq!(nodes[1].send(read).await.code(), 404);
+        let mount = request("POST", "sys/mounts/things", &token, r#"{"type":"things"}"#);
+        assert_eq!(nodes[0].send(mount).await.code(), 204);
+
+        for cached_table in ["outdated", "current"] {
+            let before = forwards(&cluster);
+            cluster.fail_next_commits(&[Fault::LostAndUnknown]);
+            let response = nodes[1].send(request("POST", path, &token, "{}")).await;
+            assert_eq!(response.code(), 500, "{path}, {cached_table}: {response:?}");
+            assert!(response.error().contains("is unknown"), "{response:?}");
+            assert_eq!(forwards(&cluster) - before, expected_forwards, "{path}");
+        }
+    }
+}

@@ -61,6 +61,10 @@ static TABLE: LazyLock<Endpoints> = LazyLock::new(|| {
             read("thing", make, "Makes a thing").issues_credentials(),
             read("slip", slip, "A thing that needs no other system"),
             write("fail", fail, "Makes a thing and fails").runs_on(Placement::Leader),
+            write("once", store_value, "Stores a value").not_idempotent(),
+            write("leader-once", store_value, "Stores a value")
+                .runs_on(Placement::Leader)
+                .not_idempotent(),
         ],
     )
     .on_lease_revocation(revoke)
@@ -100,6 +104,12 @@ async fn slip(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
 async fn fail(cx: Cx<'_>, wanted: Wanted) -> Result<Response, Failure> {
     make(cx, wanted).await?;
     Err(Failure::Refused("no more".to_owned()))
+}
+
+async fn store_value(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+    cx.store
+        .write("value".to_owned(), Some(vec![1].into()), false);
+    Ok(())
 }
 
 async fn revoke(cx: Cx<'_>, thing: Thing) -> Result<(), Failure> {

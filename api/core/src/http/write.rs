@@ -16,7 +16,7 @@ use super::{
     timeouts::{LEADER_POLL_INTERVAL, deadline_with_margin, leader_wait_deadline},
 };
 use crate::{
-    dispatch::{ApiRequest, DispatchMode, EndpointProperties, Replay, failover},
+    dispatch::{self, ApiRequest, DispatchMode, EndpointProperties, Replay, failover},
     message::{
         error::{ApiError, HttpErrorMapping as _, is_retryable_status},
         hsm_outage,
@@ -63,6 +63,10 @@ impl HttpServer {
         }
 
         loop {
+            if maybe_applied && !is_idempotent(core, &request, endpoint) {
+                return Err(ApiError::OutcomeUnknown);
+            }
+
             // The next leader must recognize what an attempt here has committed.
             is_first_attempt &=
                 !maybe_applied && !request.shared.has_used_token.load(Ordering::Relaxed);
@@ -128,7 +132,7 @@ impl HttpServer {
                     outcome => outcome,
                 };
             }
-            if !should_retry(&outcome, endpoint, maybe_applied) {
+            if !should_retry(&outcome, maybe_applied) {
                 return final_outcome(outcome, maybe_applied);
             }
             if Instant::now() >= leader_deadline {
@@ -275,15 +279,17 @@ fn outcome_status(outcome: &Result<HttpResponse, ApiError>) -> StatusCode {
     }
 }
 
-/// Whether to send a write again after this outcome of its latest attempt.
-fn should_retry(
-    outcome: &Result<HttpResponse, ApiError>,
-    endpoint: EndpointProperties,
-    maybe_applied: bool,
-) -> bool {
+/// Whether the request may be sent again after an unknown outcome. The endpoint is looked up again,
+/// because its mount may not have been in this node's cached table when the request arrived.
+fn is_idempotent(core: &Core, request: &ApiRequest, on_arrival: EndpointProperties) -> bool {
+    on_arrival.is_idempotent
+        && dispatch::endpoint_properties(Some(core), request.operation, &request.path).is_idempotent
+}
+
+/// Whether another attempt of a write can improve on this outcome of its latest one.
+fn should_retry(outcome: &Result<HttpResponse, ApiError>, maybe_applied: bool) -> bool {
     match outcome {
-        Err(ApiError::NotLeader | ApiError::NoLeader) => true,
-        Err(ApiError::OutcomeUnknown) => endpoint.is_idempotent,
+        Err(ApiError::NotLeader | ApiError::NoLeader | ApiError::OutcomeUnknown) => true,
         // An earlier attempt may have been applied: "nothing was written" is true of this one only.
         Err(
             ApiError::Unavailable(_)
