@@ -18,7 +18,7 @@ mod verifier;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use strongroom_base::errors::format_chain;
@@ -198,11 +198,15 @@ impl ChainMaintenance {
     }
 
     /// The chains that verified ones supersede. `None` if this pass cannot read enough to tell.
+    ///
+    /// `max_reading_time` counts from the first read, which is therefore always made: the current
+    /// chain has new files in every pass, however long the listings take.
     async fn find_superseded(
         &mut self,
         pass: &MaintenancePass<'_>,
+        max_reading_time: Duration,
     ) -> Result<Option<Vec<Base>>, MaintenanceError> {
-        let started = Instant::now();
+        let mut first_read_at: Option<Instant> = None;
         let mut assessed: BTreeSet<Base> = BTreeSet::new();
         // Damage in a retained chain changes the plan. Each round assesses another chain.
         loop {
@@ -217,8 +221,12 @@ impl ChainMaintenance {
                     .await
                     .map_err(MaintenanceError::List)?;
                 if !self.is_assessed(&base) {
+                    if first_read_at.is_some_and(|at| at.elapsed() >= max_reading_time) {
+                        return Ok(None);
+                    }
+                    first_read_at.get_or_insert_with(Instant::now);
                     self.verify(pass, &base, MAX_FILES_PER_CHAIN).await?;
-                    if !self.is_assessed(&base) || started.elapsed() >= MAX_READING_TIME {
+                    if !self.is_assessed(&base) {
                         return Ok(None);
                     }
                 }
@@ -228,7 +236,7 @@ impl ChainMaintenance {
     }
 
     async fn prune(&mut self, pass: &MaintenancePass<'_>) -> Result<(), MaintenanceError> {
-        let Some(expired) = Box::pin(self.find_superseded(pass)).await? else {
+        let Some(expired) = Box::pin(self.find_superseded(pass, MAX_READING_TIME)).await? else {
             self.has_backlog = true;
             return Ok(());
         };

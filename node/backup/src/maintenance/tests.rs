@@ -14,6 +14,15 @@ use crate::{
     retention::chains::EarlierTimelines,
 };
 
+fn retention(retain: u32) -> ChainRetention {
+    ChainRetention {
+        cluster: "1".repeat(32),
+        timeline: [2; 16].into(),
+        retain,
+        earlier_timelines: EarlierTimelines::Kept,
+    }
+}
+
 struct Fixture {
     _dir: tempfile::TempDir,
     client: Client,
@@ -79,12 +88,7 @@ impl Fixture {
         current: Option<CurrentChain>,
     ) -> Result<(), MaintenanceError> {
         self.now += Duration::from_secs(300);
-        let retention = ChainRetention {
-            cluster: "1".repeat(32),
-            timeline: [2; 16].into(),
-            retain,
-            earlier_timelines: EarlierTimelines::Kept,
-        };
+        let retention = retention(retain);
         let pass = MaintenancePass {
             client: &self.client,
             retention: &retention,
@@ -305,4 +309,21 @@ async fn a_deletion_waits_for_a_chain_that_one_pass_cannot_read() {
     fixture.run_with(3, None).await.unwrap();
     assert_eq!(fixture.remaining(), [1]);
     assert!(!fixture.maintenance.has_backlog());
+}
+
+#[tokio::test]
+async fn a_pass_without_time_still_reads_one_chain_and_uses_the_result() {
+    let mut fixture = Fixture::new(3).await;
+    let current = fixture.current(true);
+    let pass = MaintenancePass {
+        client: &fixture.client,
+        retention: &retention(2),
+        current: current.as_ref(),
+        now: fixture.now,
+    };
+    fixture.maintenance.list(&pass).await.unwrap();
+    for want in [None, Some(vec![fixture.chains[0].0.clone()])] {
+        let found = fixture.maintenance.find_superseded(&pass, Duration::ZERO);
+        assert_eq!(Box::pin(found).await.unwrap(), want);
+    }
 }
