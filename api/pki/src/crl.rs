@@ -194,11 +194,15 @@ async fn build_crl(
     let (base_number, last_modified) = match kind {
         CrlKind::Complete => (None, crl_state.complete_last_modified()),
         CrlKind::Delta => (
-            Some(crl_state.complete_position().number),
+            Some(crl_state.complete_crl_number()),
             crl_state.delta_last_modified(),
         ),
     };
-    let mut extensions = standard_extensions(signer, version.position.number, base_number)?;
+    let number = match kind {
+        CrlKind::Complete => crl_state.complete_crl_number(),
+        CrlKind::Delta => crl_state.delta_crl_number(),
+    };
+    let mut extensions = standard_extensions(signer, number, base_number)?;
     if kind == CrlKind::Complete && config.enable_delta {
         extensions.extend(freshest_crl_extension(cx, signer).await?);
     }

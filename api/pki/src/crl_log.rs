@@ -6,9 +6,11 @@
 //!
 //! Invariants
 //! - Every change of a CRL's entries is [recorded](record_change) in the same command, and takes
-//!   the next CRL number. Only an import writes entries first, and the state
+//!   the next sequence number. Only an import writes entries first, and the state
 //!   [afterwards](start_imported_crl).
-//! - A CRL number is never used twice: a restore [advances](advance_restored_crl) it.
+//! - A new CRL has a higher number than all earlier ones, also if changes were lost. From feature
+//!   level 3 on, its number is at least its time in milliseconds, which covers a DR promotion and a
+//!   quorum recovery. At every level, a restore [advances](advance_restored_crl) the number.
 //! - The times of a CRL's changes increase strictly, even if the clocks of the nodes disagree.
 //! - The log is only an optimization. It lacks changes made at feature level 1, and a restore may
 //!   replace it with another history. So each change has a digest that covers all earlier ones, and
@@ -33,11 +35,11 @@ pub const CRL_STATE_FOLDER: &str = <CrlStateRecord as StoredRecord>::FOLDER;
 /// The state of an issuer's complete and delta CRLs, stored under their CRL ID.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct CrlStateRecord {
-    /// The latest CRL number, which is that of the delta CRL. Every change increments it.
+    /// Sequence number of the latest change, which the delta CRL includes.
     number: u64,
     /// Time of the latest change, in milliseconds since the Unix epoch.
     changed_at: u64,
-    /// CRL number of the complete CRL.
+    /// Sequence number of the complete CRL.
     complete: u64,
     /// Time of the complete CRL, in milliseconds since the Unix epoch. It lists the revocations up
     /// to this time.
@@ -65,9 +67,12 @@ struct CrlChangeStamp {
     digest: String,
     /// `Last-Modified`, in seconds since the Unix epoch.
     modified: i64,
+    /// The number in the signed CRL. `None`: it is the sequence number, as below feature level 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    crl_number: Option<u64>,
 }
 
-/// A point in the history of a CRL: the state after the change with this CRL number.
+/// A point in the history of a CRL: the state after the change with this sequence number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CrlPosition {
     pub(crate) number: u64,
@@ -85,7 +90,7 @@ pub(crate) struct CrlLogEntry {
     pub(crate) at: u64,
 }
 
-/// The change that one CRL number introduced.
+/// The change with one sequence number.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CrlChange {
     number: u64,
@@ -124,6 +129,22 @@ impl CrlStateRecord {
             self.complete_at,
             self.complete_stamp.as_ref(),
         )
+    }
+
+    /// The number in the signed delta CRL.
+    pub(crate) fn delta_crl_number(&self) -> u64 {
+        let stamp = self.stamp.as_ref();
+        stamp
+            .and_then(|stamp| stamp.crl_number)
+            .unwrap_or(self.number)
+    }
+
+    /// The number in the signed complete CRL.
+    pub(crate) fn complete_crl_number(&self) -> u64 {
+        let stamp = self.complete_stamp.as_ref();
+        stamp
+            .and_then(|stamp| stamp.crl_number)
+            .unwrap_or(self.complete)
     }
 
     /// `Last-Modified` of the delta CRL.
@@ -218,7 +239,13 @@ pub(crate) fn start_imported_crl(
         size: Some(size),
         ..CrlStateRecord::default()
     };
-    append_change(cx, crl_id, old, None, Vec::new(), true).map(drop)
+    let mut state = append_change(cx, crl_id, old, None, Vec::new(), true)?;
+
+    // The cluster that receives the import may be at feature level 2.
+    for stamp in state.stamp.iter_mut().chain(&mut state.complete_stamp) {
+        stamp.crl_number = None;
+    }
+    cx.store.put(crl_id, &state)
 }
 
 /// Returns the stored state that a CRL has after a restore: a rebuild of the `restored` state whose
@@ -240,7 +267,7 @@ pub fn advance_restored_crl(
     let replaced = replaced.unwrap_or_default();
     let unused_number = |state: &CrlStateRecord| {
         let elapsed_ms = now_ms.saturating_sub(state.changed_at);
-        state.number.checked_add(elapsed_ms.max(1))
+        state.delta_crl_number().checked_add(elapsed_ms.max(1))
     };
     let change = CrlChange {
         number: now_ms
@@ -258,6 +285,7 @@ pub fn advance_restored_crl(
     let stamp = old.stamp.is_some().then(|| CrlChangeStamp {
         digest,
         modified: next_last_modified(previous_modified, change.at),
+        crl_number: None,
     });
     let state = CrlStateRecord {
         number: change.number,
@@ -299,9 +327,14 @@ fn append_change(
 
     if cx.store.feature_level() >= Feature::VaultSettings.level() {
         let position = old.delta_position().followed_by(&change)?;
+        // Another node may have learned of the feature level first.
+        let follows_clock = cx.store.feature_level() >= Feature::ReplicationGuards.level()
+            || old.delta_crl_number() != old.number;
+        let crl_number = change.at.max(old.delta_crl_number().saturating_add(1));
         let new_stamp = |previous| CrlChangeStamp {
             digest: position.digest.clone(),
             modified: next_last_modified(previous, change.at),
+            crl_number: follows_clock.then_some(crl_number),
         };
         state.stamp = Some(new_stamp(old.delta_last_modified()));
         state.complete_stamp = if rebuilds_complete {

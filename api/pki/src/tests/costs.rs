@@ -197,6 +197,38 @@ fn a_crl_cached_before_a_restore_omits_no_later_revocation() {
 }
 
 #[test]
+fn a_crl_after_lost_changes_has_a_higher_number() {
+    let number = |mount: &TestMount<'_>, path: &str| -> u64 {
+        let der = raw(mount, path);
+        let (_, crl) = CertificateRevocationList::from_der(&der).unwrap();
+        crl.crl_number().unwrap().to_string().parse().unwrap()
+    };
+    let table = endpoints();
+    let mut mount = mount_of(&table);
+    mount.data.set_feature_level(2);
+    root(&mount);
+    read(&mount, "crl/rotate");
+    assert!(number(&mount, "crl") < 10);
+    let path = stored(&mount, "crl/").remove(0);
+    let replicated = block_on(mount.data.get(&path, false)).unwrap().unwrap();
+
+    mount.data.set_feature_level(3);
+    let mut published = 0;
+    for _ in 0..3 {
+        read(&mount, "crl/rotate");
+        let next = number(&mount, "crl");
+        assert!(next > published);
+        published = next;
+    }
+
+    overwrite(&mount, &path, Some(replicated.value.as_slice()));
+    mount.now_ms += 1000;
+    read(&mount, "crl/rotate");
+    assert!(number(&mount, "crl") > published);
+    assert_eq!(number(&mount, "crl/delta"), number(&mount, "crl"));
+}
+
+#[test]
 fn tidy_reads_only_the_kind_that_is_due() {
     let table = endpoints();
     let costs = |size, is_revoked: bool| {
