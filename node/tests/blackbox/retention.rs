@@ -10,6 +10,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use strongroom_base::clock;
 use strongroom_jepsen_tests::{
     Cluster, Output,
     cluster::{read, write},
@@ -400,6 +401,22 @@ fn a_restore_keeps_the_chains_that_it_was_read_from() {
     assert_eq!((snapshots(&dir).len(), &status["chains"]), (1, &json!(1)));
     configure_backup(&cluster, &dir, 2);
     assert_eq!(after_retention(&cluster)["keeps_earlier_timelines"], false);
+}
+
+#[test]
+fn a_restore_is_undone_with_an_idle_time_before_it() {
+    let (cluster, dir) = start();
+    configure_backup(&cluster, &dir, 1);
+    let _ = after_retention(&cluster);
+    let earlier = write_backed_up(&cluster, "earlier");
+    let _ = write_backed_up(&cluster, "latest");
+    let idle_time = clock::rfc3339(clock::now_ms());
+
+    for (until, value) in [(earlier.to_string(), "earlier"), (idle_time, "latest")] {
+        let _ = restore_until(&cluster, &dir, until).ok();
+        let _ = after_retention(&cluster);
+        assert_eq!(read(&cluster.client(1), "kv/a").unwrap(), value);
+    }
 }
 
 #[test]

@@ -74,7 +74,9 @@ impl Snapshot {
             .map_err(|_| unavailable("too many snapshots are being taken; try again".to_owned()))?;
         let bundle = snapshots.key_store.bundle.load_full();
         let hsm = snapshots.host.hsm.bound_to(&bundle.config);
-        let probe = hsm.wrap_core_by_any(SUMS_PATH, b"probe").await;
+        let probe = hsm
+            .wrap_core_with_available_seals(SUMS_PATH, b"probe")
+            .await;
         let probe = probe.map_err(|error| unavailable(format_chain(&error)))?;
         let seal_key = strongroom_seal::wrap::wrapped_by(&probe)
             .ok_or_else(|| unavailable("the seal returned a malformed value".to_owned()))?;
@@ -134,7 +136,11 @@ impl Snapshot {
         let each = |put: &mut PutRow<'_>| self.checkpoint.each_row(put);
         let seal = |sums: &[u8]| {
             runtime
-                .block_on(self.hsm.wrap_core_by_any_of(self.seal_key, SUMS_PATH, sums))
+                .block_on(self.hsm.wrap_core_with_available_seals_and_key_version(
+                    self.seal_key,
+                    SUMS_PATH,
+                    sums,
+                ))
                 .map_err(io::Error::other)
         };
         archive::write(out, &self.meta, each, seal)

@@ -154,12 +154,14 @@ impl ChainTail {
         Ok(Self::at_base(base))
     }
 
-    /// Uploads `batch`, which must follow this file.
+    /// Uploads `batch`, which must follow this file. `complete_at`: a time at which there was no
+    /// later change.
     pub(super) async fn extend(
         &mut self,
         serving: &ServingHandle,
         client: &Client,
         mut batch: ChangeStreamBatch,
+        complete_at: Option<UnixMillis>,
     ) -> io::Result<()> {
         let served = serving
             .active_core()
@@ -182,6 +184,8 @@ impl ChainTail {
             });
             change.time_ms = last_ms;
         }
+        last_ms = last_ms.max(complete_at.unwrap_or_default().0);
+
         let mut header = Header {
             cluster: self.base.cluster.clone(),
             timeline: self.base.timeline.clone(),

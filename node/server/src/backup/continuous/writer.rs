@@ -6,6 +6,8 @@
 //!   writer.
 //! - A chain that ends before the recorded status is not continued: its missing changes may need a
 //!   destroyed seal key. Nor is any chain without a recorded status.
+//! - While a restore is staged, files are written without changes too, and carry the current time.
+//!   They show that the timeline was idle until the restore, so that those times can be restored.
 //! - A damaged chain is extended until its replacement exists.
 //! - The backup counts as failing while its time is ahead of the clock, because new changes cannot
 //!   be restored by time.
@@ -316,6 +318,7 @@ impl ChainWriter {
                 "the chain is full and needs a new base snapshot",
             ));
         }
+        let read_at = UnixMillis(clock::now_ms());
         let applied = self.backup.cluster.raft.state().applied();
         let found = match self
             .backup
@@ -357,14 +360,25 @@ impl ChainWriter {
         // Without a closing file, a restore could not tell an idle period before the next base from
         // a gap.
         let is_closing = self.next.is_some();
-        if found.through == tail.through || !(has_data_change || is_behind || is_closing) {
+        let is_required = has_data_change || is_behind || is_closing;
+        let is_restoring = self.backup.cluster.raft.state().staged_restore().is_some();
+        if found.through == tail.through || !(is_required || is_restoring) {
             // The chain lacks nothing that the next base has.
             if self.next.is_some() {
                 self.tail = None;
             }
             return Ok(UploadBacklog::pending_if(self.next.is_some()));
         }
-        Box::pin(tail.extend(&self.backup.serving, &client, found)).await?;
+
+        let complete_at = (is_restoring && !is_behind).then_some(read_at);
+        match Box::pin(tail.extend(&self.backup.serving, &client, found, complete_at)).await {
+            // The backup lacks no change, so the restore may proceed.
+            Err(error) if !is_required => {
+                tracing::warn!(%error, "the end of the timeline could not be recorded");
+                return Ok(UploadBacklog::Drained);
+            }
+            extended => extended?,
+        }
         self.status.last_write_ms = clock::now_ms();
         self.publish();
         Ok(UploadBacklog::pending_if(is_behind || self.next.is_some()))
