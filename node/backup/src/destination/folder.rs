@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    os::unix::fs::MetadataExt as _,
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -32,25 +32,39 @@ async fn next_piece(content: &mut (impl AsyncRead + Unpin)) -> io::Result<Option
     Ok((read > 0).then(|| piece.into()))
 }
 
+/// The bytes that a new file in `dir` may take.
+pub(super) async fn room(dir: &Path, reserve: Option<&Reserve>) -> io::Result<u64> {
+    if let Some(reserve) = reserve
+        && fs::metadata(dir).await?.dev() == fs::metadata(&reserve.data_dir).await?.dev()
+    {
+        return strongroom_raft::free_bytes_above_reserve(&reserve.data_dir, reserve.bytes);
+    }
+    Ok(u64::MAX)
+}
+
+/// The name that a partial file was to get. Schedules of version 0.2.0 only appended `.part`.
+pub fn final_name(partial: &str) -> Option<&str> {
+    let name = partial.strip_suffix(".part")?;
+    match name.strip_prefix('.') {
+        Some(name) => name.rsplit_once('.').map(|(name, _random)| name),
+        None => Some(name),
+    }
+}
+
 pub(super) async fn write(
     dir: &Path,
     name: &str,
     content: &mut (impl AsyncRead + Unpin),
-    reserve: Option<&Reserve>,
+    mut room: u64,
 ) -> io::Result<()> {
-    let mut room = u64::MAX;
-    if let Some(reserve) = reserve
-        && fs::metadata(dir).await?.dev() == fs::metadata(&reserve.data_dir).await?.dev()
-    {
-        room = strongroom_raft::free_bytes_above_reserve(&reserve.data_dir, reserve.bytes)?;
-    }
     let partial = PartialFile(dir.join(format!(".{name}.{:x}.part", rand::random::<u64>())));
-    let mut file = fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&partial.0)
-        .await?;
+    // The thread owns the guard, so that a write that is canceled meanwhile leaves no file.
+    let create = move || {
+        let mut options = std::fs::OpenOptions::new();
+        options.write(true).create_new(true).mode(0o600);
+        io::Result::Ok((fs::File::from_std(options.open(&partial.0)?), partial))
+    };
+    let (mut file, partial) = tokio::task::spawn_blocking(create).await??;
     while let Some(piece) = next_piece(content).await? {
         room = room.checked_sub(piece.len() as u64).ok_or_else(|| {
             io::Error::other("the file does not fit above the reserve of the data directory's disk (`disk_reserve`)")

@@ -13,18 +13,25 @@ mod listing;
 mod transport;
 
 use std::{
-    io::{self, Read},
-    path::PathBuf,
+    io::{self, Read, Write},
+    path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use bytes::{Buf as _, Bytes};
-use futures_util::{TryStreamExt as _, stream::BoxStream};
+use futures_util::{TryStreamExt as _, future::try_join, stream::BoxStream};
 use strongroom_core::destination::{Destination, StorageType};
-use tokio::{io::AsyncRead, sync::mpsc};
+use tokio::{
+    io::{AsyncRead, AsyncWriteExt as _, DuplexStream},
+    runtime::Handle,
+    sync::{Mutex, mpsc},
+};
 
+pub use self::folder::final_name;
 use self::{bucket::Bucket, transport::Transport};
 
 const MAX_LISTED: usize = 100_000;
+const PIPE_BYTES: usize = 256 << 10;
 
 /// A file as it is read.
 pub type Content = BoxStream<'static, io::Result<Bytes>>;
@@ -88,9 +95,35 @@ impl Client {
         match &self.bucket {
             Some(bucket) => bucket.write(&self.to.key(name), &mut content).await,
             None => {
-                let dir = std::path::Path::new(&self.to.path_prefix);
-                folder::write(dir, name, &mut content, self.reserve.as_ref()).await
+                let dir = Path::new(&self.to.path_prefix);
+                folder::write(dir, name, &mut content, self.room().await?).await
             }
+        }
+    }
+
+    /// Like [`Client::write`], with what `produce` writes on a thread that may block.
+    pub async fn write_with(
+        &self,
+        name: &str,
+        produce: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let (content, pipe) = tokio::io::duplex(PIPE_BYTES);
+        // Dropping the pipe ends the file, so it must outlive a producer that fails or panics.
+        let pipe = Arc::new(Mutex::new(pipe));
+        let mut out = BlockingUpload(Arc::clone(&pipe));
+        let produced = async {
+            tokio::task::spawn_blocking(move || produce(&mut out)).await??;
+            pipe.lock().await.shutdown().await
+        };
+        try_join(produced, Box::pin(self.write(name, content))).await?;
+        Ok(())
+    }
+
+    /// The bytes that a new file may take without using the [`Reserve`].
+    pub async fn room(&self) -> io::Result<u64> {
+        match &self.bucket {
+            Some(_) => Ok(u64::MAX),
+            None => folder::room(Path::new(&self.to.path_prefix), self.reserve.as_ref()).await,
         }
     }
 
@@ -153,6 +186,19 @@ impl Client {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             other => other,
         }
+    }
+}
+
+/// An upload for a blocking thread of the runtime. Writes fail once the uploading task has ended.
+struct BlockingUpload(Arc<Mutex<DuplexStream>>);
+
+impl Write for BlockingUpload {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Handle::current().block_on(async { self.0.lock().await.write(bytes).await })
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -225,5 +271,32 @@ mod tests {
         client.delete("a-1").await.unwrap();
         client.delete("a-1").await.unwrap();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_file_gets_its_name_only_if_its_producer_succeeds() {
+        let dir = tempfile::tempdir().unwrap();
+        let to = Destination {
+            path_prefix: dir.path().display().to_string(),
+            ..Destination::default()
+        };
+        let client = Client::open(&to, None).await.unwrap();
+        for outcome in [Err(io::Error::other("failed")), Ok(())] {
+            let want = outcome.is_ok().then_some(9 * PIPE_BYTES);
+            let written = client.write_with("a", |out| {
+                out.write_all(&vec![7; 9 * PIPE_BYTES])?;
+                outcome
+            });
+            assert_eq!(written.await.is_ok(), want.is_some());
+            let stored = std::fs::read(dir.path().join("a")).ok();
+            assert_eq!(stored.map(|bytes| bytes.len()), want);
+        }
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn partial_files_of_both_forms_are_recognized() {
+        let found = [".a.snap.1f.part", "a.snap.part", "a.snap"].map(final_name);
+        assert_eq!(found, [Some("a.snap"), Some("a.snap"), None]);
     }
 }

@@ -5,15 +5,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub(super) const SUFFIX: &str = ".snap";
+const SUFFIX: &str = ".snap";
 
-/// The time in a snapshot's name, in nanoseconds. `None` if the name does not have this prefix and
-/// suffix.
-pub(super) fn taken_at(name: &str, prefix: &str, suffix: &str) -> Option<u64> {
+/// The time in a snapshot's name, in nanoseconds. `None` if the name does not have this prefix.
+pub(super) fn taken_at(name: &str, prefix: &str) -> Option<u64> {
     let digits = name
         .strip_prefix(prefix)?
         .strip_prefix('-')?
-        .strip_suffix(suffix)?;
+        .strip_suffix(SUFFIX)?;
     digits
         .bytes()
         .all(|byte| byte.is_ascii_digit())
@@ -27,15 +26,15 @@ pub(super) fn unused_name(prefix: &str, now_ms: u64, is_used: impl Fn(&str) -> b
     names.find(|name| !is_used(name)).unwrap_or_default()
 }
 
-/// The files in `dir` that are named like snapshots with this prefix and suffix. Blocks.
-pub(super) fn matching_files(dir: &Path, prefix: &str, suffix: &str) -> io::Result<Vec<PathBuf>> {
+/// The files in `dir` that are named like snapshots with this prefix. Blocks.
+pub(super) fn matching_files(dir: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
         if name
             .to_str()
-            .is_some_and(|name| taken_at(name, prefix, suffix).is_some())
+            .is_some_and(|name| taken_at(name, prefix).is_some())
         {
             found.push(entry.path());
         }
@@ -61,7 +60,7 @@ mod tests {
             ("automatic-1.snap", None),
             ("other-1.snap", None),
         ] {
-            assert_eq!(taken_at(name, "auto", SUFFIX), want, "{name}");
+            assert_eq!(taken_at(name, "auto"), want, "{name}");
         }
     }
 

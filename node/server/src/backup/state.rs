@@ -1,7 +1,9 @@
 //! What all snapshots of an unsealed node share.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
+use strongroom_backup::destination::{Client, Reserve};
+use strongroom_core::destination::Destination;
 use tokio::sync::Semaphore;
 
 use super::retained::Retained;
@@ -17,4 +19,16 @@ pub(crate) struct Snapshots {
     pub(crate) slots: Arc<Semaphore>,
     /// The scheduled snapshots that this node has written.
     pub(crate) retained: Retained,
+}
+
+impl Snapshots {
+    /// A client whose writes leave this node's `disk_reserve` free.
+    pub(super) async fn open_destination(&self, to: &Destination) -> io::Result<Client> {
+        let storage = &self.host.config.storage;
+        let reserve = Reserve {
+            data_dir: storage.path.clone(),
+            bytes: storage.disk_reserve_bytes,
+        };
+        Client::open(to, Some(reserve)).await
+    }
 }

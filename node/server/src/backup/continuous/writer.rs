@@ -20,7 +20,7 @@ use std::{
 
 use strongroom_backup::{
     chain::{names::is_ahead, store},
-    destination::{Client, Reserve},
+    destination::Client,
     maintenance::CurrentChain,
     retention::chains::{ChainRetention, EarlierTimelines},
     timeline::TimelineId,
@@ -201,11 +201,8 @@ impl ChainWriter {
             ));
         }
         let storage = &self.backup.host.config.storage;
-        let reserve = Reserve {
-            data_dir: storage.path.clone(),
-            bytes: storage.disk_reserve_bytes,
-        };
-        let client = Client::open(&self.config.destination, Some(reserve)).await?;
+        let snapshots = &self.backup.snapshots;
+        let client = snapshots.open_destination(&self.config.destination).await?;
         let mut bases = store::bases(&client, &hex::encode(self.backup.cluster.id)).await?;
         let marked = backup::mark_used(
             core,

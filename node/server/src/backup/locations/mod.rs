@@ -30,7 +30,7 @@ use strongroom_core::{
     storage::StorageError,
 };
 
-use super::names::{SUFFIX, matching_files};
+use super::names::matching_files;
 
 /// The folder in the data directory for snapshots of data that DR replication replaced. Operators
 /// may delete it.
@@ -248,7 +248,7 @@ impl SnapshotDirectory {
     }
 
     fn is_known_to_be_empty(&self, data_dir: &Path) -> bool {
-        let files = || matching_files(Path::new(&self.path_prefix), &self.file_prefix, SUFFIX);
+        let files = || matching_files(Path::new(&self.path_prefix), &self.file_prefix);
         self.counts(data_dir)
             .is_ok_and(|counts| !counts || files().is_ok_and(|files| files.is_empty()))
     }

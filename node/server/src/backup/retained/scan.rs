@@ -24,10 +24,7 @@ use strongroom_core::{
 };
 use strongroom_seal::physical::PhysicalKeyName;
 
-use crate::backup::{
-    locations::LocationError,
-    names::{SUFFIX, taken_at},
-};
+use crate::backup::{locations::LocationError, names::taken_at};
 
 /// A file that could not be read is tried again after this time.
 pub(in crate::backup) const RETRY: Duration = Duration::from_secs(30);
@@ -165,7 +162,7 @@ impl KeyNeedsCache {
         let (destination, prefix) = (&source.destination, &source.file_prefix);
         let client = Client::open(destination, None).await?;
         let mut files = client.list(&format!("{prefix}-")).await?;
-        files.retain(|file| taken_at(&file.name, prefix, SUFFIX).is_some());
+        files.retain(|file| taken_at(&file.name, prefix).is_some());
 
         let mut snapshots = Vec::new();
         for file in files {

@@ -26,7 +26,7 @@ use strongroom_backup::{
 use strongroom_base::errors::format_chain;
 use strongroom_core::{destination::Destination, snapshot_auto::SnapshotSchedule};
 
-use crate::backup::names::{SUFFIX, taken_at};
+use crate::backup::names::taken_at;
 
 /// Enough for `meta.json`, which comes first in a snapshot.
 const HEADER_BYTES: usize = 64 << 10;
@@ -96,8 +96,8 @@ pub(super) struct PrunePlan {
 pub(super) struct ScheduleFiles {
     pub(super) to: Destination,
     pub(super) client: Client,
-    prefix: String,
-    cache: ContentCache,
+    pub(super) prefix: String,
+    pub(super) cache: ContentCache,
 }
 
 /// The destination of a schedule that writes to a directory.
@@ -109,26 +109,13 @@ pub(super) fn directory_of(schedule: &SnapshotSchedule) -> Destination {
 }
 
 impl ScheduleFiles {
-    pub(super) async fn open(
-        to: Destination,
-        schedule: &SnapshotSchedule,
-        cache: ContentCache,
-    ) -> io::Result<Self> {
-        Ok(Self {
-            client: Client::open(&to, None).await?,
-            to,
-            prefix: schedule.file_prefix.clone(),
-            cache,
-        })
-    }
-
     /// The files that are named like the schedule's, each after the time in its name. The latest
     /// time comes first.
     pub(super) async fn list(&self) -> io::Result<Vec<(u64, Listed)>> {
         let listed = self.client.list(&format!("{}-", self.prefix)).await?;
         let mut found: Vec<_> = listed
             .into_iter()
-            .filter_map(|file| Some((taken_at(&file.name, &self.prefix, SUFFIX)?, file)))
+            .filter_map(|file| Some((taken_at(&file.name, &self.prefix)?, file)))
             .collect();
         found.sort_by_key(|(named_at, _)| std::cmp::Reverse(*named_at));
         Ok(found)

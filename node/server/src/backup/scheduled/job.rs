@@ -21,15 +21,14 @@ use strongroom_kit::Feature;
 use tokio::sync::Mutex;
 
 use super::{
-    COMMIT_TIMEOUT, bucket,
+    COMMIT_TIMEOUT,
     files::{ContentCache, PruneError, ScheduleFiles, directory_of},
-    folder,
     history::{History, history, was_set_back},
-    timeline,
+    timeline, write,
 };
 use crate::{
     backup::{
-        names::{SUFFIX, taken_at, unused_name},
+        names::{taken_at, unused_name},
         save::ScheduleStamp,
         state::Snapshots,
     },
@@ -171,12 +170,14 @@ impl Job {
                 _ => files.used_bytes(&listed, &self.retention()).await,
             };
             let _guard = self.checkpoint_lock.lock().await;
-            Box::pin(folder::save(snapshots, schedule, &name, stamp, used)).await
+            let saved = write::to_directory(snapshots, schedule, &files.client, &name, stamp, used);
+            Box::pin(saved).await
         } else {
-            let recorded = bucket::record_location(snapshots, schedule, &files.to);
+            let recorded = write::record_bucket(snapshots, schedule, &files.to);
             Box::pin(recorded).await.map_err(at_destination)?;
             let lock = &self.checkpoint_lock;
-            Box::pin(bucket::save(snapshots, lock, &files.client, &name, stamp)).await
+            let saved = write::to_bucket(snapshots, lock, &files.client, &name, stamp);
+            Box::pin(saved).await
         };
         saved.map_err(at_destination)?;
 
@@ -203,7 +204,7 @@ impl Job {
             History::Unrecorded if !can_record && self.outcome.last_url.is_empty() => false,
             History::Unrecorded => {
                 let last = file_name(&self.outcome.last_url);
-                let last = taken_at(last, &self.schedule.file_prefix, SUFFIX);
+                let last = taken_at(last, &self.schedule.file_prefix);
                 if !self.timeline.is_first() {
                     // A restored copy finds the last snapshot that it knows of, or a later one,
                     // under the original's ID.
@@ -282,9 +283,14 @@ impl Job {
             let location = snapshot_locations::get(&core, &self.schedule.location).await?;
             location.ok_or(JobError::NoLocation)?.destination
         };
-        let url = to.url("");
-        let opened = ScheduleFiles::open(to, &self.schedule, self.cache.clone()).await;
-        opened.map_err(|error| JobError::Destination(url, error))
+        let client = self.snapshots.open_destination(&to).await;
+        let client = client.map_err(|error| JobError::Destination(to.url(""), error))?;
+        Ok(ScheduleFiles {
+            to,
+            client,
+            prefix: self.schedule.file_prefix.clone(),
+            cache: self.cache.clone(),
+        })
     }
 
     fn allows(&self, feature: Feature) -> bool {

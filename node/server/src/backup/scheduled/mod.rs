@@ -8,11 +8,10 @@
 //!   that is retried.
 //! - Each attempt is a task of its own. They take turns only while they hold a checkpoint.
 
-mod bucket;
 mod files;
-mod folder;
 mod history;
 mod job;
+mod write;
 
 use std::{
     collections::HashMap,
@@ -34,7 +33,7 @@ use tokio::{
 use tracing::Instrument as _;
 
 use self::{
-    files::ContentCache,
+    files::{ContentCache, directory_of},
     job::{Job, Work},
 };
 use super::{names::unused_name, state::Snapshots};
@@ -177,7 +176,8 @@ pub(crate) async fn save_once(
     let dir = std::path::Path::new(&schedule.path_prefix);
     let is_used = |name: &str| dir.join(name).exists();
     let name = unused_name(&schedule.file_prefix, clock::now_ms(), is_used);
-    folder::save(snapshots, schedule, &name, None, 0).await?;
+    let client = snapshots.open_destination(&directory_of(schedule)).await?;
+    write::to_directory(snapshots, schedule, &client, &name, None, 0).await?;
     Ok(name)
 }
 

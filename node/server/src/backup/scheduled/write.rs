@@ -1,0 +1,138 @@
+//! Writes one scheduled snapshot to its destination.
+//!
+//! A directory receives it as it is produced, which needs no space in the data directory. For a
+//! bucket, it is first written to an unnamed local file, so a slow bucket holds neither a
+//! checkpoint nor a download slot.
+
+use std::{fs, io, time::Instant};
+
+use strongroom_backup::{
+    chain::store::{BASE_TIMEOUT, within},
+    destination::{Client, final_name},
+};
+use strongroom_core::{
+    destination::Destination, snapshot_auto::SnapshotSchedule, snapshot_locations,
+};
+use tokio::{runtime::Handle, sync::Mutex};
+
+use super::COMMIT_TIMEOUT;
+use crate::backup::{
+    locations::{LocationKind, SnapshotDirectory},
+    names::taken_at,
+    save::{ScheduleStamp, Snapshot},
+    spool::{check_room, spool},
+    state::Snapshots,
+};
+
+/// Uploads a snapshot as `name`. `checkpoint_lock` is held with the checkpoint.
+pub(super) async fn to_bucket(
+    snapshots: &Snapshots,
+    checkpoint_lock: &Mutex<()>,
+    client: &Client,
+    name: &str,
+    stamp: Option<ScheduleStamp>,
+) -> io::Result<()> {
+    let guard = checkpoint_lock.lock().await;
+    let _writing = snapshots
+        .retained
+        .begin_writing(snapshots.cluster.raft.state().applied());
+    let file = Box::pin(spool(snapshots, stamp)).await?.file;
+    drop(guard);
+    let upload = Box::pin(client.write(name, tokio::fs::File::from_std(file)));
+    within(BASE_TIMEOUT, upload).await
+}
+
+/// Makes the location count for the seal keys: in the state, and on this node's disk, which a
+/// restore does not replace.
+pub(super) async fn record_bucket(
+    snapshots: &Snapshots,
+    schedule: &SnapshotSchedule,
+    destination: &Destination,
+) -> io::Result<()> {
+    let core = snapshots
+        .serving
+        .core()
+        .ok_or_else(|| io::Error::other("the node is sealed"))?;
+    let id = schedule.location.clone();
+    let marked = snapshot_locations::mark_used(&core, &id, Instant::now() + COMMIT_TIMEOUT);
+    marked.await.map_err(io::Error::other)?;
+    let data_dir = &snapshots.host.config.storage.path;
+    LocationKind::SnapshotBucket
+        .remember(data_dir, id, destination)
+        .await
+}
+
+/// Saves a snapshot as `name` in the schedule's directory, where its files take `used` bytes.
+pub(super) async fn to_directory(
+    snapshots: &Snapshots,
+    schedule: &SnapshotSchedule,
+    client: &Client,
+    name: &str,
+    stamp: Option<ScheduleStamp>,
+    used: u64,
+) -> io::Result<()> {
+    let _writing = snapshots
+        .retained
+        .begin_writing(snapshots.cluster.raft.state().applied());
+    let snapshot = Snapshot::take(snapshots).await;
+    let snapshot = snapshot.map_err(io::Error::other)?.stamped(stamp);
+    check_space(schedule.local_max_space, used, snapshot.meta().size)?;
+
+    let directory = SnapshotDirectory::of_schedule(schedule);
+    let data_dir = snapshots.host.config.storage.path.clone();
+    let span = tracing::Span::current();
+    let prepare = move || {
+        let _entered = span.enter();
+        remove_partial_files(&directory)?;
+        directory.remember(&data_dir)
+    };
+    tokio::task::spawn_blocking(prepare).await??;
+    check_room(client.room().await?, snapshot.meta().size)?;
+
+    let written = client.write_with(name, move |out| {
+        snapshot.write(out, &Handle::current()).map(drop)
+    });
+    written.await
+}
+
+/// Removes what interrupted attempts have left. Blocks.
+fn remove_partial_files(directory: &SnapshotDirectory) -> io::Result<()> {
+    for entry in fs::read_dir(&directory.path_prefix)? {
+        let path = entry?.path();
+        let name = path.file_name().and_then(|name| final_name(name.to_str()?));
+        if name.is_some_and(|name| taken_at(name, &directory.file_prefix).is_some())
+            && let Err(error) = fs::remove_file(&path)
+        {
+            tracing::warn!(%error, path = %path.display(), "an incomplete snapshot could not be deleted");
+        }
+    }
+    Ok(())
+}
+
+fn check_space(limit: u64, used: u64, size: u64) -> io::Result<()> {
+    if limit > 0 && used.saturating_add(size) > limit {
+        return Err(io::Error::other(format!(
+            "the snapshot needs about {size} bytes and {used} are already used, including any snapshots that are kept from before a restore (see delete_earlier_timelines); local_max_space allows {limit}"
+        )));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn space_is_counted() {
+        for (limit, size, fits) in [(0, 1000, true), (100, 40, true), (100, 41, false)] {
+            assert_eq!(check_space(limit, 60, size).is_ok(), fits, "{limit} {size}");
+        }
+    }
+
+    #[test]
+    fn a_snapshot_leaves_the_reserve_alone() {
+        assert!(check_room(10, 10).is_ok());
+        let refused = check_room(9, 10).unwrap_err();
+        assert!(refused.to_string().contains("disk_reserve"), "{refused}");
+    }
+}
