@@ -11,7 +11,7 @@ use std::{
 };
 
 use clap::Args;
-use strongroom_backup::snapshot::archive::{self, Own};
+use strongroom_backup::snapshot::archive::{self, StrongroomMeta};
 use strongroom_base::{VERSION, clock, errors::format_chain};
 use strongroom_cli::{CliError, CommandContext, options::RunCommand, snapshot::SnapshotOutputFile};
 use strongroom_raft::{IdentityError, OfflineState, OpenError, RaftIdentity};
@@ -113,11 +113,11 @@ impl OfflineSnapshotCommand {
         identity: &RaftIdentity,
         state: &OfflineState,
     ) -> Result<(), OfflineSnapshotError> {
-        let details = Own {
+        let details = StrongroomMeta {
             software: VERSION.to_owned(),
             created: clock::rfc3339(clock::now_ms()),
             cluster_id: cluster_uuid(&identity.cluster_id),
-            ..Own::default()
+            ..StrongroomMeta::default()
         };
         let meta = describe(state, details).map_err(OfflineSnapshotError::Read)?;
         if meta.strongroom.seal_keys.is_empty() {

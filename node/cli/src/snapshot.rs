@@ -11,8 +11,8 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use strongroom_backup::snapshot::{
-    archive::{self, ArchiveError, Whole},
-    needs::{Collector, SnapshotNeeds},
+    archive::{self, ArchiveError, VerifiedArchive},
+    needs::{SnapshotNeeds, SnapshotNeedsCollector},
 };
 use strongroom_base::errors::format_chain;
 use strongroom_seal::inspect::{StoredKeyName, describe_key};
@@ -539,7 +539,7 @@ impl RunCommand for SnapshotInspectCommand {
             CliError::Local(format!("Failed to read snapshot: {}", format_chain(error)))
         };
         let file = File::open(&self.file).map_err(|error| read_error(&error))?;
-        let mut collector = Collector::new();
+        let mut collector = SnapshotNeedsCollector::new();
         let (snapshot, categories) =
             count_entries(file, &mut collector).map_err(|error| read_error(&error))?;
 
@@ -578,8 +578,8 @@ struct SnapshotEntryCategory {
 /// which seal keys their values need.
 fn count_entries(
     file: File,
-    collector: &mut Collector,
-) -> Result<(Whole, Vec<SnapshotEntryCategory>), ArchiveError> {
+    collector: &mut SnapshotNeedsCollector,
+) -> Result<(VerifiedArchive, Vec<SnapshotEntryCategory>), ArchiveError> {
     let category = |name| SnapshotEntryCategory {
         name,
         ..SnapshotEntryCategory::default()
@@ -600,7 +600,7 @@ fn count_entries(
 }
 
 fn inspection_json(
-    snapshot: &Whole,
+    snapshot: &VerifiedArchive,
     categories: &[SnapshotEntryCategory],
     needed_keys: &Value,
 ) -> Value {
@@ -626,7 +626,7 @@ fn inspection_json(
 }
 
 fn inspection_text(
-    snapshot: &Whole,
+    snapshot: &VerifiedArchive,
     categories: &[SnapshotEntryCategory],
     needed_keys: &Value,
 ) -> String {

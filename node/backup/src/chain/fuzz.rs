@@ -7,7 +7,7 @@ use strongroom_seal::config::{SealConfig, ShareConfig};
 use super::{
     bundle::{self, Until},
     file::{ChangeFile, FORMAT, Header, MAGIC},
-    names::{Base, Link, ends, short},
+    names::{BaseSnapshot, ChainLink, ends, short_digest},
 };
 use crate::snapshot::fuzz::Parser;
 
@@ -20,19 +20,19 @@ pub const PARSERS: &[Parser] = &[
 ];
 
 fn valid_listing() -> Vec<u8> {
-    let base = Base {
+    let base = BaseSnapshot {
         time_ms: 5,
         cluster: "1".repeat(32),
         timeline: [2; 16].into(),
         index: 1,
         sha256: "0".repeat(64),
     };
-    let link = |after| Link {
+    let link = |after| ChainLink {
         after,
         through: after + 1,
         last_ms: 7,
-        previous: short(&base.sha256),
-        own: short(&base.sha256),
+        previous: short_digest(&base.sha256),
+        own: short_digest(&base.sha256),
     };
     let names = [base.name(), base.name_of(&link(1)), base.name_of(&link(2))];
     names.join("\n").into_bytes()
@@ -42,10 +42,12 @@ fn valid_listing() -> Vec<u8> {
 fn listing(input: &[u8]) -> bool {
     let text = String::from_utf8_lossy(input);
     for name in text.lines() {
-        assert!(Base::parse(name).is_none_or(|base| base.name() == name));
-        assert!(Base::parse_change(name).is_none_or(|(base, link)| base.name_of(&link) == name));
+        assert!(BaseSnapshot::parse(name).is_none_or(|base| base.name() == name));
+        assert!(
+            BaseSnapshot::parse_change(name).is_none_or(|(base, link)| base.name_of(&link) == name)
+        );
     }
-    let Some(base) = text.lines().next().and_then(Base::parse) else {
+    let Some(base) = text.lines().next().and_then(BaseSnapshot::parse) else {
         return false;
     };
     let links: Vec<_> = text
@@ -53,7 +55,7 @@ fn listing(input: &[u8]) -> bool {
         .filter_map(|name| base.parse_link(name))
         .collect();
     assert_eq!(ends(&links).is_empty(), links.is_empty());
-    let mut end = (base.index, short(&base.sha256));
+    let mut end = (base.index, short_digest(&base.sha256));
     for link in base.select(links) {
         assert_eq!((link.after, link.previous), end);
         end = (link.through, link.own);

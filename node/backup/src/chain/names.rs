@@ -16,7 +16,7 @@ pub fn is_ahead(time_ms: u64, now_ms: u64) -> bool {
 
 /// The snapshot that a chain starts with. Sorts by age. IDs and digests are in hex.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Base {
+pub struct BaseSnapshot {
     pub time_ms: u64,
     pub cluster: String,
     pub timeline: TimelineId,
@@ -26,7 +26,7 @@ pub struct Base {
 
 /// What the name of a change file says.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Link {
+pub struct ChainLink {
     pub after: u64,
     pub through: u64,
     pub last_ms: u64,
@@ -36,8 +36,8 @@ pub struct Link {
     pub own: String,
 }
 
-/// The part of a SHA-256 that a [`Link`] holds.
-pub fn short(sha256: &str) -> String {
+/// The part of a SHA-256 that a [`ChainLink`] holds.
+pub fn short_digest(sha256: &str) -> String {
     sha256.chars().take(LINK).collect()
 }
 
@@ -46,7 +46,7 @@ fn hex_of(text: Option<&str>, digits: usize) -> Option<String> {
     text.filter(is_hex).map(str::to_owned)
 }
 
-impl Base {
+impl BaseSnapshot {
     /// What the names of all bases of `cluster` start with.
     pub fn prefix(cluster: &str) -> String {
         format!("backup-base-{cluster}-")
@@ -60,7 +60,7 @@ impl Base {
 
     /// The chain's ID.
     pub fn chain(&self) -> String {
-        format!("{:013}-{}", self.time_ms, short(&self.sha256))
+        format!("{:013}-{}", self.time_ms, short_digest(&self.sha256))
     }
 
     pub fn name(&self) -> String {
@@ -94,7 +94,7 @@ impl Base {
 
     /// Parses the name of any change file. The base has only what that name tells: no timeline, no
     /// index, and a short digest.
-    pub fn parse_change(name: &str) -> Option<(Self, Link)> {
+    pub fn parse_change(name: &str) -> Option<(Self, ChainLink)> {
         let mut parts = name.strip_prefix("backup-changes-")?.split('-');
         let base = Self {
             cluster: hex_of(parts.next(), 32)?,
@@ -125,8 +125,8 @@ impl Base {
         time_ms.is_some_and(|time_ms| time_ms < self.time_ms)
     }
 
-    pub fn name_of(&self, link: &Link) -> String {
-        let Link {
+    pub fn name_of(&self, link: &ChainLink) -> String {
+        let ChainLink {
             after,
             through,
             last_ms,
@@ -140,10 +140,10 @@ impl Base {
     }
 
     /// `None`: not a change file of this chain.
-    pub fn parse_link(&self, name: &str) -> Option<Link> {
+    pub fn parse_link(&self, name: &str) -> Option<ChainLink> {
         let rest = name.strip_prefix(self.changes_prefix().as_str())?;
         let mut parts = rest.strip_suffix(".changes")?.split('-');
-        let link = Link {
+        let link = ChainLink {
             after: parts.next()?.parse().ok()?,
             through: parts.next()?.parse().ok()?,
             last_ms: parts.next()?.parse().ok()?,
@@ -155,9 +155,9 @@ impl Base {
 
     /// The unbroken sequence of files that reaches furthest, in order. Two leaders may have
     /// continued from the same file.
-    pub fn select(&self, mut links: Vec<Link>) -> Vec<Link> {
+    pub fn select(&self, mut links: Vec<ChainLink>) -> Vec<ChainLink> {
         links.sort();
-        let root = (self.index, short(&self.sha256));
+        let root = (self.index, short_digest(&self.sha256));
         let mut reached = HashMap::new();
         for link in links {
             let before = (link.after, link.previous.clone());
@@ -176,12 +176,12 @@ impl Base {
 }
 
 /// The files that no other file continues.
-pub fn ends(links: &[Link]) -> Vec<Link> {
+pub fn ends(links: &[ChainLink]) -> Vec<ChainLink> {
     let continued: HashSet<_> = links
         .iter()
         .map(|link| (link.after, &link.previous))
         .collect();
-    let is_end = |link: &&Link| !continued.contains(&(link.through, &link.own));
+    let is_end = |link: &&ChainLink| !continued.contains(&(link.through, &link.own));
     links.iter().filter(is_end).cloned().collect()
 }
 
@@ -189,8 +189,8 @@ pub fn ends(links: &[Link]) -> Vec<Link> {
 mod tests {
     use super::*;
 
-    fn base() -> Base {
-        Base {
+    fn base() -> BaseSnapshot {
+        BaseSnapshot {
             time_ms: 5,
             cluster: "1".repeat(32),
             timeline: [2; 16].into(),
@@ -199,8 +199,8 @@ mod tests {
         }
     }
 
-    fn link(after: u64, through: u64, previous: &str, own: &str) -> Link {
-        Link {
+    fn link(after: u64, through: u64, previous: &str, own: &str) -> ChainLink {
+        ChainLink {
             after,
             through,
             last_ms: 7,
@@ -212,13 +212,16 @@ mod tests {
     #[test]
     fn names_are_parsed_exactly() {
         let (base, link) = (base(), link(10, 12, "0", "a"));
-        assert_eq!(Base::parse(&base.name()), Some(base.clone()));
-        assert_eq!(Base::parse(&base.name().replace(".snap", "-1.snap")), None);
+        assert_eq!(BaseSnapshot::parse(&base.name()), Some(base.clone()));
+        assert_eq!(
+            BaseSnapshot::parse(&base.name().replace(".snap", "-1.snap")),
+            None
+        );
         let name = base.name_of(&link);
-        let (partial, _) = Base::parse_change(&name).unwrap();
+        let (partial, _) = BaseSnapshot::parse_change(&name).unwrap();
         assert_eq!(partial.changes_prefix(), base.changes_prefix());
         assert_eq!(base.parse_link(&name), Some(link));
-        assert_eq!(Base { time_ms: 6, ..base }.parse_link(&name), None);
+        assert_eq!(BaseSnapshot { time_ms: 6, ..base }.parse_link(&name), None);
     }
 
     #[test]

@@ -6,9 +6,9 @@ use futures_util::future::try_join_all;
 
 use super::{
     file::{self, ChangeFile, Header, MAX_FILE},
-    names::{Base, Link, short},
+    names::{BaseSnapshot, ChainLink, short_digest},
 };
-use crate::destination::Client;
+use crate::destination::DestinationClient;
 
 /// For a listing, or for one change file.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -24,7 +24,7 @@ pub struct ChainFileVersion {
     pub(crate) is_empty: bool,
 }
 
-pub async fn within<T>(
+pub async fn with_timeout<T>(
     limit: Duration,
     work: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
@@ -33,21 +33,27 @@ pub async fn within<T>(
 }
 
 /// The cluster's base snapshots, oldest first, each with its file's version.
-pub async fn bases(client: &Client, cluster: &str) -> io::Result<BTreeMap<Base, ChainFileVersion>> {
-    list(client, &Base::prefix(cluster), Base::parse).await
+pub async fn bases(
+    client: &DestinationClient,
+    cluster: &str,
+) -> io::Result<BTreeMap<BaseSnapshot, ChainFileVersion>> {
+    list(client, &BaseSnapshot::prefix(cluster), BaseSnapshot::parse).await
 }
 
 /// The chain's change files, each with its version.
-pub async fn links(client: &Client, base: &Base) -> io::Result<BTreeMap<Link, ChainFileVersion>> {
+pub async fn links(
+    client: &DestinationClient,
+    base: &BaseSnapshot,
+) -> io::Result<BTreeMap<ChainLink, ChainFileVersion>> {
     list(client, &base.changes_prefix(), |name| base.parse_link(name)).await
 }
 
 async fn list<T: Ord>(
-    client: &Client,
+    client: &DestinationClient,
     prefix: &str,
     parse: impl Fn(&str) -> Option<T>,
 ) -> io::Result<BTreeMap<T, ChainFileVersion>> {
-    let files = within(TIMEOUT, Box::pin(client.list(prefix))).await?;
+    let files = with_timeout(TIMEOUT, Box::pin(client.list(prefix))).await?;
     Ok(files
         .into_iter()
         .filter_map(|file| {
@@ -61,12 +67,16 @@ async fn list<T: Ord>(
 }
 
 /// The header and SHA-256 of a change file. `InvalidData`: it is not what its name says.
-pub async fn header(client: &Client, base: &Base, link: &Link) -> io::Result<(Header, String)> {
+pub async fn header(
+    client: &DestinationClient,
+    base: &BaseSnapshot,
+    link: &ChainLink,
+) -> io::Result<(Header, String)> {
     let name = base.name_of(link);
-    let bytes = within(TIMEOUT, Box::pin(client.read_start(&name, MAX_FILE))).await?;
+    let bytes = with_timeout(TIMEOUT, Box::pin(client.read_start(&name, MAX_FILE))).await?;
     let (header, sha256) = (ChangeFile::parse(&bytes)?.header, file::sha256(&bytes));
-    let matches = short(&sha256) == link.own
-        && short(&header.previous) == link.previous
+    let matches = short_digest(&sha256) == link.own
+        && short_digest(&header.previous) == link.previous
         && (header.after, header.through) == (link.after, link.through)
         && (&header.cluster, &header.timeline) == (&base.cluster, &base.timeline)
         && header.chain == base.chain();
@@ -80,7 +90,10 @@ pub async fn header(client: &Client, base: &Base, link: &Link) -> io::Result<(He
 }
 
 /// Deletes a chain from its end, so that an interrupted deletion leaves a usable one.
-pub(crate) async fn delete_chain(client: &Client, base: &Base) -> io::Result<()> {
+pub(crate) async fn delete_chain(
+    client: &DestinationClient,
+    base: &BaseSnapshot,
+) -> io::Result<()> {
     let mut files: Vec<_> = links(client, base).await?.into_keys().collect();
     files.sort_by_key(|link| std::cmp::Reverse(link.through));
     for batch in files.chunks(PARALLEL_DELETES) {
@@ -95,9 +108,12 @@ pub(crate) async fn delete_chain(client: &Client, base: &Base) -> io::Result<()>
 
 /// Deletes the change files of chains before `oldest`: a deposed leader's, or those whose base an
 /// operator has deleted.
-pub(crate) async fn delete_orphans(client: &Client, oldest: &Base) -> io::Result<()> {
+pub(crate) async fn delete_orphans(
+    client: &DestinationClient,
+    oldest: &BaseSnapshot,
+) -> io::Result<()> {
     let prefix = oldest.all_changes_prefix();
-    let files = within(TIMEOUT, Box::pin(client.list(&prefix))).await?;
+    let files = with_timeout(TIMEOUT, Box::pin(client.list(&prefix))).await?;
     for file in files {
         if oldest.is_newer_than(&file.name) {
             delete(client, file.name).await?;
@@ -106,6 +122,6 @@ pub(crate) async fn delete_orphans(client: &Client, oldest: &Base) -> io::Result
     Ok(())
 }
 
-async fn delete(client: &Client, name: String) -> io::Result<()> {
-    within(TIMEOUT, Box::pin(client.delete(&name))).await
+async fn delete(client: &DestinationClient, name: String) -> io::Result<()> {
+    with_timeout(TIMEOUT, Box::pin(client.delete(&name))).await
 }

@@ -23,7 +23,7 @@ use strongroom_core::destination::Destination;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::{
-    Content, Listed, MAX_LISTED,
+    FileStream, ListedFile, MAX_LISTED,
     credentials::{AwsProvider, AzureProvider, GoogleProvider},
     too_many,
     transport::Transport,
@@ -185,13 +185,13 @@ impl Bucket {
         Ok(started)
     }
 
-    pub(super) async fn read(&self, key: &str) -> io::Result<Content> {
+    pub(super) async fn read(&self, key: &str) -> io::Result<FileStream> {
         let object = self.objects.get(&path(key)?).await.map_err(failed)?;
         Ok(object.into_stream().map_err(failed).boxed())
     }
 
     /// The objects directly in `folder`, which is empty or ends with a slash.
-    pub(super) async fn list(&self, folder: &str, prefix: &str) -> io::Result<Vec<Listed>> {
+    pub(super) async fn list(&self, folder: &str, prefix: &str) -> io::Result<Vec<ListedFile>> {
         let start = format!("{folder}{prefix}");
         let (mut found, mut page_token) = (Vec::new(), None);
         for _ in 0..MAX_PAGES {
@@ -211,7 +211,7 @@ impl Bucket {
                     name.filter(|name| name.starts_with(prefix) && !name.contains('/'))
                 {
                     let version = format!("{} {}", object.size, object.last_modified);
-                    found.push(Listed {
+                    found.push(ListedFile {
                         name: name.to_owned(),
                         size: object.size,
                         version,

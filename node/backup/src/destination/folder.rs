@@ -13,7 +13,7 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
 };
 
-use super::{Content, Listed, MAX_LISTED, Reserve, too_many};
+use super::{DiskReserve, FileStream, ListedFile, MAX_LISTED, too_many};
 
 const PIECE: u64 = 1 << 20;
 
@@ -33,7 +33,7 @@ async fn next_piece(content: &mut (impl AsyncRead + Unpin)) -> io::Result<Option
 }
 
 /// The bytes that a new file in `dir` may take.
-pub(super) async fn room(dir: &Path, reserve: Option<&Reserve>) -> io::Result<u64> {
+pub(super) async fn room(dir: &Path, reserve: Option<&DiskReserve>) -> io::Result<u64> {
     if let Some(reserve) = reserve
         && fs::metadata(dir).await?.dev() == fs::metadata(&reserve.data_dir).await?.dev()
     {
@@ -77,7 +77,7 @@ pub(super) async fn write(
     fs::File::open(dir).await?.sync_all().await
 }
 
-pub(super) async fn read(path: &str) -> io::Result<Content> {
+pub(super) async fn read(path: &str) -> io::Result<FileStream> {
     let next = |mut file: fs::File| async move {
         let piece = next_piece(&mut file).await?;
         io::Result::Ok(piece.map(|piece| (piece, file)))
@@ -85,7 +85,7 @@ pub(super) async fn read(path: &str) -> io::Result<Content> {
     Ok(futures_util::stream::try_unfold(fs::File::open(path).await?, next).boxed())
 }
 
-pub(super) async fn list(dir: &str, prefix: &str) -> io::Result<Vec<Listed>> {
+pub(super) async fn list(dir: &str, prefix: &str) -> io::Result<Vec<ListedFile>> {
     let (mut entries, mut found) = (fs::read_dir(dir).await?, Vec::new());
     while let Some(entry) = entries.next_entry().await? {
         let name = entry.file_name().into_string().ok();
@@ -101,7 +101,7 @@ pub(super) async fn list(dir: &str, prefix: &str) -> io::Result<Vec<Listed>> {
             return Err(too_many());
         }
         let version = format!("{} {}.{}", meta.len(), meta.ctime(), meta.ctime_nsec());
-        found.push(Listed {
+        found.push(ListedFile {
             name,
             size: meta.len(),
             version,

@@ -34,10 +34,10 @@ const MAX_LISTED: usize = 100_000;
 const PIPE_BYTES: usize = 256 << 10;
 
 /// A file as it is read.
-pub type Content = BoxStream<'static, io::Result<Bytes>>;
+pub type FileStream = BoxStream<'static, io::Result<Bytes>>;
 
 /// A file in a listing.
-pub struct Listed {
+pub struct ListedFile {
     pub name: String,
     /// In bytes.
     pub size: u64,
@@ -50,17 +50,17 @@ pub struct Listed {
 }
 
 /// The space that a local directory must leave free if it is on the disk of `data_dir`.
-pub struct Reserve {
+pub struct DiskReserve {
     pub data_dir: PathBuf,
     pub bytes: Option<u64>,
 }
 
 /// See the module's description. File names contain no slash.
-pub struct Client {
+pub struct DestinationClient {
     to: Destination,
     /// `None`: a directory.
     bucket: Option<Bucket>,
-    reserve: Option<Reserve>,
+    reserve: Option<DiskReserve>,
 }
 
 fn too_many() -> io::Error {
@@ -70,9 +70,9 @@ fn too_many() -> io::Error {
     )
 }
 
-impl Client {
+impl DestinationClient {
     /// Sends no request.
-    pub async fn open(to: &Destination, reserve: Option<Reserve>) -> io::Result<Self> {
+    pub async fn open(to: &Destination, reserve: Option<DiskReserve>) -> io::Result<Self> {
         let to = to.clone();
         let open = move || {
             let bucket = match to.storage_type {
@@ -101,7 +101,7 @@ impl Client {
         }
     }
 
-    /// Like [`Client::write`], with what `produce` writes on a thread that may block.
+    /// Like [`DestinationClient::write`], with what `produce` writes on a thread that may block.
     pub async fn write_with(
         &self,
         name: &str,
@@ -119,7 +119,7 @@ impl Client {
         Ok(())
     }
 
-    /// The bytes that a new file may take without using the [`Reserve`].
+    /// The bytes that a new file may take without using the [`DiskReserve`].
     pub async fn room(&self) -> io::Result<u64> {
         match &self.bucket {
             Some(_) => Ok(u64::MAX),
@@ -127,7 +127,7 @@ impl Client {
         }
     }
 
-    pub async fn read(&self, name: &str) -> io::Result<Content> {
+    pub async fn read(&self, name: &str) -> io::Result<FileStream> {
         match &self.bucket {
             Some(bucket) => bucket.read(&self.to.key(name)).await,
             None => folder::read(&self.to.key(name)).await,
@@ -169,7 +169,7 @@ impl Client {
 
     /// The files whose names start with `prefix`, in no particular order. `QuotaExceeded`: there
     /// are too many.
-    pub async fn list(&self, prefix: &str) -> io::Result<Vec<Listed>> {
+    pub async fn list(&self, prefix: &str) -> io::Result<Vec<ListedFile>> {
         match &self.bucket {
             Some(bucket) => bucket.list(&self.to.key(""), prefix).await,
             None => folder::list(&self.to.path_prefix, prefix).await,
@@ -238,7 +238,7 @@ mod tests {
                 secret: "secret".to_owned().into(),
                 ..Destination::default()
             };
-            let client = Client::open(&to, None).await.unwrap();
+            let client = DestinationClient::open(&to, None).await.unwrap();
             let error = client.write("a", &b"one"[..]).await.unwrap_err();
             assert!(error.to_string().contains(&status.to_string()), "{error}");
             let requests = server.requests();
@@ -256,7 +256,7 @@ mod tests {
             path_prefix: dir.path().display().to_string(),
             ..Destination::default()
         };
-        let client = Client::open(&to, None).await.unwrap();
+        let client = DestinationClient::open(&to, None).await.unwrap();
         client.write("a-1", &b"one"[..]).await.unwrap();
         client.write("b-1", &b"two"[..]).await.unwrap();
         assert_eq!(client.list("a-").await.unwrap().len(), 1);
@@ -280,7 +280,7 @@ mod tests {
             path_prefix: dir.path().display().to_string(),
             ..Destination::default()
         };
-        let client = Client::open(&to, None).await.unwrap();
+        let client = DestinationClient::open(&to, None).await.unwrap();
         for outcome in [Err(io::Error::other("failed")), Ok(())] {
             let want = outcome.is_ok().then_some(9 * PIPE_BYTES);
             let written = client.write_with("a", |out| {

@@ -26,8 +26,8 @@ use strongroom_base::errors::format_chain;
 pub use self::ranges::{ChainDamage, ChainPoint, ChainSummary, restorable_ranges};
 use self::verifier::{ChainVerifier, ExpectedEnd, MAX_READING_TIME};
 use crate::{
-    chain::{names::Base, store},
-    destination::Client,
+    chain::{names::BaseSnapshot, store},
+    destination::DestinationClient,
     retention::{Ownership, chains::ChainRetention},
 };
 
@@ -47,7 +47,7 @@ pub enum MaintenanceError {
 /// The chain that the leader is extending.
 #[derive(Clone, Debug)]
 pub struct CurrentChain {
-    pub base: Base,
+    pub base: BaseSnapshot,
     /// Its files through this log index have been written.
     pub through: u64,
     /// It has every change that the chain before it has.
@@ -57,14 +57,14 @@ pub struct CurrentChain {
 /// What the passes so far have learned about one destination.
 #[derive(Default)]
 pub struct ChainMaintenance {
-    chains: BTreeMap<Base, ChainVerifier>,
+    chains: BTreeMap<BaseSnapshot, ChainVerifier>,
     is_listed: bool,
     has_backlog: bool,
 }
 
 /// The inputs of one pass.
 pub struct MaintenancePass<'p> {
-    pub client: &'p Client,
+    pub client: &'p DestinationClient,
     pub retention: &'p ChainRetention,
     pub current: Option<&'p CurrentChain>,
     pub now: Instant,
@@ -72,7 +72,7 @@ pub struct MaintenancePass<'p> {
 
 impl ChainMaintenance {
     /// All chains at the destination. `None` if the last pass could not list them.
-    pub fn summaries(&self) -> Option<BTreeMap<Base, ChainSummary>> {
+    pub fn summaries(&self) -> Option<BTreeMap<BaseSnapshot, ChainSummary>> {
         let chains = self.chains.iter();
         self.is_listed.then(|| {
             chains
@@ -131,7 +131,7 @@ impl ChainMaintenance {
     async fn advance(
         &mut self,
         pass: &MaintenancePass<'_>,
-        base: &Base,
+        base: &BaseSnapshot,
         max_files: usize,
     ) -> io::Result<()> {
         let has_successor = self.chains.keys().next_back() != Some(base);
@@ -155,7 +155,7 @@ impl ChainMaintenance {
     async fn verify(
         &mut self,
         pass: &MaintenancePass<'_>,
-        base: &Base,
+        base: &BaseSnapshot,
         max_files: usize,
     ) -> Result<(), MaintenanceError> {
         let result = Box::pin(self.advance(pass, base, max_files)).await;
@@ -191,7 +191,7 @@ impl ChainMaintenance {
     }
 
     /// Whether the chain has been read back in full, or is known to be damaged.
-    fn is_assessed(&self, base: &Base) -> bool {
+    fn is_assessed(&self, base: &BaseSnapshot) -> bool {
         self.chains
             .get(base)
             .is_some_and(|chain| chain.summary.is_verified || chain.summary.damage.is_some())
@@ -205,9 +205,9 @@ impl ChainMaintenance {
         &mut self,
         pass: &MaintenancePass<'_>,
         max_reading_time: Duration,
-    ) -> Result<Option<Vec<Base>>, MaintenanceError> {
+    ) -> Result<Option<Vec<BaseSnapshot>>, MaintenanceError> {
         let mut first_read_at: Option<Instant> = None;
-        let mut assessed: BTreeSet<Base> = BTreeSet::new();
+        let mut assessed: BTreeSet<BaseSnapshot> = BTreeSet::new();
         // Damage in a retained chain changes the plan. Each round assesses another chain.
         loop {
             let (expired, mut retained) = self.plan(pass);
@@ -259,13 +259,13 @@ impl ChainMaintenance {
     }
 
     /// The chains to delete, and those that must be intact to justify it.
-    fn plan(&self, pass: &MaintenancePass<'_>) -> (Vec<Base>, Vec<Base>) {
-        let is_damaged = |base: &Base| {
+    fn plan(&self, pass: &MaintenancePass<'_>) -> (Vec<BaseSnapshot>, Vec<BaseSnapshot>) {
+        let is_damaged = |base: &BaseSnapshot| {
             self.chains
                 .get(base)
                 .is_some_and(|chain| chain.summary.damage.is_some())
         };
-        let counts = |base: &Base| {
+        let counts = |base: &BaseSnapshot| {
             pass.retention.ownership(base, is_damaged(base)) == Ownership::Own
                 && pass.current.is_none_or(|current| *base <= current.base)
         };

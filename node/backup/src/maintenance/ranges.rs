@@ -2,7 +2,7 @@
 
 use strongroom_core::backup::RestorableRange;
 
-use crate::chain::names::Base;
+use crate::chain::names::BaseSnapshot;
 
 /// A state in a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub struct ChainSummary {
 
 /// `chains`: oldest first.
 pub fn restorable_ranges<'c>(
-    chains: impl IntoIterator<Item = (&'c Base, &'c ChainSummary)>,
+    chains: impl IntoIterator<Item = (&'c BaseSnapshot, &'c ChainSummary)>,
 ) -> Vec<RestorableRange> {
     let mut ranges: Vec<RestorableRange> = Vec::new();
     for (base, summary) in chains {
@@ -93,7 +93,7 @@ mod tests {
             ("b", 55, Some(55)),
         ];
         let chains = chains.map(|(timeline, index, end)| {
-            let base = Base {
+            let base = BaseSnapshot {
                 time_ms: index * 10,
                 cluster: String::new(),
                 timeline: TimelineId::from_stored(timeline),

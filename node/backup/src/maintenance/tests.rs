@@ -9,7 +9,7 @@ use super::*;
 use crate::{
     chain::{
         file::sha256,
-        names::{Link, short},
+        names::{ChainLink, short_digest},
     },
     retention::chains::EarlierTimelines,
 };
@@ -25,9 +25,9 @@ fn retention(retain: u32) -> ChainRetention {
 
 struct Fixture {
     _dir: tempfile::TempDir,
-    client: Client,
+    client: DestinationClient,
     /// Each chain's base, and the paths of its three files.
-    chains: Vec<(Base, Vec<PathBuf>)>,
+    chains: Vec<(BaseSnapshot, Vec<PathBuf>)>,
     maintenance: ChainMaintenance,
     now: Instant,
 }
@@ -41,7 +41,7 @@ impl Fixture {
             path
         };
         let chain = |index: u64| {
-            let base = Base {
+            let base = BaseSnapshot {
                 time_ms: index,
                 cluster: "1".repeat(32),
                 timeline: [2; 16].into(),
@@ -50,12 +50,12 @@ impl Fixture {
             };
             let mut paths = vec![write(base.name(), "content")];
             for after in [index, index + 5] {
-                let link = Link {
+                let link = ChainLink {
                     after,
                     through: after + 5,
                     last_ms: after + 5,
-                    previous: short(&base.sha256),
-                    own: short(&base.sha256),
+                    previous: short_digest(&base.sha256),
+                    own: short_digest(&base.sha256),
                 };
                 paths.push(write(base.name_of(&link), "content"));
             }
@@ -66,7 +66,7 @@ impl Fixture {
             ..Destination::default()
         };
         Self {
-            client: Client::open(&destination, None).await.unwrap(),
+            client: DestinationClient::open(&destination, None).await.unwrap(),
             chains: (0..count).map(|number| chain(10 * number)).collect(),
             maintenance: ChainMaintenance::default(),
             now: Instant::now(),
@@ -161,12 +161,12 @@ async fn damage_to_the_current_chain_is_found_and_supersedes_nothing() {
 async fn an_overlap_bridges_a_missing_file_but_not_a_damaged_one() {
     let mut fixture = Fixture::new(2).await;
     let older = &fixture.chains[0].0;
-    let overlap = older.name_of(&Link {
+    let overlap = older.name_of(&ChainLink {
         after: 10,
         through: 12,
         last_ms: 12,
-        previous: short(&older.sha256),
-        own: short(&older.sha256),
+        previous: short_digest(&older.sha256),
+        own: short_digest(&older.sha256),
     });
     fs::write(fixture.path(0, 0).with_file_name(overlap), "content").unwrap();
 
@@ -276,23 +276,23 @@ async fn a_deletion_waits_for_a_chain_that_one_pass_cannot_read() {
     let mut fixture = Fixture::new(2).await;
     let base = &fixture.chains[1].0;
     for after in (20..).take(MAX_FILES_PER_CHAIN) {
-        let name = base.name_of(&Link {
+        let name = base.name_of(&ChainLink {
             after,
             through: after + 1,
             last_ms: after + 1,
-            previous: short(&base.sha256),
-            own: short(&base.sha256),
+            previous: short_digest(&base.sha256),
+            own: short_digest(&base.sha256),
         });
         fs::write(fixture.path(1, 0).with_file_name(name), "content").unwrap();
     }
-    let newest = Base {
+    let newest = BaseSnapshot {
         time_ms: 5000,
         index: 5000,
         ..base.clone()
     };
     fs::write(fixture.path(1, 0).with_file_name(newest.name()), "content").unwrap();
     // It takes the turn of the older chains, so only the retention reads the long one.
-    let short_chain = Base {
+    let short_chain = BaseSnapshot {
         time_ms: 4000,
         index: 4000,
         ..base.clone()

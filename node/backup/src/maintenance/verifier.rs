@@ -16,10 +16,10 @@ use super::ranges::{ChainDamage, ChainPoint, ChainSummary};
 use crate::{
     chain::{
         file::sha256_of_stream,
-        names::Base,
-        store::{self, BASE_TIMEOUT, ChainFileVersion, TIMEOUT, within},
+        names::BaseSnapshot,
+        store::{self, BASE_TIMEOUT, ChainFileVersion, TIMEOUT, with_timeout},
     },
-    destination::Client,
+    destination::DestinationClient,
 };
 
 /// A chain that has been read to its end is read again after this time.
@@ -74,8 +74,8 @@ impl ChainVerifier {
     /// the summary.
     pub(super) async fn advance(
         &mut self,
-        client: &Client,
-        base: &Base,
+        client: &DestinationClient,
+        base: &BaseSnapshot,
         expected: ExpectedEnd,
         max_files: usize,
         now: Instant,
@@ -105,7 +105,11 @@ impl ChainVerifier {
     }
 
     /// The unbroken sequence, and the highest index in any of the chain's files.
-    async fn list(&self, client: &Client, base: &Base) -> io::Result<(Vec<ChainFile>, u64)> {
+    async fn list(
+        &self,
+        client: &DestinationClient,
+        base: &BaseSnapshot,
+    ) -> io::Result<(Vec<ChainFile>, u64)> {
         let mut versions = store::links(client, base).await?;
         let last_listed = versions.keys().map(|link| link.through).max();
         let mut files = vec![ChainFile {
@@ -133,7 +137,7 @@ impl ChainVerifier {
 
     async fn read(
         &mut self,
-        client: &Client,
+        client: &DestinationClient,
         files: &[ChainFile],
         max_files: usize,
     ) -> io::Result<()> {
@@ -145,7 +149,7 @@ impl ChainVerifier {
                 TIMEOUT
             };
             let download = client.read_with(&file.name, |content| sha256_of_stream(content));
-            if !within(timeout, Box::pin(download))
+            if !with_timeout(timeout, Box::pin(download))
                 .await??
                 .starts_with(&file.digest)
             {
@@ -161,7 +165,7 @@ impl ChainVerifier {
         Ok(())
     }
 
-    fn summarize(&mut self, base: &Base, files: &[ChainFile], expected_index: u64) {
+    fn summarize(&mut self, base: &BaseSnapshot, files: &[ChainFile], expected_index: u64) {
         let is_damaged = |file: &ChainFile| {
             file.version.is_empty || self.damaged_file.as_ref() == Some(&file.name)
         };

@@ -3,8 +3,8 @@
 //! A base snapshot's name has its cluster and timeline. Names sort in the order of creation,
 //! because a leader dates a new base after all that exist, whatever its clock says.
 
-use super::{Candidate, Ownership};
-use crate::{chain::names::Base, timeline::TimelineId};
+use super::{Ownership, RetentionCandidate};
+use crate::{chain::names::BaseSnapshot, timeline::TimelineId};
 
 /// Whether `retain` applies to the chains from before a restore or a quorum recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct ChainRetention {
 }
 
 impl ChainRetention {
-    pub fn ownership(&self, base: &Base, is_damaged: bool) -> Ownership {
+    pub fn ownership(&self, base: &BaseSnapshot, is_damaged: bool) -> Ownership {
         if base.cluster != self.cluster {
             Ownership::Foreign
         } else if base.timeline != self.timeline && self.earlier_timelines == EarlierTimelines::Kept
@@ -42,11 +42,11 @@ impl ChainRetention {
     /// The chains that `newest` supersedes, oldest first. None if it is not among `all`.
     pub fn superseded<'b>(
         &self,
-        all: &'b [Base],
-        newest: &Base,
-        is_damaged: impl Fn(&Base) -> bool,
-    ) -> Vec<&'b Base> {
-        let candidate = |base: &'b Base| Candidate {
+        all: &'b [BaseSnapshot],
+        newest: &BaseSnapshot,
+        is_damaged: impl Fn(&BaseSnapshot) -> bool,
+    ) -> Vec<&'b BaseSnapshot> {
+        let candidate = |base: &'b BaseSnapshot| RetentionCandidate {
             file: base,
             ownership: self.ownership(base, is_damaged(base)),
             position: base,
@@ -65,8 +65,8 @@ mod tests {
         *,
     };
 
-    fn base(time_ms: u64, timeline: char) -> Base {
-        Base {
+    fn base(time_ms: u64, timeline: char) -> BaseSnapshot {
+        BaseSnapshot {
             time_ms,
             cluster: String::new(),
             timeline: TimelineId::from_stored(timeline),

@@ -30,7 +30,7 @@ pub enum Ownership {
 }
 
 /// A snapshot or a chain. A greater `position` is a later state.
-struct Candidate<'f, F, P> {
+struct RetentionCandidate<'f, F, P> {
     file: &'f F,
     ownership: Ownership,
     position: P,
@@ -38,8 +38,8 @@ struct Candidate<'f, F, P> {
 
 /// The files that may be deleted, oldest first. `newest` is the one that was written last.
 fn superseded<'f, F, P: Ord>(
-    files: impl Iterator<Item = Candidate<'f, F, P>>,
-    newest: &Candidate<'f, F, P>,
+    files: impl Iterator<Item = RetentionCandidate<'f, F, P>>,
+    newest: &RetentionCandidate<'f, F, P>,
     retain: u32,
 ) -> Vec<&'f F> {
     use Ownership::{Damaged, Foreign, Own, Unknown};

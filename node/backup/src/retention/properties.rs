@@ -11,7 +11,7 @@ use super::{
     snapshots::{ScheduleRetention, SnapshotContent, SnapshotFile},
 };
 use crate::{
-    chain::names::Base,
+    chain::names::BaseSnapshot,
     snapshot::archive::Meta,
     timeline::{ScheduleTimeline, TimelineId},
 };
@@ -102,7 +102,7 @@ impl World {
     }
 
     fn expired_chains(&self) -> Vec<u64> {
-        let base = |file: &StoredFile| Base {
+        let base = |file: &StoredFile| BaseSnapshot {
             time_ms: file.named_ms,
             cluster: file.cluster.to_owned(),
             timeline: TimelineId::from_stored(file.timeline.to_string()),
@@ -119,7 +119,7 @@ impl World {
             },
         };
         let bases: Vec<_> = self.files.iter().map(base).collect();
-        let is_damaged = |base: &Base| {
+        let is_damaged = |base: &BaseSnapshot| {
             self.files
                 .iter()
                 .any(|file| file.serial == base.index && file.is_damaged)
@@ -195,7 +195,7 @@ fn simulate(kind: FileKind, events: &[Event]) {
                 if kind == FileKind::Chain {
                     let own = world.files.iter().filter(|file| file.cluster == "own");
                     let newest_ms = own.map(|file| file.named_ms).max();
-                    file.named_ms = Base::next_time_ms(world.now_ms, newest_ms);
+                    file.named_ms = BaseSnapshot::next_time_ms(world.now_ms, newest_ms);
                 }
                 world.files.push(file);
                 let expired = match kind {

@@ -3,7 +3,7 @@
 //! Invariant: age is the position in the Raft log, not the time in a name, which is only as good as
 //! the leader's clock.
 
-use super::{Candidate, Ownership};
+use super::{Ownership, RetentionCandidate};
 use crate::{snapshot::archive::Meta, timeline::ScheduleTimeline};
 
 /// Of the time in a name, which is in nanoseconds.
@@ -106,7 +106,7 @@ impl ScheduleRetention {
         let candidate = |file: &'f SnapshotFile| {
             // Of files with the same state, the one that was just saved is the newest.
             let order = (file.name == newest, file.named_at);
-            Some(Candidate {
+            Some(RetentionCandidate {
                 file,
                 ownership: self.ownership(file),
                 position: (file.position()?, order),

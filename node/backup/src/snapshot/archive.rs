@@ -57,7 +57,7 @@ pub struct Meta {
     /// Bytes of `state.bin`.
     pub size: u64,
     /// What Vault's snapshots do not have.
-    pub strongroom: Own,
+    pub strongroom: StrongroomMeta,
 }
 
 /// Members of the cluster.
@@ -81,8 +81,8 @@ pub struct Server {
 /// What is our own.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Own {
-    /// 0: not a snapshot of ours.
+pub struct StrongroomMeta {
+    /// 0: not a Strongroom snapshot.
     pub format: u32,
     /// Version of the software.
     pub software: String,
@@ -95,7 +95,7 @@ pub struct Own {
     /// Labels and fingerprints of the HSM keys, so that one can tell which HSM is needed.
     pub seal_keys: Vec<SealKeyName>,
     pub rows: u64,
-    /// Writes that the barrier keys' use was counted at.
+    /// The count of written values, from which the use of the barrier key is computed.
     pub puts: u64,
     /// The schedule that saved it; empty if none did, or below feature level 3.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -105,7 +105,7 @@ pub struct Own {
     pub schedule_timeline: String,
 }
 
-/// How an HSM key is known.
+/// Identifies an HSM key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SealKeyName {
@@ -159,11 +159,11 @@ impl From<RowsError> for ArchiveError {
     }
 }
 
-/// A snapshot that has been read to its end and is whole.
+/// A snapshot that has been read to its end and matches its checksums.
 #[derive(Clone, Debug)]
-pub struct Whole {
+pub struct VerifiedArchive {
     pub meta: Meta,
-    /// Content of `SHA256SUMS`; it fits.
+    /// Content of `SHA256SUMS`, which was verified.
     pub sums: Vec<u8>,
     /// The same, encrypted by the HSM of who wrote the snapshot; not verified here.
     pub sealed: Vec<u8>,
@@ -211,7 +211,7 @@ fn write_rows(
     out: impl Write,
     each: impl FnOnce(&mut PutRow<'_>) -> io::Result<()>,
 ) -> io::Result<(u64, Vec<u8>)> {
-    let mut state = Summed::new(io::BufWriter::with_capacity(256 << 10, out));
+    let mut state = HashingStream::new(io::BufWriter::with_capacity(256 << 10, out));
     let mut writer = rows::Writer::new(&mut state)?;
     each(&mut |key, mod_index, value| writer.row(key, mod_index, value))?;
     writer.finish()?;
@@ -244,7 +244,7 @@ fn sums(meta: &[u8], state: &[u8]) -> Vec<u8> {
 pub fn read(
     input: impl Read,
     mut each: impl FnMut(&Meta, Row) -> io::Result<()>,
-) -> Result<Whole, ArchiveError> {
+) -> Result<VerifiedArchive, ArchiveError> {
     let mut input = io::BufReader::with_capacity(256 << 10, input);
     is_gzip(&mut input)?;
     let mut tar = tar::Archive::new(GzDecoder::new(input));
@@ -255,7 +255,7 @@ pub fn read(
     let meta = parse_meta(&meta_json)?;
 
     let (rows, state_sum) = {
-        let mut state = Summed::new(next(&mut entries, STATE)?);
+        let mut state = HashingStream::new(next(&mut entries, STATE)?);
         let mut reader = rows::Reader::new(&mut state)?;
         while let Some(row) = reader.next()? {
             each(&meta, row).map_err(ArchiveError::Caller)?;
@@ -280,7 +280,7 @@ pub fn read(
             .any(|line| line == meta_line.as_bytes());
         return Err(ArchiveError::Hash(if meta_fits { STATE } else { META }));
     }
-    Ok(Whole {
+    Ok(VerifiedArchive {
         meta,
         sums: given,
         sealed,
@@ -369,13 +369,13 @@ fn conclude(mut gzip: impl Read) -> Result<(), ArchiveError> {
 }
 
 /// Passes bytes through, and remembers how many and their SHA-256.
-struct Summed<T> {
+struct HashingStream<T> {
     inner: T,
     hash: Sha256,
     len: u64,
 }
 
-impl<T> Summed<T> {
+impl<T> HashingStream<T> {
     fn new(inner: T) -> Self {
         Self {
             inner,
@@ -390,7 +390,7 @@ impl<T> Summed<T> {
     }
 }
 
-impl<T: Write> Write for Summed<T> {
+impl<T: Write> Write for HashingStream<T> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.inner.write(bytes)?;
         self.note(bytes.get(..written).unwrap_or_default());
@@ -402,7 +402,7 @@ impl<T: Write> Write for Summed<T> {
     }
 }
 
-impl<T: Read> Read for Summed<T> {
+impl<T: Read> Read for HashingStream<T> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let read = self.inner.read(out)?;
         self.note(out.get(..read).unwrap_or_default());
@@ -445,7 +445,7 @@ mod tests {
         write(Vec::new(), &meta.stamp(), each, seal).unwrap()
     }
 
-    fn read_all(bytes: &[u8]) -> Result<(Whole, Vec<Row>), ArchiveError> {
+    fn read_all(bytes: &[u8]) -> Result<(VerifiedArchive, Vec<Row>), ArchiveError> {
         let mut rows = Vec::new();
         let whole = read(bytes, |_, row| {
             rows.push(row);

@@ -7,7 +7,7 @@ use std::io::{Read as _, Write as _};
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 
 use super::{
-    archive::{self, Meta, PutRow, Whole},
+    archive::{self, Meta, PutRow, VerifiedArchive},
     rows::{self, Row},
 };
 
@@ -80,7 +80,7 @@ fn gzip(bytes: &[u8], level: Compression) -> Vec<u8> {
 }
 
 /// Every accepted file has the rows that were written: no mutation finds the SHA-256 of others.
-fn read(file: &[u8]) -> Option<Whole> {
+fn read(file: &[u8]) -> Option<VerifiedArchive> {
     let mut rows = Vec::new();
     let each = |_: &Meta, row| {
         rows.push(row);

@@ -13,7 +13,7 @@ use strongroom_seal::{
 use super::SEAL_CONFIG;
 
 /// Takes the rows of a snapshot, one at a time.
-pub struct Collector {
+pub struct SnapshotNeedsCollector {
     config_key: Vec<u8>,
     config: Option<Vec<u8>>,
     needs: SealKeyRequirements,
@@ -26,13 +26,13 @@ pub struct SnapshotNeeds {
     pub needs: SealKeyRequirements,
 }
 
-impl Default for Collector {
+impl Default for SnapshotNeedsCollector {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Collector {
+impl SnapshotNeedsCollector {
     pub fn new() -> Self {
         Self {
             config_key: core_key(SEAL_CONFIG),

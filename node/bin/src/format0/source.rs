@@ -6,7 +6,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use strongroom_backup::snapshot::archive::{self, ArchiveError, Meta, Own, PutRow, Whole};
+use strongroom_backup::snapshot::archive::{
+    self, ArchiveError, Meta, PutRow, StrongroomMeta, VerifiedArchive,
+};
 use strongroom_raft::format0::Format0Cluster;
 
 use super::error::ConvertError;
@@ -18,7 +20,7 @@ pub(super) enum ConvertSource {
         path: PathBuf,
         file: File,
         /// The file's metadata and checksums, from a first complete read.
-        verified: Box<Whole>,
+        verified: Box<VerifiedArchive>,
     },
 }
 
@@ -57,9 +59,9 @@ impl ConvertSource {
     pub(super) fn meta(&self) -> Meta {
         match self {
             Self::Directories(cluster) => Meta {
-                strongroom: Own {
+                strongroom: StrongroomMeta {
                     puts: cluster.puts(),
-                    ..Own::default()
+                    ..StrongroomMeta::default()
                 },
                 ..Meta::default()
             },

@@ -22,9 +22,9 @@ use serde_json::{Value, json};
 use strongroom_backup::{
     chain::{
         bundle::Until,
-        names::{Base, is_ahead},
+        names::{BaseSnapshot, is_ahead},
     },
-    destination::{Client, Listed},
+    destination::{DestinationClient, ListedFile},
     timeline::TimelineId,
 };
 use strongroom_base::{
@@ -35,8 +35,8 @@ use strongroom_core::destination::Destination;
 
 use self::{
     misdated::DatedFile,
-    select::Chain,
-    upload::{Upload, UploadFile},
+    select::ListedChain,
+    upload::{ChainUpload, UploadFile},
 };
 use super::{
     CliError, CommandContext,
@@ -94,15 +94,15 @@ fn backup_error(reason: &str) -> CliError {
 }
 
 /// The chains and files at a destination.
-struct Listing {
+struct BackupListing {
     from: Destination,
     /// Sorted from oldest to newest.
-    chains: Vec<Chain>,
+    chains: Vec<ListedChain>,
     /// By name.
-    files: HashMap<String, Listed>,
+    files: HashMap<String, ListedFile>,
 }
 
-impl Listing {
+impl BackupListing {
     fn dated_files(&self, timeline: &TimelineId) -> Vec<DatedFile> {
         let dated = |name: String, index, recorded_ms| DatedFile {
             recorded_ms,
@@ -110,7 +110,7 @@ impl Listing {
             stored_ms: self.files.get(&name).map_or(0, |file| file.modified_ms),
         };
         let mut found = Vec::new();
-        for Chain { base, links, .. } in &self.chains {
+        for ListedChain { base, links, .. } in &self.chains {
             if base.timeline == *timeline {
                 found.push(dated(base.name(), base.index, base.time_ms));
                 let links = links.iter();
@@ -124,12 +124,12 @@ impl Listing {
 }
 
 impl PointInTime {
-    fn includes(&self, base: &Base) -> bool {
+    fn includes(&self, base: &BaseSnapshot) -> bool {
         matches_filter(self.cluster_id.as_deref(), &base.cluster)
             && matches_filter(self.timeline.as_deref(), base.timeline.as_str())
     }
 
-    fn list_files(&self) -> Result<Listing, CliError> {
+    fn list_files(&self) -> Result<BackupListing, CliError> {
         let from = self.from.as_deref().unwrap_or_default();
         let from = source::destination(from, &self.from_option)
             .map_err(|error| backup_error(&format_chain(&error)))?;
@@ -150,12 +150,12 @@ impl PointInTime {
         Ok(listing)
     }
 
-    async fn list_destination(&self, from: Destination) -> io::Result<Listing> {
-        let client = Box::pin(Client::open(&from, None)).await?;
+    async fn list_destination(&self, from: Destination) -> io::Result<BackupListing> {
+        let client = Box::pin(DestinationClient::open(&from, None)).await?;
         let (mut chains, mut listed) = (Box::pin(orphans::find(&client)).await?, HashMap::new());
         chains.retain(|chain| self.includes(&chain.base));
         for file in Box::pin(client.list("backup-base-")).await? {
-            let base = Base::parse(&file.name).filter(|base| self.includes(base));
+            let base = BaseSnapshot::parse(&file.name).filter(|base| self.includes(base));
             let Some(base) = base else { continue };
             let prefix = base.changes_prefix();
             let files = Box::pin(client.list(&prefix)).await?;
@@ -163,12 +163,12 @@ impl PointInTime {
                 .iter()
                 .filter_map(|file| Some((base.parse_link(&file.name)?, file.size)))
                 .collect();
-            chains.push(Chain::from_sizes(base, file.size, links));
+            chains.push(ListedChain::from_sizes(base, file.size, links));
             listed.insert(file.name.clone(), file);
             listed.extend(files.into_iter().map(|file| (file.name.clone(), file)));
         }
         chains.sort_by(|a, b| a.base.cmp(&b.base));
-        Ok(Listing {
+        Ok(BackupListing {
             from,
             chains,
             files: listed,
@@ -177,7 +177,7 @@ impl PointInTime {
 
     /// Lists the chains, as one JSON object each.
     pub(super) fn chains(&self) -> Result<Value, CliError> {
-        let to_json = |chain: &Chain| {
+        let to_json = |chain: &ListedChain| {
             json!({
                 "cluster_id": chain.base.cluster,
                 "timeline": chain.base.timeline,
@@ -243,7 +243,7 @@ impl PointInTime {
             .filter_map(|file| listing.files.get(&file.name))
             .map(|file| file.size)
             .sum();
-        let upload = Arc::new(Upload {
+        let upload = Arc::new(ChainUpload {
             from: listing.from,
             until,
             files,

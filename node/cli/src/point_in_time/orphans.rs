@@ -11,24 +11,24 @@ use futures_util::TryStreamExt as _;
 use strongroom_backup::{
     chain::{
         file::{ChangeFile, MAX_FILE},
-        names::{Base, Link},
+        names::{BaseSnapshot, ChainLink},
     },
-    destination::{Client, Listed},
+    destination::{DestinationClient, ListedFile},
     timeline::TimelineId,
 };
 
-use super::select::Chain;
+use super::select::ListedChain;
 
-async fn bases(client: &Client) -> io::Result<Vec<Base>> {
+async fn bases(client: &DestinationClient) -> io::Result<Vec<BaseSnapshot>> {
     let files = Box::pin(client.list("backup-base-")).await?;
     Ok(files
         .iter()
-        .filter_map(|file| Base::parse(&file.name))
+        .filter_map(|file| BaseSnapshot::parse(&file.name))
         .collect())
 }
 
 /// Prefixes that match exactly the change files of the cluster's chains after `base`.
-fn later_prefixes(base: &Base) -> Vec<String> {
+fn later_prefixes(base: &BaseSnapshot) -> Vec<String> {
     let (mut start, mut prefixes) = (base.all_changes_prefix(), Vec::new());
     for digit in format!("{:013}", base.time_ms).chars() {
         for higher in (digit..='9').skip(1) {
@@ -41,7 +41,7 @@ fn later_prefixes(base: &Base) -> Vec<String> {
 
 /// All change files, or if they are too many for one listing, those after each cluster's newest
 /// base.
-async fn change_files(client: &Client) -> io::Result<Vec<Listed>> {
+async fn change_files(client: &DestinationClient) -> io::Result<Vec<ListedFile>> {
     match Box::pin(client.list("backup-changes-")).await {
         Err(error) if error.kind() == io::ErrorKind::QuotaExceeded => {}
         listed => return listed,
@@ -60,7 +60,7 @@ async fn change_files(client: &Client) -> io::Result<Vec<Listed>> {
 }
 
 /// The timeline in a change file's header.
-async fn timeline(client: &Client, name: &str) -> io::Result<TimelineId> {
+async fn timeline(client: &DestinationClient, name: &str) -> io::Result<TimelineId> {
     let (mut content, mut bytes) = (Box::pin(client.read(name)).await?, Vec::new());
     while bytes.len() <= MAX_FILE {
         let Some(piece) = content.try_next().await? else {
@@ -72,16 +72,16 @@ async fn timeline(client: &Client, name: &str) -> io::Result<TimelineId> {
 }
 
 /// The chains that have change files and no base.
-pub(super) async fn find(client: &Client) -> io::Result<Vec<Chain>> {
-    let mut found: BTreeMap<Base, Vec<Link>> = BTreeMap::new();
+pub(super) async fn find(client: &DestinationClient) -> io::Result<Vec<ListedChain>> {
+    let mut found: BTreeMap<BaseSnapshot, Vec<ChainLink>> = BTreeMap::new();
     for file in change_files(client).await? {
-        if let Some((base, link)) = Base::parse_change(&file.name) {
+        if let Some((base, link)) = BaseSnapshot::parse_change(&file.name) {
             found.entry(base).or_default().push(link);
         }
     }
     // Listed after the change files, so that a chain that starts in between is not an orphan.
     let bases = bases(client).await?;
-    let with_base: BTreeSet<String> = bases.iter().map(Base::changes_prefix).collect();
+    let with_base: BTreeSet<String> = bases.iter().map(BaseSnapshot::changes_prefix).collect();
     let mut chains = Vec::new();
     for (mut base, links) in found {
         if !with_base.contains(&base.changes_prefix())
@@ -91,7 +91,7 @@ pub(super) async fn find(client: &Client) -> io::Result<Vec<Chain>> {
             let read = timeline(client, &base.name_of(first)).await;
             base.timeline = read.unwrap_or_else(|_| TimelineId::from_stored("unknown"));
             base.index = first.after;
-            chains.push(Chain::without_base(base, links));
+            chains.push(ListedChain::without_base(base, links));
         }
     }
     Ok(chains)
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn later_prefixes_match_only_later_chains() {
-        let base = |time_ms: u64| Base {
+        let base = |time_ms: u64| BaseSnapshot {
             time_ms,
             cluster: "1".repeat(32),
             timeline: TimelineId::default(),

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use strongroom_backup::{
     chain::{
         bundle::Until,
-        names::{Base, Link},
+        names::{BaseSnapshot, ChainLink},
     },
     timeline::TimelineId,
 };
@@ -85,9 +85,9 @@ pub(super) enum SelectError {
 
 /// A base snapshot, and the change files that continue it without a gap.
 #[derive(Debug)]
-pub(super) struct Chain {
-    pub(super) base: Base,
-    pub(super) links: Vec<Link>,
+pub(super) struct ListedChain {
+    pub(super) base: BaseSnapshot,
+    pub(super) links: Vec<ChainLink>,
     /// If it is `false`, nothing can be restored, and `base` is derived from the change files.
     pub(super) has_base: bool,
     /// The highest index in any of the chain's files, also beyond a gap.
@@ -96,8 +96,8 @@ pub(super) struct Chain {
     max_time_ms: u64,
 }
 
-impl Chain {
-    pub(super) fn new(base: Base, links: Vec<Link>) -> Self {
+impl ListedChain {
+    pub(super) fn new(base: BaseSnapshot, links: Vec<ChainLink>) -> Self {
         let indexes = links.iter().map(|link| link.through);
         let times = links.iter().map(|link| link.last_ms);
         Self {
@@ -111,7 +111,11 @@ impl Chain {
 
     /// Treats an empty file as missing, although its name still shows how far the backup went.
     /// `files` has each change file with its size.
-    pub(super) fn from_sizes(base: Base, base_bytes: u64, files: Vec<(Link, u64)>) -> Self {
+    pub(super) fn from_sizes(
+        base: BaseSnapshot,
+        base_bytes: u64,
+        files: Vec<(ChainLink, u64)>,
+    ) -> Self {
         let links = files.iter().map(|(link, _)| link.clone()).collect();
         if base_bytes == 0 {
             return Self::without_base(base, links);
@@ -123,7 +127,7 @@ impl Chain {
         }
     }
 
-    pub(super) fn without_base(base: Base, links: Vec<Link>) -> Self {
+    pub(super) fn without_base(base: BaseSnapshot, links: Vec<ChainLink>) -> Self {
         Self {
             links: Vec::new(),
             has_base: false,
@@ -157,7 +161,7 @@ impl Chain {
     }
 
     /// The change files through the first one that reaches `until`.
-    fn through(&self, until: Until) -> &[Link] {
+    fn through(&self, until: Until) -> &[ChainLink] {
         let count = match until {
             Until::End => self.links.len(),
             Until::Index(index) => self.links.partition_point(|link| link.after < index),
@@ -175,8 +179,11 @@ fn join_ids(ids: &BTreeSet<impl ToString>) -> String {
 }
 
 /// Returns the base snapshot and the change files to upload.
-pub(super) fn select(chains: &[Chain], until: Until) -> Result<(&Base, &[Link]), SelectError> {
-    let mut chains: Vec<&Chain> = chains.iter().collect();
+pub(super) fn select(
+    chains: &[ListedChain],
+    until: Until,
+) -> Result<(&BaseSnapshot, &[ChainLink]), SelectError> {
+    let mut chains: Vec<&ListedChain> = chains.iter().collect();
     chains.sort_by(|a, b| a.base.cmp(&b.base));
     let newest = &chains.last().ok_or(SelectError::Empty)?.base;
     let clusters = chains.iter().map(|chain| chain.base.cluster.as_str());
@@ -196,18 +203,18 @@ pub(super) fn select(chains: &[Chain], until: Until) -> Result<(&Base, &[Link]),
 
 /// The last index on the timeline of `base` that can be restored without that base snapshot, and
 /// that precedes it.
-pub(super) fn last_index_before(chains: &[Chain], base: &Base) -> Option<u64> {
+pub(super) fn last_index_before(chains: &[ListedChain], base: &BaseSnapshot) -> Option<u64> {
     let earlier = chains.iter().filter(|chain| {
         chain.has_base && chain.base.timeline == base.timeline && chain.base.index < base.index
     });
     // From the base's own index on, `select` would prefer it again.
-    let end = earlier.map(Chain::end_index).max()?;
+    let end = earlier.map(ListedChain::end_index).max()?;
     Some(end.min(base.index.saturating_sub(1)))
 }
 
 /// `chains` are sorted from oldest to newest.
 fn select_timeline<'a>(
-    chains: &[&'a Chain],
+    chains: &[&'a ListedChain],
     newest: &'a TimelineId,
     until: Until,
 ) -> Result<&'a TimelineId, SelectError> {
@@ -245,7 +252,7 @@ fn select_timeline<'a>(
 
 /// The error for a point after the end of `timeline`. File names cannot prove that the cluster was
 /// idle from then on: the backup may have been off, or retention may have deleted chains.
-fn between_timelines(chains: &[&Chain], timeline: &TimelineId) -> SelectError {
+fn between_timelines(chains: &[&ListedChain], timeline: &TimelineId) -> SelectError {
     let furthest = chains
         .iter()
         .filter(|chain| chain.has_base && chain.base.timeline == *timeline)
@@ -262,8 +269,11 @@ fn between_timelines(chains: &[&Chain], timeline: &TimelineId) -> SelectError {
 }
 
 /// `chains` are those of one timeline, sorted from oldest to newest.
-fn select_chain<'a>(chains: &[&'a Chain], until: Until) -> Result<&'a Chain, SelectError> {
-    let (mut started, later): (Vec<&Chain>, Vec<&Chain>) = chains
+fn select_chain<'a>(
+    chains: &[&'a ListedChain],
+    until: Until,
+) -> Result<&'a ListedChain, SelectError> {
+    let (mut started, later): (Vec<&ListedChain>, Vec<&ListedChain>) = chains
         .iter()
         .copied()
         .partition(|chain| chain.starts_by(until));
@@ -272,7 +282,7 @@ fn select_chain<'a>(chains: &[&'a Chain], until: Until) -> Result<&'a Chain, Sel
     let Some(furthest) = started.iter().max_by_key(|chain| chain.end_index()) else {
         let oldest = later.iter().copied().find(|chain| chain.has_base);
         return Err(match (orphan, oldest) {
-            (None, Some(Chain { base, .. })) => SelectError::BeforeOldestBase {
+            (None, Some(ListedChain { base, .. })) => SelectError::BeforeOldestBase {
                 timeline: base.timeline.clone(),
                 index: base.index,
                 time_ms: base.time_ms,
@@ -290,7 +300,7 @@ fn select_chain<'a>(chains: &[&'a Chain], until: Until) -> Result<&'a Chain, Sel
 
     let max_index = chains.iter().map(|chain| chain.max_index).max();
     let max_index = max_index.unwrap_or(0);
-    let reaches_point = |chain: &Chain| match until {
+    let reaches_point = |chain: &ListedChain| match until {
         Until::End => chain.end_index() >= max_index,
         Until::Index(index) => chain.end_index() >= index,
         // No change that the chain lacks can be that early.
@@ -317,37 +327,37 @@ fn select_chain<'a>(chains: &[&'a Chain], until: Until) -> Result<&'a Chain, Sel
 
 #[cfg(test)]
 mod tests {
-    use strongroom_backup::chain::names::short;
+    use strongroom_backup::chain::names::short_digest;
 
     use super::*;
 
     /// The time of an index is ten times the index.
-    fn chain(timeline: &str, index: u64, files: &[(u64, u64)]) -> Chain {
+    fn chain(timeline: &str, index: u64, files: &[(u64, u64)]) -> ListedChain {
         let digest = |index: u64| format!("{index:016x}").repeat(4);
-        let base = Base {
+        let base = BaseSnapshot {
             time_ms: index * 10,
             cluster: "c".to_owned(),
             timeline: TimelineId::from_stored(timeline),
             index,
             sha256: digest(index),
         };
-        let links = files.iter().map(|&(after, through)| Link {
+        let links = files.iter().map(|&(after, through)| ChainLink {
             after,
             through,
             last_ms: through * 10,
-            previous: short(&digest(after)),
-            own: short(&digest(through)),
+            previous: short_digest(&digest(after)),
+            own: short_digest(&digest(through)),
         });
-        Chain::new(base, links.collect())
+        ListedChain::new(base, links.collect())
     }
 
     /// The base's index and the number of change files.
-    fn picked(chains: &[Chain], until: Until) -> (u64, usize) {
+    fn picked(chains: &[ListedChain], until: Until) -> (u64, usize) {
         let (base, links) = select(chains, until).unwrap();
         (base.index, links.len())
     }
 
-    fn refused(chains: &[Chain], until: Until, text: &str) {
+    fn refused(chains: &[ListedChain], until: Until, text: &str) {
         let error = select(chains, until).unwrap_err().to_string();
         assert!(error.contains(text), "{until:?}: {error}");
     }
@@ -414,7 +424,7 @@ mod tests {
     fn change_files_without_their_base_are_a_gap() {
         let orphan = |timeline: &str| {
             let whole = chain(timeline, 20, &[(20, 30)]);
-            Chain::without_base(whole.base, whole.links)
+            ListedChain::without_base(whole.base, whole.links)
         };
         let same = [chain("a", 10, &[(10, 20)]), orphan("a")];
         let other = [chain("a", 10, &[(10, 20)]), orphan("b")];
@@ -458,7 +468,7 @@ mod tests {
         let sized = |base_bytes: u64, sizes: [u64; 3]| {
             let whole = chain("a", 10, &[(10, 20), (20, 30), (30, 40)]);
             let files = whole.links.into_iter().zip(sizes).collect();
-            Chain::from_sizes(whole.base, base_bytes, files)
+            ListedChain::from_sizes(whole.base, base_bytes, files)
         };
         assert!(!sized(1, [1, 1, 1]).has_gap());
         assert!(!sized(0, [1, 1, 1]).has_base);

@@ -18,7 +18,7 @@ use futures_util::TryStreamExt as _;
 use sha2::{Digest as _, Sha256};
 use strongroom_backup::{
     chain::bundle::{self, Until},
-    destination::Client,
+    destination::DestinationClient,
 };
 use strongroom_base::errors::format_chain;
 use strongroom_core::destination::Destination;
@@ -68,7 +68,7 @@ pub(super) enum UploadError {
 }
 
 /// The files to upload, and the progress.
-pub(super) struct Upload {
+pub(super) struct ChainUpload {
     pub(super) from: Destination,
     pub(super) until: Until,
     /// The base snapshot, then the change files.
@@ -87,7 +87,7 @@ fn marker(len: usize) -> Bytes {
     Bytes::copy_from_slice(&bundle::piece(u32::try_from(len).unwrap_or(u32::MAX)))
 }
 
-impl Upload {
+impl ChainUpload {
     /// Streams the bundle from its beginning. Must be called in a runtime.
     pub(super) fn start(self: Arc<Self>) -> Receiver<io::Result<Bytes>> {
         let (out, pieces) = mpsc::channel(QUEUE_LEN);
@@ -106,7 +106,7 @@ impl Upload {
 
     async fn send_bundle(&self, out: &Sender<io::Result<Bytes>>) -> Result<(), UploadError> {
         self.sent_bytes.store(0, Ordering::Relaxed);
-        let client = Box::pin(Client::open(&self.from, None)).await;
+        let client = Box::pin(DestinationClient::open(&self.from, None)).await;
         let client = client.map_err(UploadError::Open)?;
         let changes = self.files.len().saturating_sub(1) as u64;
         send(out, bundle::head(self.until, changes).into()).await?;
@@ -150,7 +150,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("good"), "one").unwrap();
         std::fs::write(dir.path().join("bad"), "two").unwrap();
-        let upload = Arc::new(Upload {
+        let upload = Arc::new(ChainUpload {
             from: Destination {
                 path_prefix: dir.path().display().to_string(),
                 ..Destination::default()

@@ -22,7 +22,9 @@ use bytes::{Bytes, BytesMut};
 use strongroom_backup::{
     snapshot::{
         SEAL_CONFIG,
-        archive::{self, Configuration, Meta, Own, PutRow, SUMS_PATH, SealKeyName, Server},
+        archive::{
+            self, Configuration, Meta, PutRow, SUMS_PATH, SealKeyName, Server, StrongroomMeta,
+        },
         rows,
     },
     timeline::ScheduleTimeline,
@@ -81,13 +83,13 @@ impl Snapshot {
         let seal_key = strongroom_seal::wrap::wrapped_by(&probe)
             .ok_or_else(|| unavailable("the seal returned a malformed value".to_owned()))?;
         let state = snapshots.cluster.raft.state();
-        let facts = Own {
+        let facts = StrongroomMeta {
             software: VERSION.to_owned(),
             created: clock::rfc3339(clock::now_ms()),
             cluster_id: cluster_uuid(&snapshots.cluster.id),
             cluster_name: snapshots.cluster.name.clone(),
             seal_type: snapshots.host.seal_kind().to_owned(),
-            ..Own::default()
+            ..StrongroomMeta::default()
         };
         let taken = tokio::task::spawn_blocking(move || {
             let checkpoint = state.checkpoint().map_err(|error| format_chain(&error))?;
@@ -256,7 +258,7 @@ impl Source for OfflineState {
 }
 
 /// What `meta.json` says, from one pass over the rows.
-pub fn describe(source: &impl Source, facts: Own) -> io::Result<Meta> {
+pub fn describe(source: &impl Source, facts: StrongroomMeta) -> io::Result<Meta> {
     let (mut length, mut count) = (rows::Length::empty(), 0);
     let seal_config = core_key(SEAL_CONFIG);
     let mut seal_keys = Vec::new();
@@ -290,7 +292,7 @@ pub fn describe(source: &impl Source, facts: Own) -> io::Result<Meta> {
         },
         configuration_index,
         size: length.0,
-        strongroom: Own {
+        strongroom: StrongroomMeta {
             seal_keys,
             rows: count,
             puts,

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use strongroom_backup::destination::{Client, Reserve};
+use strongroom_backup::destination::{DestinationClient, DiskReserve};
 use strongroom_core::destination::Destination;
 use tokio::sync::Semaphore;
 
@@ -23,12 +23,12 @@ pub(crate) struct Snapshots {
 
 impl Snapshots {
     /// A client whose writes leave this node's `disk_reserve` free.
-    pub(super) async fn open_destination(&self, to: &Destination) -> io::Result<Client> {
+    pub(super) async fn open_destination(&self, to: &Destination) -> io::Result<DestinationClient> {
         let storage = &self.host.config.storage;
-        let reserve = Reserve {
+        let reserve = DiskReserve {
             data_dir: storage.path.clone(),
             bytes: storage.disk_reserve_bytes,
         };
-        Client::open(to, Some(reserve)).await
+        DestinationClient::open(to, Some(reserve)).await
     }
 }

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use strongroom_backup::snapshot::{
     SEAL_CONFIG,
-    archive::{self, ArchiveError, Whole},
+    archive::{self, ArchiveError, VerifiedArchive},
 };
 use strongroom_base::errors::format_chain;
 use strongroom_core::{ports::SnapshotError, restore::RestoreOptions};
@@ -261,7 +261,7 @@ fn read_chunks(
     mut file: File,
     amendments: PairChunk,
     chunks: &mpsc::Sender<PairChunk>,
-) -> Result<Whole, ArchiveError> {
+) -> Result<VerifiedArchive, ArchiveError> {
     file.rewind().map_err(ArchiveError::Caller)?;
     let send = |chunk| {
         let sent = chunks.blocking_send(chunk);

@@ -40,7 +40,7 @@ impl SnapshotToRestore<'_> {
         now_ms: u64,
         timeout: Duration,
     ) -> RestoreImpact {
-        let mut comparison = Comparison {
+        let mut comparison = StateComparison {
             snapshot: self,
             core,
             now_ms,
@@ -61,7 +61,7 @@ impl SnapshotToRestore<'_> {
     }
 }
 
-struct Comparison<'a> {
+struct StateComparison<'a> {
     snapshot: &'a SnapshotToRestore<'a>,
     core: &'a Core,
     now_ms: u64,
@@ -76,7 +76,7 @@ struct ValuePair<'a> {
     current: Option<&'a Bytes>,
 }
 
-impl Comparison<'_> {
+impl StateComparison<'_> {
     async fn run(
         &mut self,
         current_rows: StoredRows,

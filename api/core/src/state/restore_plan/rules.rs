@@ -45,7 +45,7 @@ enum Label {
 }
 
 /// Mount types, folder, condition, finding and label.
-type Rule = (
+type ImpactRule = (
     &'static [&'static str],
     &'static str,
     Condition,
@@ -54,7 +54,7 @@ type Rule = (
 );
 
 #[rustfmt::skip]
-const RULES: &[Rule] = {
+const RULES: &[ImpactRule] = {
     use Condition::{Changed, Created, Deleted, DeletedUnexpired};
     use ImpactKind::*;
     use Label::{LeasePath, Mount, Nothing, Record};

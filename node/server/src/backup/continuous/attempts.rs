@@ -10,7 +10,7 @@ use strongroom_base::errors::format_chain;
 const MAX_BACKOFF_SECS: u64 = 30;
 
 /// When one kind of work is due, and how it has failed.
-pub(super) struct Attempts {
+pub(super) struct RetryState {
     /// The destination's URL, which starts each error.
     location: String,
     /// The start and length of the pause.
@@ -19,7 +19,7 @@ pub(super) struct Attempts {
     pub(super) error: String,
 }
 
-impl Attempts {
+impl RetryState {
     pub(super) fn new(location: &str) -> Self {
         Self {
             location: location.to_owned(),
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn an_error_names_the_location_also_after_a_success() {
-        let mut attempts = Attempts::new("file:///backups/");
+        let mut attempts = RetryState::new("file:///backups/");
         attempts.record(std::io::Result::Ok(()));
         attempts.record(std::io::Result::<()>::Err(std::io::Error::other(
             "no space",

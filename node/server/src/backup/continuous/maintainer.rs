@@ -7,8 +7,8 @@ use std::{
 };
 
 use strongroom_backup::{
-    chain::names::Base,
-    destination::Client,
+    chain::names::BaseSnapshot,
+    destination::DestinationClient,
     maintenance::{
         ChainDamage, ChainMaintenance, ChainPoint, ChainSummary, CurrentChain, MaintenanceError,
         MaintenancePass, restorable_ranges,
@@ -19,7 +19,7 @@ use strongroom_core::backup::BackupInventory;
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
-use super::{attempts::Attempts, tail::ChainTail};
+use super::{attempts::RetryState, tail::ChainTail};
 
 /// The time between passes, unless a new chain starts.
 const PASS_INTERVAL: Duration = Duration::from_secs(300);
@@ -36,7 +36,7 @@ struct FinishedPass {
 }
 
 /// The verification and retention for one writer.
-pub(super) struct Maintainer {
+pub(super) struct ChainMaintainer {
     retention: ChainRetention,
     /// Empty while a pass has it.
     maintenance: ChainMaintenance,
@@ -44,16 +44,16 @@ pub(super) struct Maintainer {
     started_at: Option<Instant>,
     /// A pass for the current chain is due as soon as that has caught up.
     is_requested: bool,
-    pub(super) attempts: Attempts,
+    pub(super) attempts: RetryState,
     /// `None` until a pass has listed the destination.
-    chains: Option<BTreeMap<Base, ChainSummary>>,
+    chains: Option<BTreeMap<BaseSnapshot, ChainSummary>>,
     /// The last chain that was damaged while it was the current one, until a later one is verified.
-    damaged: Option<(Base, ChainDamage)>,
+    damaged: Option<(BaseSnapshot, ChainDamage)>,
     /// Chains in a row that were damaged while they were the current one.
     damaged_in_a_row: u32,
 }
 
-impl Maintainer {
+impl ChainMaintainer {
     pub(super) fn new(location: &str, retention: ChainRetention) -> Self {
         Self {
             retention,
@@ -61,7 +61,7 @@ impl Maintainer {
             task: JoinSet::new(),
             started_at: None,
             is_requested: false,
-            attempts: Attempts::new(location),
+            attempts: RetryState::new(location),
             chains: None,
             damaged: None,
             damaged_in_a_row: 0,
@@ -76,7 +76,7 @@ impl Maintainer {
     /// up, because it may need the space.
     pub(super) fn start_if_due(
         &mut self,
-        client: &Arc<Client>,
+        client: &Arc<DestinationClient>,
         current: Option<CurrentChain>,
         is_failing: bool,
     ) {
@@ -146,7 +146,7 @@ impl Maintainer {
         Some(outcome)
     }
 
-    fn report_new_damage(&self, chains: &BTreeMap<Base, ChainSummary>) {
+    fn report_new_damage(&self, chains: &BTreeMap<BaseSnapshot, ChainSummary>) {
         for (base, summary) in chains {
             let before = self.chains.as_ref().and_then(|chains| chains.get(base));
             if let Some(damage) = &summary.damage
@@ -158,7 +158,7 @@ impl Maintainer {
         }
     }
 
-    fn record_damage(&mut self, current: Base, damage: ChainDamage) {
+    fn record_damage(&mut self, current: BaseSnapshot, damage: ChainDamage) {
         if self
             .damaged
             .as_ref()
@@ -169,7 +169,7 @@ impl Maintainer {
         self.damaged = Some((current, damage));
     }
 
-    fn track_damage(&mut self, current: Base, summary: &ChainSummary) {
+    fn track_damage(&mut self, current: BaseSnapshot, summary: &ChainSummary) {
         if let Some(damage) = &summary.damage {
             self.record_damage(current, damage.clone());
         } else if summary.verified_index > 0 {
@@ -182,7 +182,7 @@ impl Maintainer {
     }
 
     /// Whether the chain of `base`, which became the current one `age` ago, is due to be replaced.
-    pub(super) fn needs_replacement(&self, base: &Base, age: Duration) -> bool {
+    pub(super) fn needs_replacement(&self, base: &BaseSnapshot, age: Duration) -> bool {
         self.damaged
             .as_ref()
             .is_some_and(|(damaged, _)| damaged == base)
@@ -236,7 +236,7 @@ pub(super) struct PassOutcome {
     /// The number of chains at the destination.
     pub(super) chains: usize,
     /// The base of the chain that was current, if it was not in the listing.
-    pub(super) missing_base: Option<Base>,
+    pub(super) missing_base: Option<BaseSnapshot>,
 }
 
 fn replacement_delay(damaged_in_a_row: u32) -> Duration {

@@ -9,10 +9,10 @@ use std::{io, path::Path, sync::Arc, time::Instant};
 
 use strongroom_backup::{
     chain::{
-        names::{self, Base},
+        names::{self, BaseSnapshot},
         store,
     },
-    destination::Client,
+    destination::DestinationClient,
 };
 use strongroom_core::{
     backup,
@@ -124,7 +124,9 @@ async fn scan_destinations(
             error,
             api_path: Some(LocationKind::Backup.api_path(&backup::location_id(&destination))),
         };
-        let client = Client::open(&destination, None).await.map_err(not_listed)?;
+        let client = DestinationClient::open(&destination, None)
+            .await
+            .map_err(not_listed)?;
         // A directory need not exist on every node.
         let may_be_absent = destination.storage_type == StorageType::Local;
         let bases = match store::bases(&client, &cluster).await {
@@ -143,9 +145,9 @@ async fn scan_destinations(
 
 /// A header lists the keys of all change files before it, so only the last ones are read.
 async fn scan_chain(
-    client: &Client,
+    client: &DestinationClient,
     destination: &Destination,
-    base: &Base,
+    base: &BaseSnapshot,
     cache: &mut KeyNeedsCache,
 ) -> RetainedSnapshot {
     let name = base.name();

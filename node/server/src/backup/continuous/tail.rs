@@ -8,10 +8,10 @@ use std::{
 use strongroom_backup::{
     chain::{
         file::{self, Header},
-        names::{Base, Link, short},
-        store::{self, BASE_TIMEOUT, TIMEOUT, within},
+        names::{BaseSnapshot, ChainLink, short_digest},
+        store::{self, BASE_TIMEOUT, TIMEOUT, with_timeout},
     },
-    destination::Client,
+    destination::DestinationClient,
     timeline::TimelineId,
 };
 use strongroom_base::clock;
@@ -33,7 +33,7 @@ const RESUME_CANDIDATES: usize = 3;
 
 /// The last file of a chain.
 pub(super) struct ChainTail {
-    pub(super) base: Base,
+    pub(super) base: BaseSnapshot,
     pub(super) through: u64,
     pub(super) last_ms: u64,
     pub(super) files: usize,
@@ -42,7 +42,7 @@ pub(super) struct ChainTail {
 }
 
 impl ChainTail {
-    fn at_base(base: Base) -> Self {
+    fn at_base(base: BaseSnapshot) -> Self {
         Self {
             through: base.index,
             last_ms: base.time_ms,
@@ -58,8 +58,8 @@ impl ChainTail {
     /// `bases` are oldest first. `usable` runs from the recorded index to the applied one: changes
     /// before it may need a seal key that has been destroyed.
     pub(super) async fn find_resumable(
-        client: &Client,
-        mut bases: Vec<Base>,
+        client: &DestinationClient,
+        mut bases: Vec<BaseSnapshot>,
         usable: RangeInclusive<u64>,
     ) -> io::Result<(Option<Self>, Option<Self>)> {
         let mut newest = None;
@@ -80,7 +80,7 @@ impl ChainTail {
     }
 
     /// `None`: the last file is damaged.
-    async fn find(client: &Client, base: Base) -> io::Result<Option<Self>> {
+    async fn find(client: &DestinationClient, base: BaseSnapshot) -> io::Result<Option<Self>> {
         let links = store::links(client, &base).await?;
         let files = links.len();
         let Some(last) = base.select(links.into_keys().collect()).pop() else {
@@ -110,7 +110,7 @@ impl ChainTail {
     /// Uploads a base. `last_change_at` is the time of the last change in the backup.
     pub(super) async fn start(
         snapshots: &Snapshots,
-        client: &Client,
+        client: &DestinationClient,
         timeline: TimelineId,
         last_change_at: UnixMillis,
     ) -> io::Result<Self> {
@@ -133,9 +133,9 @@ impl ChainTail {
             file.rewind().map(|()| (file, sha256))
         };
         let (file, sha256) = tokio::task::spawn_blocking(digest).await??;
-        let base = Base {
+        let base = BaseSnapshot {
             // A restore to a time must not select a base that contains later changes.
-            time_ms: Base::next_time_ms(
+            time_ms: BaseSnapshot::next_time_ms(
                 taken_at.max(last_change_at).0,
                 newest.map(|(base, _)| base.time_ms),
             ),
@@ -145,7 +145,7 @@ impl ChainTail {
             sha256,
         };
         let name = base.name();
-        within(
+        with_timeout(
             BASE_TIMEOUT,
             Box::pin(client.write(&name, tokio::fs::File::from_std(file))),
         )
@@ -159,7 +159,7 @@ impl ChainTail {
     pub(super) async fn extend(
         &mut self,
         serving: &ServingHandle,
-        client: &Client,
+        client: &DestinationClient,
         mut batch: ChangeStreamBatch,
         complete_at: Option<UnixMillis>,
     ) -> io::Result<()> {
@@ -203,7 +203,7 @@ impl ChainTail {
             keys: self.keys.clone(),
             seal: bundle.config,
         };
-        let bytes = within(
+        let bytes = with_timeout(
             TIMEOUT,
             Box::pin(file::write(
                 &mut header,
@@ -213,16 +213,16 @@ impl ChainTail {
         )
         .await?;
         let sha256 = file::sha256(&bytes);
-        let name = self.base.name_of(&Link {
+        let name = self.base.name_of(&ChainLink {
             after: self.through,
             through: batch.through,
             last_ms,
-            previous: short(&self.sha256),
-            own: short(&sha256),
+            previous: short_digest(&self.sha256),
+            own: short_digest(&sha256),
         });
         // A failed upload may have left a file too.
         self.files += 1;
-        within(TIMEOUT, Box::pin(client.write(&name, bytes.as_slice()))).await?;
+        with_timeout(TIMEOUT, Box::pin(client.write(&name, bytes.as_slice()))).await?;
         (self.through, self.last_ms) = (batch.through, last_ms);
         (self.sha256, self.keys) = (sha256, header.keys);
         Ok(())
@@ -242,8 +242,8 @@ mod tests {
             path_prefix: dir.path().display().to_string(),
             ..Destination::default()
         };
-        let client = Client::open(&destination, None).await.unwrap();
-        let bases = [10, 20].map(|index| Base {
+        let client = DestinationClient::open(&destination, None).await.unwrap();
+        let bases = [10, 20].map(|index| BaseSnapshot {
             time_ms: index,
             cluster: "1".repeat(32),
             timeline: [2; 16].into(),

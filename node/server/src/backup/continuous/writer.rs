@@ -20,7 +20,7 @@ use std::{
 
 use strongroom_backup::{
     chain::{names::is_ahead, store},
-    destination::Client,
+    destination::DestinationClient,
     maintenance::CurrentChain,
     retention::chains::{ChainRetention, EarlierTimelines},
     timeline::TimelineId,
@@ -37,7 +37,7 @@ use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
 use super::{
-    WriterProgress, attempts::Attempts, first_data_change, is_own, maintainer::Maintainer,
+    WriterProgress, attempts::RetryState, first_data_change, is_own, maintainer::ChainMaintainer,
     state::ContinuousBackup, tail::ChainTail,
 };
 use crate::backup::{locations::LocationKind, scheduled::COMMIT_TIMEOUT};
@@ -77,7 +77,7 @@ pub(super) struct ChainWriter {
     is_dirty: bool,
     recorded_at: Option<Instant>,
     /// `None`: the destination has not been read yet.
-    client: Option<Arc<Client>>,
+    client: Option<Arc<DestinationClient>>,
     tail: Option<ChainTail>,
     /// When `tail` became the current chain.
     adopted: Instant,
@@ -86,9 +86,9 @@ pub(super) struct ChainWriter {
     /// The chain has caught up at this log index.
     caught_up_index: u64,
     uploads: JoinSet<io::Result<ChainTail>>,
-    change_attempts: Attempts,
-    base_attempts: Attempts,
-    maintainer: Maintainer,
+    change_attempts: RetryState,
+    base_attempts: RetryState,
+    maintainer: ChainMaintainer,
 }
 
 /// Removes what describes a destination's files. `last_index` stays, since it holds the log.
@@ -150,9 +150,9 @@ impl ChainWriter {
             next: None,
             caught_up_index: 0,
             uploads: JoinSet::new(),
-            change_attempts: Attempts::new(&location),
-            base_attempts: Attempts::new(&location),
-            maintainer: Maintainer::new(&location, retention),
+            change_attempts: RetryState::new(&location),
+            base_attempts: RetryState::new(&location),
+            maintainer: ChainMaintainer::new(&location, retention),
         }
     }
 
@@ -194,7 +194,7 @@ impl ChainWriter {
     }
 
     /// Finds the chain to continue.
-    async fn resume(&mut self, core: &Core) -> io::Result<Arc<Client>> {
+    async fn resume(&mut self, core: &Core) -> io::Result<Arc<DestinationClient>> {
         if !is_own(&self.backup.cluster, &self.config) {
             return Err(io::Error::other(
                 "the backup configuration was restored from another cluster and is not used; write it again",
@@ -215,7 +215,7 @@ impl ChainWriter {
             backup::location_id(&self.config.destination),
             &self.config.destination,
         );
-        store::within(store::TIMEOUT, Box::pin(remembered)).await?;
+        store::with_timeout(store::TIMEOUT, Box::pin(remembered)).await?;
         bases.retain(|base, _| base.timeline == self.timeline && self.status.last_index > 0);
         let bases: Vec<_> = bases.into_keys().collect();
         let usable = self.status.last_index..=self.backup.cluster.raft.state().applied();

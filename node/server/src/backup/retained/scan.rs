@@ -13,9 +13,9 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use strongroom_backup::{
-    chain::store::{BASE_TIMEOUT, within},
-    destination::{Client, Listed},
-    snapshot::{archive, needs::Collector},
+    chain::store::{BASE_TIMEOUT, with_timeout},
+    destination::{DestinationClient, ListedFile},
+    snapshot::{archive, needs::SnapshotNeedsCollector},
 };
 use strongroom_base::errors::format_chain;
 use strongroom_core::{
@@ -160,7 +160,7 @@ impl KeyNeedsCache {
 
     async fn scan_source(&mut self, source: &SnapshotSource) -> io::Result<Vec<RetainedSnapshot>> {
         let (destination, prefix) = (&source.destination, &source.file_prefix);
-        let client = Client::open(destination, None).await?;
+        let client = DestinationClient::open(destination, None).await?;
         let mut files = client.list(&format!("{prefix}-")).await?;
         files.retain(|file| taken_at(&file.name, prefix).is_some());
 
@@ -193,7 +193,7 @@ impl KeyNeedsCache {
 }
 
 /// For a symbolic link, the version of its target.
-async fn content_version(file: &Listed, path: &str) -> io::Result<String> {
+async fn content_version(file: &ListedFile, path: &str) -> io::Result<String> {
     if file.is_regular {
         return Ok(file.version.clone());
     }
@@ -213,11 +213,11 @@ async fn content_version(file: &Listed, path: &str) -> io::Result<String> {
 
 /// Every key that a snapshot uses, also where one of several seals would be enough.
 pub(in crate::backup) async fn read_keys(
-    client: &Client,
+    client: &DestinationClient,
     name: &str,
 ) -> io::Result<Vec<PhysicalKeyName>> {
     let download = client.read_with(name, |file| {
-        let mut collector = Collector::new();
+        let mut collector = SnapshotNeedsCollector::new();
         let snapshot = archive::read(file, |_, row| {
             collector.add(&row.key, &row.value);
             Ok(())
@@ -232,5 +232,5 @@ pub(in crate::backup) async fn read_keys(
             .flat_map(|version| found.config.keys_of_version(version));
         Ok(keys.collect())
     });
-    within(BASE_TIMEOUT, Box::pin(download)).await?
+    with_timeout(BASE_TIMEOUT, Box::pin(download)).await?
 }

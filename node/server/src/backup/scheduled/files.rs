@@ -15,8 +15,8 @@ use std::{
 };
 
 use strongroom_backup::{
-    chain::store::{BASE_TIMEOUT, within},
-    destination::{Client, Listed},
+    chain::store::{BASE_TIMEOUT, with_timeout},
+    destination::{DestinationClient, ListedFile},
     retention::{
         Ownership,
         snapshots::{ScheduleRetention, SnapshotContent, SnapshotFile},
@@ -95,7 +95,7 @@ pub(super) struct PrunePlan {
 /// The files that have one schedule's location and prefix.
 pub(super) struct ScheduleFiles {
     pub(super) to: Destination,
-    pub(super) client: Client,
+    pub(super) client: DestinationClient,
     pub(super) prefix: String,
     pub(super) cache: ContentCache,
 }
@@ -111,7 +111,7 @@ pub(super) fn directory_of(schedule: &SnapshotSchedule) -> Destination {
 impl ScheduleFiles {
     /// The files that are named like the schedule's, each after the time in its name. The latest
     /// time comes first.
-    pub(super) async fn list(&self) -> io::Result<Vec<(u64, Listed)>> {
+    pub(super) async fn list(&self) -> io::Result<Vec<(u64, ListedFile)>> {
         let listed = self.client.list(&format!("{}-", self.prefix)).await?;
         let mut found: Vec<_> = listed
             .into_iter()
@@ -124,7 +124,7 @@ impl ScheduleFiles {
     /// The size of those of the `listed` files that may be the schedule's.
     pub(super) async fn used_bytes(
         &self,
-        listed: &[(u64, Listed)],
+        listed: &[(u64, ListedFile)],
         retention: &ScheduleRetention,
     ) -> u64 {
         let files = self.inspect(listed).await;
@@ -200,7 +200,7 @@ impl ScheduleFiles {
         &self,
         retention: &ScheduleRetention,
         newest: &str,
-        listed: &[(u64, Listed)],
+        listed: &[(u64, ListedFile)],
         files: &mut [SnapshotFile],
     ) -> Vec<String> {
         let mut failures = 0;
@@ -236,7 +236,7 @@ impl ScheduleFiles {
     }
 
     /// Reads the whole snapshot and verifies its checksums. The outer error is the download's.
-    async fn verify(&self, file: &Listed) -> io::Result<Result<(), ArchiveError>> {
+    async fn verify(&self, file: &ListedFile) -> io::Result<Result<(), ArchiveError>> {
         let version = self.version_of(file);
         if self.cache.lock().verified.contains(&version) {
             return Ok(Ok(()));
@@ -244,19 +244,19 @@ impl ScheduleFiles {
         let download = self
             .client
             .read_with(&file.name, |content| archive::read(content, |_, _| Ok(())));
-        if let Err(damage) = within(BASE_TIMEOUT, Box::pin(download)).await? {
+        if let Err(damage) = with_timeout(BASE_TIMEOUT, Box::pin(download)).await? {
             return Ok(Err(damage));
         }
         self.cache.lock().verified.insert(version);
         Ok(Ok(()))
     }
 
-    fn version_of(&self, file: &Listed) -> FileVersion {
+    fn version_of(&self, file: &ListedFile) -> FileVersion {
         (self.to.url(&file.name), file.version.clone())
     }
 
     /// One result for each of the `listed` files, in the same order.
-    pub(super) async fn inspect(&self, listed: &[(u64, Listed)]) -> Vec<SnapshotFile> {
+    pub(super) async fn inspect(&self, listed: &[(u64, ListedFile)]) -> Vec<SnapshotFile> {
         let mut earlier = std::mem::take(&mut self.cache.lock().files);
         let mut files = Vec::new();
         let mut failures = 0;
@@ -284,7 +284,7 @@ impl ScheduleFiles {
         files
     }
 
-    async fn read(&self, file: &Listed) -> io::Result<SnapshotContent> {
+    async fn read(&self, file: &ListedFile) -> io::Result<SnapshotContent> {
         if !file.is_regular {
             return Ok(SnapshotContent::Foreign);
         }

@@ -6,7 +6,7 @@ use strongroom_core::snapshot_auto::SnapshotScheduleStatus;
 
 /// Where the schedule's last attempt took place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum History {
+pub(super) enum ScheduleHistory {
     /// On the current timeline.
     Continuous,
     /// On an earlier timeline of this cluster.
@@ -17,15 +17,18 @@ pub(super) enum History {
     Unrecorded,
 }
 
-pub(super) fn history(outcome: &SnapshotScheduleStatus, timeline: &ScheduleTimeline) -> History {
+pub(super) fn history(
+    outcome: &SnapshotScheduleStatus,
+    timeline: &ScheduleTimeline,
+) -> ScheduleHistory {
     if outcome.timeline.is_empty() {
-        History::Unrecorded
+        ScheduleHistory::Unrecorded
     } else if outcome.timeline == timeline.as_str() {
-        History::Continuous
+        ScheduleHistory::Continuous
     } else if outcome.is_of_other_cluster(timeline.as_str()) {
-        History::OtherCluster
+        ScheduleHistory::OtherCluster
     } else {
-        History::Restored
+        ScheduleHistory::Restored
     }
 }
 
@@ -34,7 +37,7 @@ pub(super) fn is_current(outcome: &SnapshotScheduleStatus, timeline: &ScheduleTi
     outcome.timeline == timeline.as_str() || (outcome.timeline.is_empty() && timeline.is_first())
 }
 
-/// For [`History::Unrecorded`]: whether the data may have been set back behind the schedule's
+/// For [`ScheduleHistory::Unrecorded`]: whether the data may have been set back behind the schedule's
 /// files. `last_saved` and `listed` are the times in the names of the last recorded snapshot and of
 /// the files, in nanoseconds.
 pub(super) fn was_set_back(
@@ -54,11 +57,20 @@ mod tests {
     fn a_restore_and_a_recovery_change_the_timeline() {
         let current = ScheduleTimeline::new(&[1; 16], 1, 1);
         for (recorded, want) in [
-            (current.clone(), History::Continuous),
-            (ScheduleTimeline::new(&[1; 16], 0, 1), History::Restored),
-            (ScheduleTimeline::new(&[1; 16], 1, 0), History::Restored),
-            (ScheduleTimeline::new(&[2; 16], 1, 1), History::OtherCluster),
-            (ScheduleTimeline::default(), History::Unrecorded),
+            (current.clone(), ScheduleHistory::Continuous),
+            (
+                ScheduleTimeline::new(&[1; 16], 0, 1),
+                ScheduleHistory::Restored,
+            ),
+            (
+                ScheduleTimeline::new(&[1; 16], 1, 0),
+                ScheduleHistory::Restored,
+            ),
+            (
+                ScheduleTimeline::new(&[2; 16], 1, 1),
+                ScheduleHistory::OtherCluster,
+            ),
+            (ScheduleTimeline::default(), ScheduleHistory::Unrecorded),
         ] {
             let outcome = SnapshotScheduleStatus {
                 timeline: recorded.as_str().to_owned(),

@@ -9,7 +9,7 @@
 use std::{io, sync::Arc, time::Instant};
 
 use strongroom_backup::{
-    destination::Listed, retention::snapshots::ScheduleRetention, timeline::ScheduleTimeline,
+    destination::ListedFile, retention::snapshots::ScheduleRetention, timeline::ScheduleTimeline,
 };
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::{
@@ -23,7 +23,7 @@ use tokio::sync::Mutex;
 use super::{
     COMMIT_TIMEOUT,
     files::{ContentCache, PruneError, ScheduleFiles, directory_of},
-    history::{History, history, was_set_back},
+    history::{ScheduleHistory, history, was_set_back},
     timeline, write,
 };
 use crate::{
@@ -36,7 +36,7 @@ use crate::{
 };
 
 #[derive(Debug, thiserror::Error)]
-enum JobError {
+enum ScheduleJobError {
     #[error("the node is sealed")]
     Sealed,
     #[error("the schedule was changed, deleted or restored during the attempt")]
@@ -60,14 +60,14 @@ enum JobError {
 
 /// What is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Work {
+pub(super) enum ScheduleTask {
     Snapshot,
     /// The last snapshot was saved, and only its retention failed.
     Retention,
 }
 
 /// One attempt of one schedule.
-pub(super) struct Job {
+pub(super) struct ScheduleJob {
     pub(super) snapshots: Arc<Snapshots>,
     /// Held with a checkpoint.
     pub(super) checkpoint_lock: Arc<Mutex<()>>,
@@ -79,16 +79,16 @@ pub(super) struct Job {
     pub(super) outcome: SnapshotScheduleStatus,
 }
 
-impl Job {
-    pub(super) async fn run(mut self, work: Work) {
+impl ScheduleJob {
+    pub(super) async fn run(mut self, work: ScheduleTask) {
         let started = clock::now_ms();
         let was_suspended = self.outcome.is_retention_suspended();
         let saved = match work {
-            Work::Snapshot => Box::pin(self.save()).await,
-            Work::Retention => Ok(self.outcome.last_url.clone()),
+            ScheduleTask::Snapshot => Box::pin(self.save()).await,
+            ScheduleTask::Retention => Ok(self.outcome.last_url.clone()),
         };
         let mut outcome = self.outcome.clone();
-        if work == Work::Snapshot {
+        if work == ScheduleTask::Snapshot {
             outcome.last_start_ms = started;
         }
 
@@ -98,7 +98,10 @@ impl Job {
                 outcome.last_url = url;
                 pruned.err().map(|error| {
                     // A damaged snapshot counts as not saved, so the next one is due sooner.
-                    if matches!(error, JobError::Prune(PruneError::NewestDamaged { .. })) {
+                    if matches!(
+                        error,
+                        ScheduleJobError::Prune(PruneError::NewestDamaged { .. })
+                    ) {
                         return format_chain(&error);
                     }
                     outcome.retention_error(&format_chain(&error))
@@ -117,7 +120,7 @@ impl Job {
             None => 0,
         };
         outcome.last_error = error.unwrap_or_default();
-        if work == Work::Snapshot {
+        if work == ScheduleTask::Snapshot {
             outcome.last_end_ms = clock::now_ms();
             outcome
                 .node
@@ -136,7 +139,7 @@ impl Job {
             }
         });
         match Box::pin(recorded).await {
-            Ok(()) | Err(JobError::Outdated) => {}
+            Ok(()) | Err(ScheduleJobError::Outdated) => {}
             Err(error) => {
                 tracing::warn!(error = %format_chain(&error), "the outcome of a snapshot could not be recorded");
             }
@@ -144,12 +147,12 @@ impl Job {
     }
 
     /// Returns the URL of the new snapshot.
-    async fn save(&mut self) -> Result<String, JobError> {
-        if history(&self.outcome, &self.timeline) == History::OtherCluster {
-            return Err(JobError::OtherCluster);
+    async fn save(&mut self) -> Result<String, ScheduleJobError> {
+        if history(&self.outcome, &self.timeline) == ScheduleHistory::OtherCluster {
+            return Err(ScheduleJobError::OtherCluster);
         }
         let files = Box::pin(self.open()).await?;
-        let at_destination = |error| JobError::Destination(files.to.url(""), error);
+        let at_destination = |error| ScheduleJobError::Destination(files.to.url(""), error);
         // First, so that a destination that is down costs no snapshot.
         let listed = files.list().await.map_err(at_destination)?;
         Box::pin(self.enter_timeline(&files, &listed)).await?;
@@ -192,17 +195,17 @@ impl Job {
     async fn enter_timeline(
         &mut self,
         files: &ScheduleFiles,
-        listed: &[(u64, Listed)],
-    ) -> Result<(), JobError> {
+        listed: &[(u64, ListedFile)],
+    ) -> Result<(), ScheduleJobError> {
         let now_ms = clock::now_ms();
         let can_record = self.allows(Feature::VaultSettings);
         let is_restored = match history(&self.outcome, &self.timeline) {
-            History::Continuous => return Ok(()),
-            History::Restored | History::OtherCluster => true,
-            History::Unrecorded if self.outcome.is_retention_suspended() => true,
+            ScheduleHistory::Continuous => return Ok(()),
+            ScheduleHistory::Restored | ScheduleHistory::OtherCluster => true,
+            ScheduleHistory::Unrecorded if self.outcome.is_retention_suspended() => true,
             // Nothing distinguishes it from a schedule that was just created.
-            History::Unrecorded if !can_record && self.outcome.last_url.is_empty() => false,
-            History::Unrecorded => {
+            ScheduleHistory::Unrecorded if !can_record && self.outcome.last_url.is_empty() => false,
+            ScheduleHistory::Unrecorded => {
                 let last = file_name(&self.outcome.last_url);
                 let last = taken_at(last, &self.schedule.file_prefix);
                 if !self.timeline.is_first() {
@@ -212,7 +215,7 @@ impl Job {
                     let found = files.inspect(listed).await;
                     let mut since_last = found.iter().filter(|file| Some(file.named_at) >= last);
                     if since_last.any(|file| file.is_of_other_cluster(&own)) {
-                        return Err(JobError::OtherCluster);
+                        return Err(ScheduleJobError::OtherCluster);
                     }
                 }
                 let times = listed.iter().map(|(named_at, _)| *named_at);
@@ -236,11 +239,15 @@ impl Job {
         Ok(())
     }
 
-    async fn prune(&self, newest_url: &str, last_start_ms: u64) -> Result<(), JobError> {
+    async fn prune(&self, newest_url: &str, last_start_ms: u64) -> Result<(), ScheduleJobError> {
         if self.outcome.is_retention_suspended() {
-            return Err(JobError::Suspended);
+            return Err(ScheduleJobError::Suspended);
         }
-        let core = self.snapshots.serving.core().ok_or(JobError::Sealed)?;
+        let core = self
+            .snapshots
+            .serving
+            .core()
+            .ok_or(ScheduleJobError::Sealed)?;
         let (_, unreadable) = snapshot_auto::schedules_and_unreadable(&core).await?;
         let is_location_shared = unreadable > 0
             || snapshot_auto::directory_user(&core, &self.name, &self.schedule)
@@ -275,16 +282,20 @@ impl Job {
         }
     }
 
-    async fn open(&self) -> Result<ScheduleFiles, JobError> {
+    async fn open(&self) -> Result<ScheduleFiles, ScheduleJobError> {
         let to = if self.schedule.location.is_empty() {
             directory_of(&self.schedule)
         } else {
-            let core = self.snapshots.serving.core().ok_or(JobError::Sealed)?;
+            let core = self
+                .snapshots
+                .serving
+                .core()
+                .ok_or(ScheduleJobError::Sealed)?;
             let location = snapshot_locations::get(&core, &self.schedule.location).await?;
-            location.ok_or(JobError::NoLocation)?.destination
+            location.ok_or(ScheduleJobError::NoLocation)?.destination
         };
         let client = self.snapshots.open_destination(&to).await;
-        let client = client.map_err(|error| JobError::Destination(to.url(""), error))?;
+        let client = client.map_err(|error| ScheduleJobError::Destination(to.url(""), error))?;
         Ok(ScheduleFiles {
             to,
             client,
@@ -302,15 +313,19 @@ impl Job {
     async fn record(
         &self,
         change: impl FnOnce(SnapshotScheduleStatus) -> SnapshotScheduleStatus,
-    ) -> Result<(), JobError> {
-        let core = self.snapshots.serving.core().ok_or(JobError::Sealed)?;
+    ) -> Result<(), ScheduleJobError> {
+        let core = self
+            .snapshots
+            .serving
+            .core()
+            .ok_or(ScheduleJobError::Sealed)?;
         let stored = snapshot_auto::schedules(&core)
             .await?
             .into_iter()
             .find(|(name, schedule, _)| *name == self.name && *schedule == self.schedule);
-        let (_, _, stored) = stored.ok_or(JobError::Outdated)?;
+        let (_, _, stored) = stored.ok_or(ScheduleJobError::Outdated)?;
         if timeline(&self.snapshots.cluster) != self.timeline {
-            return Err(JobError::Outdated);
+            return Err(ScheduleJobError::Outdated);
         }
         let outcome = change(stored);
         Ok(

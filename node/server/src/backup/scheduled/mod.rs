@@ -1,6 +1,6 @@
 //! Snapshots on a schedule: the leader writes them to a directory of its machine, or to a bucket.
 //!
-//! In: schedules and outcomes kept behind the barrier, the clock. Out: a [`Job`] for each schedule
+//! In: schedules and outcomes kept behind the barrier, the clock. Out: a [`ScheduleJob`] for each schedule
 //! that is due.
 //!
 //! Invariants
@@ -34,7 +34,7 @@ use tracing::Instrument as _;
 
 use self::{
     files::{ContentCache, directory_of},
-    job::{Job, Work},
+    job::{ScheduleJob, ScheduleTask},
 };
 use super::{names::unused_name, state::Snapshots};
 use crate::handles::{NodeClusterHandle, ServingHandle};
@@ -108,7 +108,7 @@ pub(crate) async fn run(snapshots: Arc<Snapshots>) {
                 continue;
             }
             let cache = last.map(|job| job.cache.clone()).unwrap_or_default();
-            let job = Job {
+            let job = ScheduleJob {
                 snapshots: Arc::clone(&snapshots),
                 checkpoint_lock: Arc::clone(&checkpoint_lock),
                 cache: cache.clone(),
@@ -159,13 +159,13 @@ fn due(
     timeline: &ScheduleTimeline,
     now_ms: u64,
     since_last_job: Option<Duration>,
-) -> Option<Work> {
+) -> Option<ScheduleTask> {
     if outcome.due_ms(schedule, now_ms) <= now_ms {
-        return Some(Work::Snapshot);
+        return Some(ScheduleTask::Snapshot);
     }
     let has_paused = since_last_job.is_none_or(|elapsed| elapsed >= outcome.retry_delay());
     let may_retry = has_paused && history::is_current(outcome, timeline);
-    (outcome.has_only_retention_failed() && may_retry).then_some(Work::Retention)
+    (outcome.has_only_retention_failed() && may_retry).then_some(ScheduleTask::Retention)
 }
 
 /// Saves a snapshot in the directory of a schedule that is not stored. Returns the file's name.
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_due_after_its_interval_and_a_failed_deletion_sooner() {
-        use Work::{Retention, Snapshot};
+        use ScheduleTask::{Retention, Snapshot};
         const DAY: u64 = 86_400;
         const START: u64 = 100 * DAY;
         const NOT_SAVED: &str = "the upload timed out";

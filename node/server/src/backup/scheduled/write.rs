@@ -7,8 +7,8 @@
 use std::{fs, io, time::Instant};
 
 use strongroom_backup::{
-    chain::store::{BASE_TIMEOUT, within},
-    destination::{Client, final_name},
+    chain::store::{BASE_TIMEOUT, with_timeout},
+    destination::{DestinationClient, final_name},
 };
 use strongroom_core::{
     destination::Destination, snapshot_auto::SnapshotSchedule, snapshot_locations,
@@ -28,7 +28,7 @@ use crate::backup::{
 pub(super) async fn to_bucket(
     snapshots: &Snapshots,
     checkpoint_lock: &Mutex<()>,
-    client: &Client,
+    client: &DestinationClient,
     name: &str,
     stamp: Option<ScheduleStamp>,
 ) -> io::Result<()> {
@@ -39,7 +39,7 @@ pub(super) async fn to_bucket(
     let file = Box::pin(spool(snapshots, stamp)).await?.file;
     drop(guard);
     let upload = Box::pin(client.write(name, tokio::fs::File::from_std(file)));
-    within(BASE_TIMEOUT, upload).await
+    with_timeout(BASE_TIMEOUT, upload).await
 }
 
 /// Makes the location count for the seal keys: in the state, and on this node's disk, which a
@@ -66,7 +66,7 @@ pub(super) async fn record_bucket(
 pub(super) async fn to_directory(
     snapshots: &Snapshots,
     schedule: &SnapshotSchedule,
-    client: &Client,
+    client: &DestinationClient,
     name: &str,
     stamp: Option<ScheduleStamp>,
     used: u64,
