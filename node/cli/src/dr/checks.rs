@@ -10,13 +10,13 @@ use strongroom_core::ports::replication::{
 use url::Url;
 
 use super::{
-    site::{self, ELECTION, Error, Outcome, Site, poll, retry, strings},
+    site::{self, ELECTION_TIMEOUT, FailureEffect, SiteClient, SiteError, poll, retry, strings},
     status::why_not_promotable,
 };
 
 /// The results of the checks.
 #[derive(Default)]
-pub(super) struct Findings {
+pub(super) struct SwitchoverChecks {
     /// Each prevents the switchover.
     pub(super) problems: Vec<String>,
     pub(super) warnings: Vec<String>,
@@ -24,7 +24,7 @@ pub(super) struct Findings {
     pub(super) skipped: Vec<String>,
 }
 
-impl Findings {
+impl SwitchoverChecks {
     /// Checks that `new` is an up-to-date secondary of `old`. Returns whether it receives the
     /// changes of `old`.
     pub(super) fn replication(
@@ -112,8 +112,10 @@ impl Findings {
 
     /// Checks that the address of `primary` is that of one node. Behind a load balancer, it could
     /// not be promoted again.
-    pub(super) fn direct_address(&mut self, primary: &mut Site, token: &str) {
-        let response = retry(ELECTION, || primary.get(Some(token), site::HA_STATUS));
+    pub(super) fn direct_address(&mut self, primary: &mut SiteClient, token: &str) {
+        let response = retry(ELECTION_TIMEOUT, || {
+            primary.get(Some(token), site::HA_STATUS)
+        });
         let Some(response) = self.optional("primary", response) else {
             return;
         };
@@ -139,7 +141,7 @@ impl Findings {
     /// whether the checks passed.
     pub(super) fn token(
         &mut self,
-        primary: &mut Site,
+        primary: &mut SiteClient,
         (name, token): (&str, &str),
         needed: &[(&str, &[&str])],
         lifetime: Duration,
@@ -147,7 +149,7 @@ impl Findings {
         let before = self.problems.len();
         let paths: Vec<_> = needed.iter().map(|(path, _)| *path).collect();
         let request = json!({ "paths": paths });
-        let responses = retry(ELECTION, || {
+        let responses = retry(ELECTION_TIMEOUT, || {
             let granted = primary.put(token, site::CAPABILITIES, &request)?;
             Ok((granted, primary.get(Some(token), site::LOOKUP)?))
         });
@@ -195,11 +197,15 @@ impl Findings {
     /// `max_lag` to arrive. Returns whether it does.
     pub(super) fn access(
         &mut self,
-        secondary: &mut Site,
+        secondary: &mut SiteClient,
         operator: &str,
         max_lag: Duration,
     ) -> bool {
-        let accepted = poll(ELECTION + max_lag, |_| false, || probe(secondary, operator));
+        let accepted = poll(
+            ELECTION_TIMEOUT + max_lag,
+            |_| false,
+            || probe(secondary, operator),
+        );
         if let Err(error) = &accepted {
             let hint = if error.is_denied() {
                 "it must be a batch token of the primary, and allow this client's address"
@@ -214,9 +220,14 @@ impl Findings {
     }
 
     /// Checks the nodes and the seal of a cluster. Returns its feature level.
-    pub(super) fn health(&mut self, cluster: &mut Site, role: &str, token: &str) -> Option<u64> {
+    pub(super) fn health(
+        &mut self,
+        cluster: &mut SiteClient,
+        role: &str,
+        token: &str,
+    ) -> Option<u64> {
         let read = |path: &str| {
-            let response = retry(ELECTION, || cluster.get(Some(token), path));
+            let response = retry(ELECTION_TIMEOUT, || cluster.get(Some(token), path));
             self.optional(role, response)?
                 .get_mut("data")
                 .map(Value::take)
@@ -235,7 +246,7 @@ impl Findings {
                 ));
             }
         }
-        let seal = retry(ELECTION, || cluster.get(None, site::SEAL_STATUS));
+        let seal = retry(ELECTION_TIMEOUT, || cluster.get(None, site::SEAL_STATUS));
         let seal = self.optional(role, seal).unwrap_or_default();
         // A Shamir seal is never reported as available.
         let auto_unseals = flag(&seal, "/recovery_seal") == Some(true);
@@ -275,7 +286,11 @@ impl Findings {
     }
 
     /// Checks that the new primary will accept the old one as a secondary.
-    pub(super) fn hsm(&mut self, old: (&mut Site, Option<&str>), new: (&mut Site, Option<&str>)) {
+    pub(super) fn hsm(
+        &mut self,
+        old: (&mut SiteClient, Option<&str>),
+        new: (&mut SiteClient, Option<&str>),
+    ) {
         match (has_hsm(old), has_hsm(new)) {
             (Ok(false), Ok(true)) => self.problem(
                 "the secondary has an HSM and the primary has none, so the primary could not follow it after the switchover; to allow \
@@ -286,7 +301,7 @@ impl Findings {
         }
     }
 
-    /// As [`Findings::hsm`], for a break-glass key. A secondary that does not report its seal is
+    /// As [`Self::hsm`], for a break-glass key. A secondary that does not report its seal is
     /// assumed to have none.
     pub(super) fn break_glass(&mut self, old: &DrStatus, new: &DrStatus) {
         use DrSealProtection::{BreakGlass, Hsm, Unknown};
@@ -300,9 +315,15 @@ impl Findings {
 
     /// Tests on the secondary each managed key, whose key material replication does not copy. A key
     /// that fails on the primary too does not prevent the switchover.
-    pub(super) fn managed_keys(&mut self, old: (&mut Site, &str), new: (&mut Site, &str)) {
+    pub(super) fn managed_keys(
+        &mut self,
+        old: (&mut SiteClient, &str),
+        new: (&mut SiteClient, &str),
+    ) {
         let ((primary, reader), (secondary, operator)) = (old, new);
-        let names = retry(ELECTION, || primary.list(reader, site::MANAGED_KEYS));
+        let names = retry(ELECTION_TIMEOUT, || {
+            primary.list(reader, site::MANAGED_KEYS)
+        });
         for name in self.optional("primary", names).unwrap_or_default() {
             let Err(error) = test_managed_key(secondary, operator, &name) else {
                 continue;
@@ -328,12 +349,12 @@ impl Findings {
     /// follow after the switchover.
     pub(super) fn reverse_link(
         &mut self,
-        (primary, token): (&mut Site, &str),
+        (primary, token): (&mut SiteClient, &str),
         id: &str,
         addresses: &[String],
     ) {
         let request = json!({ "id": id, "addresses": addresses });
-        match retry(ELECTION, || primary.put(token, site::CHECK_SECONDARY, &request)) {
+        match retry(ELECTION_TIMEOUT, || primary.put(token, site::CHECK_SECONDARY, &request)) {
             Ok(response) => {
                 for (address, why) in members(response.get("data"), "unreachable") {
                     self.problems.push(format!(
@@ -353,8 +374,14 @@ impl Findings {
     }
 
     /// The cluster addresses of the secondary's nodes. Empty if `token` may not read them.
-    pub(super) fn cluster_addresses(&mut self, secondary: &mut Site, token: &str) -> Vec<String> {
-        let response = retry(ELECTION, || secondary.get(Some(token), site::HA_STATUS));
+    pub(super) fn cluster_addresses(
+        &mut self,
+        secondary: &mut SiteClient,
+        token: &str,
+    ) -> Vec<String> {
+        let response = retry(ELECTION_TIMEOUT, || {
+            secondary.get(Some(token), site::HA_STATUS)
+        });
         let response = self.optional("secondary", response).unwrap_or_default();
         let nodes = response.pointer("/data/nodes").and_then(Value::as_array);
         let nodes = nodes.into_iter().flatten();
@@ -364,7 +391,7 @@ impl Findings {
     }
 
     /// The response to a request that the operator's own token need not allow.
-    fn optional<T>(&mut self, role: &str, response: Result<T, Error>) -> Option<T> {
+    fn optional<T>(&mut self, role: &str, response: Result<T, SiteError>) -> Option<T> {
         match &response {
             Ok(_) => {}
             Err(error) if error.is_denied() => self
@@ -384,10 +411,10 @@ impl Findings {
 
 /// Whether a secondary accepts `operator`. The leader rejects an empty request only after it has
 /// authorized and audited it.
-pub(super) fn probe(secondary: &mut Site, operator: &str) -> Result<(), Error> {
+pub(super) fn probe(secondary: &mut SiteClient, operator: &str) -> Result<(), SiteError> {
     match secondary.put(operator, site::UPDATE_PRIMARY, &json!({})) {
         Err(error)
-            if error.outcome == Outcome::Rejected(StatusCode::BAD_REQUEST)
+            if error.outcome == FailureEffect::Rejected(StatusCode::BAD_REQUEST)
                 && error.to_string().contains("update_primary_addrs") =>
         {
             Ok(())
@@ -397,7 +424,7 @@ pub(super) fn probe(secondary: &mut Site, operator: &str) -> Result<(), Error> {
 }
 
 /// Not retried, because the HSM may have rejected the key's PIN.
-fn test_managed_key(cluster: &mut Site, token: &str, name: &str) -> Result<(), Error> {
+fn test_managed_key(cluster: &mut SiteClient, token: &str, name: &str) -> Result<(), SiteError> {
     let mut test = |path: &str| cluster.put(token, &path.replace('+', name), &json!({}));
     match test(site::TEST_ENCRYPT) {
         // The server rejects a key pair before it uses the HSM.
@@ -428,9 +455,10 @@ fn seal_types<'v>(rewrap: &'v Value, state: &str) -> Vec<&'v str> {
 
 /// Whether all seals are HSMs. Without a token that can read the seal keys, only the first seal is
 /// known.
-fn has_hsm((cluster, token): (&mut Site, Option<&str>)) -> Result<bool, Error> {
-    let status = retry(ELECTION, || cluster.get(None, site::SEAL_STATUS))?;
-    let rewrap = match token.map(|token| retry(ELECTION, || cluster.get(Some(token), site::REWRAP)))
+fn has_hsm((cluster, token): (&mut SiteClient, Option<&str>)) -> Result<bool, SiteError> {
+    let status = retry(ELECTION_TIMEOUT, || cluster.get(None, site::SEAL_STATUS))?;
+    let rewrap = match token
+        .map(|token| retry(ELECTION_TIMEOUT, || cluster.get(Some(token), site::REWRAP)))
     {
         Some(Ok(rewrap)) => rewrap,
         Some(Err(error)) if !error.is_rejected() => return Err(error),

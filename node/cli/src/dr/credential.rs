@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use strongroom_kit::random;
 use zeroize::Zeroizing;
 
-use super::site::{self, ELECTION, Error, Site, retry, text};
+use super::site::{self, ELECTION_TIMEOUT, SiteClient, SiteError, retry, text};
 
 pub(super) const CREATE_TOKEN: &str = "auth/token/create-orphan";
 const POLICIES: &str = "sys/policies/acl";
@@ -45,18 +45,18 @@ pub(super) fn policy_path(name: &str) -> String {
 
 /// Writes the policy, and returns an orphan batch token that has only that policy.
 pub(super) fn create(
-    primary: &mut Site,
+    primary: &mut SiteClient,
     caller: &str,
     name: &str,
     ttl: Duration,
-) -> Result<Zeroizing<String>, Error> {
+) -> Result<Zeroizing<String>, SiteError> {
     let rules: Map<String, Value> = RULES
         .iter()
         .map(|(path, granted)| ((*path).to_owned(), json!({ "capabilities": granted })))
         .collect();
     let policy = json!({ "policy": json!({ "path": rules }).to_string() });
     let path = policy_path(name);
-    retry(ELECTION, || primary.put(caller, &path, &policy))?;
+    retry(ELECTION_TIMEOUT, || primary.put(caller, &path, &policy))?;
     let request = json!({
         "type": "batch",
         "policies": [name],
@@ -64,13 +64,18 @@ pub(super) fn create(
         "display_name": "dr-switchover",
         "ttl": format!("{}s", ttl.as_secs()),
     });
-    let created = retry(ELECTION, || primary.put(caller, CREATE_TOKEN, &request))?;
+    let created = retry(ELECTION_TIMEOUT, || {
+        primary.put(caller, CREATE_TOKEN, &request)
+    })?;
     Ok(text(&created, "/auth/client_token")?.to_owned().into())
 }
 
 /// The policies of earlier runs. Empty if the caller may not list policies.
-pub(super) fn leftovers(primary: &mut Site, caller: &str) -> Result<Vec<String>, Error> {
-    let mut names = match retry(ELECTION, || primary.list(caller, POLICIES)) {
+pub(super) fn leftover_policies(
+    primary: &mut SiteClient,
+    caller: &str,
+) -> Result<Vec<String>, SiteError> {
+    let mut names = match retry(ELECTION_TIMEOUT, || primary.list(caller, POLICIES)) {
         Err(error) if error.is_denied() => Vec::new(),
         names => names?,
     };

@@ -24,10 +24,10 @@ use strongroom_core::ports::replication::{DrMode, DrState, DrStatus};
 use zeroize::Zeroizing;
 
 use super::{
-    checks::{self, Findings},
+    checks::{self, SwitchoverChecks},
     credential,
     flags::Switchover,
-    site::{self, ELECTION, Error, Site, retry},
+    site::{self, ELECTION_TIMEOUT, SiteClient, SiteError, retry},
     steps,
 };
 use crate::CommandContext;
@@ -41,7 +41,7 @@ const SUDO: &[&str] = &["update", "sudo"];
 
 /// How far an earlier run has come.
 #[derive(Clone, Copy)]
-enum Phase {
+enum SwitchoverPhase {
     /// Also every state that is not part of a switchover; the checks reject those.
     NotStarted,
     Demoted,
@@ -49,21 +49,21 @@ enum Phase {
     Attached,
 }
 
-fn phase(old: &DrStatus, new: &DrStatus) -> Phase {
+fn phase(old: &DrStatus, new: &DrStatus) -> SwitchoverPhase {
     if old.mode != DrMode::Secondary || old.cluster_id != new.cluster_id {
-        return Phase::NotStarted;
+        return SwitchoverPhase::NotStarted;
     }
     let is_demoted = old.primaries.is_empty();
     let is_its_secondary = old.known_secondaries.contains(&new.secondary_id);
     match new.mode {
-        DrMode::Primary if is_demoted && new.epoch > old.epoch => Phase::Promoted,
-        DrMode::Primary if !is_demoted && new.epoch == old.epoch => Phase::Attached,
+        DrMode::Primary if is_demoted && new.epoch > old.epoch => SwitchoverPhase::Promoted,
+        DrMode::Primary if !is_demoted && new.epoch == old.epoch => SwitchoverPhase::Attached,
         DrMode::Secondary
             if is_demoted && is_its_secondary && !old.superseded && new.epoch == old.epoch =>
         {
-            Phase::Demoted
+            SwitchoverPhase::Demoted
         }
-        DrMode::Disabled | DrMode::Primary | DrMode::Secondary => Phase::NotStarted,
+        DrMode::Disabled | DrMode::Primary | DrMode::Secondary => SwitchoverPhase::NotStarted,
     }
 }
 
@@ -72,11 +72,11 @@ fn serves(status: &DrStatus) -> bool {
 }
 
 /// One run. Errors are complete messages for the operator.
-pub(super) struct Session<'s, 'c> {
+pub(super) struct SwitchoverSession<'s, 'c> {
     pub(super) cx: &'s mut CommandContext<'c>,
     pub(super) flags: Switchover,
-    pub(super) old: Site,
-    pub(super) new: Site,
+    pub(super) old: SiteClient,
+    pub(super) new: SiteClient,
     pub(super) caller: Zeroizing<String>,
     /// Authorizes requests to a secondary: `-dr-token`, or the temporary token.
     pub(super) operator: Option<Zeroizing<String>>,
@@ -87,23 +87,25 @@ pub(super) struct Session<'s, 'c> {
     pub(super) interrupted: Arc<AtomicBool>,
 }
 
-impl Session<'_, '_> {
+impl SwitchoverSession<'_, '_> {
     pub(super) fn run(&mut self) -> Result<(), String> {
         let (old, new) = self.statuses()?;
         self.set_id.clone_from(&old.cluster_id);
         match phase(&old, &new) {
-            Phase::NotStarted => self.start(&old, &new),
-            Phase::Demoted if self.flags.check => Err(format!(
+            SwitchoverPhase::NotStarted => self.start(&old, &new),
+            SwitchoverPhase::Demoted if self.flags.check => Err(format!(
                 "A switchover is incomplete, and no cluster serves clients. {}",
                 self.how_to_continue()
             )),
-            Phase::Promoted | Phase::Attached if self.flags.check => Err(format!(
-                "{} is not the primary: {} is, and serves clients.",
-                self.old.address, self.new.address
-            )),
-            Phase::Demoted => self.resume_after_demotion(),
-            Phase::Promoted => {
-                self.say("Continuing a switchover: the secondary has been promoted.");
+            SwitchoverPhase::Promoted | SwitchoverPhase::Attached if self.flags.check => {
+                Err(format!(
+                    "{} is not the primary: {} is, and serves clients.",
+                    self.old.address, self.new.address
+                ))
+            }
+            SwitchoverPhase::Demoted => self.resume_after_demotion(),
+            SwitchoverPhase::Promoted => {
+                self.print_line("Continuing a switchover: the secondary has been promoted.");
                 let mut peers = old.secondaries.iter();
                 if !peers.any(|peer| peer.last_remote_wal >= old.last_wal) {
                     self.warn(
@@ -113,13 +115,15 @@ impl Session<'_, '_> {
                 }
                 self.attach()
             }
-            Phase::Attached if old.state == DrState::Connecting && self.operator.is_some() => {
+            SwitchoverPhase::Attached
+                if old.state == DrState::Connecting && self.operator.is_some() =>
+            {
                 self.attach()
             }
             // Deletes no policies, because a switchover in the other direction may be using one.
-            Phase::Attached => {
+            SwitchoverPhase::Attached => {
                 self.wait_until_following()?;
-                self.say(&format!(
+                self.print_line(&format!(
                     "Nothing was changed: the clusters have already been switched, or the addresses are in the wrong order. {} is the \
                      primary, and {old} is its secondary. To make {old} the primary, swap the two addresses.",
                     self.new.address,
@@ -131,8 +135,8 @@ impl Session<'_, '_> {
     }
 
     fn statuses(&mut self) -> Result<(DrStatus, DrStatus), String> {
-        let old = retry(ELECTION, || self.old.status());
-        let new = retry(ELECTION, || self.new.status());
+        let old = retry(ELECTION_TIMEOUT, || self.old.status());
+        let new = retry(ELECTION_TIMEOUT, || self.new.status());
         let serving = match (&old, &new) {
             (Ok(status), _) if serves(status) => {
                 format!("{} serves clients.", self.old.address)
@@ -157,7 +161,7 @@ impl Session<'_, '_> {
     }
 
     fn start(&mut self, old: &DrStatus, new: &DrStatus) -> Result<(), String> {
-        let Findings {
+        let SwitchoverChecks {
             problems,
             warnings,
             skipped,
@@ -187,8 +191,8 @@ impl Session<'_, '_> {
             ));
         };
         match skipped.len() {
-            0 => self.say("All checks passed."),
-            count => self.say(&format!(
+            0 => self.print_line("All checks passed."),
+            count => self.print_line(&format!(
                 "Skipped checks: {count}. The other checks passed."
             )),
         }
@@ -197,7 +201,7 @@ impl Session<'_, '_> {
         } else if self.interrupted.load(Ordering::Relaxed) {
             return Err(format!("Interrupted. {unchanged}"));
         }
-        self.say(&format!("Demoting {}.", self.old.address));
+        self.print_line(&format!("Demoting {}.", self.old.address));
         let demoted_at = Instant::now();
         let demoted = steps::change_mode(
             &mut self.old,
@@ -229,8 +233,8 @@ impl Session<'_, '_> {
 
     /// Runs every check that the results of earlier ones allow. Without problems, there is an
     /// operator token afterwards.
-    fn check(&mut self, old: &DrStatus, new: &DrStatus) -> Findings {
-        let mut findings = Findings::default();
+    fn check(&mut self, old: &DrStatus, new: &DrStatus) -> SwitchoverChecks {
+        let mut findings = SwitchoverChecks::default();
         let is_streaming = findings.replication(old, new, self.flags.max_lag);
         if old.mode != DrMode::Primary {
             return findings;
@@ -298,7 +302,7 @@ impl Session<'_, '_> {
 
     fn create_operator(
         &mut self,
-        findings: &mut Findings,
+        findings: &mut SwitchoverChecks,
         ttl: Duration,
     ) -> Option<Zeroizing<String>> {
         let name = credential::policy_name();
@@ -314,7 +318,8 @@ impl Session<'_, '_> {
         }
         let created = credential::create(&mut self.old, &self.caller, &name, ttl);
         self.policies.push(name);
-        let failed = |error: Error| format!("a temporary batch token cannot be created: {error}");
+        let failed =
+            |error: SiteError| format!("a temporary batch token cannot be created: {error}");
         created
             .map_err(|error| findings.problems.push(failed(error)))
             .ok()
@@ -330,11 +335,11 @@ impl Session<'_, '_> {
             let why = "Your token is not valid on a secondary.";
             return Err(stuck(why, self.how_to_continue()));
         };
-        self.say("Continuing a switchover: the primary has been demoted.");
-        if retry(ELECTION, || checks::probe(&mut self.new, &operator)).is_ok() {
+        self.print_line("Continuing a switchover: the primary has been demoted.");
+        if retry(ELECTION_TIMEOUT, || checks::probe(&mut self.new, &operator)).is_ok() {
             return self.promote(&operator, None);
         }
-        if let Err(error) = retry(ELECTION, || checks::probe(&mut self.old, &operator)) {
+        if let Err(error) = retry(ELECTION_TIMEOUT, || checks::probe(&mut self.old, &operator)) {
             let why = format!("Neither cluster accepts -dr-token: {error}");
             return Err(stuck(&why, self.how_to_continue()));
         }
@@ -342,7 +347,9 @@ impl Session<'_, '_> {
             let why = "The secondary may have been promoted meanwhile.";
             return Err(stuck(why, self.how_to_continue()));
         }
-        self.say("The token is valid only on the demoted cluster, so the switchover starts over.");
+        self.print_line(
+            "The token is valid only on the demoted cluster, so the switchover starts over.",
+        );
         self.roll_back(&operator)?;
         self.operator = None;
         // The checks report a secondary that does not reconnect.
@@ -352,14 +359,14 @@ impl Session<'_, '_> {
     }
 
     fn is_unpromoted(&mut self) -> bool {
-        let status = retry(ELECTION, || self.new.status());
+        let status = retry(ELECTION_TIMEOUT, || self.new.status());
         status.is_ok_and(|status| status.mode == DrMode::Secondary)
     }
 
     /// Drains and promotes. `demoted_at` is set if this run has demoted the primary, so no earlier
     /// run can have sent a promotion.
     fn promote(&mut self, operator: &str, demoted_at: Option<Instant>) -> Result<(), String> {
-        self.say("Waiting until the secondary has every write.");
+        self.print_line("Waiting until the secondary has every write.");
         let sites = (&mut self.old, &mut self.new);
         if let Err(error) = steps::drain(sites, self.flags.timeout, &self.interrupted) {
             let is_certain = demoted_at.is_some() || self.is_unpromoted();
@@ -370,7 +377,7 @@ impl Session<'_, '_> {
             };
             return Err(self.abort(&why, operator, is_certain, demoted_at));
         }
-        self.say(&format!("Promoting {}.", self.new.address));
+        self.print_line(&format!("Promoting {}.", self.new.address));
         let address = self.flags.primary_cluster_addr.as_deref();
         let body = address.map_or(json!({}), |it| json!({ "primary_cluster_addr": it }));
         let promoted = steps::change_mode(
@@ -387,7 +394,7 @@ impl Session<'_, '_> {
         for warning in &warnings {
             self.warn(warning);
         }
-        self.say(&format!("{} is the primary.", self.new.address));
+        self.print_line(&format!("{} is the primary.", self.new.address));
         self.report_outage(demoted_at);
         self.attach()
     }
@@ -424,9 +431,9 @@ impl Session<'_, '_> {
     }
 
     fn roll_back(&mut self, operator: &str) -> Result<(), String> {
-        self.say(&format!("Promoting {} again.", self.old.address));
+        self.print_line(&format!("Promoting {} again.", self.old.address));
         // A promotion without the address would remove it.
-        let body = match retry(ELECTION, || self.old.status()) {
+        let body = match retry(ELECTION_TIMEOUT, || self.old.status()) {
             Ok(status) if !status.primary_cluster_addr.is_empty() => {
                 json!({ "primary_cluster_addr": status.primary_cluster_addr })
             }
@@ -459,7 +466,7 @@ impl Session<'_, '_> {
         let Some(operator) = self.operator.clone() else {
             return Err(self.unprotected("your token is not valid on a secondary"));
         };
-        self.say(&format!("Making {} its secondary.", self.old.address));
+        self.print_line(&format!("Making {} its secondary.", self.old.address));
         let attached = steps::attach(
             (&mut self.old, &mut self.new),
             (operator.as_str(), self.caller.as_str()),
@@ -472,7 +479,7 @@ impl Session<'_, '_> {
             ))
         })?;
         self.wait_until_following()?;
-        match credential::leftovers(&mut self.new, &self.caller) {
+        match credential::leftover_policies(&mut self.new, &self.caller) {
             Ok(mut names) => {
                 names.retain(|name| !self.policies.contains(name));
                 self.policies.extend(names);
@@ -481,7 +488,7 @@ impl Session<'_, '_> {
                 "the temporary policies of earlier runs cannot be listed: {error}"
             )),
         }
-        self.say(&format!(
+        self.print_line(&format!(
             "Success! {} is the primary, and {} is its secondary. Send clients to the new primary.",
             self.new.address, self.old.address
         ));
@@ -502,14 +509,14 @@ impl Session<'_, '_> {
     pub(super) fn delete_policies(&mut self) {
         for name in std::mem::take(&mut self.policies) {
             let path = credential::policy_path(&name);
-            let deleted = retry(ELECTION, || {
+            let deleted = retry(ELECTION_TIMEOUT, || {
                 for cluster in [&mut self.old, &mut self.new] {
                     let status = cluster.status().unwrap_or_default();
                     if status.mode == DrMode::Primary && status.cluster_id == self.set_id {
                         return cluster.delete(&self.caller, &path);
                     }
                 }
-                Err(Error::unknown("no primary responds".to_owned()))
+                Err(SiteError::unknown("no primary responds".to_owned()))
             });
             if let Err(error) = deleted {
                 self.warn(&format!(
@@ -540,11 +547,11 @@ impl Session<'_, '_> {
     fn report_outage(&mut self, demoted_at: Option<Instant>) {
         if let Some(demoted_at) = demoted_at {
             let seconds = demoted_at.elapsed().as_secs_f64();
-            self.say(&format!("Clients were not served for {seconds:.1} s."));
+            self.print_line(&format!("Clients were not served for {seconds:.1} s."));
         }
     }
 
-    fn say(&mut self, line: &str) {
+    fn print_line(&mut self, line: &str) {
         // A closed output must not stop a switchover halfway.
         let _ = self.cx.print(&format!("{line}\n"));
     }

@@ -45,12 +45,12 @@ pub(super) const HIDDEN_STATUS: &str =
     "use a listener without disable_replication_status_endpoints";
 
 /// How long a check waits for a leader election.
-pub(super) const ELECTION: Duration = Duration::from_secs(5);
+pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// What a failed request has done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum FailureEffect {
     /// Nothing: no connection was made, or the server asked for a later attempt.
     NotExecuted,
     /// Nothing: the server rejected it with this status.
@@ -61,35 +61,35 @@ pub(super) enum Outcome {
 
 /// A failed request.
 #[derive(Debug)]
-pub(super) struct Error {
-    pub(super) outcome: Outcome,
+pub(super) struct SiteError {
+    pub(super) outcome: FailureEffect,
     text: String,
 }
 
-impl Error {
+impl SiteError {
     pub(super) fn unknown(text: String) -> Self {
         Self {
-            outcome: Outcome::Unknown,
+            outcome: FailureEffect::Unknown,
             text,
         }
     }
 
     pub(super) fn is_rejected(&self) -> bool {
-        matches!(self.outcome, Outcome::Rejected(_))
+        matches!(self.outcome, FailureEffect::Rejected(_))
     }
 
     pub(super) fn is_denied(&self) -> bool {
-        self.outcome == Outcome::Rejected(StatusCode::FORBIDDEN)
+        self.outcome == FailureEffect::Rejected(StatusCode::FORBIDDEN)
     }
 }
 
-impl fmt::Display for Error {
+impl fmt::Display for SiteError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
 }
 
-impl From<CliRequestError> for Error {
+impl From<CliRequestError> for SiteError {
     fn from(error: CliRequestError) -> Self {
         let is_unsent = matches!(
             &error,
@@ -100,13 +100,13 @@ impl From<CliRequestError> for Error {
         );
         let outcome = match error.status() {
             Some(StatusCode::PRECONDITION_FAILED | StatusCode::TOO_MANY_REQUESTS) => {
-                Outcome::NotExecuted
+                FailureEffect::NotExecuted
             }
             // A proxy may have forwarded the request.
-            Some(StatusCode::REQUEST_TIMEOUT) => Outcome::Unknown,
-            Some(status) if status.is_client_error() => Outcome::Rejected(status),
-            None if is_unsent => Outcome::NotExecuted,
-            Some(_) | None => Outcome::Unknown,
+            Some(StatusCode::REQUEST_TIMEOUT) => FailureEffect::Unknown,
+            Some(status) if status.is_client_error() => FailureEffect::Rejected(status),
+            None if is_unsent => FailureEffect::NotExecuted,
+            Some(_) | None => FailureEffect::Unknown,
         };
         let text = if let CliRequestError::Status {
             url,
@@ -125,12 +125,12 @@ impl From<CliRequestError> for Error {
 }
 
 /// A cluster's API.
-pub(super) struct Site {
+pub(super) struct SiteClient {
     api: CliClient,
     pub(super) address: String,
 }
 
-impl Site {
+impl SiteClient {
     pub(super) fn new(mut api: CliClient) -> Self {
         api.disable_wrapping();
         api.clear_namespace();
@@ -139,7 +139,7 @@ impl Site {
         Self { api, address }
     }
 
-    fn using(&mut self, token: Option<&str>) -> &mut CliClient {
+    fn with_token(&mut self, token: Option<&str>) -> &mut CliClient {
         match token {
             Some(token) => self.api.set_token(token.to_owned().into()),
             None => self.api.clear_token(),
@@ -147,26 +147,32 @@ impl Site {
         &mut self.api
     }
 
-    pub(super) fn get(&mut self, token: Option<&str>, path: &str) -> Result<Value, Error> {
-        Ok(self.using(token).get(path)?.unwrap_or_default())
+    pub(super) fn get(&mut self, token: Option<&str>, path: &str) -> Result<Value, SiteError> {
+        Ok(self.with_token(token).get(path)?.unwrap_or_default())
     }
 
-    pub(super) fn put(&mut self, token: &str, path: &str, body: &Value) -> Result<Value, Error> {
+    pub(super) fn put(
+        &mut self,
+        token: &str,
+        path: &str,
+        body: &Value,
+    ) -> Result<Value, SiteError> {
         let response = self
-            .using(Some(token))
+            .with_token(Some(token))
             .call(Method::PUT, path, Some(body))?;
         Ok(response.unwrap_or_default())
     }
 
-    pub(super) fn delete(&mut self, token: &str, path: &str) -> Result<(), Error> {
-        self.using(Some(token)).call(Method::DELETE, path, None)?;
+    pub(super) fn delete(&mut self, token: &str, path: &str) -> Result<(), SiteError> {
+        self.with_token(Some(token))
+            .call(Method::DELETE, path, None)?;
         Ok(())
     }
 
-    pub(super) fn list(&mut self, token: &str, path: &str) -> Result<Vec<String>, Error> {
+    pub(super) fn list(&mut self, token: &str, path: &str) -> Result<Vec<String>, SiteError> {
         let query = [("list".to_owned(), "true".to_owned())];
         match self
-            .using(Some(token))
+            .with_token(Some(token))
             .call_with_query(Method::GET, path, &query)
         {
             Ok(response) => Ok(strings(response.unwrap_or_default().pointer("/data/keys"))),
@@ -175,14 +181,15 @@ impl Site {
         }
     }
 
-    pub(super) fn status(&mut self) -> Result<DrStatus, Error> {
+    pub(super) fn status(&mut self) -> Result<DrStatus, SiteError> {
         let response = self.get(None, STATUS).map_err(|mut error| {
-            if error.outcome == Outcome::Rejected(StatusCode::NOT_FOUND) {
+            if error.outcome == FailureEffect::Rejected(StatusCode::NOT_FOUND) {
                 error.text = format!("{}; {HIDDEN_STATUS}", error.text);
             }
             error
         })?;
-        parse_status(&response).map_err(|why| Error::unknown(format!("{}: {why}", self.address)))
+        parse_status(&response)
+            .map_err(|why| SiteError::unknown(format!("{}: {why}", self.address)))
     }
 }
 
@@ -203,18 +210,18 @@ pub(super) fn strings(array: Option<&Value>) -> Vec<String> {
 }
 
 /// The string at `pointer`, which a response must have.
-pub(super) fn text<'v>(response: &'v Value, pointer: &str) -> Result<&'v str, Error> {
+pub(super) fn text<'v>(response: &'v Value, pointer: &str) -> Result<&'v str, SiteError> {
     let text = response.pointer(pointer).and_then(Value::as_str);
-    text.ok_or_else(|| Error::unknown(format!("the response has no {pointer}")))
+    text.ok_or_else(|| SiteError::unknown(format!("the response has no {pointer}")))
 }
 
 /// Repeats `attempt` until it succeeds, fails with an error that `is_final`, or `timeout` has
 /// passed.
 pub(super) fn poll<T>(
     timeout: Duration,
-    is_final: impl Fn(&Error) -> bool,
-    mut attempt: impl FnMut() -> Result<T, Error>,
-) -> Result<T, Error> {
+    is_final: impl Fn(&SiteError) -> bool,
+    mut attempt: impl FnMut() -> Result<T, SiteError>,
+) -> Result<T, SiteError> {
     let started = Instant::now();
     loop {
         match attempt() {
@@ -229,7 +236,7 @@ pub(super) fn poll<T>(
 /// Repeats `attempt` until it succeeds, is rejected, or `timeout` has passed.
 pub(super) fn retry<T>(
     timeout: Duration,
-    attempt: impl FnMut() -> Result<T, Error>,
-) -> Result<T, Error> {
-    poll(timeout, Error::is_rejected, attempt)
+    attempt: impl FnMut() -> Result<T, SiteError>,
+) -> Result<T, SiteError> {
+    poll(timeout, SiteError::is_rejected, attempt)
 }

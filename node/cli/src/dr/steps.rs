@@ -11,48 +11,51 @@ use std::{
 use serde_json::{Value, json};
 use strongroom_core::ports::replication::{DrMode, DrState, DrStatus};
 
-use super::site::{self, ELECTION, Error, Outcome, Site, poll, retry, strings, text};
+use super::site::{
+    self, ELECTION_TIMEOUT, FailureEffect, SiteClient, SiteError, poll, retry, strings, text,
+};
 
 /// Why the mode of a cluster was not seen to change.
-pub(super) struct Unchanged {
-    pub(super) error: Error,
+pub(super) struct ModeChangeError {
+    pub(super) error: SiteError,
     /// No attempt can have taken effect, and the cluster reports its previous mode.
     pub(super) is_certain: bool,
 }
 
 /// Sends a demotion or promotion until the cluster is in `mode`. Returns the server's warnings.
 pub(super) fn change_mode(
-    cluster: &mut Site,
+    cluster: &mut SiteClient,
     token: &str,
     (path, body): (&str, &Value),
     mode: DrMode,
     timeout: Duration,
-) -> Result<Vec<String>, Unchanged> {
+) -> Result<Vec<String>, ModeChangeError> {
     let mut may_have_changed = false;
     let response = retry(timeout, || {
         if may_have_changed && cluster.status().is_ok_and(|status| status.mode == mode) {
             return Ok(Value::Null);
         }
         let response = cluster.put(token, path, body);
-        may_have_changed |= matches!(&response, Err(error) if error.outcome == Outcome::Unknown);
+        may_have_changed |=
+            matches!(&response, Err(error) if error.outcome == FailureEffect::Unknown);
         response
     });
     let error = match response {
         Ok(response) => return Ok(strings(response.get("warnings"))),
         Err(error) => error,
     };
-    let status = retry(ELECTION, || {
+    let status = retry(ELECTION_TIMEOUT, || {
         let status = cluster.status()?;
         // A repeated request is rejected if the first one took effect, which a follower may report
         // late.
         if may_have_changed && status.mode != mode {
-            return Err(Error::unknown("the mode has not changed".to_owned()));
+            return Err(SiteError::unknown("the mode has not changed".to_owned()));
         }
         Ok(status)
     });
     match status {
         Ok(status) if status.mode == mode => Ok(Vec::new()),
-        status => Err(Unchanged {
+        status => Err(ModeChangeError {
             error,
             is_certain: status.is_ok(),
         }),
@@ -61,11 +64,11 @@ pub(super) fn change_mode(
 
 /// Waits until the secondary has every write of the demoted primary, or has been promoted.
 pub(super) fn drain(
-    (old, new): (&mut Site, &mut Site),
+    (old, new): (&mut SiteClient, &mut SiteClient),
     timeout: Duration,
     interrupted: &AtomicBool,
-) -> Result<(), Error> {
-    let is_interrupted = |_: &Error| interrupted.load(Ordering::Relaxed);
+) -> Result<(), SiteError> {
+    let is_interrupted = |_: &SiteError| interrupted.load(Ordering::Relaxed);
     poll(timeout, is_interrupted, || {
         let (demoted, secondary) = (old.status()?, new.status()?);
         let is_drained = demoted.mode == DrMode::Secondary
@@ -74,7 +77,7 @@ pub(super) fn drain(
         if is_drained || secondary.mode == DrMode::Primary {
             return Ok(());
         }
-        Err(Error::unknown(format!(
+        Err(SiteError::unknown(format!(
             "it has the log through index {} of {}; {}",
             secondary.last_remote_wal,
             demoted.last_wal,
@@ -85,12 +88,12 @@ pub(super) fn drain(
 
 /// Makes `old` a secondary of the primary `new`. The whole sequence can be repeated.
 pub(super) fn attach(
-    (old, new): (&mut Site, &mut Site),
+    (old, new): (&mut SiteClient, &mut SiteClient),
     (operator, caller): (&str, &str),
     allow_without_hsm: bool,
     timeout: Duration,
-) -> Result<(), Error> {
-    poll(timeout, Error::is_denied, || {
+) -> Result<(), SiteError> {
+    poll(timeout, SiteError::is_denied, || {
         // No other cluster has this ID, so an existing entry is from an earlier attempt.
         let seal_status = old.get(None, site::SEAL_STATUS)?;
         let cluster_id = text(&seal_status, "/cluster_id")?;
@@ -99,7 +102,7 @@ pub(super) fn attach(
         let primary = new.status()?;
         if primary.mode != DrMode::Primary {
             let why = format!("{} is not the primary", new.address);
-            return Err(Error::unknown(why));
+            return Err(SiteError::unknown(why));
         }
         if primary.secondaries.iter().any(|peer| peer.node_id == id) {
             new.put(caller, site::REVOKE_SECONDARY, &json!({ "id": id }))?;
@@ -118,15 +121,15 @@ pub(super) fn attach(
 
 /// Waits until `secondary` receives the changes of `primary`.
 pub(super) fn stream(
-    (primary, secondary): (&mut Site, &mut Site),
+    (primary, secondary): (&mut SiteClient, &mut SiteClient),
     timeout: Duration,
-) -> Result<(), Error> {
+) -> Result<(), SiteError> {
     retry(timeout, || {
         let (epoch, status) = (primary.status()?.epoch, secondary.status()?);
         if status.state == DrState::StreamWals && status.promotable && status.epoch == epoch {
             return Ok(());
         }
-        Err(Error::unknown(describe(&status)))
+        Err(SiteError::unknown(describe(&status)))
     })
 }
 

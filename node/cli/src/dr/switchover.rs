@@ -8,7 +8,7 @@ use signal_hook::{
 };
 use zeroize::Zeroizing;
 
-use super::{flags::Switchover, session::Session, site::Site};
+use super::{flags::Switchover, session::SwitchoverSession, site::SiteClient};
 use crate::{
     CliError, CommandContext, api::CliClient, connection::ServerOptions, options::RunCommand,
 };
@@ -41,11 +41,11 @@ impl RunCommand for Switchover {
             ..cx.server.clone()
         };
         let new = CliClient::new(&options, cx.environment)?;
-        let mut session = Session {
+        let mut session = SwitchoverSession {
             cx,
             flags: self,
-            old: Site::new(old),
-            new: Site::new(new),
+            old: SiteClient::new(old),
+            new: SiteClient::new(new),
             caller,
             operator: given.filter(|token| !token.is_empty()),
             policies: Vec::new(),
