@@ -14,7 +14,7 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use strongroom_kit::{Cx, Failure, Secret, lease::PROVISIONAL_LEASE_TIMEOUT, store::empty_value};
+use strongroom_kit::{Cx, Failure, Secret, store::empty_value};
 
 use crate::{
     connections::load_connection,
@@ -27,6 +27,9 @@ use crate::{
 
 /// Seconds after which a failed rotation is retried.
 const RETRY_DELAY_SECONDS: u64 = 10;
+/// Seconds after which an interrupted rotation is resumed, as by a new leader or a promoted DR
+/// secondary. One that is still in flight holds the role's lock, and is skipped.
+const RESUME_DELAY_SECONDS: u64 = 2;
 /// The stored name of the due index.
 const DUE_INDEX_FOLDER: &str = "turn";
 /// Concurrent rotations in one database: the default of `max_open_connections`.
@@ -103,10 +106,7 @@ impl StaticRotationAttempt {
     async fn commit_pending_password(&self, cx: Cx<'_>) -> Result<(), Failure> {
         let mut role = self.role.clone();
         role.account.next = Some(self.password.clone());
-        let due = role
-            .account
-            .due
-            .min(cx.now() + PROVISIONAL_LEASE_TIMEOUT.as_secs());
+        let due = role.account.due.min(cx.now() + RESUME_DELAY_SECONDS);
         store_role(cx, &self.name, role, due)?;
         cx.store.commit_now().await
     }

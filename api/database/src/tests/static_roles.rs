@@ -113,7 +113,7 @@ async fn a_schedule_replaces_the_period_and_its_window_is_kept() {
         "retried automatically",
     );
     database.sql("ACL SETUSER app on");
-    assert!(rotates_at(&mut mount, 54 * HOUR + 60).await);
+    assert!(rotates_at(&mut mount, 54 * HOUR + 2).await);
 }
 
 #[tokio::test]
