@@ -3,7 +3,8 @@
 //! The fence is in memory, so it needs neither a quorum nor the seal. Every node starts with it
 //! closed, and adopts the fence of the members that kept running. So only a start of the whole
 //! cluster, which includes every quorum recovery, waits for the secondaries. One fence
-//! [survives a restart](Fence::survives_restart), in a file of each node.
+//! [survives a restart](Fence::survives_restart), in a file of each node. So does the record that
+//! it has ended: see [`VersionedFence::after_restart`].
 
 use serde::{Deserialize, Serialize};
 
@@ -94,7 +95,7 @@ pub enum FenceEvent {
 }
 
 impl FenceEvent {
-    /// What to do after `event` could not be stored: a site that it would have demoted stops anyway.
+    /// What to do if `event` could not be stored: a site that it would have demoted stops anyway.
     #[must_use]
     pub fn after_failure_to_store(role: Role, event: Event) -> Option<Self> {
         let next = role.apply(event).ok()?.role;
@@ -185,7 +186,7 @@ impl Fence {
 /// the more restrictive one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct VersionedFence {
-    /// 0 on a node that has just started.
+    /// 0 on a node that has just started without a stored fence.
     version: u64,
     fence: Fence,
 }
@@ -197,15 +198,33 @@ impl VersionedFence {
         self.fence
     }
 
+    /// What a node starts with if it has stored this fence. One that does not survive a restart
+    /// becomes [`Fence::Starting`], ordered just before itself. That overrules a member that has
+    /// missed the change, and yields to the members that kept running.
+    #[must_use]
+    pub fn after_restart(self) -> Self {
+        if self.fence.survives_restart() || self.fence == Fence::Starting {
+            return self;
+        }
+        Self {
+            version: self.version.saturating_sub(1),
+            fence: Fence::Starting,
+        }
+    }
+
     /// The fence after `event`. The clock orders it after changes that this node has missed.
     #[must_use]
     pub fn apply(self, event: FenceEvent, now_ms: u64) -> Self {
         match self.fence.apply(event) {
             fence if fence == self.fence => self,
             // An old member says nothing about what the others have decided.
-            fence if event == FenceEvent::MemberWithoutFence => Self { version: 1, fence },
+            fence if event == FenceEvent::MemberWithoutFence => Self {
+                version: self.version.saturating_add(1),
+                fence,
+            },
             fence => Self {
-                version: now_ms.max(self.version.saturating_add(1)),
+                // Leaves a version free for `after_restart`.
+                version: now_ms.max(self.version.saturating_add(2)),
                 fence,
             },
         }
@@ -266,6 +285,21 @@ mod tests {
         ] {
             let actual = fence.apply(event) == Fence::Lifted;
             assert_eq!(actual, is_lifted, "{fence:?}, {event:?}");
+        }
+    }
+
+    #[test]
+    fn a_member_that_missed_a_resume_yields_after_a_cold_start_whatever_the_clock() {
+        let ahead = VersionedFence::default().apply(FenceEvent::SecondaryAhead, 100);
+        for now_ms in [0, 100, 101, 200] {
+            let resumed = ahead.apply(FenceEvent::Lift, now_ms);
+            let started = resumed.after_restart();
+            assert_eq!(started.max(ahead.after_restart()).fence(), Fence::Starting);
+            assert_eq!(started.after_restart(), started);
+            assert_eq!(started.max(resumed), resumed, "a rolling restart");
+            for event in [FenceEvent::SecondaryAhead, FenceEvent::MemberWithoutFence] {
+                assert!(started.apply(event, 0) > started, "{event:?}");
+            }
         }
     }
 

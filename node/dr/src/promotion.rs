@@ -79,7 +79,7 @@ pub struct Stream {
     pub is_different: bool,
     /// The primary has announced that its changes will end.
     pub will_end: bool,
-    /// The time through which all changes are stored, by the slower of the two sites' clocks.
+    /// The time through which all changes are stored, by this site's clock.
     pub stored_through_ms: Option<u64>,
     /// Since when the site has been waiting for a message. `None`: it is storing one.
     pub waiting_since_ms: Option<u64>,
@@ -145,9 +145,8 @@ pub enum Obstacle {
     PrimaryFailing(String),
     /// The stream has not reached the beginning of the request.
     #[error(
-        "the primary is running, and this cluster has not caught up with it; check that the \
-         clocks of both sites agree, and try again when the status has the state stream-wals and \
-         a low lag_ms"
+        "the primary is running, and this cluster has not caught up with it; try again when the \
+         status has the state stream-wals and a low lag_ms"
     )]
     Behind,
     /// See [`Stream::is_ahead`].

@@ -14,7 +14,7 @@ use super::{
     credentials::{self, ActivationToken},
     dial::{self, MAX_ADDRESSES},
     error::{MembershipError, Refusal, ReplicationError},
-    membership::{Proof, is_current_primary},
+    membership::{MembershipProof, is_current_primary},
     operations::Operation,
     position::{self, Position},
     probe::{self, PROBE_TIMEOUT},
@@ -78,7 +78,10 @@ impl Operation {
 
     /// Has the primary of a redeemed token prove its membership. `None`: this cluster already
     /// follows it.
-    async fn request_proof(&self, upstream: &Upstream) -> Result<Option<Proof>, ClusterError> {
+    async fn request_proof(
+        &self,
+        upstream: &Upstream,
+    ) -> Result<Option<MembershipProof>, ClusterError> {
         let state = self.active.keys.replication();
         if is_current_primary(&state, upstream) {
             return Ok(None);
@@ -93,7 +96,7 @@ impl Operation {
         };
         let until = self.deadline.min(Instant::now() + LEADER_TIMEOUT);
         let why = loop {
-            let request = Box::pin(Proof::request(upstream, &hello));
+            let request = Box::pin(MembershipProof::request(upstream, &hello));
             match tokio::time::timeout_at(self.deadline.into(), request).await {
                 Ok(Ok(proof)) => return Ok(Some(proof)),
                 Ok(Err(ReplicationError::NeedsFullCopy(_))) if !hello.wants_full_copy => {

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// One session's changes.
-pub(super) struct Applier<'a> {
+pub(super) struct ChangeApplier<'a> {
     dr: &'a Replication,
     active: Arc<ActiveCore>,
     upstream: &'a Upstream,
@@ -38,7 +38,7 @@ pub(super) struct Applier<'a> {
     keys: Option<PrimaryKeys>,
 }
 
-impl<'a> Applier<'a> {
+impl<'a> ChangeApplier<'a> {
     pub(super) fn new(
         dr: &'a Replication,
         active: Arc<ActiveCore>,
@@ -56,7 +56,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Takes over what is new in the primary's keys.
-    pub(super) async fn keys(&mut self, keys: PrimaryKeys) -> Result<(), ReplicationError> {
+    pub(super) async fn apply_keys(&mut self, keys: PrimaryKeys) -> Result<(), ReplicationError> {
         let dr = self.dr;
         let opened = {
             let _guard = dr.key_store.update_lock.lock().await;
@@ -89,7 +89,10 @@ impl<'a> Applier<'a> {
     }
 
     /// Stores `changes`, and returns the point that the copy has reached.
-    pub(super) async fn changes(&mut self, changes: Changes) -> Result<Point, ReplicationError> {
+    pub(super) async fn apply_changes(
+        &mut self,
+        changes: Changes,
+    ) -> Result<Point, ReplicationError> {
         if self.keys.is_none() {
             return Err(ProtocolError::ChangesBeforeKeys.into());
         }
@@ -103,7 +106,13 @@ impl<'a> Applier<'a> {
         }
         let (mut rows, mut commands) = (Vec::new(), Vec::new());
         for mut command in changes.commands {
-            commands.push((command.rows.len(), command.index, command.time_ms));
+            let point = Point {
+                timeline: through.timeline.clone(),
+                index: command.index,
+                time_ms: command.time_ms,
+                ..Point::default()
+            };
+            commands.push((command.rows.len(), point));
             rows.append(&mut command.rows);
         }
         if rows.iter().any(|row| self.local.contains(&row.key)) {
@@ -124,22 +133,19 @@ impl<'a> Applier<'a> {
             Err(error) => return Err(error),
         };
         let (mut batch, mut bytes, mut last) = (Vec::new(), 0, None);
-        for (count, index, time_ms) in commands {
+        for (count, command_end) in commands {
             let command: Vec<_> = effects.by_ref().take(count).collect();
             let more: usize = command.iter().map(size_of).sum();
-            if let Some(point) = last.filter(|_| bytes + more > 2 * BATCH_BYTES) {
+            if let Some(point) = last
+                && bytes + more > 2 * BATCH_BYTES
+            {
                 self.commit(layers, std::mem::take(&mut batch), point, in_use.since)
                     .await?;
                 bytes = 0;
             }
             bytes += more;
             batch.extend(command);
-            last = Some(Point {
-                timeline: through.timeline.clone(),
-                index,
-                time_ms,
-                ..Point::default()
-            });
+            last = Some(command_end);
         }
         let stored = &self.position.point;
         if !batch.is_empty()
@@ -193,7 +199,7 @@ impl<'a> Applier<'a> {
         fail_point("dr-applied");
         self.position = Position {
             point,
-            written_at: applied.index,
+            mod_index: applied.index,
             is_own: false,
         };
         Ok(())

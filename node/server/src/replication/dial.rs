@@ -17,7 +17,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::{
     credentials::{self, PRIMARY_NAME},
-    error::{FullCopyReason, ProtocolError, Refusal, ReplicationError, internal},
+    error::{ProtocolError, Refusal, ReplicationError, internal},
     protection::{self, has_hsm},
     state::Replication,
     wire::{self, Addresses, Down, DownMessage, Hello, Purpose, Welcome},
@@ -143,12 +143,5 @@ pub(super) async fn receive(
     limit: Duration,
 ) -> Result<Down, ReplicationError> {
     let message: DownMessage = wire::receive_large(connection, limit).await?;
-    match message.down {
-        None => Err(ProtocolError::UnknownMessage.into()),
-        Some(Down::NotLeader(_)) => Err(ReplicationError::PeerNotLeader),
-        Some(Down::Refused(why)) => Err(Refusal::ByPrimary(why).into()),
-        Some(Down::Failed(why)) => Err(ReplicationError::OnPrimary(why)),
-        Some(Down::NeedsFullCopy(why)) => Err(FullCopyReason::ByPrimary(why).into()),
-        Some(down) => Ok(down),
-    }
+    message.into_result()
 }

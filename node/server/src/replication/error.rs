@@ -13,9 +13,6 @@ use strongroom_seal::hsm::HsmError;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
-/// The primary sends this failure as text, by which the secondary recognizes it.
-pub(super) const SECONDARY_AHEAD: &str = "this secondary has writes that the primary has lost";
-
 /// A request that a retry would not change. Nothing was stored.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
@@ -175,7 +172,7 @@ pub(crate) enum ProtocolError {
     IncompleteCopy,
 }
 
-/// A retry may succeed, except after `Refused` and `NeedsFullCopy`.
+/// A retry may succeed, except after `Refused`, `NeedsFullCopy` and `SecondaryAhead`.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReplicationError {
     #[error(transparent)]
@@ -239,8 +236,8 @@ pub(crate) enum ReplicationError {
 
     // An operator must act.
     #[error(
-        "{SECONDARY_AHEAD}, so the primary is fenced; follow the recommended_action in the \
-         primary's status"
+        "this secondary has writes that the primary has lost, so the primary is fenced; follow the \
+         recommended_action in the primary's status"
     )]
     SecondaryAhead,
     #[error(
@@ -275,7 +272,10 @@ pub(crate) enum ReplicationError {
 impl ReplicationError {
     /// Whether the same request may succeed later, or at another node.
     pub(super) fn is_transient(&self) -> bool {
-        !matches!(self, Self::Refused(_) | Self::NeedsFullCopy(_))
+        !matches!(
+            self,
+            Self::Refused(_) | Self::NeedsFullCopy(_) | Self::SecondaryAhead
+        )
     }
 }
 

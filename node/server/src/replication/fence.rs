@@ -18,12 +18,13 @@ use strongroom_base::{
 };
 use strongroom_dr::{Fence, FenceCause, FenceEvent, Mode, VersionedFence};
 
-use super::state::Replication;
+use super::{links::wall_time, state::Replication};
 use crate::net::member_call::{self, MemberCallError};
 
 /// The name of the call between members.
 pub(crate) const CALL: &str = "dr-fence";
-/// In the data directory, while the fence is one that [survives a restart](Fence::survives_restart).
+/// In the data directory: the last fence that [survives a restart](Fence::survives_restart), or the
+/// record that it has ended.
 const FILE: &str = "dr-fence.json";
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -79,6 +80,11 @@ pub(crate) fn exchange(dr: &Replication, theirs: VersionedFence) -> VersionedFen
 
 /// Returns whether the fence has changed.
 fn update(dr: &Replication, next: impl FnOnce(VersionedFence) -> VersionedFence) -> bool {
+    let dir = &dr.host.config.storage.path;
+    // Before any change, because a member may call before `run` has started.
+    dr.links.fence.load_once.call_once(|| {
+        dr.links.fence.current.send_replace(load(dir));
+    });
     let before = cause(dr);
     let has_changed = dr.links.fence.current.send_if_modified(|own| {
         let next = next(*own);
@@ -87,7 +93,7 @@ fn update(dr: &Replication, next: impl FnOnce(VersionedFence) -> VersionedFence)
         if previous != next
             && (previous.fence().survives_restart() || next.fence().survives_restart())
         {
-            store(&dr.host.config.storage.path, next);
+            store(dir, next);
         }
         previous != next
     });
@@ -99,32 +105,25 @@ fn update(dr: &Replication, next: impl FnOnce(VersionedFence) -> VersionedFence)
     has_changed
 }
 
-/// Writes or removes [`FILE`]. The fence in memory does not depend on the result.
+/// Writes [`FILE`]. The fence in memory does not depend on the result.
 fn store(dir: &Path, fence: VersionedFence) {
     let path = dir.join(FILE);
-    let stored = if fence.fence().survives_restart() {
-        serde_json::to_vec(&fence)
-            .map_err(io::Error::from)
-            .and_then(|json| files::write_atomically(&path, &json, WriteMode::Replace))
-    } else {
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed.and_then(|()| files::sync_dir(dir)),
-        }
-    };
+    let stored = serde_json::to_vec(&fence.after_restart())
+        .map_err(io::Error::from)
+        .and_then(|json| files::write_atomically(&path, &json, WriteMode::Replace));
     if let Err(error) = stored {
         tracing::error!(%error, path = %path.display(), "storing the DR fence failed");
     }
 }
 
 /// The fence in [`FILE`]. One that cannot be read still fences, but yields to any later change.
-fn load(dir: &Path) -> Option<VersionedFence> {
+fn load(dir: &Path) -> VersionedFence {
     let stored = match fs::read(dir.join(FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Some(VersionedFence::default()),
         Err(_) => None,
         Ok(json) => serde_json::from_slice(&json).ok(),
     };
-    Some(stored.unwrap_or_else(|| VersionedFence::default().apply(FenceEvent::SecondaryAhead, 0)))
+    stored.unwrap_or_else(|| VersionedFence::default().apply(FenceEvent::SecondaryAhead, 0))
 }
 
 async fn exchange_with_members(dr: &Replication) {
@@ -164,14 +163,15 @@ pub(super) async fn check(dr: &Replication) {
     if active.keys.catch_up().await.is_err() {
         return;
     }
-    let (state, now_ms) = (active.keys.replication(), clock::now_ms());
+    let state = active.keys.replication();
+    let now = wall_time();
     let connected = state.activated().filter(|(_, known)| {
         dr.links
-            .secondary(&known.certificate, |link| link.is_following(now_ms))
+            .secondary(&known.certificate, |link| link.is_following(now))
     });
     let promoted = state.activated().filter(|(_, known)| {
         dr.links
-            .secondary(&known.certificate, |link| link.is_promoted(now_ms))
+            .secondary(&known.certificate, |link| link.is_promoted(now))
     });
     let (since, limit) = (
         dr.links.fence.waiting_since.get(),
@@ -191,14 +191,8 @@ pub(super) async fn check(dr: &Replication) {
 
 /// Runs while the node is unsealed.
 pub(super) async fn run(dr: &Replication) {
-    let dir = &dr.host.config.storage.path;
-    if let Some(stored) = load(dir) {
-        // A member may already have sent a later fence.
-        let newest = exchange(dr, stored);
-        if newest != stored {
-            store(dir, newest);
-        }
-    }
+    // Loads the stored fence.
+    update(dr, |own| own);
     let mut has_warned = false;
     loop {
         let Some(active) = dr.serving.active_core() else {
@@ -237,12 +231,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let ahead = VersionedFence::default().apply(FenceEvent::SecondaryAhead, 5);
         store(dir.path(), ahead);
-        assert_eq!(load(dir.path()), Some(ahead));
+        assert_eq!(load(dir.path()), ahead);
 
         fs::write(dir.path().join(FILE), "damaged").unwrap();
-        assert_eq!(load(dir.path()).unwrap().fence(), Fence::SecondaryAhead);
+        assert_eq!(load(dir.path()).fence(), Fence::SecondaryAhead);
 
         store(dir.path(), ahead.apply(FenceEvent::Lift, 6));
-        assert_eq!(load(dir.path()), None);
+        assert_eq!(load(dir.path()).max(ahead).fence(), Fence::Starting);
     }
 }

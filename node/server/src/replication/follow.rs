@@ -4,15 +4,15 @@
 use std::{sync::Arc, time::Duration};
 
 use strongroom_base::{clock, errors::format_chain};
-use strongroom_kit::Feature;
+use strongroom_kit::{Feature, backoff::backoff_delay};
 
 use super::{
-    apply::Applier,
+    apply::ChangeApplier,
     dial::{self, Connection},
     error::{ProtocolError, ReplicationError, internal},
     full_copy::FullCopy,
     history,
-    links::Uplink,
+    links::{CopyFreshness, LinkToPrimary, wall_time},
     measure,
     position::Position,
     primary_keys::PrimaryKeys,
@@ -30,7 +30,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A full copy that fails is costly for both clusters.
 const MAX_COPY_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Several [heartbeats](wire::HEARTBEAT).
-const SILENCE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Clears the status when the task is stopped.
 struct Follower<'f> {
@@ -42,13 +42,11 @@ struct Follower<'f> {
     has_progressed: bool,
     /// What the primary was told of this cluster's seal.
     has_hsm: bool,
-    /// The stored result of the last verification has been read.
-    has_loaded_verification: bool,
 }
 
 impl Drop for Follower<'_> {
     fn drop(&mut self) {
-        *self.dr.links.primary() = Uplink::default();
+        *self.dr.links.primary() = LinkToPrimary::default();
     }
 }
 
@@ -60,18 +58,17 @@ pub(super) async fn run(dr: Arc<Replication>, upstream: Upstream) {
         wants_full_copy: false,
         has_progressed: false,
         has_hsm: false,
-        has_loaded_verification: false,
     };
-    let mut pause = MIN_RETRY_DELAY;
+    let mut delay = MIN_RETRY_DELAY;
     loop {
         let ended = Box::pin(follower.session()).await;
-        let longest = follower.record(&ended);
-        pause = if ended.is_ok() || std::mem::take(&mut follower.has_progressed) {
+        let max_delay = follower.record(&ended);
+        delay = if ended.is_ok() || std::mem::take(&mut follower.has_progressed) {
             MIN_RETRY_DELAY
         } else {
-            (pause * 2).min(longest)
+            backoff_delay(delay, max_delay, 1)
         };
-        tokio::time::sleep(jittered(pause)).await;
+        tokio::time::sleep(jittered(delay)).await;
     }
 }
 
@@ -80,6 +77,7 @@ impl Follower<'_> {
     fn record(&mut self, ended: &Result<(), ReplicationError>) -> Duration {
         let mut link = self.dr.links.primary();
         link.is_connected = false;
+        link.is_ahead = matches!(ended, Err(ReplicationError::SecondaryAhead));
         let was_copying = link.copied_rows.take().is_some_and(|rows| rows > 0);
         match ended {
             Ok(()) => {}
@@ -115,9 +113,7 @@ impl Follower<'_> {
             .as_ref()
             .filter(|_| state.follows(self.upstream));
         let upstream = upstream.ok_or(ReplicationError::NotFollowing)?;
-        if !std::mem::replace(&mut self.has_loaded_verification, true) {
-            Box::pin(verification::load(dr, &active, upstream)).await;
-        }
+        Box::pin(verification::load(dr, &active, upstream)).await;
         let verification = dr.links.primary().verification.clone();
         let mut position = Position::load(&dr.cluster.raft).await?;
         if let Some(Position { point, .. }) = &mut position {
@@ -132,6 +128,7 @@ impl Follower<'_> {
         };
         self.has_hsm = hello.has_hsm;
         let (mut connection, welcome) = dial::dial(upstream, &hello).await?;
+        dr.links.primary().is_ahead = false;
         dr.links.primary().node = welcome.node.unwrap_or_default();
         let mut name = replaced::name_of(position.as_ref(), upstream);
         if verification.needs_full_copy {
@@ -151,12 +148,12 @@ impl Follower<'_> {
             Box::pin(self.copy(&mut connection)).await?;
             self.wants_full_copy = false;
             let mut link = dr.links.primary();
-            link.reached = None;
+            link.freshness = None;
             link.verification.note_full_copy();
             return Ok(());
         }
         let position = position.ok_or(ProtocolError::UnexpectedMessage)?;
-        let applier = Applier::new(dr, Arc::clone(&active), self.upstream, position)?;
+        let applier = ChangeApplier::new(dr, Arc::clone(&active), self.upstream, position)?;
         let verifier = SecondaryVerifier::new(dr, active, self.upstream);
         Box::pin(self.stream(&mut connection, applier, verifier)).await
     }
@@ -165,7 +162,7 @@ impl Follower<'_> {
     async fn stream(
         &mut self,
         connection: &mut Connection,
-        mut applier: Applier<'_>,
+        mut applier: ChangeApplier<'_>,
         mut verifier: SecondaryVerifier<'_>,
     ) -> Result<(), ReplicationError> {
         let mut index = 0;
@@ -173,18 +170,20 @@ impl Follower<'_> {
             let mut wants_verification = false;
             match self.next(connection, index).await? {
                 Down::Keys(keys) => {
-                    Box::pin(applier.keys(self.open(keys, connection)?)).await?;
+                    Box::pin(applier.apply_keys(self.open(keys, connection)?)).await?;
                     continue;
                 }
                 Down::Changes(changes) => {
                     wants_verification = changes.wants_verification;
-                    let reached = Box::pin(applier.changes(changes)).await?;
+                    let clock_offset_ms = changes.clock_offset_ms;
+                    let reached = Box::pin(applier.apply_changes(changes)).await?;
                     index = reached.index;
                     let mut link = self.dr.links.primary();
                     if !std::mem::take(&mut link.error).is_empty() {
                         tracing::info!("DR replication has resumed");
                     }
-                    link.reached = Some((reached, clock::now_ms()));
+                    link.freshness =
+                        Some(CopyFreshness::new(&reached, clock_offset_ms, wall_time()));
                     self.has_progressed = true;
                 }
                 Down::Verify(point) => Box::pin(verifier.start_scan(&point)).await,
@@ -200,7 +199,7 @@ impl Follower<'_> {
             }
             if Box::pin(verifier.poll(wants_verification)).await == Some(Comparison::Different) {
                 // Tells the primary now, because saving the data may take long.
-                return wire::send(connection, self.ack(index), SILENCE).await;
+                return wire::send(connection, self.ack(index), IDLE_TIMEOUT).await;
             }
         }
     }
@@ -210,6 +209,7 @@ impl Follower<'_> {
         Ack {
             index,
             verification: Some(report),
+            time_ms: clock::now_ms(),
         }
     }
 
@@ -242,10 +242,11 @@ impl Follower<'_> {
         loop {
             dial::check_seal(&self.dr.key_store, self.has_hsm)?;
             // What has arrived may say why the primary has closed the connection.
-            let sent = wire::send(connection, self.ack(index), SILENCE).await;
-            let message = dial::receive(connection, SILENCE).await?;
+            let sent = wire::send(connection, self.ack(index), IDLE_TIMEOUT).await;
+            let message = dial::receive(connection, IDLE_TIMEOUT).await?;
             let mut link = self.dr.links.primary();
-            (link.is_connected, link.heard_ms) = (sent.is_ok(), clock::now_ms());
+            link.is_connected = sent.is_ok();
+            link.last_message_at = wall_time();
             if let Down::Keys(keys) = &message {
                 link.is_demoted = keys.is_demoted;
                 link.verification.is_supported = keys.level >= Feature::ReplicationGuards.level();

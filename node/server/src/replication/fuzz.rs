@@ -6,7 +6,7 @@ use std::io::Cursor;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _};
 use prost::Message;
-use strongroom_kit::Secret;
+use strongroom_kit::{Secret, time::UnixMillis};
 use strongroom_seal::{
     barrier::term_of,
     keyring::{Keyring, RootKey},
@@ -14,7 +14,8 @@ use strongroom_seal::{
 
 use super::{
     credentials::{ActivationToken, TOKEN_PREFIX},
-    position::{self, Relation},
+    links::LinkToSecondary,
+    position::{self, HistoryRelation},
     protection,
     verification_state::Comparison,
     wire::{
@@ -109,7 +110,7 @@ fn check_hellos(input: &[u8]) -> bool {
         protection::reported(&hello);
         let head = point();
         // A primary never continues from a point that it has not reached.
-        if let Relation::At(index) = position::relate(hello.position.as_ref(), &head, None) {
+        if let HistoryRelation::At(index) = position::relate(hello.position.as_ref(), &head, None) {
             assert!(index <= head.index && hello.position.unwrap().timeline == head.timeline);
         }
     })
@@ -124,12 +125,14 @@ fn ack_seeds() -> Vec<Vec<u8>> {
     let acks = [None, Some(report)].map(|verification| Ack {
         index: 50,
         verification,
+        time_ms: 1_800_000_000_000,
     });
     vec![stream_of(acks)]
 }
 
 fn check_acks(input: &[u8]) -> bool {
     check_stream(input, |ack: Ack| {
+        LinkToSecondary::default().acknowledge(ack.clone(), UnixMillis(point().time_ms));
         let report = ack.verification.unwrap_or_default();
         // The status formats them.
         drop([report.verified_ms, report.mismatch_ms].map(strongroom_base::clock::rfc3339));
@@ -167,6 +170,7 @@ fn down_seeds() -> Vec<Vec<u8>> {
         commands: vec![rows.clone()],
         through: Some(point()),
         wants_verification: true,
+        clock_offset_ms: -5,
     };
     let copied = Copied {
         at: Some(point()),
@@ -185,20 +189,24 @@ fn down_seeds() -> Vec<Vec<u8>> {
 }
 
 fn check_downs(input: &[u8]) -> bool {
-    check_stream(input, |message: DownMessage| match message.down {
-        Some(Down::Keys(keys)) => drop(Keyring::decrypt(&transit_key(), &keys.keyring)),
-        Some(Down::Changes(changes)) => {
-            for row in changes.commands.iter().flat_map(|command| &command.rows) {
-                assert!(term_of(&row.value).is_none() || row.value.len() >= 4);
+    check_stream(input, |message: DownMessage| {
+        match message.into_result().ok() {
+            Some(Down::Keys(keys)) => drop(Keyring::decrypt(&transit_key(), &keys.keyring)),
+            Some(Down::Changes(changes)) => {
+                for row in changes.commands.iter().flat_map(|command| &command.rows) {
+                    assert!(term_of(&row.value).is_none() || row.value.len() >= 4);
+                }
             }
+            Some(Down::Digest(theirs)) => match Comparison::of(&theirs, &digest()) {
+                Comparison::Equal => assert_eq!(theirs, digest()),
+                // Only a complete digest may cause a full copy.
+                Comparison::Different => {
+                    assert!(theirs.error.is_empty() && theirs.sha256.len() == 32)
+                }
+                Comparison::Failed(why) => assert!(!why.is_empty()),
+            },
+            Some(_) | None => {}
         }
-        Some(Down::Digest(theirs)) => match Comparison::of(&theirs, &digest()) {
-            Comparison::Equal => assert_eq!(theirs, digest()),
-            // Only a complete digest may cause a full copy.
-            Comparison::Different => assert!(theirs.error.is_empty() && theirs.sha256.len() == 32),
-            Comparison::Failed(why) => assert!(!why.is_empty()),
-        },
-        Some(_) | None => {}
     })
 }
 

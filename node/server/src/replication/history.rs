@@ -3,7 +3,10 @@
 //!
 //! A [`Point`] therefore carries a hash of the log at its index. A point from version 0.2.0, or one
 //! that was stored below feature level 3, has none, and only the times of the changes can tell.
+//!
+//! Invariant: a log that cannot be read is an error, never a match.
 
+use strongroom_backup::timeline::TimelineId;
 use strongroom_base::clock;
 use strongroom_raft::{ChangesError, Raft, is_safeguard_disabled};
 
@@ -14,7 +17,7 @@ const LOOK_BACK: u64 = 16;
 
 /// Sets the hash of a point on this cluster's own timeline, unless the log no longer has it.
 pub(super) async fn add_hash(raft: &Raft, point: &mut Point) -> Result<(), ChangesError> {
-    if point.log_hash.is_empty() && point.timeline == hex::encode(raft.state().timeline()) {
+    if point.log_hash.is_empty() && point.is_on(&TimelineId::of(&raft.state())) {
         point.log_hash = hash_at(raft, point.index).await?;
     }
     Ok(())
@@ -34,40 +37,83 @@ pub(super) async fn has_diverged(raft: &Raft, point: &Point) -> Result<bool, Cha
     }
     let own = hash_at(raft, point.index).await?;
     if own.is_empty() || point.log_hash.is_empty() {
-        return Ok(was_written_later(raft, point).await);
+        return was_written_later(raft, point).await;
     }
     Ok(own != point.log_hash)
 }
 
 /// Whether `point`, which is on an earlier timeline, is in this cluster's log or older than it. The
 /// secondary is then behind, and must not be promoted in this cluster's place.
-pub(super) async fn is_in_past(raft: &Raft, point: &Point) -> bool {
+pub(super) async fn is_in_past(raft: &Raft, point: &Point) -> Result<bool, ChangesError> {
     if point.index >= raft.state().applied() {
-        return false;
+        return Ok(false);
     }
-    let is_on_timeline = match raft.changes(point.index, 0).await {
-        Ok(next) => hex::encode(next.timeline) == point.timeline,
+    let next = raft.changes(point.index, 0).await;
+    let timeline = next.map(|next| next.timeline.into());
+    log_covers(point, timeline, hash_at(raft, point.index).await)
+}
+
+/// Decides [`is_in_past`] from the timeline and the hash that were read at the point's index.
+fn log_covers(
+    point: &Point,
+    timeline: Result<TimelineId, ChangesError>,
+    hash: Result<String, ChangesError>,
+) -> Result<bool, ChangesError> {
+    let is_on_timeline = match timeline {
+        Ok(timeline) => point.is_on(&timeline),
         // The next entry starts a timeline.
         Err(ChangesError::Forked) => true,
         // A recovery purges nothing, so this cluster has many later entries.
-        Err(ChangesError::Unavailable) => return true,
-        Err(ChangesError::Failed(_)) => false,
+        Err(ChangesError::Unavailable) => return Ok(true),
+        Err(error @ ChangesError::Failed(_)) => return Err(error),
     };
-    let own = hash_at(raft, point.index).await.unwrap_or_default();
-    is_on_timeline && (own.is_empty() || point.log_hash.is_empty() || own == point.log_hash)
+    let hash = hash?;
+    Ok(is_on_timeline && (hash.is_empty() || point.log_hash.is_empty() || hash == point.log_hash))
 }
 
 /// Whether the last change through `point` is newer than the point itself.
-async fn was_written_later(raft: &Raft, point: &Point) -> bool {
+async fn was_written_later(raft: &Raft, point: &Point) -> Result<bool, ChangesError> {
     for after in (point.index.saturating_sub(LOOK_BACK)..point.index).rev() {
-        let Ok(entry) = raft.changes(after, 0).await else {
-            return false;
+        let entry = match raft.changes(after, 0).await {
+            Ok(entry) => entry,
+            Err(ChangesError::Unavailable | ChangesError::Forked) => break,
+            Err(error @ ChangesError::Failed(_)) => return Err(error),
         };
         if let Some(change) = entry.changes.first().filter(|change| change.time_ms > 0) {
             // A time in the future is from a wrong clock, and would cause one full copy after
             // another.
-            return change.time_ms > point.time_ms && change.time_ms <= clock::now_ms();
+            return Ok(change.time_ms > point.time_ms && change.time_ms <= clock::now_ms());
         }
     }
-    false
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_read_of_the_log_is_not_a_match() {
+        let timeline = |byte: u8| TimelineId::from([byte; 16]);
+        let point = Point {
+            timeline: timeline(1).to_string(),
+            log_hash: "01".to_owned(),
+            ..Point::default()
+        };
+        let failed = || ChangesError::Failed("I/O error".to_owned());
+        for (timeline, hash, expected) in [
+            (Ok(timeline(1)), Ok("01"), Ok(true)),
+            (Ok(timeline(1)), Ok("02"), Ok(false)),
+            (Ok(timeline(2)), Ok("01"), Ok(false)),
+            (Err(ChangesError::Forked), Ok("01"), Ok(true)),
+            (Err(ChangesError::Unavailable), Ok(""), Ok(true)),
+            (Ok(timeline(1)), Err(failed()), Err(failed())),
+            (Err(failed()), Ok("01"), Err(failed())),
+        ] {
+            assert_eq!(
+                log_covers(&point, timeline, hash.map(str::to_owned)),
+                expected
+            );
+        }
+    }
 }

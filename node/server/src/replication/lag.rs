@@ -1,52 +1,136 @@
 //! How far a primary's secondaries are behind, and how much of its log they need.
 //!
 //! The leader stores their positions periodically, so that every node holds the log for a secondary
-//! that is disconnected.
+//! that is disconnected, and the next leader knows whether it has a copy and the recovery keys.
 
-use std::{collections::BTreeMap, time::Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use serde::{Deserialize, Serialize};
-use strongroom_base::clock;
+use strongroom_backup::timeline::TimelineId;
 use strongroom_core::{
     request_id::RequestId,
     storage::{Batch, Layer, Storage},
 };
+use strongroom_kit::{Feature, time::UnixMillis};
 use strongroom_raft::Raft;
+use strongroom_seal::barrier::core_key;
 
 use super::{
     error::{ReplicationError, internal},
+    links::{Backlog, LinkToSecondary, wall_time},
     position::Position,
     state::Replication,
 };
-use crate::{handles::ActiveCore, keys::core_parameters::COMMIT_TIMEOUT};
+use crate::{
+    handles::ActiveCore,
+    keys::{bundle::RECOVERY_KEY, core_parameters::COMMIT_TIMEOUT},
+};
 
 const PATH: &str = "core/replication/confirmed";
 /// A position is stored again when it has advanced by this many log entries.
 const STORED_EVERY: u64 = 4096;
 /// How long the log is held after a promotion, so that the other clusters can follow without a full
 /// copy.
-const FORK_HELD_MS: u64 = 3600 * 1000;
+const FORK_HOLD: Duration = Duration::from_secs(3600);
 /// How much of the log is read to find the oldest change that a secondary lacks.
 const PEEK_BYTES: usize = 4 << 10;
 
+/// The stored positions of the secondaries, by the fingerprints of their certificates.
 #[derive(Default, Serialize, Deserialize)]
 struct Confirmed {
-    timeline: String,
-    /// By the fingerprint of the secondary's certificate.
+    timeline: TimelineId,
     indexes: BTreeMap<String, u64>,
+    /// Those whose index is that of an incomplete full copy. `None` below feature level 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    copying: Option<Vec<String>>,
 }
 
-async fn load(
-    storage: &Storage,
-    timeline: &str,
-) -> Result<BTreeMap<String, u64>, ReplicationError> {
-    let Some(stored) = storage.get(PATH, Layer::Barrier).await.map_err(internal)? else {
-        return Ok(BTreeMap::new());
-    };
-    let confirmed: Confirmed = serde_json::from_slice(&stored.value).map_err(internal)?;
-    Ok(Some(confirmed.indexes)
-        .filter(|_| confirmed.timeline == timeline)
-        .unwrap_or_default())
+impl Confirmed {
+    /// 0 if there is none.
+    fn index(&self, certificate: &str) -> u64 {
+        self.indexes.get(certificate).copied().unwrap_or_default()
+    }
+
+    fn is_copying(&self, certificate: &str) -> bool {
+        self.copying.iter().flatten().any(|it| it == certificate)
+    }
+
+    fn insert(&mut self, certificate: &str, link: &LinkToSecondary) {
+        let index = link.confirmed.max(link.full_copy_index);
+        if index > 0 {
+            self.indexes.insert(certificate.to_owned(), index);
+        }
+        if let Some(copying) = &mut self.copying
+            && link.confirmed < index
+        {
+            copying.push(certificate.to_owned());
+        }
+    }
+
+    /// Gives a link without a session its stored position, unless it has a later one.
+    fn restore(&self, certificate: &str, link: &mut LinkToSecondary) {
+        link.set_timeline(&self.timeline);
+        if link.is_connected() {
+            return;
+        }
+        let index = self.index(certificate);
+        if self.is_copying(certificate) {
+            link.full_copy_index = link.full_copy_index.max(index);
+        } else if index > link.full_copy_index
+            || (index == link.full_copy_index && self.copying.is_some())
+        {
+            link.confirmed = link.confirmed.max(index);
+        }
+    }
+
+    /// Whether the next leader would hold too much log with `stored`, or report a wrong status.
+    fn must_replace(&self, stored: &Self, recovery_key_index: u64) -> bool {
+        self.indexes.iter().any(|(certificate, &index)| {
+            let old = stored.index(certificate);
+            old == 0
+                || index >= old.saturating_add(STORED_EVERY)
+                || (old < recovery_key_index && recovery_key_index <= index)
+                || self.is_copying(certificate) != stored.is_copying(certificate)
+        })
+    }
+}
+
+/// The stored positions on the current timeline.
+async fn load(raft: &Raft, storage: &Storage) -> Result<Confirmed, ReplicationError> {
+    let timeline = TimelineId::of(&raft.state());
+    if let Some(entry) = storage.get(PATH, Layer::Barrier).await.map_err(internal)? {
+        let stored: Confirmed = serde_json::from_slice(&entry.value).map_err(internal)?;
+        if stored.timeline == timeline {
+            return Ok(stored);
+        }
+    }
+    Ok(Confirmed {
+        timeline,
+        ..Confirmed::default()
+    })
+}
+
+/// The log index that a secondary must have confirmed to have the current recovery key.
+pub(super) async fn recovery_key_index(raft: &Raft) -> Result<u64, ReplicationError> {
+    let index = raft.mod_index(&core_key(RECOVERY_KEY)).await;
+    Ok(index.map_err(internal)?.unwrap_or_default())
+}
+
+/// Gives the links to disconnected secondaries their stored positions.
+pub(super) async fn restore_positions(
+    dr: &Replication,
+    active: &ActiveCore,
+) -> Result<(), ReplicationError> {
+    let stored = load(&dr.cluster.raft, active.core.storage()).await?;
+    for (_, known) in active.keys.replication().activated() {
+        let certificate = &known.certificate;
+        dr.links
+            .secondary(certificate, |link| stored.restore(certificate, link));
+    }
+    Ok(())
 }
 
 /// Whether a secondary has been sent data of the current timeline.
@@ -54,8 +138,7 @@ pub(super) async fn has_replicated(
     raft: &Raft,
     storage: &Storage,
 ) -> Result<bool, ReplicationError> {
-    let indexes = load(storage, &hex::encode(raft.state().timeline())).await?;
-    Ok(!indexes.is_empty())
+    Ok(!load(raft, storage).await?.indexes.is_empty())
 }
 
 /// Updates the links to the secondaries. Returns the index after which they need the log.
@@ -72,54 +155,48 @@ pub(super) async fn update(
         return Ok(None);
     }
     let position = Position::load(raft).await?;
-    let is_recent =
-        |fork: &&Position| clock::now_ms() < fork.point.time_ms.saturating_add(FORK_HELD_MS);
+    let is_recent = |fork: &&Position| wall_time() < UnixMillis(fork.point.time_ms) + FORK_HOLD;
     let fork = position
         .as_ref()
         .filter(is_recent)
-        .map(|fork| fork.written_at);
-    let (storage, timeline) = (active.core.storage(), raft.state().timeline());
-    let stored = load(storage, &hex::encode(timeline)).await?;
-    let last = match position.filter(|_| state.is_secondary()) {
-        Some(demotion) => demotion.written_at,
-        None => raft.state().applied(),
+        .map(|fork| fork.mod_index);
+    let storage = active.core.storage();
+    let stored = load(raft, storage).await?;
+    let last = match position {
+        Some(demotion) if state.is_secondary() => demotion.mod_index,
+        Some(_) | None => raft.state().applied(),
     };
+
     let is_leader = raft.role().is_ready_leader;
-    let (mut needed, mut is_due) = (BTreeMap::new(), false);
+    let mut current = Confirmed {
+        timeline: stored.timeline.clone(),
+        indexes: BTreeMap::new(),
+        copying: (storage.feature_level() >= Feature::ReplicationGuards.level()).then(Vec::new),
+    };
     for certificate in certificates {
-        let known = stored.get(certificate).copied().unwrap_or_default();
         let link = dr.links.secondary(certificate, |link| {
-            link.enter(timeline);
-            // The stored index may be that of a full copy that was never completed.
-            if !link.is_connected() && known > link.copied_at {
-                link.confirmed = link.confirmed.max(known);
-            }
+            stored.restore(certificate, link);
             link.clone()
         });
-        let index = link.confirmed.max(link.copied_at);
-        if index > 0 {
-            needed.insert(certificate.clone(), index);
-            is_due |= known == 0 || index >= known + STORED_EVERY;
-        }
-        let behind = match link.behind {
-            _ if !is_leader || link.confirmed >= last => None,
-            Some(behind) if link.confirmed <= behind.0 => Some(behind),
-            Some(_) | None => oldest_change(&dr.cluster.raft, link.confirmed)
+        current.insert(certificate, &link);
+        let after_index = link.confirmed;
+        let backlog = match link.backlog {
+            _ if !is_leader || after_index >= last => None,
+            Some(backlog) if after_index <= backlog.after_index => Some(backlog),
+            Some(_) | None => oldest_change(raft, after_index)
                 .await
-                .map(|ms| (link.confirmed, ms)),
+                .map(|since| Backlog { after_index, since }),
         };
-        dr.links.secondary(certificate, |link| link.behind = behind);
+        dr.links
+            .secondary(certificate, |link| link.backlog = backlog);
     }
-    let held = needed.values().copied().chain(fork).min();
-    if is_leader && is_due {
-        let confirmed = Confirmed {
-            timeline: hex::encode(timeline),
-            indexes: needed,
-        };
+
+    let held = current.indexes.values().copied().chain(fork).min();
+    if is_leader && current.must_replace(&stored, recovery_key_index(raft).await?) {
         let mut batch = Batch::default();
         batch.put(
             PATH,
-            serde_json::to_vec(&confirmed).map_err(internal)?,
+            serde_json::to_vec(&current).map_err(internal)?,
             Layer::Barrier,
         );
         storage
@@ -131,8 +208,8 @@ pub(super) async fn update(
 }
 
 /// The time of the first change after `index`, or now if that is unknown; `None`: there is none.
-async fn oldest_change(raft: &Raft, index: u64) -> Option<u64> {
-    let now = clock::now_ms();
+async fn oldest_change(raft: &Raft, index: u64) -> Option<UnixMillis> {
+    let now = wall_time();
     match raft.changes(index, PEEK_BYTES).await {
         Ok(found)
             if index > 0 && found.changes.is_empty() && found.through >= raft.state().applied() =>
@@ -141,8 +218,53 @@ async fn oldest_change(raft: &Raft, index: u64) -> Option<u64> {
         }
         Ok(found) if index > 0 => {
             let first = found.changes.first().map(|change| change.time_ms);
-            Some(first.filter(|ms| *ms > 0).map_or(now, |ms| ms.min(now)))
+            Some(
+                first
+                    .filter(|ms| *ms > 0)
+                    .map_or(now, |ms| UnixMillis(ms).min(now)),
+            )
         }
         Ok(_) | Err(_) => Some(now),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(confirmed: u64, full_copy_index: u64) -> Confirmed {
+        let mut record = Confirmed {
+            copying: Some(Vec::new()),
+            ..Confirmed::default()
+        };
+        let link = LinkToSecondary {
+            confirmed,
+            full_copy_index,
+            ..LinkToSecondary::default()
+        };
+        record.insert("b", &link);
+        record
+    }
+
+    #[test]
+    fn a_position_is_stored_once_it_has_passed_a_rekey() {
+        let rekey_index = 20;
+        for (stored, current, expected) in [(10, 19, false), (10, 20, true), (20, 30, false)] {
+            let actual = record(current, 0).must_replace(&record(stored, 0), rekey_index);
+            assert_eq!(actual, expected, "{stored} to {current}");
+        }
+    }
+
+    #[test]
+    fn an_incomplete_full_copy_is_not_confirmed_after_a_restart() {
+        let mut link = LinkToSecondary::default();
+        let incomplete = record(0, 10);
+        incomplete.restore("b", &mut link);
+        assert_eq!((link.confirmed, link.full_copy_index), (0, 10));
+
+        let complete = record(10, 10);
+        assert!(complete.must_replace(&incomplete, 1));
+        complete.restore("b", &mut link);
+        assert_eq!(link.confirmed, 10);
     }
 }

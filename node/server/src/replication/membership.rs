@@ -20,7 +20,7 @@ use crate::keys::{
 };
 
 /// What a primary has sent on one TLS session.
-pub(super) struct Proof {
+pub(super) struct MembershipProof {
     keyring: Keyring,
     /// Empty from version 0.2.0.
     set_id: String,
@@ -33,7 +33,7 @@ pub(super) fn is_current_primary(state: &ReplicationState, upstream: &Upstream) 
     current.is_some_and(|current| current.ca_certificate == upstream.ca_certificate)
 }
 
-impl Proof {
+impl MembershipProof {
     /// Starts a replication session, and closes it after the keys. Nothing is stored.
     pub(super) async fn request(
         upstream: &Upstream,
@@ -99,7 +99,7 @@ mod tests {
             (generate(), "", true, Err(OtherData)),
         ] {
             let set_id = set_id.to_owned();
-            let proof = Proof { keyring, set_id };
+            let proof = MembershipProof { keyring, set_id };
             assert_eq!(proof.verify(&state, &own, accepts_old_primary), expected);
         }
     }

@@ -62,19 +62,19 @@ use crate::{
     log_hold::ChangeStreamConsumer,
 };
 
-const POLL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Authenticated connections that are served at once: each secondary may have an old and a new one.
 const MAX_SESSIONS: usize = 4 * operations::MAX_SECONDARIES;
 
 /// A task that runs while the cluster has certain credentials. Dropping it stops the task.
 #[derive(Default)]
-struct Worker {
+struct UpstreamTask {
     certificate: Option<String>,
     task: JoinSet<()>,
 }
 
-impl Worker {
-    fn keep<F>(&mut self, wanted: Option<&Upstream>, start: impl FnOnce(Upstream) -> F)
+impl UpstreamTask {
+    fn reconcile<F>(&mut self, wanted: Option<&Upstream>, start: impl FnOnce(Upstream) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -125,11 +125,11 @@ async fn accept(dr: &Arc<Replication>, mut incoming: mpsc::Receiver<PeerStream>)
 }
 
 async fn supervise(dr: &Arc<Replication>, guests: &mpsc::Sender<PeerStream>) {
-    let (mut follower, mut announcer) = (Worker::default(), Worker::default());
+    let (mut follower, mut announcer) = (UpstreamTask::default(), UpstreamTask::default());
     let mut accepted_ca = None;
     loop {
         // Whichever comes first.
-        let _ = tokio::time::timeout(POLL, dr.links.changed.notified()).await;
+        let _ = tokio::time::timeout(POLL_INTERVAL, dr.links.changed.notified()).await;
         let is_leader = dr.cluster.raft.role().is_ready_leader;
         let state = match dr.serving.active_core() {
             Some(active) => active.keys.replication(),
@@ -138,12 +138,12 @@ async fn supervise(dr: &Arc<Replication>, guests: &mpsc::Sender<PeerStream>) {
             None => Arc::default(),
         };
         listen(&dr.cluster.raft, &state, guests, &mut accepted_ca);
-        follower.keep(state.upstream.as_ref().filter(|_| is_leader), |upstream| {
+        follower.reconcile(state.upstream.as_ref().filter(|_| is_leader), |upstream| {
             follow::run(Arc::clone(dr), upstream)
         });
         let is_called = is_leader && state.role().call_to_former_primary().is_some();
         let former = state.former.as_ref().filter(|_| is_called);
-        announcer.keep(former.map(|former| &former.upstream), |upstream| {
+        announcer.reconcile(former.map(|former| &former.upstream), |upstream| {
             takeover::call_former_primary(Arc::clone(dr), upstream)
         });
     }
@@ -184,7 +184,7 @@ fn listen(
 /// Keeps the log hold, the lag and the metrics current.
 async fn observe(dr: &Replication) {
     loop {
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Some(active) = dr.serving.active_core() else {
             continue;
         };

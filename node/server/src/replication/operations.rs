@@ -21,7 +21,9 @@ use zeroize::Zeroizing;
 use super::{
     credentials::{self, ActivationToken},
     error::{Refusal, ReplicationError},
-    fence, primary_keys,
+    fence,
+    links::wall_time,
+    primary_keys,
     state::Replication,
     takeover,
     transition::{self, EventContext},
@@ -181,11 +183,12 @@ impl Operation {
 
     /// The ID of a secondary that has recently called as a primary.
     fn promoted_secondary(&self) -> Option<String> {
-        let (state, now_ms) = (self.active.keys.replication(), clock::now_ms());
+        let state = self.active.keys.replication();
+        let now = wall_time();
         let promoted = state.activated().find(|(_, known)| {
             self.dr
                 .links
-                .secondary(&known.certificate, |link| link.is_promoted(now_ms))
+                .secondary(&known.certificate, |link| link.is_promoted(now))
         });
         promoted.map(|(id, _)| id.to_owned())
     }

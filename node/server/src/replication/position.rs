@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use strongroom_backup::timeline::TimelineId;
 use strongroom_base::clock;
 use strongroom_dr::LocalCopy;
 use strongroom_kit::Feature;
@@ -41,7 +42,7 @@ struct StoredPosition {
 pub(super) struct Position {
     pub(super) point: Point,
     /// The index in this cluster's log.
-    pub(super) written_at: u64,
+    pub(super) mod_index: u64,
     /// The point is this cluster's own demotion.
     pub(super) is_own: bool,
 }
@@ -59,18 +60,17 @@ impl Position {
     pub(super) async fn load(raft: &Raft) -> Result<Option<Self>, ReplicationError> {
         let state = raft.state();
         let (restores, restore) = (state.restores(), restore_name(state.last_restore()));
-        let Some((written_at, json)) = raft.get_at(restores, &key()).await.map_err(internal)?
-        else {
+        let Some((mod_index, json)) = raft.get_at(restores, &key()).await.map_err(internal)? else {
             return Ok(None);
         };
         let stored: StoredPosition =
             serde_json::from_slice(&json).map_err(ReplicationError::DamagedPosition)?;
         Ok((stored.restore == restore).then(|| Self {
             is_own: stored.index.is_none(),
-            written_at,
+            mod_index,
             point: Point {
                 timeline: stored.timeline,
-                index: stored.index.unwrap_or(written_at),
+                index: stored.index.unwrap_or(mod_index),
                 time_ms: stored.time_ms,
                 is_final: stored.is_final,
                 log_hash: stored.log_hash,
@@ -82,7 +82,7 @@ impl Position {
     pub(super) fn unchanged(&self) -> Op {
         Op::Check {
             key: key(),
-            expect: KeyPrecondition::ModIndex(self.written_at),
+            expect: KeyPrecondition::ModIndex(self.mod_index),
         }
     }
 }
@@ -105,7 +105,7 @@ pub(super) async fn demotion(
 pub(super) fn local_copy(raft: &Raft, position: Option<&Position>) -> LocalCopy {
     match position {
         None => LocalCopy::Missing,
-        Some(it) if it.point.timeline == hex::encode(raft.state().timeline()) => LocalCopy::Own,
+        Some(it) if it.point.is_on(&TimelineId::of(&raft.state())) => LocalCopy::Own,
         Some(_) => LocalCopy::Replicated,
     }
 }
@@ -135,7 +135,7 @@ pub(super) fn put(
 pub(super) fn put_demotion(raft: &Raft) -> Result<Op, ReplicationError> {
     let state = raft.state();
     put_stored(&StoredPosition {
-        timeline: hex::encode(state.timeline()),
+        timeline: TimelineId::of(&state).to_string(),
         index: None,
         time_ms: clock::now_ms(),
         is_final: true,
@@ -155,7 +155,7 @@ pub(super) fn delete() -> Op {
 
 /// How a secondary's data relates to this cluster's.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Relation {
+pub(super) enum HistoryRelation {
     /// It equals the data at this index of this cluster's log.
     At(u64),
     /// It is an earlier state that this cluster's log does not have.
@@ -165,24 +165,28 @@ pub(super) enum Relation {
 }
 
 /// `head`: the last point of this cluster's log. `fork`: its own position.
-pub(super) fn relate(theirs: Option<&Point>, head: &Point, fork: Option<&Position>) -> Relation {
+pub(super) fn relate(
+    theirs: Option<&Point>,
+    head: &Point,
+    fork: Option<&Position>,
+) -> HistoryRelation {
     let Some(theirs) = theirs else {
-        return Relation::Diverged;
+        return HistoryRelation::Diverged;
     };
     if theirs.timeline == head.timeline && theirs.index <= head.index {
-        return Relation::At(theirs.index);
+        return HistoryRelation::At(theirs.index);
     }
     match fork.filter(|fork| fork.point.timeline == theirs.timeline) {
         Some(fork) if theirs.index == fork.point.index => {
             let (own, other) = (&fork.point.log_hash, &theirs.log_hash);
             if own.is_empty() || other.is_empty() || own == other {
-                Relation::At(fork.written_at)
+                HistoryRelation::At(fork.mod_index)
             } else {
-                Relation::Diverged
+                HistoryRelation::Diverged
             }
         }
-        Some(fork) if theirs.index < fork.point.index => Relation::Behind,
-        Some(_) | None => Relation::Diverged,
+        Some(fork) if theirs.index < fork.point.index => HistoryRelation::Behind,
+        Some(_) | None => HistoryRelation::Diverged,
     }
 }
 
@@ -218,19 +222,19 @@ mod tests {
         };
         let fork = Position {
             point: hashed("01"),
-            written_at: 7,
+            mod_index: 7,
             is_own: false,
         };
         for (theirs, relation) in [
-            (None, Relation::Diverged),
-            (Some(point("new", 20)), Relation::At(20)),
-            (Some(point("new", 21)), Relation::Diverged),
-            (Some(point("old", 49)), Relation::Behind),
-            (Some(point("old", 50)), Relation::At(7)),
-            (Some(hashed("01")), Relation::At(7)),
-            (Some(hashed("02")), Relation::Diverged),
-            (Some(point("old", 51)), Relation::Diverged),
-            (Some(point("other", 7)), Relation::Diverged),
+            (None, HistoryRelation::Diverged),
+            (Some(point("new", 20)), HistoryRelation::At(20)),
+            (Some(point("new", 21)), HistoryRelation::Diverged),
+            (Some(point("old", 49)), HistoryRelation::Behind),
+            (Some(point("old", 50)), HistoryRelation::At(7)),
+            (Some(hashed("01")), HistoryRelation::At(7)),
+            (Some(hashed("02")), HistoryRelation::Diverged),
+            (Some(point("old", 51)), HistoryRelation::Diverged),
+            (Some(point("other", 7)), HistoryRelation::Diverged),
         ] {
             assert_eq!(
                 relate(theirs.as_ref(), &point("new", 20), Some(&fork)),

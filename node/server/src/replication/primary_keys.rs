@@ -195,7 +195,7 @@ impl PrimaryKeys {
         let version = config.active().map_or(0, |key| key.version);
         let wrapped = key_store
             .hsm
-            .wrap_core_by(version, RECOVERY_KEY, &self.recovery_key)
+            .wrap_core_with_key_version(version, RECOVERY_KEY, &self.recovery_key)
             .await;
         Ok(vec![
             (SEAL_CONFIG, json),

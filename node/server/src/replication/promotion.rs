@@ -18,10 +18,12 @@ use strongroom_kit::Feature;
 use super::{
     error::{Refusal, ReplicationError},
     fence,
+    links::wall_time,
     operations::{Operation, check_cluster_addr},
     position::{self, Position},
     probe::{self, POLL_INTERVAL, PROBE_TIMEOUT},
     transition::{self, EventContext, active_core},
+    verification,
     wire::Purpose,
 };
 use crate::{keys::replication::ReplicationState, rotation};
@@ -147,12 +149,20 @@ impl Operation {
             let state = self.secondary_state(until).await?;
             let position = Position::load(raft).await?;
             let position = position.ok_or(Refusal::Role(RoleError::NoCopy))?;
+            let mut stream = link.stream();
+            if !link.verification.is_result_known
+                && let Some(upstream) = &state.upstream
+            {
+                let active = active_core(&self.dr.serving)?;
+                let stored = verification::has_stored_mismatch(&active, upstream).await;
+                stream.is_different = stored.map_err(ReplicationError::from)?;
+            }
             let progress = Progress {
                 role: state.role(),
                 copy: position::local_copy(raft, Some(&position)),
                 position: &probe::log_position(&position.point),
                 is_final: position.point.is_final,
-                stream: link.stream(),
+                stream,
                 began_ms,
                 now_ms: clock::now_ms(),
                 is_overdue: Instant::now() >= until,
@@ -212,16 +222,17 @@ impl Operation {
     /// something: an acknowledgment, or the report of its promotion. Returns a warning about those
     /// that have not.
     async fn wait_for_secondaries(&self) -> Option<String> {
-        let (began_ms, until) = (clock::now_ms(), self.end_of_wait(PROBE_TIMEOUT));
+        let began = wall_time();
+        let until = self.end_of_wait(PROBE_TIMEOUT);
         loop {
             let state = self.active.keys.replication();
-            let heard_ms = |certificate: &str| {
+            let last_message_at = |certificate: &str| {
                 let links = self.dr.links.secondaries();
-                links.get(certificate).map_or(0, |link| link.heard_ms)
+                links.get(certificate).map(|link| link.last_message_at)
             };
             let silent: Vec<_> = state
                 .activated()
-                .filter(|(_, known)| heard_ms(&known.certificate) <= began_ms)
+                .filter(|(_, known)| last_message_at(&known.certificate) <= Some(began))
                 .map(|(id, _)| id)
                 .collect();
             if silent.is_empty() || state.superseded_by > state.epoch {

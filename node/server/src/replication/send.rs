@@ -13,8 +13,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_backup::snapshot::SEAL_CONFIG;
+use strongroom_backup::{snapshot::SEAL_CONFIG, timeline::TimelineId};
 use strongroom_base::clock;
+use strongroom_kit::Feature;
 use strongroom_raft::{AppliedChange, ChangesError};
 use strongroom_seal::{
     barrier::{core_key, term_of},
@@ -43,9 +44,9 @@ use crate::{
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// The point at `index`, which is the last one as of now.
-pub(super) fn head(timeline: [u8; 16], index: u64) -> Point {
+pub(super) fn head(timeline: &TimelineId, index: u64) -> Point {
     Point {
-        timeline: hex::encode(timeline),
+        timeline: timeline.to_string(),
         index,
         time_ms: clock::now_ms(),
         ..Point::default()
@@ -56,9 +57,9 @@ pub(super) fn head(timeline: [u8; 16], index: u64) -> Point {
 #[derive(Default, PartialEq)]
 struct KeyVersions {
     keyring_at: Option<u64>,
-    recovery_key_at: Option<u64>,
+    recovery_key_index: Option<u64>,
     /// It has the feature level.
-    seal_config_at: Option<u64>,
+    seal_config_index: Option<u64>,
     addresses: Vec<String>,
 }
 
@@ -67,7 +68,7 @@ pub(super) struct Sender<'s> {
     dr: &'s Replication,
     active: Arc<ActiveCore>,
     certificate: &'s str,
-    timeline: [u8; 16],
+    timeline: TimelineId,
     transit_key: RootKey,
     queue: mpsc::Sender<Down>,
     local: Arc<LocalKeys>,
@@ -82,7 +83,8 @@ impl<'s> Sender<'s> {
     pub(super) fn new(
         dr: &'s Replication,
         active: Arc<ActiveCore>,
-        (certificate, timeline): (&'s str, [u8; 16]),
+        certificate: &'s str,
+        timeline: TimelineId,
         transit_key: RootKey,
         queue: mpsc::Sender<Down>,
     ) -> Result<Self, ReplicationError> {
@@ -103,7 +105,7 @@ impl<'s> Sender<'s> {
     /// Sends the changes `after` a log index until that fails, or else a full copy.
     pub(super) async fn run(mut self, after: Option<u64>) {
         let ended = match after {
-            Some(after) => self.changes(after).await,
+            Some(after) => self.stream_changes(after).await,
             None => self.full_copy().await,
         };
         if let Err(error) = ended {
@@ -138,7 +140,9 @@ impl<'s> Sender<'s> {
         known(&state, self.certificate)?;
         dial::check_seal(&self.dr.key_store, self.has_hsm)?;
         let demotion = position::demotion(raft, &state).await;
-        if !self.active.matches_state(&raft.state()) || raft.state().timeline() != self.timeline {
+        if !self.active.matches_state(&raft.state())
+            || TimelineId::of(&raft.state()) != self.timeline
+        {
             return Err(ReplicationError::DataReplaced);
         }
         demotion
@@ -149,11 +153,11 @@ impl<'s> Sender<'s> {
         let state = self.active.keys.replication();
         Ok(KeyVersions {
             keyring_at: raft.mod_index(&core_key(KEYRING)).await.map_err(internal)?,
-            recovery_key_at: raft
+            recovery_key_index: raft
                 .mod_index(&core_key(RECOVERY_KEY))
                 .await
                 .map_err(internal)?,
-            seal_config_at: raft
+            seal_config_index: raft
                 .mod_index(&core_key(SEAL_CONFIG))
                 .await
                 .map_err(internal)?,
@@ -162,7 +166,7 @@ impl<'s> Sender<'s> {
     }
 
     /// Sends the keys, unless the secondary has them.
-    async fn keys(&mut self) -> Result<(), ReplicationError> {
+    async fn send_keys(&mut self) -> Result<(), ReplicationError> {
         let current = self.current_keys().await?;
         if current == self.sent {
             return Ok(());
@@ -175,7 +179,7 @@ impl<'s> Sender<'s> {
         self.send(Down::Keys(keys)).await
     }
 
-    async fn changes(&mut self, mut after: u64) -> Result<(), ReplicationError> {
+    async fn stream_changes(&mut self, mut after: u64) -> Result<(), ReplicationError> {
         let raft = &self.dr.cluster.raft;
         let mut sent_at: Option<Instant> = None;
         let mut verifier = PrimaryVerifier::default();
@@ -189,12 +193,12 @@ impl<'s> Sender<'s> {
             let read = raft.changes(after, BATCH_BYTES).await;
             let demotion = self.check().await?;
             let mut read = match read {
-                Ok(read) if read.timeline == self.timeline => read,
+                Ok(read) if TimelineId::from(read.timeline) == self.timeline => read,
                 Err(error @ ChangesError::Failed(_)) => return Err(internal(error)),
                 Ok(_) | Err(ChangesError::Unavailable | ChangesError::Forked) => match &demotion {
                     // It has everything, however long ago that was.
-                    Some(demotion) if after >= demotion.written_at => {
-                        self.keys().await?;
+                    Some(demotion) if after >= demotion.mod_index => {
+                        self.send_keys().await?;
                         self.send_changes(Vec::new(), final_point(demotion, now_ms))
                             .await?;
                         tokio::time::sleep(HEARTBEAT / 2).await;
@@ -212,17 +216,17 @@ impl<'s> Sender<'s> {
                     Some(last) if read.through < applied => last.time_ms,
                     Some(_) | None => now_ms,
                 },
-                ..head(self.timeline, read.through)
+                ..head(&self.timeline, read.through)
             };
-            if let Some(demotion) = demotion.filter(|it| it.written_at <= read.through) {
+            if let Some(demotion) = demotion.filter(|it| it.mod_index <= read.through) {
                 read.changes
-                    .retain(|change| change.index <= demotion.written_at);
+                    .retain(|change| change.index <= demotion.mod_index);
                 through = final_point(&demotion, now_ms);
             }
             if let Some(last) = read.changes.last() {
                 through.time_ms = through.time_ms.max(last.time_ms);
             }
-            self.keys().await?;
+            self.send_keys().await?;
             self.send_changes(read.changes, through.clone()).await?;
             (after, sent_at) = (read.through, Some(Instant::now()));
             let request_id = self
@@ -239,14 +243,22 @@ impl<'s> Sender<'s> {
         }
     }
 
+    /// A secondary is known to store the hash only from this cluster's feature level 3.
+    async fn add_hash(&self, point: &mut Point) -> Result<(), ReplicationError> {
+        if self.active.core.storage().feature_level() < Feature::ReplicationGuards.level() {
+            return Ok(());
+        }
+        history::add_hash(&self.dr.cluster.raft, point)
+            .await
+            .map_err(internal)
+    }
+
     async fn send_changes(
         &self,
         mut changes: Vec<AppliedChange>,
         mut through: Point,
     ) -> Result<(), ReplicationError> {
-        history::add_hash(&self.dr.cluster.raft, &mut through)
-            .await
-            .map_err(internal)?;
+        self.add_hash(&mut through).await?;
         let (mut effects, mut counts) = (Vec::new(), Vec::new());
         for change in &mut changes {
             change
@@ -275,25 +287,24 @@ impl<'s> Sender<'s> {
             index: change.index,
             time_ms: change.time_ms,
         });
-        let changes = Changes {
-            commands: commands.collect(),
+        let commands = commands.collect();
+        let changes = self.dr.links.secondary(self.certificate, |link| Changes {
+            commands,
             through: Some(through),
-            wants_verification: self
-                .dr
-                .links
-                .secondary(self.certificate, |link| link.wants_verification),
-        };
+            wants_verification: link.wants_verification,
+            clock_offset_ms: link.clock_offset_ms,
+        });
         self.send(Down::Changes(changes)).await
     }
 
     async fn full_copy(&mut self) -> Result<(), ReplicationError> {
-        self.keys().await?;
+        self.send_keys().await?;
         let state = self.dr.cluster.raft.state();
         let (applied, links) = (state.applied(), &self.dr.links);
-        links.secondary(self.certificate, |link| link.copied_at = applied);
+        links.secondary(self.certificate, |link| link.full_copy_index = applied);
         let checkpoint = tokio::task::spawn_blocking(move || state.checkpoint()).await;
         let checkpoint = checkpoint.map_err(internal)?.map_err(internal)?;
-        let mut at = head(self.timeline, checkpoint.index());
+        let mut at = head(&self.timeline, checkpoint.index());
         let demotion = self.check().await?;
         if self.current_keys().await? != self.sent {
             return Err(ReplicationError::KeysChanging);
@@ -302,9 +313,7 @@ impl<'s> Sender<'s> {
             at = final_point(&demotion, at.time_ms);
         }
         let puts = checkpoint.put_count();
-        history::add_hash(&self.dr.cluster.raft, &mut at)
-            .await
-            .map_err(internal)?;
+        self.add_hash(&mut at).await?;
         let (mut read, reading) = read_batches(checkpoint, Arc::clone(&self.local));
         let mut count = 0;
         while let Some(batch) = read.recv().await {

@@ -7,8 +7,10 @@ use std::{
 };
 
 use futures_util::StreamExt as _;
+use strongroom_backup::timeline::TimelineId;
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_dr::{Event, Fence, FenceEvent};
+use strongroom_kit::time::UnixMillis;
 use strongroom_raft::PeerStream;
 use strongroom_seal::{constant_time_eq, keyring::RootKey};
 use tokio::{sync::mpsc, time::timeout};
@@ -18,9 +20,11 @@ use super::{
     credentials::{fingerprint, known},
     dial::own_addresses,
     error::{ProtocolError, Refusal, ReplicationError, internal},
-    fence, history, lag, measure,
+    fence, history, lag,
+    links::wall_time,
+    measure,
     operations::Operation,
-    position::{self, Position, Relation},
+    position::{self, HistoryRelation, Position},
     protection,
     send::{self, Sender},
     state::Replication,
@@ -36,7 +40,7 @@ use crate::{
 /// For each step before the data flows.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A secondary may take this long for one message: its HSM may be slow.
-const SILENCE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a secondary that keeps acknowledging is given for the messages in the socket buffers,
 /// which may be megabytes. Closing earlier would reset the connection, and lose the end of a full
 /// copy.
@@ -65,7 +69,7 @@ pub(super) async fn serve(dr: Arc<Replication>, stream: PeerStream) {
     let for_any_node = [Purpose::Promoted, Purpose::Probe].map(i32::from);
     let last = if dr.cluster.raft.role().is_ready_leader || for_any_node.contains(&hello.purpose) {
         match Box::pin(respond(&dr, &certificate, &hello, &mut connection)).await {
-            Ok(Some(welcome)) => Down::Welcome(welcome),
+            Ok(Some(welcome)) => DownMessage::from(Down::Welcome(welcome)),
             Ok(None) => return,
             Err(error) => {
                 tracing::debug!(error = %format_chain(&error), "a secondary's request failed");
@@ -73,10 +77,10 @@ pub(super) async fn serve(dr: Arc<Replication>, stream: PeerStream) {
             }
         }
     } else {
-        Down::NotLeader(true)
+        Down::NotLeader(true).into()
     };
     // The secondary reports the failure.
-    let _ = wire::send(&mut connection, DownMessage::from(last), STEP_TIMEOUT).await;
+    let _ = wire::send(&mut connection, last, STEP_TIMEOUT).await;
 }
 
 /// `None`: the session is over.
@@ -93,9 +97,14 @@ async fn respond(
     let state = active.keys.replication();
     let authenticated = authenticate(&state, certificate, purpose, hello);
     if authenticated.is_ok() {
-        let promoted_ms = if hello.is_primary { clock::now_ms() } else { 0 };
-        dr.links
-            .secondary(certificate, |link| link.promoted_ms = promoted_ms);
+        let promotion_reported_at = if hello.is_primary {
+            wall_time()
+        } else {
+            UnixMillis(0)
+        };
+        dr.links.secondary(certificate, |link| {
+            link.promotion_reported_at = promotion_reported_at
+        });
     }
     if let Err(error) = refreshed {
         // A node without a quorum or a seal must not serve when it gets them back.
@@ -243,9 +252,9 @@ async fn replicate(
     connection: &mut Connection,
 ) -> Result<(), ReplicationError> {
     let active = active_core(&dr.serving)?;
-    let timeline = dr.cluster.raft.state().timeline();
+    let timeline = TimelineId::of(&dr.cluster.raft.state());
     let fork = Position::load(&dr.cluster.raft).await?;
-    let head = send::head(timeline, dr.cluster.raft.state().applied());
+    let head = send::head(&timeline, dr.cluster.raft.state().applied());
     let mut relation = position::relate(hello.position.as_ref(), &head, fork.as_ref());
     if let Some(theirs) = &hello.position
         && theirs.timeline == head.timeline
@@ -258,12 +267,10 @@ async fn replicate(
             secondary = id,
             "a DR secondary has changes that this cluster has lost; its storage may have been reverted to an earlier copy"
         );
-        relation = Relation::Diverged;
+        relation = HistoryRelation::Diverged;
     }
-    if let Some(theirs) = hello
-        .position
-        .as_ref()
-        .filter(|_| relation == Relation::Diverged)
+    if let Some(theirs) = &hello.position
+        && relation == HistoryRelation::Diverged
         && fence::current(dr) != Fence::Lifted
         && (!fence::current(dr).allows_overwriting()
             || is_ahead(dr, &active, theirs, fork.as_ref()).await?)
@@ -274,16 +281,16 @@ async fn replicate(
         }
     }
     dr.links
-        .secondary(certificate, |link| link.requested_ms = clock::now_ms());
+        .secondary(certificate, |link| link.last_request_at = wall_time());
     fence::check(dr).await;
     let after = match relation {
-        Relation::At(index) => Some(index).filter(|_| !hello.wants_full_copy),
-        Relation::Behind | Relation::Diverged => None,
+        HistoryRelation::At(index) if !hello.wants_full_copy => Some(index),
+        HistoryRelation::At(_) | HistoryRelation::Behind | HistoryRelation::Diverged => None,
     };
     let welcome = Down::Welcome(Welcome {
         node: Some(own_addresses(&dr.host)),
         is_full_copy: after.is_none(),
-        has_diverged: relation == Relation::Diverged,
+        has_diverged: relation == HistoryRelation::Diverged,
         ..Welcome::default()
     });
     wire::send(connection, DownMessage::from(welcome), STEP_TIMEOUT).await?;
@@ -293,9 +300,9 @@ async fn replicate(
     let session = CancellationToken::new();
     let _ends = session.clone().drop_guard();
     dr.links.secondary(certificate, |link| {
-        link.enter(timeline);
+        link.set_timeline(&timeline);
         link.node = hello.node.clone().unwrap_or_default();
-        link.acknowledge(ack);
+        link.acknowledge(ack, wall_time());
         link.confirmed = after.unwrap_or_default();
         link.session
             .replace(session.clone())
@@ -308,7 +315,7 @@ async fn replicate(
     );
     let (queue, queued) = mpsc::channel(QUEUE);
     let key = transit_key(connection)?;
-    let sender = Sender::new(dr, active, (certificate, timeline), key, queue)?;
+    let sender = Sender::new(dr, active, certificate, timeline, key, queue)?;
     if after.is_none() {
         measure::full_copy();
     }
@@ -335,14 +342,14 @@ async fn is_ahead(
     fork: Option<&Position>,
 ) -> Result<bool, ReplicationError> {
     let raft = &dr.cluster.raft;
-    if theirs.timeline == hex::encode(raft.state().timeline()) {
-        // Without a hash, the divergence is a guess from the clock, which must not stop the service.
+    if theirs.is_on(&TimelineId::of(&raft.state())) {
+        // Without a hash, the divergence is a guess from the clock, which must not stop clients.
         return Ok(theirs.index > raft.state().applied() || !theirs.log_hash.is_empty());
     }
     Ok(raft.state().recoveries() > 0
         && fork.is_none_or(|fork| fork.point.timeline != theirs.timeline || fork.is_own)
         && !lag::has_replicated(raft, active.core.storage()).await?
-        && !history::is_in_past(raft, theirs).await)
+        && !history::is_in_past(raft, theirs).await.map_err(internal)?)
 }
 
 fn transit_key(connection: &Connection) -> Result<RootKey, ReplicationError> {
@@ -368,16 +375,16 @@ async fn transfer(
                 Ok(None) => break tokio::time::sleep(LINGER).await,
                 Err(_) => Down::Busy(true),
             };
-            wire::send(&mut sink, DownMessage::from(message), SILENCE).await?;
+            wire::send(&mut sink, DownMessage::from(message), IDLE_TIMEOUT).await?;
         }
         Ok::<_, ReplicationError>(ReplicationError::SessionOver)
     };
     let read = async {
         loop {
-            match wire::receive::<Ack>(&mut acks, SILENCE).await {
+            match wire::receive::<Ack>(&mut acks, IDLE_TIMEOUT).await {
                 Ok(ack) => dr
                     .links
-                    .secondary(certificate, |link| link.acknowledge(ack)),
+                    .secondary(certificate, |link| link.acknowledge(ack, wall_time())),
                 Err(why) => return why,
             }
         }

@@ -5,27 +5,23 @@ use std::time::{Duration, Instant};
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::ports::replication::{DrConnection, DrMode, DrPeer, DrState, DrStatus};
 use strongroom_dr::{Health, Observation, PrimaryLink, Problem, SecondaryLink};
-use strongroom_kit::time::format_timestamp;
-use strongroom_seal::barrier::core_key;
+use strongroom_kit::time::{UnixMillis, format_timestamp, saturating_millis};
 
 use super::{
     error::{ReplicationError, internal},
-    fence,
-    links::Uplink,
+    fence, lag,
+    links::{LinkToPrimary, wall_time},
     operation_tokens,
     position::{self, Position},
     protection, replaced,
     state::Replication,
     transition::active_core,
     verification,
-    wire::{Addresses, HEARTBEAT, VerificationReport},
+    wire::{Addresses, VerificationReport},
 };
 use crate::{
     handles::ActiveCore,
-    keys::{
-        bundle::RECOVERY_KEY,
-        replication::{Authority, KnownSecondary, ReplicationState, Upstream},
-    },
+    keys::replication::{Authority, KnownSecondary, ReplicationState, Upstream},
     net::member_call,
 };
 
@@ -33,7 +29,7 @@ use crate::{
 pub(crate) const CALL: &str = "dr-status";
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A peer that has been silent for this long counts as disconnected.
-const SILENT_MS: u64 = 10_000;
+const MAX_SILENCE: Duration = Duration::from_secs(10);
 
 /// The leader's status, or this node's if the leader does not respond.
 pub(crate) async fn current(dr: &Replication) -> Option<DrStatus> {
@@ -82,6 +78,10 @@ pub(crate) async fn current(dr: &Replication) -> Option<DrStatus> {
 pub(crate) async fn local(dr: &Replication) -> Result<DrStatus, ReplicationError> {
     let active = active_core(&dr.serving)?;
     active.keys.catch_up().await.map_err(internal)?;
+    if active.keys.replication().authority.is_some() {
+        // This node may have just started.
+        Box::pin(lag::restore_positions(dr, &active)).await?;
+    }
     let mut status = report(dr, &active).await?.status;
     if status.mode != DrMode::Disabled {
         status.replaced_snapshots = replaced::count(&dr.host);
@@ -111,9 +111,8 @@ pub(super) async fn report(
     status.seal_protection = protection::of(&dr.key_store.bundle.load().config);
     status.last_wal = raft.state().applied();
     if let Some(authority) = &state.authority {
-        let recovery_key_at = raft.mod_index(&core_key(RECOVERY_KEY)).await;
-        let recovery_key_at = recovery_key_at.map_err(internal)?.unwrap_or_default();
-        add_secondaries(&mut status, dr, authority, recovery_key_at);
+        let recovery_key_index = lag::recovery_key_index(raft).await?;
+        add_secondaries(&mut status, dr, authority, recovery_key_index);
     }
     add_verification(&mut status, &verification::reports(dr, &state));
 
@@ -158,7 +157,8 @@ fn secondary_links<'s>(
     dr: &Replication,
     state: &'s ReplicationState,
 ) -> Vec<SecondaryLink<'s>> {
-    let (links, now_ms) = (dr.links.secondaries(), clock::now_ms());
+    let links = dr.links.secondaries();
+    let now = wall_time();
     let link = |(id, known): (&'s str, &KnownSecondary)| {
         let peer = status.secondaries.iter().find(|peer| peer.node_id == id)?;
         let link = links.get(&known.certificate);
@@ -167,7 +167,7 @@ fn secondary_links<'s>(
             is_connected: peer.connection_status == DrConnection::Connected,
             has_copy: peer.last_remote_wal > 0,
             has_recovery_keys: !peer.recovery_keys_unconfirmed,
-            is_promoted: link.is_some_and(|link| link.is_promoted(now_ms)),
+            is_promoted: link.is_some_and(|link| link.is_promoted(now)),
         })
     };
     state.activated().filter_map(link).collect()
@@ -189,7 +189,7 @@ fn add_health(status: &mut DrStatus, health: &Health<'_>) {
 fn add_own_copy(
     status: &mut DrStatus,
     state: &ReplicationState,
-    link: Uplink,
+    link: LinkToPrimary,
     position: Option<&Position>,
 ) {
     status.operation_tokens = operation_tokens::list(state, clock::now_ms()).len() as u64;
@@ -198,7 +198,7 @@ fn add_own_copy(
         status.drained =
             position.point.is_final && !position.is_own && !link.verification.needs_full_copy;
         if position.is_own {
-            status.last_wal = position.written_at;
+            status.last_wal = position.mod_index;
         }
     }
     "idle".clone_into(&mut status.connection_state);
@@ -231,26 +231,26 @@ fn add_verification(status: &mut DrStatus, reports: &[(String, VerificationRepor
     }
 }
 
-fn peer(node: Addresses, is_connected: bool, heard_ms: u64) -> DrPeer {
+fn peer(node: Addresses, is_connected: bool, last_message_at: UnixMillis) -> DrPeer {
     let mut peer = DrPeer::default();
     (peer.api_address, peer.cluster_address) = (node.api, node.cluster);
-    if is_connected && clock::now_ms().saturating_sub(heard_ms) < SILENT_MS {
+    if is_connected && wall_time() < last_message_at + MAX_SILENCE {
         peer.connection_status = DrConnection::Connected;
     }
-    if heard_ms > 0 {
-        peer.last_heartbeat = clock::rfc3339(heard_ms);
+    if last_message_at.0 > 0 {
+        peer.last_heartbeat = clock::rfc3339(last_message_at.0);
     }
     peer
 }
 
-/// `recovery_key_at`: the log index of the recovery key, which is sent before any later change.
+/// `recovery_key_index`: the log index of the recovery key, which is sent before any later change.
 fn add_secondaries(
     status: &mut DrStatus,
     dr: &Replication,
     authority: &Authority,
-    recovery_key_at: u64,
+    recovery_key_index: u64,
 ) {
-    let now = clock::now_ms();
+    let now = wall_time();
     status
         .primary_cluster_addr
         .clone_from(&authority.cluster_addr);
@@ -261,18 +261,18 @@ fn add_secondaries(
             .get(&known.certificate)
             .cloned()
             .unwrap_or_default();
-        let mut peer = peer(link.node.clone(), link.is_connected(), link.heard_ms);
+        let mut peer = peer(link.node.clone(), link.is_connected(), link.last_message_at);
         peer.node_id.clone_from(id);
         peer.seal_protection = link.seal;
         peer.has_weaker_seal = protection::is_weaker(link.seal, status.seal_protection);
         peer.last_remote_wal = link.confirmed;
-        peer.lag_ms = link
-            .behind
-            .map_or(0, |(_, since)| now.saturating_sub(since));
+        if let Some(backlog) = link.backlog {
+            peer.lag_ms = saturating_millis(now.saturating_duration_since(backlog.since));
+        }
         if known.is_active() {
-            peer.recovery_keys_unconfirmed = link.confirmed < recovery_key_at;
+            peer.recovery_keys_unconfirmed = link.confirmed < recovery_key_index;
             status.known_secondaries.push(id.clone());
-        } else if now < known.expires_ms {
+        } else if now.0 < known.expires_ms {
             peer.connection_status = DrConnection::Pending;
         } else {
             continue;
@@ -284,29 +284,25 @@ fn add_secondaries(
 
 fn add_primary(
     status: &mut DrStatus,
-    link: Uplink,
+    link: LinkToPrimary,
     upstream: &Upstream,
     position: Option<&Position>,
 ) {
-    let now = clock::now_ms();
-    let mut peer = peer(link.node, link.is_connected, link.heard_ms);
+    let now = wall_time();
+    let mut peer = peer(link.node, link.is_connected, link.last_message_at);
     let is_connected = peer.connection_status == DrConnection::Connected;
-    status.lag_ms = match (&link.reached, position) {
-        // Between two messages, the last measurement holds.
-        (Some((point, at_ms)), _)
-            if Duration::from_millis(now.saturating_sub(*at_ms)) <= HEARTBEAT =>
-        {
-            at_ms.saturating_sub(point.time_ms)
+    status.lag_ms = match (link.freshness, position) {
+        (Some(freshness), _) => saturating_millis(freshness.lag(now)),
+        // Before this leader's first session, the offset between the clocks is unknown.
+        (None, Some(Position { point, .. })) if point.time_ms > 0 => {
+            now.0.saturating_sub(point.time_ms)
         }
-        (Some((point, _)), _) | (None, Some(Position { point, .. })) if point.time_ms > 0 => {
-            now.saturating_sub(point.time_ms)
-        }
-        _ => 0,
+        (None, _) => 0,
     };
     (peer.last_remote_wal, peer.lag_ms) = (status.last_remote_wal, status.lag_ms);
     status.state = match link.copied_rows {
         Some(_) => DrState::MerkleSync,
-        None if is_connected && link.error.is_empty() && link.reached.is_some() => {
+        None if is_connected && link.error.is_empty() && link.freshness.is_some() => {
             DrState::StreamWals
         }
         None => DrState::Connecting,

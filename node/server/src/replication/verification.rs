@@ -54,7 +54,7 @@ const RESULT_TIMEOUT: Duration = Duration::from_secs(20);
 const RESULT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The last result, for the secondary's next leader.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct StoredVerification {
     /// The fingerprint of the secondary's certificate. The record is void after a new activation.
@@ -175,7 +175,7 @@ impl<'v> SecondaryVerifier<'v> {
             return false;
         };
         (&position.point.timeline, position.point.index) == (&point.timeline, point.index)
-            && position.written_at <= index
+            && position.mod_index <= index
             && keys.replication().follows(self.upstream)
             && self.active.matches_state(&raft.state())
     }
@@ -223,7 +223,7 @@ impl<'v> SecondaryVerifier<'v> {
             .conclude(concluded, now_ms, now);
         // The next leader verifies again if it finds no recent record.
         if let Err(error) = self.store().await {
-            tracing::debug!(%error, "storing the result of a DR verification failed");
+            tracing::warn!(%error, "storing the result of a DR verification failed");
         }
         Some(comparison)
     }
@@ -243,6 +243,9 @@ impl<'v> SecondaryVerifier<'v> {
 
     async fn store(&self) -> Result<(), StorageError> {
         let state = self.dr.links.primary().verification.clone();
+        if !state.is_result_known {
+            return Ok(());
+        }
         let stored = StoredVerification {
             certificate: fingerprint(&self.upstream.certificate),
             verified_ms: state.report.verified_ms,
@@ -264,23 +267,51 @@ impl Drop for SecondaryVerifier<'_> {
     }
 }
 
-/// Takes over the result that an earlier leader has stored. Without a readable one, the data counts
-/// as never verified.
+/// The stored result for `upstream`. Without one, the data counts as never verified.
+async fn read_stored(
+    active: &ActiveCore,
+    upstream: &Upstream,
+) -> Result<StoredVerification, StorageError> {
+    if let Some(entry) = active.core.storage().get(PATH, Layer::Barrier).await? {
+        let stored: StoredVerification =
+            serde_json::from_slice(&entry.value).map_err(|_| StorageError::Malformed(PATH))?;
+        if stored.certificate == fingerprint(&upstream.certificate) {
+            return Ok(stored);
+        }
+    }
+    Ok(StoredVerification::default())
+}
+
+/// Whether the stored result says that the data differs from the primary's.
+pub(super) async fn has_stored_mismatch(
+    active: &ActiveCore,
+    upstream: &Upstream,
+) -> Result<bool, StorageError> {
+    Ok(read_stored(active, upstream).await?.needs_full_copy)
+}
+
+/// Adopts the result that an earlier leader has stored, unless this one has its own. A failed read
+/// is reported, and makes a verification due; it does not stop replication.
 pub(super) async fn load(dr: &Replication, active: &ActiveCore, upstream: &Upstream) {
-    let Ok(Some(entry)) = active.core.storage().get(PATH, Layer::Barrier).await else {
+    if dr.links.primary().verification.is_result_known {
         return;
-    };
-    let stored = serde_json::from_slice::<StoredVerification>(&entry.value).ok();
-    let certificate = fingerprint(&upstream.certificate);
-    if let Some(stored) = stored.filter(|stored| stored.certificate == certificate) {
-        let mut link = dr.links.primary();
-        link.verification.needs_full_copy = stored.needs_full_copy;
-        link.verification.report = VerificationReport {
-            verified_ms: stored.verified_ms,
-            mismatch_ms: stored.mismatch_ms,
-            is_different: stored.needs_full_copy,
-            ..VerificationReport::default()
-        };
+    }
+    let stored = read_stored(active, upstream).await;
+    let state = &mut dr.links.primary().verification;
+    match stored {
+        Ok(stored) => {
+            state.is_result_known = true;
+            state.needs_full_copy = stored.needs_full_copy;
+            state.report = VerificationReport {
+                verified_ms: stored.verified_ms,
+                mismatch_ms: stored.mismatch_ms,
+                is_different: stored.needs_full_copy,
+                ..VerificationReport::default()
+            };
+        }
+        Err(error) => {
+            state.report.error = format!("the last result is unreadable: {}", error_text(error));
+        }
     }
 }
 
@@ -347,7 +378,7 @@ impl Operation {
     ) -> Result<Vec<String>, VerificationRefusal> {
         if let Some(upstream) = &state.upstream {
             let mut link = self.dr.links.primary();
-            if !link.is_connected || link.copied_rows.is_some() || link.reached.is_none() {
+            if !link.is_connected || link.copied_rows.is_some() || link.freshness.is_none() {
                 return Err(VerificationRefusal::NotStreaming);
             } else if link.is_demoted {
                 return Err(VerificationRefusal::Demoted);

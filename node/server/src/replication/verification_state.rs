@@ -6,6 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use strongroom_kit::backoff::backoff_delay;
+
 use super::wire::{DataDigest, VerificationReport};
 
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -63,6 +65,10 @@ pub(super) struct VerificationState {
     pub(super) is_supported: bool,
     /// The data differed, and no full copy has replaced it yet.
     pub(super) needs_full_copy: bool,
+    /// `needs_full_copy` is known: from the stored result, a comparison or a full copy.
+    pub(super) is_result_known: bool,
+    /// Consecutive verifications without a result.
+    failures: u32,
     /// The least time between the last verification and a scheduled one.
     delay: Duration,
     ended_at: Option<Instant>,
@@ -83,6 +89,8 @@ impl VerificationState {
         (report.is_verifying, report.request_id) = (false, 0);
         report.error.clear();
         self.ended_at = Some(now);
+        self.is_result_known |= !matches!(comparison, Comparison::Failed(_));
+        let earlier_failures = std::mem::take(&mut self.failures);
         self.delay = match comparison {
             Comparison::Equal => {
                 (report.verified_ms, report.is_different) = (now_ms, false);
@@ -99,7 +107,8 @@ impl VerificationState {
             }
             Comparison::Failed(why) => {
                 report.error = why;
-                (self.delay * 2).clamp(FIRST_RETRY_DELAY, INTERVAL)
+                self.failures = earlier_failures.saturating_add(1);
+                backoff_delay(FIRST_RETRY_DELAY, INTERVAL, earlier_failures)
             }
         };
     }
@@ -107,6 +116,7 @@ impl VerificationState {
     /// A full copy has replaced the data that was verified.
     pub(super) fn note_full_copy(&mut self) {
         (self.report.verified_ms, self.needs_full_copy) = (0, false);
+        self.is_result_known = true;
     }
 }
 
@@ -194,5 +204,15 @@ mod tests {
             state.conclude(comparison.clone(), NOW_MS + 1, now);
             assert_eq!(Comparison::since(&before, &state.report), Some(comparison));
         }
+    }
+
+    #[test]
+    fn a_failure_does_not_replace_an_unread_result_and_a_result_resets_the_backoff() {
+        let (mut state, now) = (VerificationState::default(), Instant::now());
+        state.conclude(Failed("unreadable".to_owned()), NOW_MS, now);
+        assert!(!state.is_result_known);
+        state.conclude(Equal, NOW_MS, now);
+        state.conclude(Failed("unreadable".to_owned()), NOW_MS, now);
+        assert!(state.is_result_known && state.is_due(NOW_MS, now + FIRST_RETRY_DELAY));
     }
 }

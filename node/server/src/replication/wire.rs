@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{Sink, SinkExt as _, Stream, StreamExt as _};
 use prost::Message;
 use rustls::ConnectionCommon;
+use strongroom_backup::timeline::TimelineId;
 use strongroom_base::errors::format_chain;
 use strongroom_seal::keyring::RootKey;
 use tokio::{
@@ -22,7 +23,7 @@ use tokio::{
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use zeroize::Zeroizing;
 
-use super::error::{ProtocolError, ReplicationError, internal};
+use super::error::{FullCopyReason, ProtocolError, Refusal, ReplicationError, internal};
 
 /// ALPN name; the number is the version of the messages.
 pub(super) const ALPN: &str = "strongroom-dr/1";
@@ -69,6 +70,12 @@ pub(super) struct Point {
     /// Hex of [`strongroom_raft::Raft::log_hash`] at `index`. Empty if unknown.
     #[prost(string, tag = "5")]
     pub(super) log_hash: String,
+}
+
+impl Point {
+    pub(super) fn is_on(&self, timeline: &TimelineId) -> bool {
+        self.timeline == timeline.as_str()
+    }
 }
 
 /// How a node is reached.
@@ -119,6 +126,9 @@ pub(super) struct Ack {
     /// `None` from version 0.2.0.
     #[prost(message, optional, tag = "2")]
     pub(super) verification: Option<VerificationReport>,
+    /// The secondary's clock, in milliseconds since the Unix epoch. 0 from version 0.2.0.
+    #[prost(uint64, tag = "3")]
+    pub(super) time_ms: u64,
 }
 
 /// The state of a secondary's verifications. Times are its clock's, in milliseconds since the Unix
@@ -264,6 +274,9 @@ pub(super) struct Changes {
     /// An operator of the primary has requested a verification.
     #[prost(bool, tag = "3")]
     pub(super) wants_verification: bool,
+    /// The secondary's clock minus the primary's, as of the last [`Ack`]. 0 from version 0.2.0.
+    #[prost(sint64, tag = "4")]
+    pub(super) clock_offset_ms: i64,
 }
 
 /// The end of a full copy.
@@ -320,11 +333,44 @@ pub(super) enum Down {
 pub(super) struct DownMessage {
     #[prost(oneof = "Down", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub(super) down: Option<Down>,
+    /// With [`Down::Failed`], which version 0.2.0 can display: the failure is
+    /// [`ReplicationError::SecondaryAhead`].
+    #[prost(bool, tag = "13")]
+    pub(super) is_secondary_ahead: bool,
+}
+
+impl DownMessage {
+    /// The message, or the error with which it ends the session.
+    pub(super) fn into_result(self) -> Result<Down, ReplicationError> {
+        match self.down {
+            None => Err(ProtocolError::UnknownMessage.into()),
+            Some(Down::NotLeader(_)) => Err(ReplicationError::PeerNotLeader),
+            Some(Down::Refused(why)) => Err(Refusal::ByPrimary(why).into()),
+            Some(Down::Failed(_)) if self.is_secondary_ahead => {
+                Err(ReplicationError::SecondaryAhead)
+            }
+            Some(Down::Failed(why)) => Err(ReplicationError::OnPrimary(why)),
+            Some(Down::NeedsFullCopy(why)) => Err(FullCopyReason::ByPrimary(why).into()),
+            Some(down) => Ok(down),
+        }
+    }
+}
+
+impl From<ReplicationError> for DownMessage {
+    fn from(error: ReplicationError) -> Self {
+        Self {
+            is_secondary_ahead: matches!(error, ReplicationError::SecondaryAhead),
+            down: Some(error.into()),
+        }
+    }
 }
 
 impl From<Down> for DownMessage {
     fn from(down: Down) -> Self {
-        Self { down: Some(down) }
+        Self {
+            down: Some(down),
+            is_secondary_ahead: false,
+        }
     }
 }
 
@@ -420,7 +466,7 @@ mod tests {
         let mut near = framed(near);
         let ack = Ack {
             index: u64::MAX,
-            verification: None,
+            ..Ack::default()
         };
         let body = ack.encode_to_vec();
         let length = u32::try_from(body.len()).unwrap().to_be_bytes();
@@ -437,5 +483,20 @@ mod tests {
         assert_eq!(received.unwrap().index, u64::MAX);
         let stalled = receive_large::<Ack>(&mut near, limit).await;
         assert!(matches!(stalled, Err(ReplicationError::Silence(_))));
+    }
+
+    #[test]
+    fn a_secondary_learns_that_it_is_ahead_from_the_flag_and_not_from_the_text() {
+        let bytes = DownMessage::from(ReplicationError::SecondaryAhead).encode_to_vec();
+        let mut message = DownMessage::decode(bytes.as_slice()).unwrap();
+        let result = message.clone().into_result();
+        assert!(matches!(result, Err(ReplicationError::SecondaryAhead)));
+
+        // What version 0.2.0 reads.
+        message.is_secondary_ahead = false;
+        assert!(matches!(
+            message.into_result(),
+            Err(ReplicationError::OnPrimary(_))
+        ));
     }
 }

@@ -80,7 +80,7 @@ fn a_restarted_primary_neither_serves_nor_rotates_before_its_secondary_has_calle
     });
     ok(root.put("sys/mounts/database", &json!({ "type": "database" })));
     ok(root.put("database/config/db", &connection));
-    let role = json!({ "db_name": "db", "username": "reports", "rotation_period": "8s" });
+    let role = json!({ "db_name": "db", "username": "reports", "rotation_period": "5s" });
     ok(root.put("database/static-roles/reports", &role));
 
     assert!(sites.secondary.terminate(1).success());
@@ -88,7 +88,11 @@ fn a_restarted_primary_neither_serves_nor_rotates_before_its_secondary_has_calle
     let before_failover = copy_data(&sites.primary);
     let hash = || database.sql("SELECT rolpassword FROM pg_authid WHERE rolname = 'reports'");
     let password = hash();
-    assert_eq!(database.sql("SELECT 1 FROM pg_sleep(8)"), "1");
+    // The last rotation preceded the stop, and the database has the same clock as the primary.
+    let due = database.sql("SELECT now() + interval '5 seconds'");
+    wait_for("the rotation to be due", TIMEOUT, || {
+        (database.sql(&format!("SELECT (now() >= '{due}')::int")) == "1").then_some(())
+    });
     sites.primary.start_node(1);
     let fenced = wait_fenced(&sites.primary, "waits for its secondaries");
     assert!(text(&fenced["recommended_action"]).contains("primary/resume"));
@@ -158,7 +162,29 @@ fn only_a_start_of_the_whole_cluster_fences_it() {
         let value = read(&primary.client(node), "kv/a");
         assert_eq!(value.as_deref(), Some("rolled"));
     }
+    assert_missed_resume_does_not_fence_again(primary);
     assert_no_panics(&sites);
+}
+
+/// Node 3 is down while the fence for a secondary that is ahead is lifted.
+fn assert_missed_resume_does_not_fence_again(primary: &mut Cluster) {
+    let file = |cluster: &Cluster, node| cluster.data_dir(node).join("dr-fence.json");
+    for node in 1..=3 {
+        primary.kill9(node);
+        let fence = json!({ "version": 100, "fence": "secondary-ahead" });
+        fs::write(file(primary, node), fence.to_string()).unwrap();
+    }
+    (1..=2).for_each(|node| primary.start_node(node));
+    wait_fenced(primary, "has writes that it has lost");
+    dr::as_root(primary, "sys/replication/dr/primary/resume", &json!({}));
+
+    (1..=2).for_each(|node| primary.kill9(node));
+    (1..=3).for_each(|node| primary.start_node(node));
+    wait_for("node 3 to learn of the resume", TIMEOUT, || {
+        let stored = fs::read_to_string(file(primary, 3)).unwrap();
+        (!stored.contains("secondary-ahead")).then_some(())
+    });
+    wait_fenced(primary, "waits for its secondaries");
 }
 
 #[test]
