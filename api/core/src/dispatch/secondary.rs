@@ -89,6 +89,17 @@ const OPERATOR_PATTERNS: &[&str] = &[
     "version-history",
 ];
 
+/// Patterns below `sys/` that replace unseal keys, which are not replicated. Their handlers decide
+/// whether key shares suffice without a token.
+const UNSEAL_REKEY_PATTERNS: &[&str] = &[
+    "rekey/init",
+    "rekey/update",
+    "rekey/verify",
+    "rotate/root/init",
+    "rotate/root/update",
+    "rotate/root/verify",
+];
+
 const DEMOTE: &str = "sys/replication/dr/primary/demote";
 const GENERATE_PUBLIC_KEY: &str = "sys/replication/dr/secondary/generate-public-key";
 const UPDATE_PRIMARY: &str = "sys/replication/dr/secondary/update-primary";
@@ -119,6 +130,21 @@ pub(crate) fn endpoint_access(operation: Operation, path: &str) -> SecondaryAcce
     }
 }
 
+/// Like [`endpoint_access`], but a secondary with a Shamir seal also serves its own rekey.
+pub(crate) fn endpoint_access_on(
+    node: &dyn LocalNode,
+    operation: Operation,
+    path: &str,
+) -> SecondaryAccess {
+    let relative_path = path.strip_prefix("sys/");
+    if relative_path.is_some_and(|path| UNSEAL_REKEY_PATTERNS.contains(&path))
+        && !node.seal_status().recovery_seal
+    {
+        return SecondaryAccess::Unauthenticated;
+    }
+    endpoint_access(operation, path)
+}
+
 /// The error for an endpoint that a secondary does not serve.
 pub(crate) fn disabled_error() -> ApiError {
     ApiError::bad_request(DISABLED_ON_SECONDARY)
@@ -146,7 +172,9 @@ pub(super) fn refusal(routed: &RoutedRequest<'_>) -> Option<ApiError> {
     let request = routed.request;
     if !routed.is_dr_secondary {
         None
-    } else if endpoint_access(request.operation, &request.path) == SecondaryAccess::Disabled {
+    } else if endpoint_access_on(&**routed.node, request.operation, &request.path)
+        == SecondaryAccess::Disabled
+    {
         Some(disabled_error())
     } else if request.wrap_ttl.is_some() {
         Some(ApiError::BadRequest(format!(
@@ -257,7 +285,11 @@ mod tests {
 
     #[test]
     fn every_listed_pattern_is_an_endpoint_that_needs_a_token_or_not_as_listed() {
-        for (patterns, is_open) in [(UNAUTHENTICATED_PATTERNS, true), (OPERATOR_PATTERNS, false)] {
+        for (patterns, is_open) in [
+            (UNAUTHENTICATED_PATTERNS, true),
+            (UNSEAL_REKEY_PATTERNS, true),
+            (OPERATOR_PATTERNS, false),
+        ] {
             for pattern in patterns {
                 let rows = sys::TABLE.rows().filter(|row| row.pattern == *pattern);
                 let open: Vec<_> = rows

@@ -39,7 +39,9 @@ impl HttpServer {
         admission: &AdmissionRequest<'_>,
         deadline: Instant,
     ) -> Result<Option<AdmittedRequest<'_>>, ApiError> {
-        let token = match secondary::endpoint_access(admission.operation, admission.path) {
+        let access =
+            secondary::endpoint_access_on(&*self.node, admission.operation, admission.path);
+        let token = match access {
             SecondaryAccess::Unauthenticated => return Ok(None),
             SecondaryAccess::Operator => admission.token.map(|token| token.as_str()),
             SecondaryAccess::Disabled => {

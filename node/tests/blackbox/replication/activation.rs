@@ -178,6 +178,7 @@ fn a_shamir_secondary_needs_permission_and_keeps_its_unseal_keys() {
     ok(enable(&sites.secondary, &allowed));
     sites.wait_caught_up();
 
+    rekey_shamir_secondary(&mut sites.secondary);
     sites.secondary.kill9(1);
     write(&root, "kv/b", "streamed");
     sites.secondary.start_node(1);
@@ -199,4 +200,25 @@ fn a_shamir_secondary_needs_permission_and_keeps_its_unseal_keys() {
     assert_eq!(client.get("own/a").status, 404);
     assert_eq!(sites.primary.seal_status(1)["type"], "shamir");
     assert_no_panics(&sites);
+}
+
+/// Replaces the unseal keys, which revokes the operation tokens, and keeps the new ones.
+fn rekey_shamir_secondary(secondary: &mut Cluster) {
+    let anonymous = secondary.anonymous(1);
+    let operator = secondary
+        .anonymous(1)
+        .with_token(&dr::operation_token(secondary));
+    let mut body = json!({ "secret_shares": 3, "secret_threshold": 2, "backup": true });
+    let refusal = rejected("a backup", anonymous.put("sys/rekey/init", &body));
+    assert!(refusal.contains("cannot store a backup"), "{refusal}");
+
+    body["backup"] = false.into();
+    let mut progress = ok(anonymous.put("sys/rekey/init", &body));
+    for key in &secondary.recovery_keys()[..2] {
+        let body = json!({ "key": key, "nonce": progress["nonce"] });
+        progress = ok(operator.put("sys/rekey/update", &body));
+    }
+    assert_eq!(operator.get("sys/storage/raft/configuration").status, 403);
+    let init = json!({ "keys": progress["keys"], "root_token": secondary.root_token() });
+    secondary.keep_init(&init);
 }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use strongroom_kit::{Endpoint, Failure, Operation, Response, UntypedParams, read, write};
 
 use super::{Sys, SysContext};
-use crate::ports::replication::DrReplication;
+use crate::ports::replication::{DrMode, DrReplication, DrStatus};
 
 // Vault Community has no replication, so its policies have no exceptions for it. These are its
 // operations with the same effects.
@@ -56,29 +56,48 @@ pub(super) fn dr(sys: &Sys) -> Result<&dyn DrReplication, Failure> {
     dr.ok_or_else(|| Failure::bad_request("this node does not support DR replication"))
 }
 
-/// After a rekey, warns about the secondaries that do not confirm the new recovery keys promptly.
-pub(super) async fn old_recovery_key_warning(sys: &Sys) -> Option<String> {
-    const TIMEOUT: Duration = Duration::from_secs(2);
+/// On a secondary, revokes the operation tokens that the old shares have generated. On a primary,
+/// waits briefly for the secondaries to confirm the new ones. Returns a warning if that fails.
+pub(super) async fn after_rekey(sys: &Sys) -> Option<String> {
+    const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
     const POLL_INTERVAL: Duration = Duration::from_millis(100);
+    let dr = sys.node.dr()?;
     // The response has the only copy of the new shares, so it must not time out.
     let now = Instant::now();
-    let until = now + TIMEOUT.min(sys.deadline.saturating_duration_since(now) / 2);
+    let deadline = now + sys.deadline.saturating_duration_since(now) / 2;
+
+    if let Ok(core) = sys.core()
+        && core.storage().barrier().dr_role().is_secondary()
+    {
+        core.attempts().operation_token.cancel().await;
+        let error = dr.revoke_operation_tokens(None, deadline).await.err()?;
+        return Some(format!(
+            "the DR operation tokens of the OLD keys may still be valid ({error}); write all=true \
+             to sys/replication/dr/secondary/operation-token/revoke"
+        ));
+    }
     loop {
-        let peers = sys.node.dr()?.status().await?.secondaries.into_iter();
-        let behind = peers.filter(|peer| peer.recovery_keys_unconfirmed);
-        let ids: Vec<_> = behind.map(|peer| peer.node_id).collect();
-        if ids.is_empty() {
-            return None;
-        } else if Instant::now() >= until {
+        let secondaries = unconfirmed_secondaries(&dr.status().await?)?;
+        if Instant::now() >= deadline.min(now + CONFIRMATION_TIMEOUT) {
             return Some(format!(
                 "these DR secondaries may still require the OLD keys to generate an operation \
-                 token: {}; keep both until recovery_keys_unconfirmed is gone from \
-                 sys/replication/dr/status",
-                ids.join(", ")
+                 token: {secondaries}; keep both until recovery_keys_unconfirmed is gone from \
+                 sys/replication/dr/status"
             ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Names the secondaries that are not known to have the current recovery keys, if there are any.
+fn unconfirmed_secondaries(status: &DrStatus) -> Option<String> {
+    let peers = &status.secondaries;
+    if status.mode == DrMode::Primary && peers.is_empty() && !status.last_error.is_empty() {
+        return Some("all, because their status is unavailable".to_owned());
+    }
+    let unconfirmed = peers.iter().filter(|peer| peer.recovery_keys_unconfirmed);
+    let ids: Vec<_> = unconfirmed.map(|peer| peer.node_id.as_str()).collect();
+    (!ids.is_empty()).then(|| ids.join(", "))
 }
 
 /// The response to a change that the node has committed.
@@ -100,4 +119,20 @@ async fn no_performance(_: SysContext<'_>, _: UntypedParams) -> Result<(), Failu
     Err(Failure::bad_request(
         "performance replication is not supported; for disaster recovery, see sys/replication/dr",
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_status_that_could_not_be_read_does_not_confirm_a_rekey() {
+        let mut status = DrStatus {
+            mode: DrMode::Primary,
+            ..DrStatus::default()
+        };
+        assert_eq!(unconfirmed_secondaries(&status), None);
+        status.last_error = "I/O error".to_owned();
+        assert!(unconfirmed_secondaries(&status).is_some());
+    }
 }

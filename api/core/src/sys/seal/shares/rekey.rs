@@ -340,6 +340,12 @@ impl StartRekeyRequest {
             let reason = "the number of PGP keys must equal the number of shares";
             return Err(invalid_config(reason));
         }
+        let dr_role = cx.engine.core()?.storage().barrier().dr_role();
+        if self.backup && dr_role.is_secondary() {
+            return Err(Failure::bad_request(
+                "a DR secondary cannot store a backup of the new shares",
+            ));
+        }
         if self.backup && self.pgp_keys.is_empty() {
             return Err(Failure::bad_request(
                 "a backup of the new shares needs pgp_keys to encrypt them",
@@ -452,15 +458,16 @@ async fn complete_rekey(
     };
     if response.verification_nonce.is_empty() {
         state.attempt = None;
-        response.warnings = old_key_warnings(cx).await;
+        response.warnings = retire_old_shares(cx).await;
     }
     rekey_response(cx, response)
 }
 
-/// Warns about everything that still needs the old shares.
-async fn old_key_warnings(cx: SysContext<'_>) -> Vec<String> {
+/// Revokes a DR secondary's operation tokens, and warns about everything that still needs the old
+/// shares.
+async fn retire_old_shares(cx: SysContext<'_>) -> Vec<String> {
     let mut warnings = old_unseal_key_warnings(cx).await;
-    warnings.extend(crate::sys::replication::old_recovery_key_warning(cx.engine).await);
+    warnings.extend(crate::sys::replication::after_rekey(cx.engine).await);
     warnings
 }
 
@@ -727,7 +734,7 @@ async fn submit_verification_share(
         ..RekeyVerificationResponse::from_rekey(&attempt.params)
     };
     state.attempt = None;
-    response.warnings = old_key_warnings(cx).await;
+    response.warnings = retire_old_shares(cx).await;
     rekey_response(cx, response)
 }
 
