@@ -11,6 +11,7 @@ use strongroom_jepsen_tests::{
     dr::{self, Sites},
     haproxy::Haproxy,
     machine::{softhsm_module, wait_for},
+    run_cases,
 };
 
 use super::{
@@ -135,8 +136,18 @@ fn clusters_of_three_nodes_switch_over_but_not_through_a_load_balancer() {
 }
 
 #[test]
-fn swapped_addresses_do_not_report_success_or_delete_the_policy_of_another_run() {
-    let sites = replicating();
+fn mistaken_switchovers_leave_the_primary_serving() {
+    let mut sites = replicating();
+    run_cases!(
+        sites,
+        [
+            swapped_addresses_do_not_report_success_or_delete_the_policy_of_another_run,
+            a_rejected_promotion_is_rolled_back
+        ]
+    );
+}
+
+fn swapped_addresses_do_not_report_success_or_delete_the_policy_of_another_run(sites: &mut Sites) {
     let root = sites.primary.client(1);
     let name = "dr-switchover-31a8e37d-8007-4191-bfd9-c631220abfd5";
     let policy = json!({ "policy": r#"path "sys/nodes" { capabilities = ["read"] }"# });
@@ -149,7 +160,8 @@ fn swapped_addresses_do_not_report_success_or_delete_the_policy_of_another_run()
     assert_says(&swapped, &["Nothing was changed", "wrong order"]);
     assert!(!swapped.all().contains("Success!"), "{}", swapped.all());
     assert!(root.list("sys/policies/acl").iter().any(|it| it == name));
-    assert_no_panics(&sites);
+    ok(root.delete(&format!("sys/policies/acl/{name}")));
+    assert_no_panics(sites);
 }
 
 #[test]
@@ -331,9 +343,7 @@ fn a_second_run_finishes_an_interrupted_switchover() {
     assert_no_panics(&sites);
 }
 
-#[test]
-fn a_rejected_promotion_is_rolled_back() {
-    let sites = replicating();
+fn a_rejected_promotion_is_rolled_back(sites: &mut Sites) {
     let root = sites.primary.client(1);
     // The rollback cannot keep this address, because the token may not set one.
     let own_address = sites.primary.cluster_socket(1).to_string();
@@ -367,5 +377,5 @@ fn a_rejected_promotion_is_rolled_back() {
     write(&root, "secret/after", "served");
     assert_eq!(read(&root, "secret/before").as_deref(), Some("kept"));
     sites.wait_caught_up();
-    assert_no_panics(&sites);
+    assert_no_panics(sites);
 }

@@ -8,6 +8,7 @@ use strongroom_jepsen_tests::{
     Cluster, Response,
     cluster::{read, write},
     dr::{self, Sites},
+    run_cases,
 };
 
 use super::{activation_token, assert_no_panics, call, ok, prepare, rejected, status};
@@ -79,11 +80,9 @@ fn a_secondary_refuses_a_forged_token_of_a_cluster_with_other_data() {
     assert_no_panics(&sites);
 }
 
-#[test]
-fn a_secondary_refuses_a_forged_token_of_another_set_with_the_same_data() {
-    let mut sites = Sites::start(1, BINARY);
+fn a_secondary_refuses_a_forged_token_of_another_set_with_the_same_data(sites: &mut Sites) {
     let operator = dr::batch_token(&sites.primary);
-    sites.replicate();
+    sites.wait_caught_up();
     for operation in ["primary/disable", "primary/enable"] {
         ok(call(&sites.primary.client(1), operation, &json!({})));
     }
@@ -92,7 +91,7 @@ fn a_secondary_refuses_a_forged_token_of_another_set_with_the_same_data() {
     let message = rejected("a forged token", response);
     assert!(message.contains("another replication set"), "{message}");
     assert_eq!(status(&sites.secondary)["secondary_id"], "secondary-1");
-    assert_no_panics(&sites);
+    assert_no_panics(sites);
 }
 
 #[test]
@@ -170,15 +169,26 @@ fn a_secondary_with_a_break_glass_key_needs_permission_and_is_shown() {
 }
 
 #[test]
-fn a_break_glass_key_at_both_sites_needs_no_permission() {
+fn sites_with_break_glass_keys_replicate_only_within_their_set() {
     let mut sites = prepare();
     init_with_break_glass(&mut sites.primary);
     init_with_break_glass(&mut sites.secondary);
     sites.replicate();
+    // The last case ends replication.
+    run_cases!(
+        sites,
+        [
+            a_break_glass_key_at_both_sites_needs_no_permission,
+            a_secondary_refuses_a_forged_token_of_another_set_with_the_same_data
+        ]
+    );
+}
+
+fn a_break_glass_key_at_both_sites_needs_no_permission(sites: &mut Sites) {
     let shown = status(&sites.primary);
     assert_eq!(shown["secondaries"][0]["seal_protection"], "break-glass");
     assert_ne!(shown["secondaries"][0]["has_weaker_seal"], true);
-    assert_no_panics(&sites);
+    assert_no_panics(sites);
 }
 
 #[test]
