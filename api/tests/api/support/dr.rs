@@ -36,6 +36,8 @@ struct Keyrings {
 pub(crate) struct TestDr {
     keyrings: Mutex<Keyrings>,
     calls: Mutex<Vec<String>>,
+    /// The message for clients while the cluster is fenced.
+    pub(crate) fence: Mutex<Option<&'static str>>,
     /// The results of a verification, by secondary ID.
     pub(crate) verifications: Mutex<Vec<(String, DrVerificationResult)>>,
 }
@@ -167,6 +169,14 @@ impl DrReplication for TestDr {
         let tokens = &mut keyrings.committed.operation_tokens;
         tokens.retain(|known| known != token);
         Ok(())
+    }
+
+    fn is_fenced(&self) -> bool {
+        self.fence.lock().unwrap().is_some()
+    }
+
+    async fn wait_for_fence(&self, _: Instant) -> Result<(), &'static str> {
+        self.fence.lock().unwrap().map_or(Ok(()), Err)
     }
 
     fn is_operation_token(&self, token: &str) -> bool {

@@ -456,3 +456,24 @@ async fn enabling_a_primary_warns_if_every_audit_device_is_remote() {
     enable_audit(&lab, &folder.path().join("audit.log")).await;
     assert_eq!(lab.ask(0, enable, &lab.root, Value::Null).await.code(), 204);
 }
+
+#[tokio::test]
+async fn a_fenced_primary_audits_the_requests_that_it_refuses() {
+    let (lab, folder) = (Lab::new(2).await, tempfile::tempdir().unwrap());
+    let file = folder.path().join("audit.log");
+    enable_audit(&lab, &file).await;
+    lab.cluster.dr.set_mode(DrMode::Primary);
+    *lab.cluster.dr.fence.lock().unwrap() = Some("fenced");
+    let applied = lab.cluster.applied();
+    for (node, method) in [(0, "GET"), (0, "DELETE"), (1, "GET"), (1, "DELETE")] {
+        let path = format!("cubbyhole/{method}-{node}");
+        let refused = lab.nodes[node]
+            .send(request(method, &path, &lab.root, ""))
+            .await;
+        assert_eq!(refused.code(), 503, "{path}");
+        let log = fs::read_to_string(&file).unwrap();
+        let is_refusal = |line: &str| line.contains(&path) && line.contains("fenced");
+        assert!(log.lines().any(is_refusal), "{path}: {log}");
+    }
+    assert_eq!(lab.cluster.applied(), applied);
+}
