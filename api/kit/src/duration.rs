@@ -147,6 +147,12 @@ fn format_decimal(value: u128, unit: u128) -> String {
     format!("{whole}.{}", digits.trim_end_matches('0'))
 }
 
+/// Like [`format_go`], but without trailing zero units: `1h`, not `1h0m0s`.
+pub(crate) fn format_short(seconds: u64) -> String {
+    let text = format_go(Duration::from_secs(seconds));
+    text.replace("h0m0s", "h").replace("m0s", "m")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

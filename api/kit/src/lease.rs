@@ -8,8 +8,7 @@
 //! A handler that creates a credential in an external system, such as a database user, first
 //! commits a *provisional* lease with
 //! [`Transaction::commit_provisional_lease`](super::Transaction::commit_provisional_lease). The
-//! credential is then revoked even if the request is interrupted. Names in this crate call that
-//! lease "pending"; it is not a pending revocation.
+//! credential is then revoked even if the request is interrupted.
 
 use std::time::Duration;
 
@@ -156,8 +155,8 @@ impl TtlCalculation {
             return Ok((requested, None));
         }
 
-        let requested = format_duration(requested);
-        let limit = format_duration(remaining);
+        let requested = duration::format_short(requested);
+        let limit = duration::format_short(remaining);
         let setting = if self.period > 0 { "period" } else { "TTL" };
         let warning = format!(
             "{setting} of \"{requested}\" exceeded the effective max_ttl of \"{limit}\"; \
@@ -165,16 +164,6 @@ impl TtlCalculation {
         );
         Ok((remaining, Some(warning)))
     }
-}
-
-/// Formats a duration without trailing zero units: `1h`, not `1h0m0s`.
-fn format_duration(seconds: u64) -> String {
-    let text = duration::format_go(std::time::Duration::from_secs(seconds));
-    let text = text
-        .strip_suffix("m0s")
-        .map_or_else(|| text.clone(), |rest| format!("{rest}m"));
-    text.strip_suffix("h0m")
-        .map_or_else(|| text.clone(), |rest| format!("{rest}h"))
 }
 
 #[cfg(test)]
@@ -312,7 +301,7 @@ mod tests {
             (3660, "1h1m"),
             (5, "5s"),
         ] {
-            assert_eq!(format_duration(seconds), want);
+            assert_eq!(duration::format_short(seconds), want);
         }
     }
 }

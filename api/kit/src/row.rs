@@ -126,6 +126,31 @@ pub struct Row {
 }
 
 impl Row {
+    /// Whether [`Endpoint::lookup_only`](crate::Endpoint::lookup_only) is set.
+    #[must_use]
+    pub fn is_lookup_only(&self) -> bool {
+        self.looks_up
+    }
+
+    /// Whether a request may be executed again after an unknown outcome.
+    #[must_use]
+    pub fn is_idempotent(&self) -> bool {
+        self.may_be_repeated
+    }
+
+    /// Whether the endpoint may change the capabilities of tokens.
+    #[must_use]
+    pub fn changes_capabilities(&self) -> bool {
+        self.changes_rights
+    }
+
+    /// Whether the endpoint acts on the node that receives the request and changes no stored data,
+    /// as saving a snapshot does.
+    #[must_use]
+    pub fn is_never_forwarded(&self) -> bool {
+        self.has_effects && self.only_reads
+    }
+
     /// The only place that changes `auth` and `placement`, so that their deprecated copies agree
     /// with them.
     #[allow(deprecated)]

@@ -831,7 +831,8 @@ impl<E: Sync + 'static> Endpoints<E> {
 
         // A row that requires no capability is checked with all capabilities, so that every check
         // below passes. The handler still sees the token's real capabilities.
-        let (capabilities, also_required) = match (auth, request.rights) {
+        let token_capabilities = request.rights;
+        let (capabilities, also_required) = match (auth, token_capabilities) {
             (
                 AuthRequirement::None | AuthRequirement::ValidIfPresent | AuthRequirement::Optional,
                 _,

@@ -23,7 +23,7 @@ pub(super) struct AuditMetrics {
 }
 
 pub(super) static METRICS: LazyLock<AuditMetrics> = LazyLock::new(|| {
-    let described = |name: &'static str, help: &'static str| {
+    let register_counter = |name: &'static str, help: &'static str| {
         describe_counter!(name, help);
         counter!(name)
     };
@@ -33,7 +33,7 @@ pub(super) static METRICS: LazyLock<AuditMetrics> = LazyLock::new(|| {
                 "vault.audit.log_request",
                 "Time until an audit device has written a request record, in milliseconds",
             ),
-            failures: described(
+            failures: register_counter(
                 "vault.audit.log_request_failure",
                 "Request records that no audit device wrote",
             ),
@@ -43,16 +43,16 @@ pub(super) static METRICS: LazyLock<AuditMetrics> = LazyLock::new(|| {
                 "vault.audit.log_response",
                 "Time until an audit device has written a response record, in milliseconds",
             ),
-            failures: described(
+            failures: register_counter(
                 "vault.audit.log_response_failure",
                 "Response records that no audit device wrote",
             ),
         },
-        sink_successes: described(
+        sink_successes: register_counter(
             "vault.audit.sink.success",
             "Successful writes of a record to an audit device",
         ),
-        sink_failures: described(
+        sink_failures: register_counter(
             "strongroom.audit_missed_total",
             "Failed writes of a record to an audit device",
         ),

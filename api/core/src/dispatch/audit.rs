@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use super::{
     DispatchMode,
+    audit_trail::{AuditSubject, AuditTrail},
     authorize::{AuthorizedRequest, RefusedRequest, ResponseSource},
-    command, measure,
+    command,
     outcome::{FinalResponse, RequestOutcome},
+    request_metrics,
     route::RoutedRequest,
     secondary,
     token_use::{self, TokenUse},
-    trail::{AuditSubject, AuditTrail},
 };
 use crate::{
     audit::{AuditError, QueuedAuditRecord},
@@ -46,7 +47,7 @@ fn audit_subject<'a>(
     }
 }
 
-/// Writes the request record, or only queues it if [`is_plain_lookup`].
+/// Writes the request record, or only queues it if [`can_run_while_record_is_queued`].
 pub(super) async fn log_request<'a>(
     authorized: &'a AuthorizedRequest<'a>,
 ) -> Result<AuditedRequest<'a>, ApiError> {
@@ -71,7 +72,7 @@ pub(super) async fn log_request<'a>(
     let mut queued = None;
     match &trail {
         None => {}
-        Some(trail) if is_plain_lookup(authorized) => {
+        Some(trail) if can_run_while_record_is_queued(authorized) => {
             queued = Some(Box::pin(trail.queue_request(None)).await);
         }
         Some(trail) => Box::pin(wait_for_record(routed, trail.log_request(None))).await?,
@@ -87,11 +88,11 @@ pub(super) async fn log_request<'a>(
 /// Whether executing the request has no side effect, so that it may run while its record is being
 /// written. Seal wrap would call the HSM; a use of the token is written to storage, and so is a
 /// wrapped response. A loaded snapshot may have seal wrap where the live mount has none.
-fn is_plain_lookup(authorized: &AuthorizedRequest<'_>) -> bool {
+fn can_run_while_record_is_queued(authorized: &AuthorizedRequest<'_>) -> bool {
     let ResponseSource::Handler(target) = authorized.source else {
         return false;
     };
-    target.row.is_some_and(|row| row.looks_up)
+    target.row.is_some_and(|row| row.is_lookup_only())
         && target.mount.was_never_seal_wrapped()
         && !token_use::consumes_use(authorized.routed, authorized.caller)
         && authorized.routed.request.wrap_ttl.is_none()
@@ -129,7 +130,7 @@ pub(super) async fn log_refusal(refused: RefusedRequest<'_>) -> Result<FinalResp
     if let Some(trail) = &trail {
         wait_for_record(routed, trail.log_request(Some(&error))).await?;
     }
-    let token_use = TokenUse::in_command(routed, caller);
+    let token_use = TokenUse::in_request_command(routed, caller);
     let outcome = command::refuse(routed, &token_use, error).await;
     log_response(routed, trail.as_ref(), outcome).await
 }
@@ -141,7 +142,7 @@ impl AuditedRequest<'_> {
         outcome: Result<RequestOutcome, ApiError>,
     ) -> Result<FinalResponse, ApiError> {
         let routed = self.authorized.routed;
-        measure::record_outcome(routed, &outcome);
+        request_metrics::record_outcome(routed, &outcome);
         let response = log_response(routed, self.trail.as_deref(), outcome).await;
         // A request that is refused because no device works does not wait for one a second time.
         let is_audit_failure = response

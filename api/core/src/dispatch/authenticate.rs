@@ -69,7 +69,7 @@ async fn authenticate_token(
     }
 
     let tokens = core.tokens();
-    let timer_guard = super::measure::TOKEN_LOOKUP.start();
+    let timer_guard = super::request_metrics::TOKEN_LOOKUP.start();
     let lookup = tokens.revalidate(core.storage(), token, request.cached_token.as_ref());
     let cached_token = lookup.await?;
     drop(timer_guard);
@@ -105,9 +105,8 @@ async fn unusable_token_error(
     routed: &RoutedRequest<'_>,
     entry: &TokenEntry,
 ) -> Result<ApiError, ApiError> {
-    // `import` is a pair of log index and import state.
     let is_valid = routed.mounts.exists_and_not_deleting(&entry.namespace)
-        && !entry.is_invalidated_by(&routed.mounts.import.1)
+        && !entry.is_invalidated_by(routed.mounts.import_state())
         && token::is_live(routed.core.storage(), entry, routed.now_ms).await?;
     Ok(if is_valid {
         ApiError::Denied

@@ -5,7 +5,7 @@ use strongroom_kit::{AuthRequirement, Capabilities, Operation, Request, Transact
 use super::{
     DispatchMode, Replay,
     authenticate::AuthenticatedRequest,
-    boundary, context, import, loaded_snapshot, replay,
+    context, import, loaded_snapshot, namespace_boundary, replay,
     route::{RouteTarget, RoutedRequest},
     secondary, token_use,
 };
@@ -81,7 +81,7 @@ pub(super) async fn authorize<'a>(
 
     let refusal = match authenticated.caller() {
         Err(error) => Some(error.clone()),
-        Ok(_) => boundary::refusal(routed.mounts, routed.namespace, request, caller)
+        Ok(_) => namespace_boundary::refusal(routed.mounts, routed.namespace, request, caller)
             .or_else(|| {
                 (!is_permitted(routed, granted_by_policies, exists))
                     .then(ApiError::permission_denied)
@@ -94,7 +94,7 @@ pub(super) async fn authorize<'a>(
     let source = match (routed.mode, refusal) {
         // The request was authorized when it arrived, and may itself have revoked its token.
         (DispatchMode::Replay(replay), _)
-            if request.is_own_command(replay.index) && !routed.is_dr_secondary =>
+            if request.has_sent_command_at(replay.index) && !routed.is_dr_secondary =>
         {
             Ok(ResponseSource::Replay(replay))
         }

@@ -9,7 +9,8 @@ use super::{
     token_use::{self, TokenUse},
 };
 use crate::{
-    message::error::{ApiError, HttpErrorMapping as _},
+    message::error::{ApiError, HttpErrorMapping as _, Recipient},
+    ports::Committed,
     storage::{Batch, Layer, Storage},
 };
 
@@ -39,32 +40,36 @@ pub(super) async fn commit_command(
         layer,
         request.deadline,
     );
-    let committed = commit.await?;
+    let Committed {
+        index,
+        first: original_response,
+    } = commit.await?;
 
-    // `first` is the original response, set if this ID was applied before. The preconditions of
-    // such a duplicate are not checked, so the token that this follower has accepted may be long
-    // revoked. The leader decides.
-    if committed.first.is_some()
+    // There is an original response if this ID was applied before. The preconditions of such a
+    // duplicate are not checked, so the token that this follower has accepted may be long revoked.
+    // The leader decides.
+    if original_response.is_some()
         && request.has_client_request_id
         && matches!(routed.mode, DispatchMode::PrepareOnFollower)
     {
         return Err(ApiError::NotLeader);
     }
 
-    let original_response = storage.decrypt_original_response(&request.request_id, committed.first);
-    match (committed.index, original_response.await?) {
-        (index, None) => Ok(RequestCommitOutcome::Applied(index)),
-        (index, Some(original_response))
-            if original_response.is_empty() && request.is_own_command(index) =>
+    let original_response =
+        storage.decrypt_original_response(&request.request_id, original_response);
+    match original_response.await? {
+        None => Ok(RequestCommitOutcome::Applied(index)),
+        Some(original_response)
+            if original_response.is_empty() && request.has_sent_command_at(index) =>
         {
             Ok(RequestCommitOutcome::Applied(index))
         }
-        (index, Some(original_response)) if original_response.is_empty() => {
+        Some(original_response) if original_response.is_empty() => {
             Ok(RequestCommitOutcome::DuplicateEmpty(index))
         }
-        (index, Some(original_response)) => {
+        Some(original_response) => {
             let replay = Replay::new(index, original_response);
-            if !request.is_own_command(index)
+            if !request.has_sent_command_at(index)
                 && let Some(refusal) = Box::pin(replay.refusal(routed)).await?
             {
                 return Err(refusal);
@@ -92,13 +97,14 @@ pub(super) async fn refuse(
     // Snapshots, metrics and the like are never forwarded to the leader, so this node must be able
     // to commit the use as a follower.
     let row = routed.target.and_then(|target| target.row);
-    let is_never_forwarded = row.is_some_and(|row| row.has_effects && row.only_reads);
+    let is_never_forwarded = row.is_some_and(|row| row.is_never_forwarded());
     let forwarding_storage = is_never_forwarded.then(|| token_use::storage_from_any_node(routed));
     let storage = forwarding_storage.as_ref().unwrap_or(routed.core.storage());
 
     let mut batch = Batch::default();
     token_use.add_to(storage, None, &mut batch).await?;
-    let replay_record = replay::to_replay_record(&mut error.clone().into_response(false), routed);
+    let replay_record =
+        replay::to_replay_record(&mut error.clone().into_response(Recipient::Client), routed);
     match commit_command(routed, storage, batch, &replay_record, Layer::Barrier).await? {
         RequestCommitOutcome::Applied(_) | RequestCommitOutcome::DuplicateEmpty(_) => Err(error),
         RequestCommitOutcome::Duplicate(replay) => replay.outcome(),

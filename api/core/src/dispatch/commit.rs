@@ -12,7 +12,7 @@ use super::{
     route::RoutedRequest,
 };
 use crate::{
-    message::error::{ApiError, HttpErrorMapping as _},
+    message::error::{ApiError, HttpErrorMapping as _, Recipient},
     state::{effective_policies, token},
     storage::{Batch, Layer},
     sys::{HandlerEffects, access::mfa},
@@ -26,7 +26,7 @@ impl Execution<'_> {
             response: mut handler_response,
             mut batch,
             mut effects,
-            is_blind_write,
+            wrote_without_reading,
         } = output;
 
         if let Err(error) = self
@@ -65,9 +65,10 @@ impl Execution<'_> {
         }
 
         let mut rendered = response.render(&self.routed.request.request_id.to_string())?;
-        // The most frequent writes store no response at all: see `HandlerOutput::is_blind_write`.
+        // The most frequent writes store no response at all: see
+        // `HandlerOutput::wrote_without_reading`.
         let replay_record =
-            if rendered.body.is_empty() && is_blind_write && !self.token_use.is_pending() {
+            if rendered.body.is_empty() && wrote_without_reading && !self.token_use.is_pending() {
                 Zeroizing::default()
             } else {
                 replay::to_replay_record(&mut rendered, self.routed)
@@ -119,7 +120,10 @@ impl Execution<'_> {
             request, mounts, ..
         } = *self.routed;
         self.early_commit.issue_lease(response, batch).await?;
-        let changes_policies = self.target.row.is_some_and(|row| row.changes_rights);
+        let changes_policies = self
+            .target
+            .row
+            .is_some_and(|row| row.changes_capabilities());
         effects.policies_changed |= changes_policies && batch.has_changes();
         batch.append(std::mem::take(&mut effects.batch));
 
@@ -143,8 +147,7 @@ impl Execution<'_> {
             }
         }
 
-        // A pair of log index and quotas.
-        let quotas = &mounts.quotas.1;
+        let quotas = mounts.quotas();
         let path = &request.path;
         let issues_service_token = effects
             .issued_token
@@ -177,7 +180,9 @@ pub(super) fn last_use_replay_record(
         Ok(RequestOutcome::Handled(_, Some(_)) | RequestOutcome::Replayed(_)) => {
             return Some(Zeroizing::default());
         }
-        Err(error) if error.status().is_client_error() => error.clone().into_response(false),
+        Err(error) if error.status().is_client_error() => {
+            error.clone().into_response(Recipient::Client)
+        }
         Err(_) => return None,
     };
     Some(replay::to_replay_record(&mut rendered, routed))

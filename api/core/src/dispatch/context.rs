@@ -106,7 +106,7 @@ pub(super) fn new_sys_context(
         deadline: request.deadline,
         caller: caller.cloned(),
         token: request.token.clone(),
-        shares_suffice: request.accepts_shares_without_token,
+        accepts_shares_without_token: request.accepts_shares_without_token,
         wrap_ttl: request.wrap_ttl,
         accept: first_header(&request.headers, "accept").cloned(),
         upload: request.upload.clone(),

@@ -34,7 +34,7 @@ pub(crate) fn is_node_local(operation: Operation, path: &str, headers: &HeaderMa
         return false;
     };
     let row = sys::TABLE.row(operation, path);
-    row.is_ok_and(|row| row.has_effects && row.only_reads)
+    row.is_ok_and(|row| row.is_never_forwarded())
         || NODE_LOCAL_READ_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
         || (path.starts_with("storage/raft/snapshot") && !path.contains("/snapshot-auto"))
         // With this header, one member queries another for that node's own report.
@@ -43,7 +43,9 @@ pub(crate) fn is_node_local(operation: Operation, path: &str, headers: &HeaderMa
 
 /// Reroutes the request before its audit record is written, if it is likely to fail for lack of the
 /// HSM.
-pub(super) async fn reroute_if_at_risk(authorized: &AuthorizedRequest<'_>) -> Result<(), ApiError> {
+pub(super) async fn reroute_if_hsm_may_fail(
+    authorized: &AuthorizedRequest<'_>,
+) -> Result<(), ApiError> {
     let ResponseSource::Handler(target) = authorized.source else {
         return Ok(());
     };
@@ -59,7 +61,7 @@ pub(super) async fn reroute_if_at_risk(authorized: &AuthorizedRequest<'_>) -> Re
     // A failure after an external system was changed cannot be retried, so such a request first
     // probes for an outage that has not been detected yet.
     let is_at_risk = (needs_hsm && changes_external_system(row))
-        || ((needs_hsm || !row.may_be_repeated) && node.has_lost_seal());
+        || ((needs_hsm || !row.is_idempotent()) && node.has_lost_seal());
     if !is_at_risk || is_node_local(request.operation, &request.path, &request.headers) {
         return Ok(());
     }
@@ -74,7 +76,7 @@ pub(super) async fn reroute_if_at_risk(authorized: &AuthorizedRequest<'_>) -> Re
 /// Forbids a retry if the handler may have had side effects. `has_progressed` means that it has
 /// succeeded, or has committed early, as it does before it changes an external system.
 pub(super) fn record_side_effects(row: &Row, has_progressed: bool) {
-    if !row.may_be_repeated || (changes_external_system(row) && has_progressed) {
+    if !row.is_idempotent() || (changes_external_system(row) && has_progressed) {
         hsm_outage::forbid_retry();
     }
 }
@@ -86,7 +88,7 @@ pub(crate) async fn reroute_on_hsm_error(
     request: &ApiRequest,
     error: ApiError,
 ) -> ApiError {
-    if !hsm_outage::take_retryable(&error)
+    if !hsm_outage::take_retryable_failure(&error)
         || is_node_local(request.operation, &request.path, &request.headers)
     {
         return error;

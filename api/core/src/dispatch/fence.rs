@@ -1,4 +1,4 @@
-//! The gate of a fenced DR primary, which serves only its operators.
+//! Restricts a fenced DR primary to the requests of its operators.
 //!
 //! See [`DrReplication::wait_for_fence`](crate::ports::replication::DrReplication::wait_for_fence).
 

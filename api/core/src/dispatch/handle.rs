@@ -44,7 +44,7 @@ pub(super) struct HandlerOutput {
     pub(super) effects: HandlerEffects,
     /// The handler is an engine's and has read nothing, so an empty response need not be stored: a
     /// retry gets the same one.
-    pub(super) is_blind_write: bool,
+    pub(super) wrote_without_reading: bool,
 }
 
 /// On a follower, returns storage that tracks a read set: its command is conditional on the mount
@@ -100,7 +100,7 @@ impl<'a> Execution<'a> {
             storage,
             token_use,
             early_commit: EarlyCommit::new(storage, routed.request.deadline, Some(lease_owner))
-                .with_policy_changes(target.row.is_some_and(|row| row.changes_rights)),
+                .with_policy_changes(target.row.is_some_and(|row| row.changes_capabilities())),
             caller,
             capabilities: audited.authorized.capabilities(),
         }
@@ -120,10 +120,9 @@ impl<'a> Execution<'a> {
         let caller = self.caller;
 
         let is_follower = matches!(self.routed.mode, DispatchMode::PrepareOnFollower);
-        // `import` is a pair of log index and import state. Until an import is activated, engines
-        // must not change external systems.
+        // Until an import is activated, engines must not change external systems.
         let mut mount_storage = MountStorage::new(storage, mount)
-            .with_unactivated_import(mounts.import.1.is_unactivated());
+            .with_unactivated_import(mounts.import_state().is_unactivated());
         if !is_follower {
             mount_storage = mount_storage.with_early_commit(&self.early_commit);
         }
@@ -188,7 +187,7 @@ impl<'a> Execution<'a> {
 
         let changes = transaction.finish();
         // The retry of a recovery needs the stored response: the next leader has no snapshot.
-        let is_blind_write = matches!(self.target.table, MountEndpoints::Engine(_))
+        let wrote_without_reading = matches!(self.target.table, MountEndpoints::Engine(_))
             && changes.reads.is_empty()
             && request.snapshot.is_none();
         let mut batch = to_batch(&mount_storage, changes);
@@ -197,7 +196,7 @@ impl<'a> Execution<'a> {
             response,
             batch,
             effects,
-            is_blind_write,
+            wrote_without_reading,
         })
     }
 }

@@ -1,7 +1,5 @@
 //! Restricts requests while an import from Vault or OpenBao, or a paused restore, has not been
 //! activated.
-//!
-//! The state of the import is `mounts.import.1`; the first part of that pair is its log index.
 
 use super::{authenticate::AuthenticatedRequest, route::RoutedRequest};
 use crate::message::error::ApiError;
@@ -39,7 +37,7 @@ pub(super) fn refusal_while_incomplete(
         // The import is the primary's, and a secondary serves only its operators.
         return None;
     }
-    let refusal = mounts.import.1.require_complete().err()?;
+    let refusal = mounts.import_state().require_complete().err()?;
     let relative_path = request.path.strip_prefix("sys/");
     let first_segment = relative_path.and_then(|relative_path| relative_path.split('/').next());
     let is_for_operators = first_segment
@@ -64,8 +62,7 @@ pub(super) fn refusal_until_activated(routed: &RoutedRequest<'_>) -> Option<ApiE
     }
     routed
         .mounts
-        .import
-        .1
+        .import_state()
         .require_external_changes_allowed()
         .err()
 }

@@ -277,7 +277,8 @@ impl SnapshotSource<'_> {
     /// The snapshot's mount that corresponds to the live one: the same mount, wherever it was, or
     /// else a mount at the same path that has been disabled since.
     fn find_mount(&self) -> Result<&Mount, ApiError> {
-        let (mounts, live) = (&self.snapshot.mounts, self.live_mount);
+        let mounts = &self.snapshot.mounts;
+        let live = self.live_mount;
         let is_disabled =
             |mount: &&Arc<Mount>| self.routed.mounts.find_by_uuid(&mount.uuid).is_none();
         let mount = mounts

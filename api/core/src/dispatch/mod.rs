@@ -22,10 +22,11 @@
 //! - A use of the caller's token is in that command, or is committed before the handler runs if the
 //!   handler has other effects.
 //! - With audit devices, no handler starts and no response leaves before a device has its record.
-//!   The exceptions: the two records of a plain lookup are awaited together; `sys/metrics` is
-//!   served even without them; requests without a valid token that change nothing are recorded only
-//!   within a budget; a refusal by a rate limit quota is recorded only if that is configured; and a
-//!   failure before the audit stage, such as overload or a failed read, has no record.
+//!   The exceptions: a read without side effects may run while its request record is being written;
+//!   `sys/metrics` is served even without records; requests without a valid token that change
+//!   nothing are recorded only within a budget; a refusal by a rate limit quota is recorded only if
+//!   that is configured; and a failure before the audit stage, such as overload or a failed read,
+//!   has no record.
 //! - A command prepared on a follower is also conditional on the token, the mount table, the
 //!   policies and every other value that was read.
 //! - A DR secondary executes and replays only what [`secondary`] lists, and a fenced primary only
@@ -35,9 +36,9 @@
 //! most requests do not take are boxed.
 
 mod audit;
+mod audit_trail;
 mod authenticate;
 mod authorize;
-mod boundary;
 mod command;
 mod commit;
 mod conditional;
@@ -46,18 +47,18 @@ pub(crate) mod failover;
 mod fence;
 mod handle;
 mod import;
-mod limit;
 mod loaded_snapshot;
 mod login;
-mod measure;
+mod namespace_boundary;
 mod origin;
 mod outcome;
+mod rate_limit;
 mod replay;
 mod request;
+mod request_metrics;
 mod route;
 pub(crate) mod secondary;
 mod token_use;
-mod trail;
 mod wrap;
 
 use std::{sync::Arc, time::Instant};
@@ -73,9 +74,9 @@ use self::{
 };
 pub(crate) use self::{
     context::serve_node_local,
-    limit::enforce_rate_limit,
     loaded_snapshot::unsupported_error as snapshot_unsupported_error,
     outcome::{FinalResponse, Replay},
+    rate_limit::enforce_rate_limit,
     request::{ApiRequest, DispatchMode, READ_SNAPSHOT_ID, RECOVER_SNAPSHOT_ID, SnapshotAccess},
     route::{EndpointProperties, endpoint_properties},
 };
@@ -92,13 +93,19 @@ pub(crate) async fn execute(
     request: &ApiRequest,
     mode: DispatchMode<'_>,
 ) -> Result<FinalResponse, ApiError> {
-    fence::check(&**node, core, request).await?;
+    let fence_refusal = fence::check(&**node, core, request).await.err();
+    let mode = match (&fence_refusal, mode) {
+        (None, _) => mode,
+        // The leader decides again, and audits its refusal.
+        (Some(_), DispatchMode::PrepareOnFollower) => return Err(ApiError::NotLeader),
+        (Some(error), _) => DispatchMode::Reject(error),
+    };
     let on_secondary = secondary::is_dr_secondary(core, request).await?;
     let resolved = route::resolve(core, request, on_secondary).await?;
     let routed = resolved.route(node, core, request, mode)?;
-    measure::record_routed(&routed);
+    request_metrics::record_routed(&routed);
 
-    let timer_guard = measure::CHECK_TOKEN.start();
+    let timer_guard = request_metrics::CHECK_TOKEN.start();
     let authenticated = authenticate(&routed).await?;
     let decision = authorize(&authenticated).await?;
     drop(timer_guard);
@@ -109,7 +116,7 @@ pub(crate) async fn execute(
         }
     };
 
-    failover::reroute_if_at_risk(&authorized).await?;
+    failover::reroute_if_hsm_may_fail(&authorized).await?;
     let audited = audit::log_request(&authorized).await?;
     let outcome = match authorized.source {
         ResponseSource::Handler(target) => handle_and_commit(&audited, target).await,
@@ -155,7 +162,7 @@ async fn handle_and_commit(
     };
 
     let routed = authorized.routed;
-    measure::record_execution(
+    request_metrics::record_execution(
         routed,
         target,
         authorized.creates,

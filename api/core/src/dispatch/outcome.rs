@@ -5,7 +5,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     message::{
-        error::{ApiError, HttpErrorMapping as _},
+        error::{ApiError, HttpErrorMapping as _, Recipient},
         response::{self, WrapInfo},
     },
     ports::RequestId,
@@ -48,7 +48,7 @@ impl PipelineResponse {
     pub(super) fn render(&self, request_id: &str) -> Result<response::HttpResponse, ApiError> {
         match (&self.handler_response.refusal, &self.wrap_info) {
             // The handler's writes, such as a count of wrong passwords, are still committed.
-            (Some(failure), _) => Ok(ApiError::clone(failure).into_response(false)),
+            (Some(failure), _) => Ok(ApiError::clone(failure).into_response(Recipient::Client)),
             (None, Some(wrap_info)) => response::HttpResponse::from_wrap_info(wrap_info),
             (None, None) => {
                 response::HttpResponse::from_response(&self.handler_response, request_id)

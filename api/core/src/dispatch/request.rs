@@ -121,13 +121,15 @@ impl SnapshotAccess {
 impl ApiRequest {
     /// The snapshot that the request recovers a secret from, if it is a recovery.
     pub(super) fn recovery(&self) -> Option<&SnapshotAccess> {
-        let access = self.snapshot.as_deref();
-        access.filter(|_| self.operation.is_write())
+        if !self.operation.is_write() {
+            return None;
+        }
+        self.snapshot.as_deref()
     }
 
     /// Whether the command at this log index, which has this request's ID, was sent by an attempt
     /// of this very HTTP request. Otherwise the client has used the ID before.
-    pub(super) fn is_own_command(&self, index: u64) -> bool {
+    pub(super) fn has_sent_command_at(&self, index: u64) -> bool {
         index > self.request_id.first_seen_index() && (self.is_retry || !self.has_client_request_id)
     }
 }

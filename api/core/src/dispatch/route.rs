@@ -8,7 +8,7 @@ use strongroom_kit::{
 };
 use zeroize::Zeroizing;
 
-use super::{ApiRequest, DispatchMode, boundary};
+use super::{ApiRequest, DispatchMode, namespace_boundary};
 use crate::{
     message::error::ApiError,
     state::{
@@ -46,7 +46,7 @@ impl EndpointProperties {
                 auth: row.auth,
                 placement: row.placement,
                 read_only: row.only_reads,
-                is_idempotent: row.may_be_repeated,
+                is_idempotent: row.is_idempotent(),
                 takes_raw_body: row.takes_bytes,
                 supports_head: row.answers_head,
                 changes_mounts: row.changes_mounts,
@@ -207,9 +207,8 @@ pub(super) async fn resolve(
     request: &ApiRequest,
     is_dr_secondary: bool,
 ) -> Result<ResolvedRequest, ApiError> {
-    let mounts = core.mounts().current(core.storage()).await?;
-    // `audit` is a pair of log index and audit table.
-    core.audit().apply_table(mounts.audit.0, &mounts.audit.1);
+    let mounts = core.mount_table().await?;
+    mounts.configure_audit(core.audit());
     if is_dr_secondary {
         let rewritten = with_token_from_field(request);
         return Ok(ResolvedRequest {
@@ -224,9 +223,9 @@ pub(super) async fn resolve(
     let mut rewritten = None;
     if !mounts.namespaces.is_empty()
         && let Some((mount, relative_path)) = mounts.route(&request.path)
-        && boundary::may_change_namespace(&mounts, mount)
+        && namespace_boundary::may_change_namespace(&mounts, mount)
     {
-        rewritten = Box::pin(boundary::move_to_owning_namespace(
+        rewritten = Box::pin(namespace_boundary::move_to_owning_namespace(
             core,
             &mounts,
             request,

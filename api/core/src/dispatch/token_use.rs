@@ -60,7 +60,7 @@ pub(super) fn consumes_use(
 
 impl<'a> TokenUse<'a> {
     /// The use of a request that has no other effect than its command.
-    pub(super) fn in_command(
+    pub(super) fn in_request_command(
         routed: &RoutedRequest<'_>,
         caller: Option<&'a AuthenticatedCaller>,
     ) -> Self {
@@ -77,7 +77,7 @@ impl<'a> TokenUse<'a> {
         caller: Option<&'a AuthenticatedCaller>,
         target: RouteTarget<'_>,
     ) -> Result<Self, ApiError> {
-        match Self::in_command(routed, caller) {
+        match Self::in_request_command(routed, caller) {
             Self::Pending(caller) if target.row.is_some_and(|row| row.has_effects) => {
                 let cached_token = Box::pin(commit_use(routed)).await?;
                 let effective_policies = Arc::clone(&caller.effective_policies);
@@ -179,7 +179,7 @@ pub(super) async fn is_use_committed(routed: &RoutedRequest<'_>) -> Result<bool,
     for id in use_request_ids(routed) {
         match routed.core.storage().idempotency_record(&id).await? {
             Some(IdempotencyRecord::Applied { index, .. })
-                if routed.request.is_own_command(index) =>
+                if routed.request.has_sent_command_at(index) =>
             {
                 return Ok(true);
             }
@@ -223,7 +223,7 @@ async fn commit_use(routed: &RoutedRequest<'_>) -> Result<token::CachedToken, Ap
         token::uses::reserve(storage.barrier(), &cached_token, routed.now_ms, &mut batch)?;
         match storage.commit_with(batch, &id, &[], deadline).await {
             Ok((mod_index, original_response))
-                if original_response.is_none() || request.is_own_command(mod_index) =>
+                if original_response.is_none() || request.has_sent_command_at(mod_index) =>
             {
                 has_used_token.store(true, Ordering::Relaxed);
                 return Ok(token::CachedToken {

@@ -1,7 +1,7 @@
 //! Response wrapping.
 
 use serde::Deserialize;
-use strongroom_kit::{Envelope, Response};
+use strongroom_kit::{Envelope, Response, time::UnixMillis};
 
 use super::handle::Execution;
 use crate::{
@@ -87,7 +87,7 @@ impl Execution<'_> {
             path,
             &origin.mount_uuid,
             ttl,
-            self.routed.now_ms,
+            UnixMillis(self.routed.now_ms),
             batch,
         )?;
 

@@ -310,7 +310,7 @@ impl HttpServer {
         admission: &AdmissionRequest<'_>,
         reached_token_lookup: bool,
     ) -> Result<AdmittedRequest<'_>, ApiError> {
-        if !hsm_outage::take_retryable(&error)
+        if !hsm_outage::take_retryable_failure(&error)
             || failover::is_node_local(admission.operation, admission.path, admission.headers)
         {
             return Err(error);

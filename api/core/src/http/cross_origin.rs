@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header
 use super::{ApiConnection, HttpResponseBody, RequestBody, Service};
 use crate::{
     message::{
-        error::{ApiError, HttpErrorMapping as _},
+        error::{ApiError, HttpErrorMapping as _, Recipient},
         response::HttpResponse,
     },
     state::web::CorsConfig,
@@ -24,11 +24,10 @@ pub(super) async fn handle_cors_request<B: RequestBody>(
     connection: &ApiConnection,
 ) -> Response<HttpResponseBody> {
     let web = match service.0.node.core() {
-        // `web` is a pair of log index and settings. If the current mount table cannot be read, the
-        // cached settings apply.
-        Some(core) => match core.mounts().current(core.storage()).await {
-            Ok(table) => table.web.1.clone(),
-            Err(_) => core.mounts().cached().web.1.clone(),
+        // If the current mount table cannot be read, the cached settings apply.
+        Some(core) => match core.mount_table().await {
+            Ok(table) => table.web_settings().clone(),
+            Err(_) => core.mounts().cached().web_settings().clone(),
         },
         None => return service.handle_without_cors(request, connection).await,
     };
@@ -39,7 +38,7 @@ pub(super) async fn handle_cors_request<B: RequestBody>(
     };
     if !web.cors.allows(&origin) {
         let refusal = ApiError::DeniedBecause("origin not allowed".to_owned());
-        return refusal.into_response(false).into_http();
+        return refusal.into_response(Recipient::Client).into_http();
     }
 
     let mut response = if request.method() == Method::OPTIONS {

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use http::{HeaderMap, request::Parts};
-use strongroom_kit::{Operation, Placement, RequestFields};
+use strongroom_kit::{Operation, Placement, RequestFields, time::UnixMillis};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
@@ -37,8 +37,7 @@ pub(super) struct RequestHead {
     pub(super) client: ClientAddr,
     pub(super) certificates: Certificates,
     pub(super) deadline: Instant,
-    /// Becomes [`ApiRequest::shared`].
-    pub(super) label: Arc<SharedRequestState>,
+    pub(super) shared: Arc<SharedRequestState>,
     accepts_shares_without_token: bool,
 }
 
@@ -111,7 +110,7 @@ impl HttpServer {
             client,
             certificates,
             deadline,
-            label: shared,
+            shared,
             accepts_shares_without_token,
         })
     }
@@ -126,7 +125,7 @@ impl HttpServer {
         let commit_index = core.map_or(0, |core| core.storage().committed());
         let fields = request::query_fields(&head.query).into();
         head.into_request(
-            RequestId::generate(self.node.now_ms(), commit_index),
+            RequestId::generate(UnixMillis(self.node.now_ms()), commit_index),
             fields,
         )
     }
@@ -171,7 +170,7 @@ impl RequestHead {
 
     pub(super) fn into_request(self, request_id: RequestId, fields: RequestFields) -> ApiRequest {
         // Cannot fail: it is set only here.
-        let _ = self.label.id.set(Uuid::from_bytes(request_id.bytes()));
+        let _ = self.shared.id.set(Uuid::from_bytes(request_id.bytes()));
         let no_forwarding = request::first_header(&self.headers, "x-vault-no-request-forwarding");
         ApiRequest {
             operation: self.operation,
@@ -196,7 +195,7 @@ impl RequestHead {
             is_retry: false,
             request_id,
             deadline: self.deadline,
-            shared: self.label,
+            shared: self.shared,
             headers: self.headers,
         }
     }

@@ -79,7 +79,7 @@ pub use crate::message::{
 };
 use crate::{
     message::{
-        error::{ApiError, HttpErrorMapping as _},
+        error::{ApiError, HttpErrorMapping as _, Recipient},
         hsm_outage, in_flight,
         request_state::SharedRequestState,
         response::HttpResponse,
@@ -215,11 +215,13 @@ impl Service {
             Err(Elapsed) => Err(ApiError::Unavailable("the request timed out".to_owned())),
         };
 
-        let mut response = outcome.unwrap_or_else(|error| {
-            shared
-                .span()
-                .in_scope(|| error.into_response(server.from_follower))
-        });
+        let recipient = if server.from_follower {
+            Recipient::Follower
+        } else {
+            Recipient::Client
+        };
+        let mut response = outcome
+            .unwrap_or_else(|error| shared.span().in_scope(|| error.into_response(recipient)));
         if !server.from_follower {
             response.headers.remove(&NOT_LEADER);
         }

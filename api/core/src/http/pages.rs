@@ -106,9 +106,11 @@ pub(super) async fn serve_page<B: RequestBody>(
         page.headers.remove(name);
     }
     page.headers.extend(head.headers);
-    // The table's `web` is a pair of log index and settings.
     let mounts = server.node.core().map(|core| core.mounts().cached());
-    for (name, values) in mounts.iter().flat_map(|table| &table.web.1.headers) {
+    for (name, values) in mounts
+        .iter()
+        .flat_map(|table| &table.web_settings().headers)
+    {
         // The names were validated when they were stored.
         let Ok(name) = HeaderName::from_bytes(name.as_bytes()) else {
             continue;

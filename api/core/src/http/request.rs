@@ -168,7 +168,8 @@ fn has_valid_escapes(encoded: &str) -> bool {
     while let Some(byte) = bytes.next() {
         if byte == b'%' {
             let digit = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_hexdigit());
-            let (high, low) = (bytes.next(), bytes.next());
+            let high = bytes.next();
+            let low = bytes.next();
             if !digit(high) || !digit(low) {
                 return false;
             }

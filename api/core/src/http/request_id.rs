@@ -1,6 +1,7 @@
 //! The ID under which a write is applied at most once.
 
 use bytes::Bytes;
+use strongroom_kit::time::UnixMillis;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
@@ -36,7 +37,10 @@ impl HttpServer {
         let client_id = match request::client_request_id(&head.headers)? {
             Some(client_id) if head.operation.is_write() => client_id,
             Some(_) | None => {
-                return Ok((RequestId::generate(self.node.now_ms(), commit_index), false));
+                return Ok((
+                    RequestId::generate(UnixMillis(self.node.now_ms()), commit_index),
+                    false,
+                ));
             }
         };
         let Some(core) = core else {
@@ -62,12 +66,12 @@ fn id_binding_input(
     client_id: Uuid,
     head: &RequestHead,
     body: &[u8],
-    facts: EndpointProperties,
+    endpoint: EndpointProperties,
 ) -> Zeroizing<Vec<u8>> {
-    let target = head.label.uri.path_and_query();
+    let target = head.shared.uri.path_and_query();
     let mut parts = vec![
         client_id.as_bytes().as_slice(),
-        head.label.method.as_str().as_bytes(),
+        head.shared.method.as_str().as_bytes(),
         head.path
             .as_bytes()
             .get(..head.namespace_header_len)
@@ -85,7 +89,7 @@ fn id_binding_input(
     }
 
     let address;
-    if facts.reads_credentials {
+    if endpoint.reads_credentials {
         address = head.client.ip().to_string();
         parts.extend([b"address".as_slice(), address.as_bytes()]);
         for certificate in head.certificates.iter() {

@@ -56,7 +56,7 @@ impl HttpServer {
         connection: &ApiConnection,
     ) -> Result<HttpResponse, ApiError> {
         let mut endpoint = head.endpoint_properties(self.node.core().as_deref());
-        let is_head = head.label.method == Method::HEAD;
+        let is_head = head.shared.method == Method::HEAD;
         if is_head && !endpoint.supports_head {
             return Err(ApiError::MethodNotAllowed);
         }
@@ -382,7 +382,8 @@ fn convert_to_write(
     error: &ApiError,
     mut maybe_applied: bool,
 ) -> ReadOutcome {
-    maybe_applied |= matches!(error, ApiError::OutcomeUnknown) || request.request_id.take_changed();
+    maybe_applied |=
+        matches!(error, ApiError::OutcomeUnknown) || request.request_id.take_state_changed_flag();
     if matches!(error, ApiError::Overtaken) {
         request.request_id = request.request_id.derive_retry();
     }

@@ -56,7 +56,7 @@ impl RequestHead {
             .is_some_and(|relative_path| snapshot::is_streamed(self.operation, relative_path))
             && self.namespace_header_len == 0
             && !self.wants_help
-            && self.label.method != Method::HEAD
+            && self.shared.method != Method::HEAD
     }
 }
 

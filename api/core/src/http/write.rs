@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use http::StatusCode;
-use strongroom_kit::Placement;
+use strongroom_kit::{Placement, ZeroizingVec};
 
 use super::{
     HttpServer,
@@ -102,21 +102,13 @@ impl HttpServer {
                     return Err(ApiError::OutcomeUnknown);
                 }
                 NodeRole::Follower { leader_api_addr } if request.no_forwarding => {
-                    let target = request.shared.uri.path_and_query();
-                    let target = target.map_or("/", |target| target.as_str());
-                    let leader = leader_api_addr.trim_end_matches('/');
-                    return Ok(redirect(&format!("{leader}{target}"), None));
+                    return Ok(redirect_to_leader(&request, &leader_api_addr));
                 }
                 // The leader is known, so a slow operation there, such as removing much data, gets
                 // the request's full time.
                 NodeRole::Follower { .. } => {
-                    self.forward(
-                        &request,
-                        &body,
-                        encode_id,
-                        deadline_with_margin(request.deadline),
-                    )
-                    .await
+                    let deadline = deadline_with_margin(request.deadline);
+                    self.forward(&request, &body, encode_id, deadline).await
                 }
                 NodeRole::NoLeader => {
                     self.forward(&request, &body, encode_id, leader_deadline)
@@ -178,30 +170,18 @@ impl HttpServer {
         }
         // Clears the flag that the request has changed something. An earlier attempt, maybe as a
         // follower, says nothing about this one.
-        request.request_id.take_changed();
+        request.request_id.take_state_changed_flag();
 
         for attempt in 0..MAX_CONFLICT_ATTEMPTS {
-            let mut replay = None;
+            let mut record = None;
             if maybe_applied || self.from_follower || request.has_client_request_id {
-                // An earlier attempt may have been applied, and then its response is the one to
-                // return.
-                match storage.idempotency_record(&request.request_id).await? {
-                    Some(IdempotencyRecord::Applied {
-                        index,
-                        answer: stored_response,
-                    }) if !stored_response.is_empty() => {
-                        replay = Some(Replay::new(index, stored_response));
-                    }
-                    // No response is stored, because the command was one step of several or its
-                    // response was empty. The request is executed again, and its ID keeps that
-                    // command from being applied twice.
-                    Some(IdempotencyRecord::Applied { .. }) | None => {}
-                    Some(IdempotencyRecord::CheckFailed) => {
-                        request.request_id = request.request_id.derive_retry();
-                        continue;
-                    }
-                }
+                record = storage.idempotency_record(&request.request_id).await?;
             }
+            if matches!(record, Some(IdempotencyRecord::CheckFailed)) {
+                request.request_id = request.request_id.derive_retry();
+                continue;
+            }
+            let replay = record.and_then(to_replay);
 
             let mounts_version = core.mounts().cached().version;
             let mode = replay
@@ -210,7 +190,7 @@ impl HttpServer {
             let was_rerouted = hsm_outage::was_rerouted();
             let outcome = self.execute(core, request, mode).await;
             let is_rerouted = !was_rerouted && hsm_outage::was_rerouted();
-            let has_written = request.request_id.take_changed();
+            let has_written = request.request_id.take_state_changed_flag();
             let status = outcome_status(&outcome);
 
             match &outcome {
@@ -226,8 +206,7 @@ impl HttpServer {
                     }
                     // A login or a lease is conditional on the mount table, and would lose to every
                     // change in a long queue.
-                    let mounts_changed =
-                        core.mounts().current(storage).await?.version != mounts_version;
+                    let mounts_changed = core.mount_table().await?.version != mounts_version;
                     if endpoint.is_engine && attempt > 0 && mounts_changed && mounts_guard.is_none()
                     {
                         mounts_guard = Some(core.mounts().acquire_change_permit().await);
@@ -270,6 +249,26 @@ impl HttpServer {
         }
         Err(ApiError::Overtaken)
     }
+}
+
+/// The response of an earlier attempt that was applied. None is stored if its command was one step
+/// of several, or its response was empty. The request is then executed again, and its ID keeps that
+/// command from being applied twice.
+fn to_replay(record: IdempotencyRecord<ZeroizingVec>) -> Option<Replay> {
+    match record {
+        IdempotencyRecord::Applied {
+            index,
+            answer: response,
+        } if !response.is_empty() => Some(Replay::new(index, response)),
+        IdempotencyRecord::Applied { .. } | IdempotencyRecord::CheckFailed => None,
+    }
+}
+
+fn redirect_to_leader(request: &ApiRequest, leader_api_addr: &str) -> HttpResponse {
+    let target = request.shared.uri.path_and_query();
+    let target = target.map_or("/", |target| target.as_str());
+    let leader = leader_api_addr.trim_end_matches('/');
+    redirect(&format!("{leader}{target}"), None)
 }
 
 fn outcome_status(outcome: &Result<HttpResponse, ApiError>) -> StatusCode {

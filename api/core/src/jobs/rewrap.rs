@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use futures_util::StreamExt as _;
+use strongroom_kit::time::UnixMillis;
 
 use crate::{
     ports::{KeysInUse, RequestId, StoreError},
@@ -62,8 +63,8 @@ async fn try_step(
     let (progress, precondition) = RewrapProgress::load(storage).await?;
     let partial_wrap_index = last_partial_wrap_index(storage).await?;
     let resumable = progress.filter(|progress| progress.targets(&in_use) && !progress.done);
-    let mut progress =
-        resumable.unwrap_or_else(|| RewrapProgress::new(&in_use, partial_wrap_index, now_ms));
+    let mut progress = resumable
+        .unwrap_or_else(|| RewrapProgress::new(&in_use, partial_wrap_index, UnixMillis(now_ms)));
     let keys = progress.keys();
     // The progress record is skipped: this step's command writes it anyway.
     let progress_key = storage.stored_key(PATH)?;

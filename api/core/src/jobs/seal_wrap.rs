@@ -79,9 +79,9 @@ impl SealWrapConverter {
         disable_sealwrap: bool,
         deadline: Instant,
     ) -> Result<bool, StorageError> {
-        let table = core.mounts().current(core.storage()).await?;
-        // `import` is a pair of log index and import state.
-        if table.import.1.is_incomplete() || core.storage().barrier().dr_role().is_secondary() {
+        let table = core.mount_table().await?;
+        if table.import_state().is_incomplete() || core.storage().barrier().dr_role().is_secondary()
+        {
             self.wrapped_responses = WrappedResponsePass::default();
             return Ok(false);
         }
@@ -159,7 +159,9 @@ impl SealWrapConverter {
     ) -> Result<ConversionProgress, StorageError> {
         let storage = core.storage();
         let SealWrapChange {
-            count, only_mode, ..
+            count,
+            only_mode_changed,
+            ..
         } = mount.seal_wrap_changed.unwrap_or_default();
         let cursor_scope = CursorScope {
             mount_uuid: mount.uuid.clone(),
@@ -191,7 +193,7 @@ impl SealWrapConverter {
             .await?
         {
             let unconverted = match storage
-                .read_if_in_other_layer(&key, mount.data_layer(), only_mode)
+                .read_if_in_other_layer(&key, mount.data_layer(), only_mode_changed)
                 .await
             {
                 Ok(unconverted) => unconverted,
@@ -255,7 +257,7 @@ pub async fn direct_wrap_blocker(core: &Core) -> Result<Option<String>, StorageE
         let reason = "default_mode of sys/sealwrap/config is envelope";
         return Ok(Some(reason.to_owned()));
     }
-    let table = core.mounts().current(core.storage()).await?;
+    let table = core.mount_table().await?;
     let direct_mount = table.mounts.values().find(|mount| mount.uses_direct_wrap());
     if direct_mount.is_none()
         && wrapped_responses::any_has_direct_wrap(core.storage(), &table).await?

@@ -72,7 +72,7 @@ impl ExpirySweeper {
             return Ok(());
         }
 
-        let (version, import) = core.mounts().current(core.storage()).await?.import.clone();
+        let (version, import) = core.mount_table().await?.import.clone();
         self.import_reminder.update(&import);
         if std::mem::replace(&mut self.import_version, version) != version {
             // Imported leases may lie in buckets that were swept before.

@@ -101,10 +101,9 @@ impl LeaderTasks {
 
         let now = Instant::now();
         let clock = RevocationClock::new(now_ms, None);
-        let table = core.mounts().current(core.storage()).await?;
-        // `import` is a pair of log index and import state. Until an import is activated, nothing
-        // is revoked and no periodic task runs.
-        let is_paused = table.import.1.is_unactivated();
+        let table = core.mount_table().await?;
+        // Until an import is activated, nothing is revoked and no periodic task runs.
+        let is_paused = table.import_state().is_unactivated();
         // Hash order makes the order of mounts and queues differ each time, so that the same ones
         // do not always miss a slot.
         let mut mounts = HashMap::new();
@@ -274,7 +273,7 @@ async fn run_periodic_task(
 ) -> Result<RevocationOutcome, ApiError> {
     let task = async {
         for _ in 0..MAX_CONFLICT_ATTEMPTS {
-            let mounts = core.mounts().current(core.storage()).await?;
+            let mounts = core.mount_table().await?;
             let Some(mount) = mounts.find_by_uuid(&uuid).filter(|mount| !mount.tainted) else {
                 break;
             };

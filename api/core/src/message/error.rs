@@ -37,6 +37,14 @@ pub(crate) fn is_unauthenticated(error: &ApiError) -> bool {
     *error == ApiError::Denied || *error == invalid_token()
 }
 
+/// Who receives a response.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Recipient {
+    Client,
+    /// The node that has forwarded the request.
+    Follower,
+}
+
 /// Maps an [`ApiError`] to HTTP.
 pub(crate) trait HttpErrorMapping {
     /// The HTTP status of the error.
@@ -45,7 +53,7 @@ pub(crate) trait HttpErrorMapping {
     /// The response for a client or a follower. Errors are logged here, once, at the level in
     /// [`http_mapping`]. Client errors are not, nor are failures of external systems, overload, and
     /// errors that a follower resolves by retrying.
-    fn into_response(self, to_follower: bool) -> HttpResponse;
+    fn into_response(self, recipient: Recipient) -> HttpResponse;
 }
 
 impl HttpErrorMapping for ApiError {
@@ -53,11 +61,11 @@ impl HttpErrorMapping for ApiError {
         http_mapping(self).0
     }
 
-    fn into_response(self, to_follower: bool) -> HttpResponse {
+    fn into_response(self, recipient: Recipient) -> HttpResponse {
         let (status, log_level, body, follower_outcome) = http_mapping(&self);
         match log_level {
             ErrorLogLevel::Error(details) => tracing::error!(%details, "a request failed"),
-            ErrorLogLevel::Warn if !(to_follower && follower_outcome.is_some()) => {
+            ErrorLogLevel::Warn if recipient == Recipient::Client || follower_outcome.is_none() => {
                 tracing::warn!(status = status.as_u16(), why = %self, "a request could not be completed");
             }
             ErrorLogLevel::Warn | ErrorLogLevel::None => {}

@@ -15,13 +15,12 @@ pub(crate) fn first_header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h
     )
 }
 
-/// The spellings of a boolean that Vault's clients use.
+/// The spellings of a boolean that Vault's clients use. An empty string is invalid.
 pub(crate) fn parse_bool(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
+    if text.is_empty() {
+        return None;
     }
+    strongroom_kit::fields::parse_bool(text)
 }
 
 /// The token from `X-Vault-Token`, or else from `Authorization: Bearer`.

@@ -33,7 +33,7 @@ pub(crate) fn record_failure(reason: String) -> Failure {
 
 /// Whether the HSM has caused `error`, and the request may be executed again. True once for each
 /// failure.
-pub(crate) fn take_retryable(error: &Failure) -> bool {
+pub(crate) fn take_retryable_failure(error: &Failure) -> bool {
     let take = |state: &HsmOutageState| state.has_failed.take() && !state.is_retry_forbidden.get();
     matches!(error, Failure::Unavailable(_)) && OUTAGE_STATE.try_with(take).unwrap_or(false)
 }
@@ -63,17 +63,19 @@ mod tests {
     #[tokio::test]
     async fn only_an_hsm_failure_without_effects_is_retryable() {
         assert!(
-            !take_retryable(&record_failure(String::new())),
+            !take_retryable_failure(&record_failure(String::new())),
             "no request"
         );
         scope(async {
-            assert!(!take_retryable(&Failure::Unavailable(String::new())));
+            assert!(!take_retryable_failure(
+                &Failure::Unavailable(String::new())
+            ));
             let failure = record_failure(String::new());
-            assert!(!take_retryable(&Failure::OutcomeUnknown));
-            assert!(take_retryable(&failure));
-            assert!(!take_retryable(&failure));
+            assert!(!take_retryable_failure(&Failure::OutcomeUnknown));
+            assert!(take_retryable_failure(&failure));
+            assert!(!take_retryable_failure(&failure));
             forbid_retry();
-            assert!(!take_retryable(&record_failure(String::new())));
+            assert!(!take_retryable_failure(&record_failure(String::new())));
         })
         .await;
     }

@@ -20,6 +20,7 @@ use std::{
 };
 
 use sha2::{Digest as _, Sha256};
+use strongroom_kit::time::UnixMillis;
 use uuid::Uuid;
 
 /// Identifies one command of a request. Clones and derived IDs belong to the same request.
@@ -48,7 +49,7 @@ impl RequestId {
     /// The ID is a hash of a secret seed and a counter, which saves a system call. The hash
     /// includes both clocks in case a virtual machine is started twice from one memory snapshot: a
     /// write with the ID of another would be mistaken for its retry.
-    pub(crate) fn generate(now_ms: u64, first_seen_index: u64) -> Self {
+    pub(crate) fn generate(UnixMillis(now_ms): UnixMillis, first_seen_index: u64) -> Self {
         static SEED: LazyLock<(Uuid, Instant)> = LazyLock::new(|| (Uuid::new_v4(), Instant::now()));
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let (seed, seeded_at) = &*SEED;
@@ -149,7 +150,7 @@ impl RequestId {
     }
 
     /// Returns whether the request has changed anything since the last call, and resets the flag.
-    pub(crate) fn take_changed(&self) -> bool {
+    pub(crate) fn take_state_changed_flag(&self) -> bool {
         self.has_changed_state.swap(false, Ordering::Relaxed)
     }
 }
@@ -194,7 +195,9 @@ mod tests {
 
     #[test]
     fn requests_of_one_moment_have_different_ids() {
-        let ids: Vec<_> = (0..1000).map(|_| RequestId::generate(1, 7).id).collect();
+        let ids: Vec<_> = (0..1000)
+            .map(|_| RequestId::generate(UnixMillis(1), 7).id)
+            .collect();
         assert!(ids.iter().all(|id| id.get_version_num() == 4));
         assert_eq!(std::collections::BTreeSet::from_iter(ids).len(), 1000);
     }
@@ -202,14 +205,14 @@ mod tests {
     #[test]
     fn what_one_command_changes_the_request_has_changed() {
         let request = RequestId::random();
-        assert!(!request.take_changed());
+        assert!(!request.take_state_changed_flag());
         for part in [
             request.derive_step("a").derive_retry(),
             request.derive_unique(),
         ] {
             part.mark_changed();
-            assert!(request.take_changed());
-            assert!(!request.take_changed());
+            assert!(request.take_state_changed_flag());
+            assert!(!request.take_state_changed_flag());
         }
     }
 }

@@ -52,6 +52,12 @@ pub struct UnsealCheck {
     pub seals: Vec<SealCheck>,
 }
 
+impl UnsealCheck {
+    pub(crate) fn has_failed(&self) -> bool {
+        self.why.is_some()
+    }
+}
+
 /// The result of checking that one of several seals can decrypt its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SealCheck {

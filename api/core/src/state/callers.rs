@@ -277,7 +277,7 @@ async fn ancestors_valid_until_ms(
     now_ms: u64,
 ) -> Result<Option<u64>, ApiError> {
     if !mounts.exists_and_not_deleting(&entry.namespace)
-        || entry.is_invalidated_by(&mounts.import.1)
+        || entry.is_invalidated_by(mounts.import_state())
     {
         return Ok(None);
     }

@@ -9,14 +9,14 @@ use super::{
     audit_budget::AuditBudget,
     effective_policies::PolicyCache,
     loaded_snapshot::LoadedSnapshotSlot,
-    mounts::{LeaseLimits, MountTableCache},
+    mounts::{LeaseLimits, MountTable, MountTableCache},
     token::TokenCache,
 };
 use crate::{
     audit::{AuditBroker, AuditRecord},
     message::error::ApiError,
     ports::{Barrier, Kms, KmsError, RequestId, SealWrap, Store},
-    storage::Storage,
+    storage::{Storage, StorageError},
 };
 
 /// The name and ID that the cluster reports to clients.
@@ -108,6 +108,11 @@ impl Core {
         &self.mounts
     }
 
+    /// The mount table as of this node's applied state.
+    pub(crate) async fn mount_table(&self) -> Result<Arc<MountTable>, StorageError> {
+        self.mounts.current(&self.storage).await
+    }
+
     /// The token cache.
     #[must_use]
     pub fn tokens(&self) -> &TokenCache {
@@ -124,8 +129,8 @@ impl Core {
     /// audit table, and writes a test record to each failing device. [`AuditBroker::is_failing`]
     /// reports the result.
     pub async fn retest_audit(&self, time_ms: u64) {
-        match self.mounts.current(&self.storage).await {
-            Ok(mounts) => self.audit.apply_table(mounts.audit.0, &mounts.audit.1),
+        match self.mount_table().await {
+            Ok(mounts) => mounts.configure_audit(&self.audit),
             Err(error) => tracing::debug!(%error, "reading the list of audit devices failed"),
         }
         let id = RequestId::random().to_string();
@@ -151,8 +156,8 @@ impl Core {
         deadline: Instant,
     ) -> Result<(), ApiError> {
         self.storage.linearize(deadline).await?;
-        let mounts = self.mounts.current(&self.storage).await?;
-        self.audit.apply_table(mounts.audit.0, &mounts.audit.1);
+        let mounts = self.mount_table().await?;
+        mounts.configure_audit(&self.audit);
         let id = RequestId::random().to_string();
         let record = AuditRecord {
             time_ms,

@@ -37,7 +37,7 @@ pub(crate) async fn run(
     deadline: Instant,
 ) -> Result<(Option<Lease>, Batch), Failure> {
     mount.check_supported()?;
-    mounts.import.1.require_external_changes_allowed()?;
+    mounts.import_state().require_external_changes_allowed()?;
     let Some(endpoints) = mount.engine() else {
         return Ok((None, Batch::default()));
     };

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_kit::Failure;
+use strongroom_kit::{Failure, time::UnixMillis};
 use uuid::Uuid;
 
 use super::mounts::{LeaseLimits, MountTable, MountTableCache};
@@ -27,8 +27,8 @@ pub(crate) struct LoadedSnapshot {
     pub(crate) opened: OpenedSnapshot,
     /// The mounts that the cluster had at the time of the snapshot.
     pub(crate) mounts: Arc<MountTable>,
-    pub(crate) loaded_at_ms: u64,
-    pub(crate) expires_at_ms: u64,
+    pub(crate) loaded_at: UnixMillis,
+    pub(crate) expires_at: UnixMillis,
     /// The expiry on the monotonic clock, so that setting the wall clock back does not delay it.
     deadline: Instant,
     term: u64,
@@ -41,8 +41,8 @@ impl LoadedSnapshot {
         live: &Storage,
         limits: LeaseLimits,
         term: u64,
-        now_ms: u64,
-        ttl_secs: u64,
+        now: UnixMillis,
+        ttl: Duration,
     ) -> Result<Self, Failure> {
         if !have_same_origin(&*opened.barrier, live.barrier()) {
             return Err(Failure::bad_request(
@@ -56,9 +56,9 @@ impl LoadedSnapshot {
             id: Uuid::new_v4(),
             opened,
             mounts,
-            loaded_at_ms: now_ms,
-            expires_at_ms: now_ms.saturating_add(ttl_secs * 1000),
-            deadline: Instant::now() + Duration::from_secs(ttl_secs),
+            loaded_at: now,
+            expires_at: now + ttl,
+            deadline: Instant::now() + ttl,
             term,
         })
     }
@@ -69,7 +69,7 @@ impl LoadedSnapshot {
             Some("leadership has changed")
         } else if live.barrier().dr_role().is_secondary() {
             Some("the cluster has become a DR secondary")
-        } else if now_ms >= self.expires_at_ms || Instant::now() >= self.deadline {
+        } else if UnixMillis(now_ms) >= self.expires_at || Instant::now() >= self.deadline {
             Some("it has expired")
         } else {
             None

@@ -14,6 +14,7 @@ use std::{
 
 use metrics::{counter, describe_counter};
 use moka::{policy::EvictionPolicy, sync::Cache};
+use strongroom_kit::time::UnixMillis;
 
 use super::{
     mounts::{Mount, MountTable},
@@ -81,13 +82,13 @@ impl Quotas {
         }
 
         let (name, rate) = Self::most_specific(
-            (&self.rates, self.rate_index()),
+            (&self.rate_limits, self.rate_index()),
             |rate| (&rate.scope, rate.inheritable),
             (mounts, mounts.namespace_of(path)),
             (mount_accessor, relative_path, role),
         )?;
 
-        let clients = self.counted.clients.get_or_init(|| {
+        let clients = self.counters.clients.get_or_init(|| {
             Cache::builder()
                 .max_capacity(MAX_CLIENTS)
                 .eviction_policy(EvictionPolicy::lru())
@@ -96,7 +97,7 @@ impl Quotas {
         let client = (name.clone(), client_network(address));
         let window = clients.get_with(client, Arc::default);
         let mut window = window.lock().unwrap_or_else(PoisonError::into_inner);
-        let decision = window.count_request(rate, now_ms);
+        let decision = window.count_request(rate, UnixMillis(now_ms));
         drop(window);
 
         if decision.is_rejected {
@@ -120,7 +121,7 @@ impl Quotas {
     ) -> Result<(), ApiError> {
         let target = (mount.accessor.as_str(), "", "");
         let matched = Self::most_specific(
-            (&self.counts, self.count_index()),
+            (&self.lease_counts, self.count_index()),
             |count| (&count.scope, count.inheritable),
             (mounts, &mount.namespace),
             target,
@@ -129,8 +130,8 @@ impl Quotas {
             return Ok(());
         };
 
-        let lease_counts = self.counted.leases.get_or_init(|| {
-            let names = self.counts.keys().cloned();
+        let lease_counts = self.counters.leases.get_or_init(|| {
+            let names = self.lease_counts.keys().cloned();
             names.map(|name| (name, None.into())).collect()
         });
         let Some(leases) = lease_counts.get(name) else {
@@ -195,7 +196,7 @@ impl QuotaScope {
         let mount = mounts
             .find_by_accessor(&self.mount)
             .filter(|mount| !mount.tainted)?;
-        Some(format!("{}{}", mount.path, self.inside))
+        Some(format!("{}{}", mount.path, self.relative_path))
     }
 }
 
@@ -206,12 +207,12 @@ mod tests {
     use super::*;
     use crate::state::quotas::RateLimitQuota;
 
-    fn rate(mount: &str, inside: &str, role: &str, rate: f64) -> RateLimitQuota {
+    fn rate(mount: &str, relative_path: &str, role: &str, rate: f64) -> RateLimitQuota {
         RateLimitQuota {
             scope: QuotaScope {
                 namespace: Namespace::default(),
                 mount: mount.to_owned(),
-                inside: inside.to_owned(),
+                relative_path: relative_path.to_owned(),
                 role: role.to_owned(),
             },
             rate,
@@ -223,7 +224,7 @@ mod tests {
 
     #[test]
     fn the_most_specific_quota_counts() {
-        let rates = [
+        let rate_limits = [
             ("all", rate("", "", "", 1.0)),
             ("kv", rate("kv_1", "", "", 2.0)),
             ("data", rate("kv_1", "data/*", "", 3.0)),
@@ -232,10 +233,12 @@ mod tests {
             ("role", rate("auth_1", "", "web", 6.0)),
         ];
         let quotas = Quotas {
-            rates: rates.map(|(name, rate)| (name.to_owned(), rate)).into(),
+            rate_limits: rate_limits
+                .map(|(name, rate)| (name.to_owned(), rate))
+                .into(),
             ..Quotas::default()
         };
-        for (path, mount, inside, role, want) in [
+        for (path, mount, relative_path, role, want) in [
             ("kv/data/app", "kv_1", "data/app", "", Some(5)),
             ("kv/data/app/x", "kv_1", "data/app/x", "", Some(3)),
             ("kv/data/team/x", "kv_1", "data/team/x", "", Some(4)),
@@ -261,7 +264,7 @@ mod tests {
             let verdict = quotas.count_request(
                 &MountTable::default(),
                 [10, 0, 0, 1].into(),
-                (path, mount, inside, role),
+                (path, mount, relative_path, role),
                 0,
             );
             assert_eq!(verdict.map(|verdict| verdict.limit), want, "{path} {role}");
@@ -270,12 +273,12 @@ mod tests {
 
     #[test]
     fn a_request_is_compared_with_few_of_many_quotas() {
-        let mut rates = BTreeMap::from([("all".to_owned(), rate("", "", "", 1.0))]);
+        let mut rate_limits = BTreeMap::from([("all".to_owned(), rate("", "", "", 1.0))]);
         for n in 100..300 {
             let mut of_namespace = rate("", "", "", 1.0);
             of_namespace.scope.namespace =
                 Namespace::default().child(&format!("n{n}"), n.to_string());
-            rates.extend([
+            rate_limits.extend([
                 (format!("namespace {n}"), of_namespace),
                 (format!("mount {n}"), rate(&format!("m{n}"), "", "", 1.0)),
                 (
@@ -286,7 +289,7 @@ mod tests {
             ]);
         }
         let quotas = Quotas {
-            rates,
+            rate_limits,
             ..Quotas::default()
         };
         let namespace = Namespace::default().child("n101", "101".to_owned());
@@ -303,7 +306,7 @@ mod tests {
         let mut limited = rate("", "", "", 2.0);
         limited.block_interval = Seconds(15);
         let quotas = Quotas {
-            rates: [("all".to_owned(), limited)].into(),
+            rate_limits: [("all".to_owned(), limited)].into(),
             ..Quotas::default()
         };
         // Last byte of the address, seconds, and: refused, left, seconds until there are more.

@@ -11,13 +11,13 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     net::IpAddr,
     sync::{Arc, Mutex, OnceLock},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use moka::sync::Cache;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Seconds, StoredRecord};
+use strongroom_kit::{Seconds, StoredRecord, time::UnixMillis};
 
 use super::namespaces::Namespace;
 use crate::message::rate_limit_decision::RateLimitDecision;
@@ -28,12 +28,14 @@ use crate::message::rate_limit_decision::RateLimitDecision;
 pub(crate) struct Quotas {
     pub(crate) config: QuotaConfig,
     /// The rate limit quotas, by name.
-    pub(crate) rates: BTreeMap<String, RateLimitQuota>,
+    #[serde(rename = "rates")]
+    pub(crate) rate_limits: BTreeMap<String, RateLimitQuota>,
     /// The lease count quotas, by name.
-    pub(crate) counts: BTreeMap<String, LeaseCountQuota>,
+    #[serde(rename = "counts")]
+    pub(crate) lease_counts: BTreeMap<String, LeaseCountQuota>,
     /// This node's counters and lookup indexes, which are not stored.
     #[serde(skip)]
-    pub(super) counted: QuotaCounters,
+    pub(super) counters: QuotaCounters,
 }
 
 impl StoredRecord for Quotas {
@@ -88,7 +90,8 @@ pub(crate) struct QuotaScope {
     pub(crate) mount: String,
     /// The path relative to the mount. A trailing `*` matches a prefix, and an empty path matches
     /// everything.
-    pub(crate) inside: String,
+    #[serde(rename = "inside")]
+    pub(crate) relative_path: String,
     /// Restricts the quota to logins with this role. Empty for all requests.
     pub(crate) role: String,
 }
@@ -151,7 +154,10 @@ impl QuotaIndex {
                 accessor => accessor,
             };
             let entry = index.0.entry(key.to_owned()).or_default();
-            let prefix = scope.inside.strip_suffix('*').unwrap_or(&scope.inside);
+            let prefix = scope
+                .relative_path
+                .strip_suffix('*')
+                .unwrap_or(&scope.relative_path);
             entry.path_lengths.insert(prefix.len());
             let names_by_path = entry.names.entry(scope.role.clone()).or_default();
             let names = names_by_path.entry(prefix.to_owned()).or_default();
@@ -196,9 +202,9 @@ impl std::fmt::Debug for QuotaCounters {
 /// A client's requests in the current interval.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RateLimitWindow {
-    started_ms: u64,
+    started_at: UnixMillis,
     request_count: u64,
-    blocked_until_ms: u64,
+    blocked_until: UnixMillis,
 }
 
 /// The last known number of leases under a quota.
@@ -228,16 +234,16 @@ impl QuotaScope {
         path: &str,
         role: &str,
     ) -> Option<QuotaSpecificity> {
-        let is_exact = !self.inside.is_empty() && !self.inside.ends_with('*');
+        let is_exact = !self.relative_path.is_empty() && !self.relative_path.ends_with('*');
         let applies = (self.mount.is_empty() || self.mount == mount_accessor)
             && (self.role.is_empty() || self.role == role)
-            && matches_path(&self.inside, path);
+            && matches_path(&self.relative_path, path);
         let specificity = QuotaSpecificity {
             namespace_path_len: self.namespace.path().len(),
             has_role: !self.role.is_empty(),
             has_mount: !self.mount.is_empty(),
             is_exact_path: is_exact,
-            path_len: self.inside.len(),
+            path_len: self.relative_path.len(),
         };
         applies.then_some(specificity)
     }
@@ -254,15 +260,21 @@ pub(super) fn matches_path(pattern: &str, path: &str) -> bool {
 
 impl Quotas {
     pub(super) fn rate_index(&self) -> &QuotaIndex {
-        let scopes = self.rates.iter().map(|(name, rate)| (name, &rate.scope));
-        self.counted
+        let scopes = self
+            .rate_limits
+            .iter()
+            .map(|(name, rate)| (name, &rate.scope));
+        self.counters
             .rate_index
             .get_or_init(|| QuotaIndex::new(scopes))
     }
 
     pub(super) fn count_index(&self) -> &QuotaIndex {
-        let scopes = self.counts.iter().map(|(name, count)| (name, &count.scope));
-        self.counted
+        let scopes = self
+            .lease_counts
+            .iter()
+            .map(|(name, count)| (name, &count.scope));
+        self.counters
             .count_index
             .get_or_init(|| QuotaIndex::new(scopes))
     }
@@ -279,19 +291,18 @@ impl RateLimitWindow {
     pub(super) fn count_request(
         &mut self,
         quota: &RateLimitQuota,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> RateLimitDecision {
-        let interval_ms = quota.interval.0.saturating_mul(1000).max(1000);
+        let interval = Duration::from_secs(quota.interval.0.max(1));
         // If the clock was set back, shift the window so that the client need not wait for it to
         // catch up. A step of less than an interval comes from requests that arrive out of order.
-        if now_ms.saturating_add(interval_ms) < self.started_ms {
-            self.blocked_until_ms = self
-                .blocked_until_ms
-                .saturating_sub(self.started_ms - now_ms);
-            self.started_ms = now_ms;
+        if now + interval < self.started_at {
+            self.blocked_until =
+                self.blocked_until - self.started_at.saturating_duration_since(now);
+            self.started_at = now;
         }
-        if now_ms >= self.started_ms.saturating_add(interval_ms) {
-            self.started_ms = now_ms;
+        if now >= self.started_at + interval {
+            self.started_at = now;
             self.request_count = 0;
         }
 
@@ -301,17 +312,16 @@ impl RateLimitWindow {
             reason = "a rate is positive, and the cast saturates for a large one"
         )]
         let limit = (quota.rate.round() as u64).max(1);
-        let secs_until = |end_ms: u64| end_ms.saturating_sub(now_ms).div_ceil(1000);
-        let is_blocked = now_ms < self.blocked_until_ms;
+        let secs_until = |end: UnixMillis| end.0.saturating_sub(now.0).div_ceil(1000);
+        let is_blocked = now < self.blocked_until;
         let is_rejected = is_blocked || self.request_count >= limit;
         if !is_rejected {
             self.request_count += 1;
         } else if !is_blocked {
-            self.blocked_until_ms =
-                now_ms.saturating_add(quota.block_interval.0.saturating_mul(1000));
+            self.blocked_until = now + Duration::from_secs(quota.block_interval.0);
         }
 
-        let window_end_ms = self.started_ms.saturating_add(interval_ms);
+        let window_end = self.started_at + interval;
         RateLimitDecision {
             is_rejected,
             sends_headers: false,
@@ -322,9 +332,9 @@ impl RateLimitWindow {
                 limit - self.request_count
             },
             reset_secs: secs_until(if self.request_count < limit && is_rejected {
-                self.blocked_until_ms
+                self.blocked_until
             } else {
-                window_end_ms.max(self.blocked_until_ms)
+                window_end.max(self.blocked_until)
             }),
         }
     }

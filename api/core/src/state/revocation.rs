@@ -13,14 +13,14 @@ use std::{
 
 use futures_util::{StreamExt as _, stream};
 use metrics::{counter, describe_counter};
-use strongroom_kit::{Failure, backoff::backoff_delay};
+use strongroom_kit::{Failure, backoff::backoff_delay, time::UnixMillis};
 
 use super::{
     core::Core,
     engine_call::{self, EngineCall},
     leases::{
         DUE_REVOCATIONS_FOLDER, PENDING_REVOCATIONS_FOLDER, PendingRevocation,
-        PendingRevocationScan, REVOCATION_RETRY_TAG, RevocationClock, UNREADABLE_RETRY_MS,
+        PendingRevocationScan, REVOCATION_RETRY_TAG, RevocationClock, UNREADABLE_RETRY_DELAY,
         lease_name,
         pending::{PAGE_SIZE, read},
         to_json,
@@ -72,14 +72,18 @@ pub(crate) async fn attempt_revocation(
     // Nothing is revoked while an import is not activated. That does not count as a failed attempt,
     // and must not let a forced revocation drop the record.
     let mounts = core.mounts().current(storage).await?;
-    mounts.import.1.require_external_changes_allowed()?;
+    mounts.import_state().require_external_changes_allowed()?;
 
     for _ in 0..MAX_ATTEMPTS {
         let stored = match read(storage, queue_path).await {
             Err(error @ StorageError::Malformed(_)) => {
                 tracing::warn!(%error, "failed to read a pending revocation; it will be retried");
                 let mut batch = Batch::default();
-                schedule_retry(queue_path, now_ms + UNREADABLE_RETRY_MS, &mut batch);
+                schedule_retry(
+                    queue_path,
+                    UnixMillis(now_ms) + UNREADABLE_RETRY_DELAY,
+                    &mut batch,
+                );
                 commit(storage, batch, deadline).await?;
                 return Ok(RevocationOutcome::Rejected(error.into()));
             }
@@ -159,7 +163,7 @@ async fn revoke_in_engine(
     now_ms: u64,
     deadline: Instant,
 ) -> Result<Batch, Failure> {
-    let mounts = core.mounts().current(core.storage()).await?;
+    let mounts = core.mount_table().await?;
     // A mount that is being removed can and must still revoke its secrets.
     let Some(mount) = mounts.find_by_uuid(&revocation.mount) else {
         tracing::warn!("cannot revoke the secret of a lease, because its mount has been removed");
@@ -177,11 +181,11 @@ fn delete_pending(queue_path: &str, batch: &mut Batch) {
     batch.delete(format!("{DUE_REVOCATIONS_FOLDER}/{queue_path}"));
 }
 
-/// Marks a pending revocation as not due until `due_ms`.
-fn schedule_retry(queue_path: &str, due_ms: u64, batch: &mut Batch) {
+/// Marks a pending revocation as not due until `due_at`.
+fn schedule_retry(queue_path: &str, due_at: UnixMillis, batch: &mut Batch) {
     let retry_path = format!(
         "{EXPIRY_FOLDER}/{}/{REVOCATION_RETRY_TAG}{}",
-        token::expiry_bucket(due_ms),
+        token::expiry_bucket(due_at.0),
         lease_name(queue_path)
     );
     batch.put(retry_path, queue_path.as_bytes().to_vec(), Layer::Barrier);
@@ -204,7 +208,7 @@ fn record_failure(
     };
     if let RevocationOutcome::Rejected(_) = outcome {
         let delay = backoff_delay(INITIAL_BACKOFF, MAX_BACKOFF, revocation.attempts);
-        schedule_retry(queue_path, now_ms + delay.as_secs() * 1000, batch);
+        schedule_retry(queue_path, UnixMillis(now_ms) + delay, batch);
     }
 
     revocation.attempts = revocation.attempts.saturating_add(1);
@@ -357,8 +361,15 @@ pub(crate) async fn revoke_one(
     }
 }
 
-/// Executes the pending revocations in `scan` whose lease ID passes `filter`. With `force`, those
-/// that fail are dropped.
+/// What becomes of a pending revocation that fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnRevocationFailure {
+    Retry,
+    /// A forced revocation: the credential may stay valid in its external system.
+    Discard,
+}
+
+/// Executes the pending revocations in `scan` whose lease ID passes `filter`.
 ///
 /// # Errors
 /// The engine's first error, if a revocation remains pending. It is retried in the background.
@@ -366,7 +377,7 @@ pub(crate) async fn revoke_matching(
     core: &Core,
     mut scan: PendingRevocationScan,
     filter: impl Fn(&str) -> bool + Send + Sync,
-    force: bool,
+    on_failure: OnRevocationFailure,
     clock: RevocationClock,
 ) -> Result<(), Failure> {
     let mut failure = None;
@@ -397,7 +408,7 @@ pub(crate) async fn revoke_matching(
             unreachable_queue = queue;
         }
 
-        if force {
+        if on_failure == OnRevocationFailure::Discard {
             let mut batch = Batch::default();
             for queue_path in &remaining {
                 delete_pending(queue_path, &mut batch);
@@ -409,7 +420,7 @@ pub(crate) async fn revoke_matching(
     }
 
     match failure {
-        Some(error) if !force => Err(without_logged_cause(error)),
+        Some(error) if on_failure == OnRevocationFailure::Retry => Err(without_logged_cause(error)),
         Some(_) | None => Ok(()),
     }
 }

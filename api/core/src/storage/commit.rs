@@ -241,10 +241,8 @@ impl Storage {
         // only what is certainly stored: a retried request was applied with the first copy's
         // envelopes, and of two values for one key only one wins. A follower caches nothing,
         // because the next read seldom reaches the same follower.
-        if committed.first.is_none()
-            && wrapped_count == unwrapped.len()
-            && self.read_set_guard.is_none()
-        {
+        let is_duplicate = committed.first.is_some();
+        if !is_duplicate && wrapped_count == unwrapped.len() && self.read_set_guard.is_none() {
             for (key, ciphertext) in unwrapped {
                 if let Some(ciphertext) = ciphertext {
                     self.cache_unwrapped(key, committed.index, &ciphertext);

@@ -52,7 +52,7 @@ pub(crate) struct Sys {
     pub(crate) token: Option<Zeroizing<String>>,
     /// Whether the client's listener allows root token generation or a rekey with key shares alone,
     /// without a token.
-    pub(crate) shares_suffice: bool,
+    pub(crate) accepts_shares_without_token: bool,
     /// The TTL for response wrapping, in seconds.
     pub(crate) wrap_ttl: Option<u64>,
     /// The `Accept` header.
@@ -108,7 +108,7 @@ impl Sys {
     /// The mount table, if the request's namespace is still in it.
     pub(crate) async fn mounts(&self) -> Result<Arc<MountTable>, Failure> {
         let core = self.core()?;
-        let table = core.mounts().current(core.storage()).await?;
+        let table = core.mount_table().await?;
         if !self.namespace.is_root() && table.system_mount(&self.namespace).is_none() {
             return Err(namespaces::not_found());
         }
@@ -200,7 +200,7 @@ impl Sys {
         name: &str,
     ) -> Result<Option<T>, Failure> {
         let core = self.core()?;
-        let mounts = core.mounts().current(core.storage()).await?;
+        let mounts = core.mount_table().await?;
         let mount = mounts
             .in_namespace(&self.namespace)
             .get("auth/token/")

@@ -1,7 +1,5 @@
 //! Converts the JSON Schema of a request or response to the dialect of OpenAPI 3.0.
 
-use std::time::Duration;
-
 use serde_json::{Map, Value, json};
 
 use crate::duration;
@@ -140,17 +138,11 @@ fn convert_format(schema: &mut Map<String, Value>, direction: SchemaDirection) {
         schema.insert("type".to_owned(), "string".into());
         schema.remove("minimum");
         if let Some(seconds) = schema.get("default").and_then(Value::as_u64) {
-            schema.insert("default".to_owned(), format_duration(seconds).into());
+            schema.insert("default".to_owned(), duration::format_short(seconds).into());
         }
     } else if is_integer {
         schema.insert("format".to_owned(), "int64".into());
     }
-}
-
-/// Formats a duration without zero units: `24h` rather than `24h0m0s`.
-fn format_duration(seconds: u64) -> String {
-    let text = duration::format_go(Duration::from_secs(seconds));
-    text.replace("m0s", "m").replace("h0m", "h")
 }
 
 #[cfg(test)]

@@ -187,7 +187,7 @@ impl ImportedLease {
             ttl: self.ttl,
             max_ttl: self.max_ttl,
             renewable: self.renewable,
-            announced: false,
+            is_provisional: false,
             internal: self.internal,
         };
         match self.ended_ms {

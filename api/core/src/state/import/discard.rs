@@ -20,7 +20,7 @@ use strongroom_kit::Failure;
 use super::{
     load::DATA_FOLDERS,
     mounts::is_built_in,
-    progress::{ImportFence, ImportProgress},
+    progress::{ImportProgress, ImportWriteGuard},
     put_setting, setting_path,
 };
 use crate::{
@@ -75,7 +75,7 @@ pub(crate) async fn discard(
 ) -> Result<bool, Failure> {
     let storage = core.storage();
     let round_deadline = Instant::now() + ROUND_DURATION;
-    let mut import = ImportState::clone(&table.import.1);
+    let mut import = ImportState::clone(table.import_state());
     import.require_modifiable()?;
     if import.phase == ImportPhase::None {
         return Ok(true);
@@ -100,13 +100,13 @@ pub(crate) async fn discard(
         progress_index
     };
 
-    let fence = ImportFence {
+    let write_guard = ImportWriteGuard {
         storage,
         request_id,
         deadline,
         progress_index,
     };
-    if !delete_data(&fence, &import.root_tokens, round_deadline).await? {
+    if !delete_data(&write_guard, &import.root_tokens, round_deadline).await? {
         return Ok(false);
     }
 
@@ -127,7 +127,7 @@ pub(crate) async fn discard(
 
         let mut batch = Batch::default();
         table.write_changes(&[], &removed, &mut batch)?;
-        fence.commit_maintenance(batch).await?;
+        write_guard.commit_maintenance(batch).await?;
         if Instant::now() >= round_deadline {
             return Ok(false);
         }
@@ -167,19 +167,19 @@ async fn detach_kept_tokens(
 /// Deletes all data except the entries of `kept_tokens`. Returns `false` if `round_deadline` passes
 /// first.
 async fn delete_data(
-    fence: &ImportFence<'_>,
+    write_guard: &ImportWriteGuard<'_>,
     kept_tokens: &BTreeSet<String>,
     round_deadline: Instant,
 ) -> Result<bool, Failure> {
     let mut kept_keys = Vec::new();
     for id in kept_tokens {
         kept_keys.push(
-            fence
+            write_guard
                 .storage
                 .stored_key(&format!("{}/{id}", token::ROOT_TOKENS_FOLDER))?,
         );
     }
-    if !fence
+    if !write_guard
         .clear_folder(token::ROOT_TOKENS_FOLDER, &kept_keys, round_deadline)
         .await?
     {
@@ -191,7 +191,10 @@ async fn delete_data(
         .to_vec();
     folders.extend(DATA_FOLDERS.map(str::to_owned));
     for folder in folders {
-        if !fence.clear_folder(&folder, &[], round_deadline).await? {
+        if !write_guard
+            .clear_folder(&folder, &[], round_deadline)
+            .await?
+        {
             return Ok(false);
         }
     }
@@ -226,14 +229,14 @@ async fn final_batch(
     }
 
     // Remove only the audit devices and headers that the import added.
-    let mut audit = audit::AuditTable::clone(&table.audit.1);
+    let mut audit = audit::AuditTable::clone(table.audit_table());
     audit
         .devices
         .retain(|path, device| import.enabled_devices.get(path) != Some(&device.salt));
     audit
         .headers
         .retain(|name, _| !import.added_headers.contains(name));
-    if audit != *table.audit.1 {
+    if audit != *table.audit_table() {
         put_setting(&audit, &mut batch)?;
     }
 

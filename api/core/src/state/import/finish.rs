@@ -52,7 +52,7 @@ pub(crate) async fn test_devices(
     let (progress, _) = ImportProgress::read(storage).await?.unwrap_or_default();
     let mut tests = Vec::new();
     for (path, pending) in &progress.devices {
-        tests.push(test_device(path, pending, &table.audit.1));
+        tests.push(test_device(path, pending, table.audit_table()));
     }
     let outcomes = join_all(tests).await;
     let outcomes_by_path = progress.devices.keys().zip(outcomes);
@@ -81,12 +81,12 @@ pub(crate) async fn finish(
     import.phase = ImportPhase::Loaded;
     import.batches = progress.batches;
     import.items = progress.items;
-    let mut audit = AuditTable::clone(&table.audit.1);
+    let mut audit = AuditTable::clone(table.audit_table());
     add_headers(progress.headers, &mut audit, import);
     add_devices(progress.devices, peer_results, &mut audit, import).await;
 
     let mut batch = Batch::default();
-    if audit != *table.audit.1 {
+    if audit != *table.audit_table() {
         put_setting(&audit, &mut batch)?;
     }
     ImportProgress::delete(progress_index, &mut batch);

@@ -12,7 +12,7 @@ use super::{
     SYSTEM_FOLDERS,
     item::{AuditDevice, ImportItem, ImportedRow},
     mounts,
-    progress::{ImportFence, ImportProgress, PendingDevice},
+    progress::{ImportProgress, ImportWriteGuard, PendingDevice},
 };
 use crate::{
     ports::RequestId,
@@ -40,7 +40,7 @@ type ImportedChange = Option<(ZeroizingVec, Layer)>;
 struct ImportLoader<'a> {
     core: &'a Core,
     table: Arc<MountTable>,
-    fence: ImportFence<'a>,
+    write_guard: ImportWriteGuard<'a>,
     /// The progress as it will be after the next command.
     progress: ImportProgress,
     /// The last change of each path in the next command.
@@ -71,7 +71,7 @@ pub(crate) async fn load(
         )));
     }
 
-    let fence = ImportFence {
+    let write_guard = ImportWriteGuard {
         storage,
         request_id,
         deadline,
@@ -80,7 +80,7 @@ pub(crate) async fn load(
     // Before the first item, clear data left by the built-in mounts that will be replaced, or by
     // requests that raced with the discarding of an earlier import. Mount UUIDs can repeat.
     for folder in DATA_FOLDERS {
-        if progress.items == 0 && !fence.clear_folder(folder, &[], deadline).await? {
+        if progress.items == 0 && !write_guard.clear_folder(folder, &[], deadline).await? {
             return Err(Failure::Overtaken);
         }
     }
@@ -89,7 +89,7 @@ pub(crate) async fn load(
     let mut loader = ImportLoader {
         core,
         table: core.mounts().current(storage).await?,
-        fence,
+        write_guard,
         progress,
         changes: BTreeMap::new(),
         pending_bytes: 0,
@@ -112,7 +112,7 @@ impl ImportLoader<'_> {
                 self.flush().await?;
                 let batch = mounts::add(storage, &self.table, *mount).await?;
                 self.count_item();
-                self.fence
+                self.write_guard
                     .commit_with_progress(batch, &self.progress)
                     .await?;
                 self.table = self.core.mounts().current(storage).await?;
@@ -216,7 +216,11 @@ impl ImportLoader<'_> {
         self.pending_bytes = 0;
         // The encryption layers were chosen from this mount table.
         self.table.require_unchanged(&mut batch);
-        match self.fence.commit_with_progress(batch, &self.progress).await {
+        match self
+            .write_guard
+            .commit_with_progress(batch, &self.progress)
+            .await
+        {
             Err(Failure::EntryTooLarge(_)) => Err(Failure::EntryTooLarge(format!(
                 "{} is too large: it exceeds 4 MiB with encryption; -dry-run lists such records",
                 self.last_item_description

@@ -43,9 +43,9 @@ impl StoredRecord for ImportProgress {
     const FOLDER: &str = "import-progress";
 }
 
-/// A fencing token for the writes that load or discard an import. It becomes invalid when another
+/// The precondition of the writes that load or discard an import. It becomes invalid when another
 /// request writes the progress record.
-pub(super) struct ImportFence<'a> {
+pub(super) struct ImportWriteGuard<'a> {
     pub(super) storage: &'a Storage,
     pub(super) request_id: &'a RequestId,
     pub(super) deadline: Instant,
@@ -96,7 +96,7 @@ impl ImportProgress {
     }
 }
 
-impl ImportFence<'_> {
+impl ImportWriteGuard<'_> {
     fn add_precondition(&self, batch: &mut Batch) {
         batch.check(
             setting_path::<ImportProgress>(),

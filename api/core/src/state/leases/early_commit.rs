@@ -21,7 +21,9 @@ use std::{
     time::Instant,
 };
 
-use strongroom_kit::{Failure, Lease, Response, TtlCalculation, lease::PROVISIONAL_LEASE_TIMEOUT};
+use strongroom_kit::{
+    Failure, Lease, Response, TtlCalculation, lease::PROVISIONAL_LEASE_TIMEOUT, time::UnixMillis,
+};
 
 use super::{
     ENTRY_VERSION, LeaseEntry, StoredLease, delete, new_id, parse_internal_data, put, revoke, token,
@@ -111,20 +113,15 @@ impl<'a> EarlyCommit<'a> {
             }
 
             let id = new_id(owner.path)?;
-            let quotas = &owner.mounts.quotas.1;
+            let quotas = owner.mounts.quotas();
             quotas
                 .admit_lease(self.storage, owner.mounts, owner.mount, owner.path)
                 .await?;
             let mut entry = owner.new_entry(self.storage, lease, &mut batch).await?;
-            entry.announced = true;
+            entry.is_provisional = true;
             // Add the time that the request has already taken.
-            let elapsed_ms =
-                u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or_default();
-            entry.start_ttl(
-                lease,
-                PROVISIONAL_LEASE_TIMEOUT.as_secs(),
-                owner.now_ms + elapsed_ms,
-            )?;
+            let now = UnixMillis(owner.now_ms) + self.started_at.elapsed();
+            entry.set_ttl(lease, PROVISIONAL_LEASE_TIMEOUT.as_secs(), now)?;
             put(&id, None, &entry, &mut batch)?;
             provisional_lease = Some((id, entry));
         }
@@ -250,7 +247,7 @@ impl LeaseOwner<'_> {
             ttl: 0,
             max_ttl: 0,
             renewable: lease.renewable,
-            announced: false,
+            is_provisional: false,
             internal: parse_internal_data(&lease.internal)?,
         };
 
@@ -315,7 +312,7 @@ impl LeaseOwner<'_> {
                 )
             }
             None => {
-                let quotas = &self.mounts.quotas.1;
+                let quotas = self.mounts.quotas();
                 quotas
                     .admit_lease(storage, self.mounts, self.mount, self.path)
                     .await?;
@@ -324,8 +321,8 @@ impl LeaseOwner<'_> {
             }
         };
 
-        entry.announced = false;
-        entry.start_ttl(lease, ttl, self.now_ms)?;
+        entry.is_provisional = false;
+        entry.set_ttl(lease, ttl, UnixMillis(self.now_ms))?;
         put(&id, old_expires_ms, &entry, batch)?;
         Ok(IssuedLease {
             id,

@@ -19,8 +19,10 @@ mod early_commit;
 pub(super) mod pending;
 mod prefix;
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Lease, ZeroizingVec, random, response};
+use strongroom_kit::{Failure, Lease, ZeroizingVec, random, response, time::UnixMillis};
 
 pub(crate) use self::{
     clock::RevocationClock,
@@ -56,10 +58,10 @@ const LEASE_EXPIRY_TAG: char = 'l';
 pub(super) const REVOCATION_RETRY_TAG: char = 'd';
 /// The delay before an undecodable lease or pending revocation is read again, by then perhaps by a
 /// newer version.
-pub(super) const UNREADABLE_RETRY_MS: u64 = 600_000;
+pub(super) const UNREADABLE_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// A revocation that has been pending this long is reported as irrevocable, even if no attempt has
 /// failed yet.
-const IRREVOCABLE_AFTER_MS: u64 = 60_000;
+const IRREVOCABLE_AFTER: Duration = Duration::from_secs(60);
 
 /// A lease as it is stored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -82,7 +84,8 @@ pub(crate) struct LeaseEntry {
     pub(crate) renewable: bool,
     /// Whether the lease is provisional ([`early_commit`]): its credential may not exist yet, and
     /// no client has received it. `false` once the lease is issued.
-    pub(crate) announced: bool,
+    #[serde(rename = "announced")]
+    pub(crate) is_provisional: bool,
     /// The engine's internal data for renewal and revocation.
     pub(crate) internal: serde_json::Map<String, serde_json::Value>,
 }
@@ -106,8 +109,9 @@ pub(crate) struct PendingRevocation {
     pub(crate) mount: String,
     /// The name of the external system that holds the credential; see [`Lease::system`].
     pub(super) system: String,
-    /// When the lease expired or was revoked, in milliseconds since the Unix epoch.
-    pub(crate) since_ms: u64,
+    /// When the lease expired or was revoked.
+    #[serde(rename = "since_ms")]
+    pub(crate) pending_since: UnixMillis,
     /// The number of failed attempts.
     pub(crate) attempts: u32,
     /// The error of the last failed attempt.
@@ -118,7 +122,7 @@ pub(crate) struct PendingRevocation {
 impl PendingRevocation {
     /// Whether it is reported to operators as irrevocable.
     pub(crate) fn is_irrevocable(&self, now_ms: u64) -> bool {
-        self.attempts > 0 || self.since_ms + IRREVOCABLE_AFTER_MS < now_ms
+        self.attempts > 0 || self.pending_since + IRREVOCABLE_AFTER < UnixMillis(now_ms)
     }
 
     /// Its path below [`PENDING_REVOCATIONS_FOLDER`] and [`DUE_REVOCATIONS_FOLDER`].
@@ -171,17 +175,17 @@ impl LeaseEntry {
     }
 
     /// Takes the TTL settings and internal data from `lease`, and sets the expiry to `ttl` seconds
-    /// after `now_ms`.
-    pub(crate) fn start_ttl(
+    /// after `now`.
+    pub(crate) fn set_ttl(
         &mut self,
         lease: &Lease,
         ttl: u64,
-        now_ms: u64,
+        now: UnixMillis,
     ) -> Result<(), Failure> {
         self.internal = parse_internal_data(&lease.internal)?;
         self.ttl = lease.ttl;
         self.max_ttl = lease.max_ttl;
-        self.expires_ms = now_ms.saturating_add(ttl.saturating_mul(1000));
+        self.expires_ms = (now + Duration::from_secs(ttl)).0;
         Ok(())
     }
 }
@@ -280,7 +284,7 @@ pub(super) fn queue_revocation(
         id: id.to_owned(),
         mount: entry.mount.clone(),
         system: entry.system.clone(),
-        since_ms: now_ms,
+        pending_since: UnixMillis(now_ms),
         attempts: 0,
         error: String::new(),
         internal: entry.internal.clone(),
@@ -345,8 +349,8 @@ pub(crate) async fn process_expiry_entry(
         Ok(_) => {}
         Err(error @ StorageError::Malformed(_)) => {
             tracing::warn!(%error, "failed to read an expired lease; its revocation will be retried");
-            let retry_path =
-                expiry_index_path(self::lease_name(&target), now_ms + UNREADABLE_RETRY_MS);
+            let retry_at = UnixMillis(now_ms) + UNREADABLE_RETRY_DELAY;
+            let retry_path = expiry_index_path(lease_name(&target), retry_at.0);
             batch.put(retry_path, target.into_bytes(), Layer::Barrier);
         }
         Err(error) => return Err(error.into()),

@@ -86,8 +86,8 @@ pub(crate) struct SealWrapChange {
     pub(crate) suspended: bool,
     /// The last change affected only the mode, so a value without seal wrap is not a secret and is
     /// not converted.
-    #[serde(skip_serializing_if = "Not::not")]
-    pub(crate) only_mode: bool,
+    #[serde(rename = "only_mode", skip_serializing_if = "Not::not")]
+    pub(crate) only_mode_changed: bool,
     /// Only the mode has ever changed, so a secret without seal wrap is a forgery.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) always_wrapped: bool,
@@ -172,9 +172,9 @@ impl Mount {
         };
         if !new_layer.has_same_form_as(old_layer) {
             let was_seal_wrapped = old_layer != Layer::Barrier
-                && (!previous_change.converting || previous_change.only_mode);
-            changed.only_mode = was_seal_wrapped && new_layer != Layer::Barrier;
-            changed.always_wrapped = changed.only_mode
+                && (!previous_change.converting || previous_change.only_mode_changed);
+            changed.only_mode_changed = was_seal_wrapped && new_layer != Layer::Barrier;
+            changed.always_wrapped = changed.only_mode_changed
                 && before
                     .seal_wrap_changed
                     .is_none_or(|change| change.always_wrapped);
@@ -205,7 +205,7 @@ impl Mount {
             count: previous_change.count.saturating_add(1),
             converting: !suspended,
             suspended,
-            only_mode: false,
+            only_mode_changed: false,
             always_wrapped: false,
             from_direct: previous_change.from_direct,
         });

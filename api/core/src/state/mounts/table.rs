@@ -64,14 +64,36 @@ pub struct MountTable {
     /// The log index of the audit table's last write, and the table.
     pub(crate) audit: (u64, Arc<audit::AuditTable>),
     /// The log index of the quotas' last write, and the quotas.
-    pub(crate) quotas: (u64, Arc<Quotas>),
+    quotas: (u64, Arc<Quotas>),
     /// The log index of the web settings' last write, and the settings.
-    pub(crate) web: (u64, Arc<WebSettings>),
+    web: (u64, Arc<WebSettings>),
     /// The log index of the import state's last write, and the state.
     pub(crate) import: (u64, Arc<ImportState>),
 }
 
 impl MountTable {
+    pub(crate) fn audit_table(&self) -> &audit::AuditTable {
+        &self.audit.1
+    }
+
+    /// Brings the running audit devices up to date with this table.
+    pub(crate) fn configure_audit(&self, broker: &audit::AuditBroker) {
+        let (mod_index, table) = &self.audit;
+        broker.apply_table(*mod_index, table);
+    }
+
+    pub(crate) fn quotas(&self) -> &Quotas {
+        &self.quotas.1
+    }
+
+    pub(crate) fn web_settings(&self) -> &Arc<WebSettings> {
+        &self.web.1
+    }
+
+    pub(crate) fn import_state(&self) -> &ImportState {
+        &self.import.1
+    }
+
     /// The mount that serves `path` (without the leading `/v1/`), and the path relative to that
     /// mount.
     #[must_use]

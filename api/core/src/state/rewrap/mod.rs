@@ -23,7 +23,7 @@ pub(crate) mod unreadable;
 use std::{collections::BTreeMap, time::Instant};
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::feature::Feature;
+use strongroom_kit::{feature::Feature, time::UnixMillis};
 
 use self::unreadable::RewrapFailure;
 use crate::{
@@ -45,7 +45,8 @@ pub struct RewrapProgress {
     pub(crate) since: u64,
     pub(crate) restores: u64,
     /// The log index of the last partly wrapped write when the rewrap began, or 0 for none.
-    pub(crate) partial: u64,
+    #[serde(rename = "partial")]
+    pub(crate) partial_wrap_index: u64,
     /// The last stored key that was processed, in base64.
     pub(crate) after: String,
     /// Whether all stored keys have been processed.
@@ -73,14 +74,14 @@ pub struct RewrapProgress {
 }
 
 impl RewrapProgress {
-    pub(crate) fn new(keys: &KeysInUse, partial_wrap_index: u64, now_ms: u64) -> Self {
+    pub(crate) fn new(keys: &KeysInUse, partial_wrap_index: u64, now: UnixMillis) -> Self {
         Self {
-            partial: partial_wrap_index,
+            partial_wrap_index,
             term: keys.term,
             seal_key: keys.seal_key,
             since: keys.since,
             restores: keys.restores,
-            began_ms: now_ms,
+            began_ms: now.0,
             ..Self::default()
         }
     }
@@ -184,7 +185,9 @@ pub async fn status(storage: &Storage) -> Result<RewrapStatus, StorageError> {
             keys.term > 1 || keys.seal_key > 1 || partial_wrap_index > 0,
             keys.term <= 1 && keys.seal_key <= 1 && partial_wrap_index == 0,
         ),
-        Some(progress) if progress.targets(&keys) && progress.partial == partial_wrap_index => {
+        Some(progress)
+            if progress.targets(&keys) && progress.partial_wrap_index == partial_wrap_index =>
+        {
             (!progress.done, progress.done && progress.failed == 0)
         }
         Some(_) => (true, false),
@@ -262,7 +265,7 @@ pub(crate) async fn begin(storage: &Storage, now_ms: u64) -> Result<Option<Batch
     RewrapProgress::new(
         &storage.barrier().keys_in_use(),
         last_partial_wrap_index(storage).await?,
-        now_ms,
+        UnixMillis(now_ms),
     )
     .put(precondition, &mut batch)?;
     Ok(Some(batch))

@@ -16,7 +16,7 @@ use std::{
 use arc_swap::ArcSwapOption;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL};
 
-use super::{BATCH_PREFIX, ENTRY_VERSION, TokenEntry, long_form::id_from_long_form, read};
+use super::{BATCH_PREFIX, ENTRY_VERSION, TokenEntry, read, vault_formats::extract_token_id};
 use crate::{
     message::error::ApiError,
     ports::KeysInUse,
@@ -75,7 +75,7 @@ impl TokenCache {
     /// tell a known client from an unauthenticated one, but never to authorize a request.
     pub(crate) fn peek_cached(&self, storage: &Storage, token: &str) -> Option<CachedToken> {
         let peek = |id: &str| self.get_cached(&storage.barrier().hmac("token", id.as_bytes()));
-        let imported = id_from_long_form(token).and_then(|id| peek(id.as_str()));
+        let imported = extract_token_id(token).and_then(|id| peek(id.as_str()));
         imported.or_else(|| peek(token))
     }
 
@@ -103,8 +103,8 @@ impl TokenCache {
         token: &str,
     ) -> Result<Option<CachedToken>, ApiError> {
         // A token with a client-chosen ID may merely look like one of Vault's long forms
-        // (`long_form.rs`), so fall back to the whole token.
-        if let Some(id) = id_from_long_form(token)
+        // (`vault_formats.rs`), so fall back to the whole token.
+        if let Some(id) = extract_token_id(token)
             && let Some(cached_token) = Box::pin(self.lookup_id(storage, &id)).await?
         {
             return Ok(Some(cached_token));
@@ -182,9 +182,7 @@ pub(super) fn encrypt_batch_token(
     storage: &Storage,
     entry: &TokenEntry,
 ) -> Result<String, ApiError> {
-    let json = serde_json::to_vec(entry);
-    let json =
-        json.map_err(|_| ApiError::Internal("failed to encode a token entry as JSON".to_owned()))?;
+    let json = entry.to_json()?;
     let ciphertext = storage.barrier().encrypt(BATCH_TOKEN_PATH, &json)?;
     Ok(format!("{BATCH_PREFIX}{}", BASE64_URL.encode(ciphertext)))
 }

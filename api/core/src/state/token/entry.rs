@@ -1,9 +1,10 @@
 //! The stored properties of a token, and its expiry.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use strongroom_kit::{Failure, time::UnixMillis};
 
 use super::ROOT_POLICY;
 use crate::state::{import_state::ImportState, namespaces::Namespace};
@@ -120,13 +121,18 @@ impl TokenEntry {
         self.expires_ms.saturating_sub(now_ms) / 1000
     }
 
-    /// Sets the expiry to `ttl` seconds after `now_ms`. A `ttl` of 0 means that the token never
+    pub(super) fn to_json(&self) -> Result<Vec<u8>, Failure> {
+        serde_json::to_vec(self)
+            .map_err(|_| Failure::Internal("failed to encode a token entry as JSON".to_owned()))
+    }
+
+    /// Sets the expiry to `ttl` seconds after `now`. A `ttl` of 0 means that the token never
     /// expires.
-    pub(crate) fn set_ttl(&mut self, ttl: u64, now_ms: u64) {
+    pub(crate) fn set_ttl(&mut self, ttl: u64, now: UnixMillis) {
         self.ttl = ttl;
         self.expires_ms = match ttl {
             0 => 0,
-            ttl => now_ms.saturating_add(ttl.saturating_mul(1000)),
+            ttl => (now + Duration::from_secs(ttl)).0,
         };
     }
 }

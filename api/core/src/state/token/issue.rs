@@ -3,8 +3,8 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 use strongroom_kit::{
-    LoginGrant, Secret, TtlCalculation, ZeroizingVec, case::Case as _, fields::StringMap, random,
-    response,
+    LoginGrant, Secret, TtlCalculation, ZeroizingVec, addresses::parse_cidr, case::Case as _,
+    fields::StringMap, random, response, time::UnixMillis,
 };
 use zeroize::Zeroizing;
 
@@ -268,7 +268,7 @@ pub(crate) fn issue_for_login(
         ..TokenEntry::default()
     };
 
-    entry.set_ttl(ttl, login.now_ms);
+    entry.set_ttl(ttl, UnixMillis(login.now_ms));
     let mut issued = issue(storage, entry, None, batch)?;
     issued.warnings.extend(warning);
     Ok(issued)
@@ -276,15 +276,7 @@ pub(crate) fn issue_for_login(
 
 /// Parses CIDR blocks or single IP addresses.
 pub(crate) fn parse_cidrs(texts: &[String]) -> Result<Vec<ipnet::IpNet>, ApiError> {
-    let parse = |text: &String| {
-        let address = || {
-            text.parse::<std::net::IpAddr>()
-                .ok()
-                .map(ipnet::IpNet::from)
-        };
-        text.parse().ok().or_else(address)
-    };
-    let networks: Option<Vec<_>> = texts.iter().map(parse).collect();
+    let networks: Option<Vec<_>> = texts.iter().map(|text| parse_cidr(text)).collect();
     networks.ok_or_else(|| {
         ApiError::bad_request("the token's bound CIDRs contain an invalid address or CIDR block")
     })
@@ -298,7 +290,7 @@ pub(crate) fn issue_wrapping_token(
     path: &str,
     origin_mount_uuid: &str,
     ttl: u64,
-    now_ms: u64,
+    now: UnixMillis,
     batch: &mut Batch,
 ) -> Result<IssuedToken, ApiError> {
     let mut entry = TokenEntry {
@@ -311,13 +303,13 @@ pub(crate) fn issue_wrapping_token(
         namespace: namespace.clone(),
         path: path.to_owned(),
         display_name: "token".to_owned(),
-        issued_ms: now_ms,
+        issued_ms: now.0,
         creation_ttl: ttl,
         explicit_max_ttl: ttl,
         num_uses: 1,
         ..TokenEntry::default()
     };
-    entry.set_ttl(ttl, now_ms);
+    entry.set_ttl(ttl, now);
     generate_and_store(storage, entry, None, batch)
 }
 

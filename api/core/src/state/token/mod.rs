@@ -18,8 +18,8 @@ mod cache;
 mod caller;
 mod entry;
 pub(crate) mod issue;
-mod long_form;
 pub(crate) mod uses;
+mod vault_formats;
 
 use std::time::Instant;
 
@@ -189,9 +189,7 @@ pub(crate) fn put(
     entry: &TokenEntry,
     batch: &mut Batch,
 ) -> Result<(), ApiError> {
-    let json = serde_json::to_vec(entry);
-    let json =
-        json.map_err(|_| ApiError::Internal("failed to encode a token entry as JSON".to_owned()))?;
+    let json = entry.to_json()?;
     let (entry_path, layer) = entry_location(id, entry.is_root());
     batch.put(entry_path, json, layer);
     let accessor_index_path = accessor_path(barrier, &entry.namespace, &entry.accessor);
@@ -304,7 +302,7 @@ pub(crate) async fn revoke_other_root_tokens(
                 // An unreadable token is unusable, and must not prevent the revocation of the
                 // others.
                 Err(StorageError::Malformed(_) | StorageError::Barrier(BarrierError::Damaged)) => {
-                    batch.delete(entry_location(id, true).0);
+                    batch.delete(format!("{ROOT_TOKENS_FOLDER}/{id}"));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -411,8 +409,8 @@ pub(crate) async fn is_id_available(
 ) -> Result<bool, StorageError> {
     // A revoked token's ID stays taken until its cleanup, which happens soon.
     for entry_path in [
-        entry_location(id, false).0,
-        entry_location(id, true).0,
+        format!("{NON_ROOT_TOKENS_FOLDER}/{id}"),
+        format!("{ROOT_TOKENS_FOLDER}/{id}"),
         format!("{REVOKED_FOLDER}/{id}"),
     ] {
         let key = storage.stored_key(&entry_path)?;

@@ -90,9 +90,7 @@ pub(crate) fn reserve(
     }
 
     entry.expires_ms = USED_UP_EXPIRES_MS;
-    let json = serde_json::to_vec(&entry);
-    let json =
-        json.map_err(|_| ApiError::Internal("failed to encode a token entry as JSON".to_owned()))?;
+    let json = entry.to_json()?;
     let (entry_path, layer) = entry_location(&cached_token.id, entry.is_root());
     batch.put(entry_path, json, layer);
     Ok(())

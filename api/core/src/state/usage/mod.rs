@@ -51,7 +51,7 @@ impl UsageCounts {
     pub async fn count(core: &Core, now_ms: u64, max_series: usize) -> Result<Self, ApiError> {
         let storage = core.storage();
         let table = core.mounts().current(storage).await?;
-        table.import.1.require_complete()?;
+        table.import_state().require_complete()?;
 
         let mut scanner = PacedScanner::new(storage);
         let help = "Service tokens, by namespace";
@@ -102,8 +102,8 @@ impl DetailedUsageCounts {
     /// # Errors
     /// Fails if storage cannot be read, or while an import is incomplete.
     pub async fn count(core: &Core, now_ms: u64, max_series: usize) -> Result<Self, ApiError> {
-        let table = core.mounts().current(core.storage()).await?;
-        table.import.1.require_complete()?;
+        let table = core.mount_table().await?;
+        table.import_state().require_complete()?;
         let scanner = &mut PacedScanner::new(core.storage());
         let [by_auth, by_policy, by_ttl] = tokens::count(scanner, &table, now_ms).await?;
         let gauges = [

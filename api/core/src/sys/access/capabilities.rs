@@ -114,8 +114,7 @@ fn with_policy_path<T>(
 /// import and from [`Feature::StrictPolicies`] on.
 pub(crate) fn has_strict_policies(node: &dyn LocalNode, core: &Core, mounts: &MountTable) -> bool {
     node.strict_policies().unwrap_or_else(|| {
-        // `import.1` is the state of the import from Vault or OpenBao.
-        let is_imported = mounts.import.1.phase != ImportPhase::None;
+        let is_imported = mounts.import_state().phase != ImportPhase::None;
         is_imported || core.storage().feature_level() >= Feature::StrictPolicies.level()
     })
 }

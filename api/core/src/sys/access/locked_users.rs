@@ -60,7 +60,7 @@ async fn list_locked_users(
     ListLockedUsersRequest { mount_accessor }: ListLockedUsersRequest,
 ) -> Result<Data<LockedUsersResponse>, Failure> {
     let core = cx.engine.core()?;
-    let table = core.mounts().current(core.storage()).await?;
+    let table = core.mount_table().await?;
     let is_selected = |accessor: &str| mount_accessor.is_empty() || accessor == mount_accessor;
 
     let mut mount_accessors = Vec::new();
@@ -106,7 +106,7 @@ struct UnlockUserPath {
 /// As in Vault, this also succeeds for a user who is not locked out or does not exist.
 async fn unlock_user(cx: SysContext<'_>, params: UnlockUserPath) -> Result<(), Failure> {
     let core = cx.engine.core()?;
-    let table = core.mounts().current(core.storage()).await?;
+    let table = core.mount_table().await?;
     let mounts = table.in_namespace(&cx.engine.namespace);
     let Some(mount) = mounts.find_by_accessor(&params.mount_accessor) else {
         return Ok(());

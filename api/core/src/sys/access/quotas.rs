@@ -1,6 +1,6 @@
 //! `sys/quotas`: the endpoints for rate limit quotas and lease count quotas.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The limit per quota type. All quotas are stored in one record, which every node caches with the
-/// mount table (`quotas.1`).
+/// mount table.
 const MAX_QUOTAS: usize = 1000;
 const ABSOLUTE_EXEMPT_PATHS_FIELD: &str = "absolute_rate_limit_exempt_paths";
 /// Clients send back the `type` that they have read.
@@ -45,11 +45,6 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 
 async fn load_quotas(cx: SysContext<'_>) -> Result<Quotas, Failure> {
     Ok(cx.store.get("").await?.unwrap_or_default())
-}
-
-async fn current_mounts(cx: SysContext<'_>) -> Result<Arc<MountTable>, Failure> {
-    let core = cx.engine.core()?;
-    Ok(core.mounts().current(core.storage()).await?)
 }
 
 async fn read_config(cx: SysContext<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
@@ -122,7 +117,7 @@ fn resolve_scope(mounts: &MountTable, path: &str, role: &str) -> Result<QuotaSco
     Ok(QuotaScope {
         namespace,
         mount: mount.accessor.clone(),
-        inside: relative_path.to_owned(),
+        relative_path: relative_path.to_owned(),
         role: role.to_owned(),
     })
 }
@@ -235,9 +230,9 @@ struct RateLimitQuotaResponse {
 
 async fn list_rate_limits(cx: SysContext<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
     quota_names(
-        &load_quotas(cx).await?.rates,
+        &load_quotas(cx).await?.rate_limits,
         |rate| &rate.scope,
-        &*current_mounts(cx).await?,
+        &*cx.engine.core()?.mount_table().await?,
     )
 }
 
@@ -245,8 +240,8 @@ async fn read_rate_limit(
     cx: SysContext<'_>,
     NamePath { name }: NamePath,
 ) -> Result<Data<RateLimitQuotaResponse>, Failure> {
-    let mounts = current_mounts(cx).await?;
-    let quota = mounts.quotas.1.rates.get(&name).cloned();
+    let mounts = cx.engine.core()?.mount_table().await?;
+    let quota = mounts.quotas().rate_limits.get(&name).cloned();
     let quota = quota.ok_or(Failure::NotFound)?;
     let path = quota.scope.path(&mounts);
     Ok(Data(RateLimitQuotaResponse {
@@ -268,7 +263,7 @@ async fn write_rate_limit(
     params: WriteRateLimitQuotaRequest,
 ) -> Result<(), Failure> {
     let mut quotas = load_quotas(cx).await?;
-    let mounts = current_mounts(cx).await?;
+    let mounts = cx.engine.core()?.mount_table().await?;
     add_rate_limit(&mut quotas, &mounts, params)?;
     cx.store.put("", &quotas)
 }
@@ -292,12 +287,12 @@ pub(crate) fn add_rate_limit(
         block_interval: params.block_interval,
     };
     let entry = (params.name, rate);
-    insert_quota(&mut quotas.rates, |rate| &rate.scope, mounts, entry)
+    insert_quota(&mut quotas.rate_limits, |rate| &rate.scope, mounts, entry)
 }
 
 async fn delete_rate_limit(cx: SysContext<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
     let mut quotas = load_quotas(cx).await?;
-    if quotas.rates.remove(&name).is_some() {
+    if quotas.rate_limits.remove(&name).is_some() {
         cx.store.put("", &quotas)?;
     }
     Ok(())
@@ -337,9 +332,9 @@ struct LeaseCountQuotaResponse {
 
 async fn list_lease_counts(cx: SysContext<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
     quota_names(
-        &load_quotas(cx).await?.counts,
+        &load_quotas(cx).await?.lease_counts,
         |count| &count.scope,
-        &*current_mounts(cx).await?,
+        &*cx.engine.core()?.mount_table().await?,
     )
 }
 
@@ -347,8 +342,8 @@ async fn read_lease_count(
     cx: SysContext<'_>,
     NamePath { name }: NamePath,
 ) -> Result<Data<LeaseCountQuotaResponse>, Failure> {
-    let mounts = current_mounts(cx).await?;
-    let quota = mounts.quotas.1.counts.get(&name).cloned();
+    let mounts = cx.engine.core()?.mount_table().await?;
+    let quota = mounts.quotas().lease_counts.get(&name).cloned();
     let quota = quota.ok_or(Failure::NotFound)?;
     let path = quota.scope.path(&mounts);
     Ok(Data(LeaseCountQuotaResponse {
@@ -366,7 +361,7 @@ async fn write_lease_count(
     params: WriteLeaseCountQuotaRequest,
 ) -> Result<(), Failure> {
     let mut quotas = load_quotas(cx).await?;
-    let mounts = current_mounts(cx).await?;
+    let mounts = cx.engine.core()?.mount_table().await?;
     add_lease_count(&mut quotas, &mounts, params)?;
     cx.store.put("", &quotas)
 }
@@ -386,8 +381,7 @@ pub(crate) fn add_lease_count(
         ));
     }
     let scope = resolve_scope(mounts, &params.path, "")?;
-    // `inside` is the part of the path below the mount.
-    if !scope.inside.is_empty() {
+    if !scope.relative_path.is_empty() {
         return Err(Failure::bad_request(
             "the path of a lease count quota must be a namespace or a mount, \
              not a path within a mount",
@@ -400,7 +394,12 @@ pub(crate) fn add_lease_count(
         max_leases: params.max_leases,
     };
     let entry = (params.name, count);
-    insert_quota(&mut quotas.counts, |count| &count.scope, mounts, entry)
+    insert_quota(
+        &mut quotas.lease_counts,
+        |count| &count.scope,
+        mounts,
+        entry,
+    )
 }
 
 async fn delete_lease_count(
@@ -408,7 +407,7 @@ async fn delete_lease_count(
     NamePath { name }: NamePath,
 ) -> Result<(), Failure> {
     let mut quotas = load_quotas(cx).await?;
-    if quotas.counts.remove(&name).is_some() {
+    if quotas.lease_counts.remove(&name).is_some() {
         cx.store.put("", &quotas)?;
     }
     Ok(())

@@ -3,8 +3,7 @@
 //!
 //! An import is begun, loaded in batches and finished. The cluster then serves clients but changes
 //! no external system, until the import is either *activated* or *discarded* (deleted with
-//! everything written since). The mount table carries its [`ImportState`] as `import.1`, and the
-//! audit devices as `audit.1`.
+//! everything written since).
 //!
 //! A paused restore is shown and activated here too, but can never be discarded: its data may be
 //! the only copy.
@@ -113,7 +112,7 @@ impl ImportStatusResponse {
             batches: import.batches,
             items: import.items,
             warnings: import.warnings.clone(),
-            unaudited: !import.unused_salts.is_empty() && table.audit.1.devices.is_empty(),
+            unaudited: !import.unused_salts.is_empty() && table.audit_table().devices.is_empty(),
             contents: Vec::new(),
             version: VERSION,
         }
@@ -133,7 +132,7 @@ fn require_root_token(sys: &Sys) -> Result<&str, Failure> {
 /// Fails unless the caller has a root token and an import may be loaded or discarded.
 async fn require_root_and_modifiable(sys: &Sys) -> Result<(), Failure> {
     require_root_token(sys)?;
-    sys.mounts().await?.import.1.require_modifiable()
+    sys.mounts().await?.import_state().require_modifiable()
 }
 
 /// Commits immediately instead of with the response, because retries are recognized by the import
@@ -150,10 +149,10 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<ImportStatusResp
     require_root_token(sys)?;
     let storage = sys.core()?.storage();
     let table = sys.mounts().await?;
-    let mut status = ImportStatusResponse::new(&table.import.1, &table);
-    if table.import.1.paused_restore.is_some() {
+    let mut status = ImportStatusResponse::new(table.import_state(), &table);
+    if table.import_state().paused_restore.is_some() {
         status.contents = vec!["a paused restore".to_owned()];
-    } else if table.import.1.phase == ImportPhase::None {
+    } else if table.import_state().phase == ImportPhase::None {
         status.contents = import::begin::describe_existing_data(storage, &table).await?;
     } else if let Some((progress, _)) = ImportProgress::read(storage).await? {
         (status.batches, status.items) = (progress.batches, progress.items);
@@ -197,14 +196,17 @@ async fn begin_import(
     // Discard an interrupted import first. If one round is not enough, the client repeats the
     // request.
     let mut table = sys.mounts().await?;
-    if table.import.1.is_incomplete() {
+    if table.import_state().is_incomplete() {
         let is_empty = discard_round(cx, Some(table.version)).await?;
         table = sys.mounts().await?;
         if !is_empty {
-            return Ok(Data(ImportStatusResponse::new(&table.import.1, &table)));
+            return Ok(Data(ImportStatusResponse::new(
+                table.import_state(),
+                &table,
+            )));
         }
     }
-    if table.import.1.phase != ImportPhase::None {
+    if table.import_state().phase != ImportPhase::None {
         return Err(Failure::bad_request(
             "the cluster already holds an import, which clients may have changed; \
              run `strongroom operator import -discard` first",
@@ -326,7 +328,7 @@ async fn finish_import(
     let sys = cx.engine;
     require_root_and_modifiable(sys).await?;
     let table = sys.mounts().await?;
-    let mut state = ImportState::clone(&table.import.1);
+    let mut state = ImportState::clone(table.import_state());
     if state.phase == ImportPhase::Loaded && state.id == id && state.items == items {
         return Ok(Data(ImportStatusResponse::new(&state, &table)));
     }
@@ -365,7 +367,7 @@ async fn activate_import(
     let sys = cx.engine;
     require_root_token(sys)?;
     let table = sys.mounts().await?;
-    let mut state = ImportState::clone(&table.import.1);
+    let mut state = ImportState::clone(table.import_state());
     if let Some(snapshot_id) = state.paused_restore.take() {
         if !id.is_empty() && id != snapshot_id {
             return Err(Failure::bad_request("the paused restore has another ID"));
@@ -387,7 +389,7 @@ async fn activate_import(
         return Err(Failure::bad_request("the loaded import has another ID"));
     }
     // `unused_salts` has an entry for each of the source's audit devices that could not be enabled.
-    if !state.unused_salts.is_empty() && table.audit.1.devices.is_empty() {
+    if !state.unused_salts.is_empty() && table.audit_table().devices.is_empty() {
         return Err(Failure::bad_request(
             "the source audited its requests, and none of its audit devices could be enabled; \
              enable an audit device, then activate the import",
@@ -425,7 +427,10 @@ fn activate_restore(
 async fn discard_import(cx: SysContext<'_>, (): ()) -> Result<Data<ImportStatusResponse>, Failure> {
     discard_round(cx, None).await?;
     let table = cx.engine.mounts().await?;
-    Ok(Data(ImportStatusResponse::new(&table.import.1, &table)))
+    Ok(Data(ImportStatusResponse::new(
+        table.import_state(),
+        &table,
+    )))
 }
 
 /// Deletes as much of the import as one request can, and returns whether the cluster is now empty.
@@ -449,8 +454,11 @@ async fn discard_round(cx: SysContext<'_>, expected_version: Option<u64>) -> Res
         sys.deadline,
     );
     let is_empty = Box::pin(round).await?;
-    if is_empty && table.import.1.phase != ImportPhase::None {
-        tracing::info!(id = table.import.1.id.as_str(), "an import was discarded");
+    if is_empty && table.import_state().phase != ImportPhase::None {
+        tracing::info!(
+            id = table.import_state().id.as_str(),
+            "an import was discarded"
+        );
     }
     Ok(is_empty)
 }

@@ -347,7 +347,7 @@ async fn write_schedule(
     let (mut batch, last_change_index) = exclusive_batch(core).await?;
     let existing_names = storage.list(SCHEDULES_FOLDER).await?;
     if existing_names.len() >= MAX_SCHEDULES && !existing_names.contains(&name) {
-        return Err(bad_request(format!(
+        return Err(Failure::BadRequest(format!(
             "cannot create more than {MAX_SCHEDULES} snapshot schedules; delete one first"
         )));
     }
@@ -372,7 +372,7 @@ async fn write_schedule(
     if let Some(other) = conflicting_schedule
         && other != name
     {
-        return Err(bad_request(format!(
+        return Err(Failure::BadRequest(format!(
             "the schedule {other:?} writes the same files; use another path_prefix or file_prefix"
         )));
     }
@@ -516,14 +516,10 @@ async fn read_schedule_status(
     }))?))
 }
 
-fn bad_request(reason: impl Into<String>) -> Failure {
-    Failure::BadRequest(reason.into())
-}
-
 pub(super) fn check_name(name: &str) -> Result<(), Failure> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if name.len() > MAX_NAME_BYTES || !name.chars().all(is_allowed) || name.starts_with('.') {
-        return Err(bad_request(format!(
+        return Err(Failure::BadRequest(format!(
             "a schedule name must consist of at most {MAX_NAME_BYTES} letters, digits, '-', \
              '_' and '.', and must not start with '.'"
         )));
@@ -565,21 +561,23 @@ fn validate_schedule(
     let destination = params.destination.checked(fields)?;
     let params = params.own;
     if params.autoload_enabled {
-        return Err(bad_request("autoload_enabled is not supported"));
+        return Err(Failure::bad_request("autoload_enabled is not supported"));
     }
 
     let interval = duration::from_json(&params.interval)
         .filter(|seconds| (MIN_INTERVAL_SECS..=MAX_INTERVAL_SECS).contains(seconds))
-        .ok_or_else(|| bad_request("interval must be a duration from 1s to 366 days"))?;
+        .ok_or_else(|| Failure::bad_request("interval must be a duration from 1s to 366 days"))?;
     let retain = parse_number(&params.retain, 1)
         .and_then(|retain| u32::try_from(retain).ok())
         .filter(|retain| *retain > 0)
-        .ok_or_else(|| bad_request("retain must be a number of at least 1"))?;
+        .ok_or_else(|| Failure::bad_request("retain must be a number of at least 1"))?;
     let local_max_space = parse_number(&params.local_max_space, 0)
-        .ok_or_else(|| bad_request("local_max_space must be a number of bytes"))?;
+        .ok_or_else(|| Failure::bad_request("local_max_space must be a number of bytes"))?;
     let is_bucket = destination.storage_type != StorageType::Local;
     if is_bucket && local_max_space > 0 {
-        return Err(bad_request("local_max_space needs storage_type \"local\""));
+        return Err(Failure::bad_request(
+            "local_max_space needs storage_type \"local\"",
+        ));
     }
 
     let file_prefix = params
@@ -590,12 +588,12 @@ fn validate_schedule(
         || file_prefix.starts_with('.')
         || file_prefix.contains('/')
     {
-        return Err(bad_request(
+        return Err(Failure::bad_request(
             "file_prefix must be 1 to 128 bytes long, and must not start with '.' or contain '/'",
         ));
     }
     if is_bucket && file_prefix.contains(char::is_control) {
-        return Err(bad_request(
+        return Err(Failure::bad_request(
             "file_prefix must not contain control characters",
         ));
     }

@@ -10,7 +10,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Data, Endpoint, Failure, Feature, KeyList, Placement, Response, Seconds, UnsupportedField,
-    delete, list, read, time::rfc3339, write,
+    delete, list, read,
+    time::{UnixMillis, rfc3339},
+    write,
 };
 use uuid::Uuid;
 
@@ -83,8 +85,8 @@ impl LoadedSnapshotResponse {
             snapshot_id: snapshot.id.to_string(),
             status: "ready",
             cluster_id: core.cluster().id.clone(),
-            created_at: rfc3339(snapshot.loaded_at_ms),
-            expires_at: rfc3339(snapshot.expires_at_ms),
+            created_at: rfc3339(snapshot.loaded_at.0),
+            expires_at: rfc3339(snapshot.expires_at.0),
             snapshot_index: snapshot.opened.index,
             snapshot_time: snapshot.opened.time.clone(),
         }
@@ -102,14 +104,17 @@ async fn load_snapshot(
     };
     let upload = cx.engine.upload.as_ref();
     let upload = upload.ok_or_else(Failure::unsupported_path)?;
-    let (node, core) = (&cx.engine.node, cx.engine.core()?);
+    let node = &cx.engine.node;
+    let core = cx.engine.core()?;
     let storage = core.storage();
     let term = storage.leading_term().ok_or(Failure::NoLeader)?;
 
     let permit = core.loaded_snapshot().begin_load(storage, node.now_ms())?;
     let opened = node.snapshots().open_snapshot(upload.take()).await?;
     let limits = core.mounts().limits();
-    let snapshot = LoadedSnapshot::new(opened, storage, limits, term, node.now_ms(), ttl_secs);
+    let now = UnixMillis(node.now_ms());
+    let ttl = Duration::from_secs(ttl_secs);
+    let snapshot = LoadedSnapshot::new(opened, storage, limits, term, now, ttl);
     let snapshot = permit.finish(snapshot.await?, storage, node.now_ms())?;
     tokio::spawn(unload_when_due(
         Arc::downgrade(node),
@@ -126,7 +131,8 @@ async fn load_snapshot(
 /// reference while it waits, so that sealing the node drops the snapshot with the core.
 async fn unload_when_due(node: Weak<dyn LocalNode>, core: Weak<Core>, id: Uuid) {
     let is_loaded = || {
-        let (node, core) = (node.upgrade()?, core.upgrade()?);
+        let node = node.upgrade()?;
+        let core = core.upgrade()?;
         let slot = core.loaded_snapshot();
         slot.get(id, core.storage(), node.now_ms()).map(drop)
     };

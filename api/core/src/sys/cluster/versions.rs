@@ -42,7 +42,7 @@ pub(crate) async fn record_leader_version(
     now_ms: u64,
     deadline: Instant,
 ) -> Result<(), Failure> {
-    let mounts = core.mounts().current(core.storage()).await?;
+    let mounts = core.mount_table().await?;
     let Some(mount) = mounts.mounts.get("sys/") else {
         return Ok(());
     };

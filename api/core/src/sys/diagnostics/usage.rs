@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use strongroom_kit::{Data, Endpoint, Failure, PlainJson, read};
+use strongroom_kit::{Data, Endpoint, Failure, PlainJson, read, time::UnixMillis};
 
 use crate::{
     message::in_flight,
@@ -119,14 +119,13 @@ async fn list_in_flight(
                 .id
                 .get()
                 .map_or(number.to_string(), ToString::to_string);
-            let elapsed_ms =
-                u64::try_from(request.started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+            let started_at = UnixMillis(cx.request.now_ms) - request.started_at.elapsed();
             let client = request
                 .client
                 .get()
                 .map_or(String::new(), ToString::to_string);
             let listing = InFlightRequestInfo {
-                start_time: token::format_timestamp(cx.request.now_ms.saturating_sub(elapsed_ms)),
+                start_time: token::format_timestamp(started_at.0),
                 client_remote_address: client,
                 request_path: request.uri.path().to_owned(),
                 request_method: request.method.to_string(),

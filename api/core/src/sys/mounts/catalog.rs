@@ -194,7 +194,7 @@ async fn read_openapi(
     params: OpenApiRequest,
 ) -> Result<PlainJson<Map<String, Value>>, Failure> {
     let core = cx.engine.core()?;
-    let table = core.mounts().current(core.storage()).await?;
+    let table = core.mount_table().await?;
     let caller = cx.engine.caller.as_ref();
     let is_visible = |mount: &Mount| {
         !mount.tainted

@@ -18,7 +18,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Data, Endpoint, Failure, KeyList, Placement, RenewalParams, Response, Seconds, TtlCalculation,
-    list, read, write,
+    list, read, time::UnixMillis, write,
 };
 
 use crate::{
@@ -29,7 +29,7 @@ use crate::{
         leases::{self, PendingRevocation, PendingRevocationScan, RevocationClock, StoredLease},
         mounts::Mount,
         namespaces::Namespace,
-        revocation,
+        revocation::{self, OnRevocationFailure},
         token::{self, LEASES_FOLDER, StoredToken},
     },
     storage::{Batch, MAX_LISTED},
@@ -131,7 +131,7 @@ async fn pending_revocations(
     core: &Core,
     namespace: &Namespace,
 ) -> Result<PendingRevocationScan, Failure> {
-    let mounts = core.mounts().current(core.storage()).await?;
+    let mounts = core.mount_table().await?;
     let is_in_namespace = |uuid: &str| {
         let mount = mounts.find_by_uuid(uuid);
         mount.is_some_and(|mount| mount.namespace == *namespace)
@@ -189,8 +189,7 @@ struct LeaseLookupResponse {
     ttl: u64,
 }
 
-/// The secret's lease with this ID, if it has not expired and is not provisional (`announced`:
-/// stored before the secret is created, and not yet issued to a client).
+/// The secret's lease with this ID, if it has not expired and is not provisional.
 async fn find_active_lease(
     core: &Core,
     id: &str,
@@ -198,7 +197,7 @@ async fn find_active_lease(
 ) -> Result<Option<StoredLease>, Failure> {
     let stored_lease = leases::read(core.storage(), id).await?;
     Ok(stored_lease.filter(|stored_lease| {
-        !stored_lease.entry.announced && !stored_lease.entry.is_expired(now_ms)
+        !stored_lease.entry.is_provisional && !stored_lease.entry.is_expired(now_ms)
     }))
 }
 
@@ -300,7 +299,7 @@ async fn renew_secret_lease(
         return Err(Failure::bad_request("lease is not renewable"));
     }
 
-    let mounts = core.mounts().current(core.storage()).await?;
+    let mounts = core.mount_table().await?;
     let mount = mounts
         .in_namespace(&cx.engine.namespace)
         .find_by_uuid(&entry.mount)
@@ -331,7 +330,7 @@ async fn renew_secret_lease(
 
     let previous_expiry_ms = entry.expires_ms;
     entry.renewed_ms = now_ms;
-    entry.start_ttl(&lease, ttl, now_ms)?;
+    entry.set_ttl(&lease, ttl, UnixMillis(now_ms))?;
     batch.check(
         format!("{LEASES_FOLDER}/{id}"),
         Precondition::ModIndex(stored_lease.mod_index),
@@ -407,17 +406,17 @@ async fn revoke_prefix(
     cx: SysContext<'_>,
     params: LeasePrefixRequest,
 ) -> Result<Response, Failure> {
-    revoke_under_prefix(cx, params, false).await
+    revoke_under_prefix(cx, params, OnRevocationFailure::Retry).await
 }
 
 async fn revoke_force(cx: SysContext<'_>, params: LeasePrefixRequest) -> Result<Response, Failure> {
-    revoke_under_prefix(cx, params, true).await
+    revoke_under_prefix(cx, params, OnRevocationFailure::Discard).await
 }
 
 async fn revoke_under_prefix(
     cx: SysContext<'_>,
     params: LeasePrefixRequest,
-    force: bool,
+    on_failure: OnRevocationFailure,
 ) -> Result<Response, Failure> {
     let prefix = params.prefix.trim_matches('/');
     if prefix.is_empty() {
@@ -434,10 +433,10 @@ async fn revoke_under_prefix(
     let namespace = sys.namespace.clone();
     let id = sys.request_id.clone();
     let clock = RevocationClock::new(cx.request.now_ms, None);
-    let is_sync = params.sync != Some(false) || force;
+    let is_sync = params.sync != Some(false) || on_failure == OnRevocationFailure::Discard;
     // Both flags are part of the lock's target: a forced or asynchronous revocation must not wait
     // for one that an external system delays.
-    let target = format!("prefix {force} {is_sync} {folder}");
+    let target = format!("prefix {on_failure:?} {is_sync} {folder}");
 
     let work = async move {
         let storage = core.storage();
@@ -454,7 +453,7 @@ async fn revoke_under_prefix(
             return Ok(());
         }
         let pending = pending_revocations(&core, &namespace).await?;
-        revocation::revoke_matching(&core, pending, is_covered, force, clock).await
+        revocation::revoke_matching(&core, pending, is_covered, on_failure, clock).await
     };
 
     bulk::run_to_completion(sys.core()?, target, work).await?;
@@ -480,8 +479,10 @@ pub(super) async fn execute_pending_revocations(
 ) -> Result<(), Failure> {
     let pending =
         PendingRevocationScan::for_mounts(core.storage(), |uuid| uuid == mount.uuid).await?;
-    let result = revocation::revoke_matching(core, pending, |_| true, false, clock).await;
-    let table = core.mounts().current(core.storage()).await?;
+    let result =
+        revocation::revoke_matching(core, pending, |_| true, OnRevocationFailure::Retry, clock)
+            .await;
+    let table = core.mount_table().await?;
     result.map_err(|error| {
         // These errors are not the engine's, so the message does not suggest `revoke-force`.
         if matches!(
@@ -491,11 +492,11 @@ pub(super) async fn execute_pending_revocations(
             return error;
         }
         // A paused cluster rejects `revoke-force` too.
-        if table.import.1.is_unactivated() {
+        if table.import_state().is_unactivated() {
             return Failure::BadRequest(format!(
                 "the mount is disabled, but cannot be removed until its leases are revoked: {}; \
                  repeat the request after `strongroom operator import -activate`",
-                table.import.1.pause_reason()
+                table.import_state().pause_reason()
             ));
         }
         Failure::BadRequest(format!(
@@ -566,10 +567,11 @@ async fn collect_irrevocable(
     let mut revocations = pending
         .collect(core.storage(), limit, is_irrevocable)
         .await?;
-    revocations
-        .sort_by(|first, second| (first.since_ms, &first.id).cmp(&(second.since_ms, &second.id)));
+    revocations.sort_by(|first, second| {
+        (first.pending_since, &first.id).cmp(&(second.pending_since, &second.id))
+    });
 
-    let mounts = core.mounts().current(core.storage()).await?;
+    let mounts = core.mount_table().await?;
     let accessor = |uuid: &str| {
         let mount = mounts.in_namespace(&cx.engine.namespace).find_by_uuid(uuid);
         mount.map_or("mount-accessor-not-found", |mount| &mount.accessor)

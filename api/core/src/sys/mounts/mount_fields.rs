@@ -8,12 +8,13 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use strongroom_kit::{
     Params as _, duration,
+    fields::parse_bool,
     fields::{RawField, StringMap},
 };
 
 use crate::state::catalog::catalog;
 use crate::{
-    message::{error::ApiError, fields::parse_bool, path::validate_path},
+    message::{error::ApiError, path::validate_path},
     state::{
         engines,
         mounts::{AUTH_PREFIX, Mount, MountConfig, UserLockout, seal_wrap::SealWrapMode},
@@ -522,7 +523,6 @@ pub(super) fn bool_field(fields: &RawMountFields, name: &str) -> Result<Option<b
     match fields.get(name) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::Bool(flag)) => Ok(Some(*flag)),
-        Some(Value::String(text)) if text.is_empty() => Ok(Some(false)),
         Some(Value::String(text)) => match parse_bool(text) {
             Some(flag) => Ok(Some(flag)),
             None => wrong_type(name, "a boolean"),

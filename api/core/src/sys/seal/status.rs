@@ -99,7 +99,7 @@ async fn read_backend_status(
     // The last check of whether this node could auto-unseal. Its `why` is the error, if it could
     // not.
     let trial = node.health().unseal_trial();
-    let failed_trial = trial.as_ref().filter(|trial| trial.why.is_some());
+    let failed_trial = trial.as_ref().filter(|trial| trial.has_failed());
     let failed_ms = failed_trial.map(|failed_trial| failed_trial.since_ms);
 
     // A sealed node is already trying to unseal, and its seal status says what prevents that.
@@ -110,7 +110,7 @@ async fn read_backend_status(
             (Some(false), vec![reason.to_owned()])
         }
         Some(trial) => (
-            Some(trial.why.is_none()),
+            Some(!trial.has_failed()),
             trial.why.clone().into_iter().collect(),
         ),
         None => (None, Vec::new()),
@@ -583,7 +583,7 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
     let has_failed_unseal_trial = || {
         health
             .unseal_trial()
-            .is_some_and(|trial| trial.why.is_some())
+            .is_some_and(|trial| trial.has_failed())
     };
     let has_failed_proof = health.has_failed_seal_proof();
     let seal_unhealthy = match codes.seal_unhealthy {
@@ -647,23 +647,19 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
         "clock_skew_ms": 0,
         "replication_primary_canary_age_ms": 0,
     }))?;
-    if status.removed_from_cluster {
-        body.insert("removed_from_cluster".to_owned(), true.into());
+    for (name, is_set) in [
+        ("removed_from_cluster", status.removed_from_cluster),
+        ("storage_damaged", is_damaged),
+        ("seal_proof_failed", has_failed_proof),
+        ("audit_failing", is_audit_failing),
+        ("awaiting_promotion", awaits_promotion),
+    ] {
+        if is_set {
+            body.insert(name.to_owned(), true.into());
+        }
     }
     if has_no_leader {
         body.insert("ha_connection_healthy".to_owned(), false.into());
-    }
-    if is_damaged {
-        body.insert("storage_damaged".to_owned(), true.into());
-    }
-    if has_failed_proof {
-        body.insert("seal_proof_failed".to_owned(), true.into());
-    }
-    if is_audit_failing {
-        body.insert("audit_failing".to_owned(), true.into());
-    }
-    if awaits_promotion {
-        body.insert("awaiting_promotion".to_owned(), true.into());
     }
     if let (Some(name), Some(id)) = (status.cluster_name, status.cluster_id) {
         body.insert("cluster_name".to_owned(), name.into());

@@ -16,10 +16,10 @@ use serde_json::Value;
 use strongroom_identity as identity;
 use strongroom_kit::{
     Capabilities, Failure, Operation, RequestFields, Response, Seconds, Secret, Transaction,
-    TtlCalculation, fields::StringMap,
+    TtlCalculation, fields::StringMap, time::UnixMillis,
 };
 
-use super::roles::{TokenRole, lesser_limit};
+use super::roles::{TokenRole, min_nonzero};
 use crate::{
     ports::Precondition,
     state::{
@@ -261,7 +261,7 @@ impl TokenBuilder<'_> {
             display_name: display_name(&params.display_name),
             metadata: params.meta.clone().unwrap_or_default(),
             issued_ms: now_ms,
-            num_uses: lesser_limit(num_uses, role.map_or(0, |role| role.token_num_uses)),
+            num_uses: min_nonzero(num_uses, role.map_or(0, |role| role.token_num_uses)),
             is_batch: self.is_batch()?,
             role: role_name.to_owned(),
             ..TokenEntry::default()
@@ -391,10 +391,10 @@ impl TokenBuilder<'_> {
         let mut max_ttl = 0;
         if entry.is_batch {
             // A batch token is never renewed, so both settings only limit its single TTL.
-            max_ttl = lesser_limit(role_max, role_period);
+            max_ttl = min_nonzero(role_max, role_period);
         } else {
-            entry.explicit_max_ttl = lesser_limit(params.explicit_max_ttl.0, role_max);
-            entry.period = lesser_limit(params.period.0, role_period);
+            entry.explicit_max_ttl = min_nonzero(params.explicit_max_ttl.0, role_max);
+            entry.period = min_nonzero(params.period.0, role_period);
         }
 
         let (ttl, warning) = if entry.is_root() && params.ttl.0 == 0 && entry.period == 0 {
@@ -418,7 +418,7 @@ impl TokenBuilder<'_> {
         }
 
         entry.creation_ttl = ttl;
-        entry.set_ttl(ttl, entry.issued_ms);
+        entry.set_ttl(ttl, UnixMillis(entry.issued_ms));
         entry.renewable = ttl > 0
             && !entry.is_batch
             && params.renewable.unwrap_or(true)

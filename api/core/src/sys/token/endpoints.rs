@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Cx, Data, Endpoints, Failure, KeyList, Placement, Response, Seconds, Secret, TtlCalculation,
     addresses, delete, delete_record, encoding, exists, fields::StringMap, list, list_records,
-    read, write,
+    read, time::UnixMillis, write,
 };
 
 use super::{
     create::{create_token, require_token_unchanged},
     orphan,
-    roles::{self, TokenRole, lesser_limit},
+    roles::{self, TokenRole, min_nonzero},
 };
 use crate::{
     ports::Precondition,
@@ -423,7 +423,7 @@ impl Sys {
             };
             // The role can tighten the limit that the token was issued with, but not lift it.
             ttl_calculation.explicit_max_ttl =
-                lesser_limit(entry.explicit_max_ttl, role.token_explicit_max_ttl.0);
+                min_nonzero(entry.explicit_max_ttl, role.token_explicit_max_ttl.0);
             ttl_calculation.period = role.token_period.0;
             entry.period = role.token_period.0;
         }
@@ -447,7 +447,7 @@ impl Sys {
         }
 
         let (ttl, warning) = ttl_calculation.ttl()?;
-        entry.set_ttl(ttl, now_ms);
+        entry.set_ttl(ttl, UnixMillis(now_ms));
         entry.renewed_ms = now_ms;
         Ok((entry, warning))
     }

@@ -240,7 +240,7 @@ impl TokenRole {
 }
 
 /// The lesser of two limits, where 0 is no limit.
-pub(super) fn lesser_limit(first: u64, second: u64) -> u64 {
+pub(super) fn min_nonzero(first: u64, second: u64) -> u64 {
     if first == 0 || second == 0 {
         first.max(second)
     } else {

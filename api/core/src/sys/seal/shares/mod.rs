@@ -136,7 +136,7 @@ async fn authorize_on_leader(cx: SysContext<'_>) -> Result<bool, Failure> {
         .request
         .rights
         .is_some_and(|capabilities| capabilities.contains(required));
-    if !has_token && !sys.shares_suffice {
+    if !has_token && !sys.accepts_shares_without_token {
         let path = format!("sys/{}", cx.request.path);
         let option = ShareOperation::from_path(&path).map_or("", ShareOperation::listener_option);
         return Err(Failure::DeniedBecause(format!(

@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 use strongroom_kit::{
     Envelope, RequestFields, Response, Secret, ZeroizingVec,
     response::{object_to_json_bytes, to_json_bytes, value_to_json_bytes},
+    time::UnixMillis,
 };
 
 use super::{ApiRequest, outcome::PipelineResponse, replay};
@@ -123,7 +124,7 @@ impl<'a> AuditTrail<'a> {
         let budget = core.audit_budget();
         Some(Self {
             suppressed_count: Some(
-                budget.try_acquire(subject.request.client.ip(), subject.now_ms)?,
+                budget.try_acquire(subject.request.client.ip(), UnixMillis(subject.now_ms))?,
             ),
             ..trail.abbreviated()
         })

@@ -1,4 +1,4 @@
-//! Vault's long forms of a token, which the holders of imported tokens present.
+//! Extracts a token's ID from the longer formats of Vault, in which imported tokens may be sent.
 //!
 //! The server-side consistent form is `hvs.` and the base64url of the protobuf message
 //! `{1 version, 2 MAC, 3 {1 token ID, 2 index, 3 epoch}}`. The MAC is not checked: it only protects
@@ -40,7 +40,7 @@ fn id_from_wrapping_jwt(rest: &str) -> Option<Zeroizing<String>> {
 }
 
 /// The token ID inside `token`, or `None` if `token` is not in a long form.
-pub(super) fn id_from_long_form(token: &str) -> Option<Zeroizing<String>> {
+pub(super) fn extract_token_id(token: &str) -> Option<Zeroizing<String>> {
     if let Some(rest) = token.strip_prefix(JWT_HEADER)
         && token.len() <= MAX_JWT_LEN
     {
@@ -78,23 +78,23 @@ mod tests {
     #[test]
     fn only_a_wrapping_jwt_has_an_inner_id() {
         let jwt = |claims: &str| format!("{JWT_HEADER}{}.c2ln", BASE64_URL.encode(claims));
-        let id = id_from_long_form(&jwt(r#"{"addr":"","jti":"hvs.a","type":"wrapping"}"#));
+        let id = extract_token_id(&jwt(r#"{"addr":"","jti":"hvs.a","type":"wrapping"}"#));
         assert_eq!(id.unwrap().as_str(), "hvs.a");
         assert_eq!(
-            id_from_long_form(&jwt(r#"{"jti":"hvs.a","type":"other"}"#)),
+            extract_token_id(&jwt(r#"{"jti":"hvs.a","type":"other"}"#)),
             None
         );
-        assert_eq!(id_from_long_form(&jwt("[")), None);
+        assert_eq!(extract_token_id(&jwt("[")), None);
     }
 
     #[test]
     fn only_a_whole_long_form_has_an_inner_id() {
-        let id = id_from_long_form(LONG).unwrap();
+        let id = extract_token_id(LONG).unwrap();
         assert_eq!(id.as_str(), "hvs.ehc2atVYPXqqBaCCtbhnYWZl");
-        assert_eq!(id_from_long_form(&id), None);
-        assert_eq!(id_from_long_form(&format!("{LONG}A")), None);
+        assert_eq!(extract_token_id(&id), None);
+        assert_eq!(extract_token_id(&format!("{LONG}A")), None);
         for end in 0..LONG.len() {
-            assert_eq!(id_from_long_form(&LONG[..end]), None, "{end}");
+            assert_eq!(extract_token_id(&LONG[..end]), None, "{end}");
         }
     }
 }

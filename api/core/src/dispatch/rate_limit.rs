@@ -5,9 +5,10 @@ use std::sync::Arc;
 use strongroom_kit::{AuthRequirement, Cx, Placement, Request, Transaction};
 
 use super::{
-    ApiRequest, EndpointProperties, boundary,
+    ApiRequest, EndpointProperties,
+    audit_trail::{AuditSubject, AuditTrail},
     context::base_engine_request,
-    trail::{AuditSubject, AuditTrail},
+    namespace_boundary,
 };
 use crate::{
     message::{error::ApiError, hsm_outage},
@@ -36,10 +37,9 @@ pub(crate) async fn enforce_rate_limit(
         // The table is refreshed when the request is executed.
         Placement::ThisNode | Placement::AnyNode => core.mounts().cached(),
     };
-    let quotas = &mounts.quotas.1;
-    // An imported quota must not throttle its own import. `quotas` and `import` are pairs of log
-    // index and value.
-    if quotas.rates.is_empty() || mounts.import.1.is_incomplete() {
+    let quotas = mounts.quotas();
+    // An imported quota must not throttle its own import.
+    if quotas.rate_limits.is_empty() || mounts.import_state().is_incomplete() {
         return Ok(());
     }
 
@@ -62,8 +62,10 @@ pub(crate) async fn enforce_rate_limit(
         _ => String::new(),
     };
     let moved = match route {
-        Some((mount, relative_path)) if boundary::may_change_namespace(&mounts, mount) => {
-            Box::pin(boundary::move_to_owning_namespace(
+        Some((mount, relative_path))
+            if namespace_boundary::may_change_namespace(&mounts, mount) =>
+        {
+            Box::pin(namespace_boundary::move_to_owning_namespace(
                 core,
                 &mounts,
                 request,
@@ -118,9 +120,9 @@ pub(crate) async fn enforce_rate_limit(
 /// The current mount table, or the cached one if reading it needs a key that this node's HSM cannot
 /// decrypt: another node will then execute the request.
 async fn current_mounts(core: &Core) -> Result<Arc<MountTable>, ApiError> {
-    let current = core.mounts().current(core.storage()).await;
+    let current = core.mount_table().await;
     match current.map_err(ApiError::from) {
-        Err(error) if hsm_outage::take_retryable(&error) => Ok(core.mounts().cached()),
+        Err(error) if hsm_outage::take_retryable_failure(&error) => Ok(core.mounts().cached()),
         current => current,
     }
 }
