@@ -48,6 +48,8 @@ impl crate::Raft {
         "use `is_falling_behind`": #[must_use] pub fn falls_behind(&self) -> bool { self.is_falling_behind() }
         "use `wait_for_fatal_error`": pub async fn fatal(&self) -> String { self.wait_for_fatal_error().await }
         "use `wait_for_removal`": pub async fn removed(&self) -> String { self.wait_for_removal().await }
+        "use `propose_or_forward`": pub async fn propose_anywhere(&self, command: crate::Command, deadline: std::time::Instant) -> Result<crate::Applied, crate::ProposeError> { self.propose_or_forward(command, deadline).await }
+        "use `query_members`": pub async fn survey(&self, members: &[crate::RaftMemberStatus]) -> Vec<Option<crate::MemberReport>> { self.query_members(members).await }
         "use `set_command_clock`": pub fn stamp_commands(&self, clock: Option<fn() -> u64>) { self.set_command_clock(clock); }
     }
 }

@@ -12,16 +12,6 @@
 //!   few weeks.
 //! - An acknowledged command is on the disks of a quorum, synced.
 
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )
-)]
-
 mod compat;
 mod disk;
 #[cfg(any(test, feature = "fuzz"))]

@@ -190,10 +190,7 @@ impl RaftIdentity {
     /// `format_value` is the [`keys::format_value`] that it has stored.
     pub(crate) fn check_owns(&self, path: &Path, format_value: &[u8]) -> Result<(), OpenError> {
         let Some((format, owner)) = format_value.split_first_chunk::<4>() else {
-            return Err(OpenError::Damaged {
-                path: path.to_owned(),
-                why: "its format key is malformed".to_owned(),
-            });
+            return Err(OpenError::damaged(path, "its format key is malformed"));
         };
         let format = u32::from_be_bytes(*format);
         if format != keys::FORMAT {

@@ -45,10 +45,7 @@ pub(crate) fn check(path: &Path, access: ManifestAccess) -> Result<(), OpenError
     let Some(file) = current_manifest_path(path) else {
         return Ok(());
     };
-    let io_error = |source| OpenError::Read {
-        path: file.clone(),
-        source,
-    };
+    let io_error = |source| OpenError::io(&file, source);
 
     match File::open(&file)
         .and_then(scan_manifest)
@@ -56,10 +53,7 @@ pub(crate) fn check(path: &Path, access: ManifestAccess) -> Result<(), OpenError
     {
         ManifestState::Damaged(offset) => {
             let reason = format!("the record at byte {offset} is damaged, and it is not the last");
-            return Err(OpenError::Damaged {
-                path: file,
-                why: reason,
-            });
+            return Err(OpenError::damaged(file, reason));
         }
         _ if access == ManifestAccess::ReadOnly => return Ok(()),
         ManifestState::Torn(offset) => truncate_torn_write(&file, offset).map_err(io_error)?,

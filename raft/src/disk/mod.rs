@@ -63,10 +63,7 @@ pub(crate) struct DirLock(#[expect(dead_code, reason = "held for its lock")] Opt
 impl DirLock {
     fn acquire_exclusive(dir: &Path) -> Result<Self, OpenError> {
         let path = dir.join(LOCK_FILE);
-        let io_error = |source| OpenError::Read {
-            path: path.clone(),
-            source,
-        };
+        let io_error = |source| OpenError::io(&path, source);
         let file = File::create(&path).map_err(io_error)?;
         let locked = file.try_lock();
         Self::from_lock_result(dir, file, locked)
@@ -96,10 +93,7 @@ impl DirLock {
             Err(TryLockError::WouldBlock) => Err(OpenError::Locked {
                 path: dir.to_owned(),
             }),
-            Err(TryLockError::Error(source)) => Err(OpenError::Read {
-                path: dir.join(LOCK_FILE),
-                source,
-            }),
+            Err(TryLockError::Error(source)) => Err(OpenError::io(dir.join(LOCK_FILE), source)),
         }
     }
 }
@@ -192,10 +186,7 @@ impl Stores {
     /// Completes a snapshot installation that a crash has interrupted: the snapshot becomes the
     /// state, and a log that ends before it is purged up to it.
     fn finish_snapshot_install(&self) -> Result<(), OpenError> {
-        let io_error = |source| OpenError::Read {
-            path: self.log.path().to_owned(),
-            source,
-        };
+        let io_error = |source| OpenError::io(self.log.path(), source);
         self.state.finish_snapshot_install().map_err(io_error)?;
 
         let applied = self.state.position().borrow().applied;
@@ -218,10 +209,7 @@ impl Stores {
     }
 
     fn check_log_matches_state(&self) -> Result<(), OpenError> {
-        let damaged = |reason: String| OpenError::Damaged {
-            path: self.log.path().to_owned(),
-            why: reason,
-        };
+        let damaged = |reason: String| OpenError::damaged(self.log.path(), reason);
 
         let applied = self.state.position().borrow().applied;
         if let Some(purged) = self.log.last_purged()
@@ -343,10 +331,10 @@ impl Stores {
         format0::reject_if_format0(dir)?;
         let log_dir = dir.join(LOG_DIR);
         if !log_dir.is_dir() {
-            return Err(OpenError::Read {
-                path: log_dir,
-                source: io::Error::new(io::ErrorKind::NotFound, "this is not a data directory"),
-            });
+            return Err(OpenError::io(
+                log_dir,
+                io::Error::new(io::ErrorKind::NotFound, "this is not a data directory"),
+            ));
         }
         let lock = DirLock::acquire_shared(dir)?;
         let state_dir = dir.join(STATE_DIR);

@@ -153,10 +153,10 @@ impl OnDiskState {
     fn open(dir: &Path, identity: &RaftIdentity) -> Result<(PathBuf, Self), OpenError> {
         let state_dir = dir.join(STATE_DIR);
         let Some(number) = current_generation(&state_dir)? else {
-            return Err(OpenError::Read {
-                path: state_dir,
-                source: io::Error::new(io::ErrorKind::NotFound, "the directory contains no state"),
-            });
+            return Err(OpenError::io(
+                state_dir,
+                io::Error::new(io::ErrorKind::NotFound, "the directory contains no state"),
+            ));
         };
         let path = generation_dir(&state_dir, number);
         if path.join(DIVERGED_FILE).exists() {
@@ -167,10 +167,7 @@ impl OnDiskState {
         let live = Self::open_path(&path)?;
         rocks::check_identity(&live.db, &path, identity)?;
 
-        let snapshot = newest_snapshot(dir).map_err(|source| OpenError::Read {
-            path: dir.to_owned(),
-            source,
-        })?;
+        let snapshot = newest_snapshot(dir).map_err(|source| OpenError::io(dir, source))?;
         match snapshot.filter(|(snapshot_log_id, _)| Some(*snapshot_log_id) > live.position.applied)
         {
             Some((_, path)) => Self::open_path(&path).map(|base| (path, base)),
@@ -179,10 +176,7 @@ impl OnDiskState {
     }
 
     fn open_path(path: &Path) -> Result<Self, OpenError> {
-        let io_error = |source| OpenError::Read {
-            path: path.to_owned(),
-            source,
-        };
+        let io_error = |source| OpenError::io(path, source);
         let db = Arc::new(rocks::open_read_only(path)?);
         let position = read_position(&db).map_err(io_error)?;
         let index = IdempotencyIndex::open(&db, applied_index(&position)).map_err(io_error)?;
@@ -200,7 +194,7 @@ impl ApplyView for OnDiskState {
     }
 
     fn restore_count(&self) -> u64 {
-        self.position.last_restore.0
+        self.position.last_restore.count
     }
 
     fn staging(&self) -> io::Result<Option<StagedRestore>> {

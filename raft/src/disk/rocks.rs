@@ -27,7 +27,7 @@ use crate::{
         manifest::{self, ManifestAccess},
     },
     process::IS_SIMULATED,
-    types::error::OpenError,
+    types::{disk_fault::DiskFault, error::OpenError},
 };
 
 const FAMILIES: [&str; 3] = [CF_KV, CF_KV_B, CF_META];
@@ -237,24 +237,18 @@ pub(crate) fn read_every_block(path: &Path, throttle: ReadThrottle<'_>) -> io::R
 }
 
 fn open_error(path: &Path, source: rocksdb::Error) -> OpenError {
-    // No version removes column families, so an unknown one was added by a later version.
-    if source.as_ref().contains("Column families not opened") {
-        return OpenError::Newer {
-            path: path.to_owned(),
-            why: source.to_string(),
-        };
-    }
-    // A missing file that the manifest lists is data loss, just like a failed checksum.
-    let is_missing = source.as_ref().contains("No such file");
-    if source.kind() == rocksdb::ErrorKind::Corruption || is_missing {
-        return OpenError::Damaged {
-            path: path.to_owned(),
-            why: source.to_string(),
-        };
-    }
-    OpenError::Database {
-        path: path.to_owned(),
-        source,
+    let path = path.to_owned();
+    let why = source.to_string();
+    match DiskFault::from(&source) {
+        // No version removes column families, so an unknown one was added by a later version.
+        DiskFault::UnknownColumnFamily => OpenError::Newer { path, why },
+        // A missing file that the manifest lists is data loss, just like a failed checksum.
+        DiskFault::Corruption | DiskFault::MissingDatabaseFile | DiskFault::MissingPath => {
+            OpenError::Damaged { path, why }
+        }
+        DiskFault::DeviceError | DiskFault::DiskFull | DiskFault::Other => {
+            OpenError::Database { path, source }
+        }
     }
 }
 
@@ -301,10 +295,7 @@ pub(crate) fn check_identity(
 ) -> Result<DatabaseOwnership, OpenError> {
     let format_value = cf(db, CF_META)
         .and_then(|meta| db.get_cf(meta, META_FORMAT).map_err(io::Error::other))
-        .map_err(|source| OpenError::Read {
-            path: path.to_owned(),
-            source,
-        })?;
+        .map_err(|source| OpenError::io(path, source))?;
     let Some(format_value) = format_value else {
         return Ok(DatabaseOwnership::NoIdentity);
     };
@@ -319,18 +310,17 @@ pub(crate) fn cf<'db>(db: &'db DB, name: &str) -> io::Result<&'db ColumnFamily> 
         .ok_or_else(|| io::Error::other(format!("column family `{name}` is missing")))
 }
 
-/// Closes a database on this thread, waiting up to five seconds for the other references to be
-/// dropped.
-pub(crate) fn close_when_unshared(db: Arc<DB>) {
-    let mut db = db;
-    for _ in 0..500 {
-        match Arc::try_unwrap(db) {
-            Ok(last) => return drop(last),
-            Err(shared) => db = shared,
-        }
-        std::thread::sleep(Duration::from_millis(10));
+/// Closes a database on this thread, waiting up to `timeout` for its readers to drop it.
+pub(crate) fn close_when_unshared(mut db: Arc<DB>, timeout: Duration) -> io::Result<()> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(10);
+    for _ in 0..timeout.as_millis() / POLL_INTERVAL.as_millis() {
+        let Err(shared) = Arc::try_unwrap(db) else {
+            return Ok(());
+        };
+        db = shared;
+        std::thread::sleep(POLL_INTERVAL);
     }
-    tracing::warn!("the state database is still being read; it closes when the reads finish");
+    Err(io::Error::other("the state database is still being read"))
 }
 
 #[cfg(test)]

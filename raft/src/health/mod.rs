@@ -26,9 +26,9 @@ pub(crate) async fn fetch_health(
 impl From<ReportedHealth> for HealthReply {
     fn from(health: ReportedHealth) -> Self {
         Self {
-            room: health.free_space.to_u32(),
-            sync_us: health.median_sync_us.unwrap_or(0),
-            running_us: health.in_flight_sync_us,
+            free_space: health.free_space.to_u32(),
+            median_sync_us: health.median_sync_us.unwrap_or(0),
+            in_flight_sync_us: health.in_flight_sync_us,
             // Version 0.1.0 does not know `damaged`, so only `stopping` keeps such a leader from
             // transferring leadership to a damaged node.
             stopping: health.stopping || health.damaged,
@@ -43,9 +43,9 @@ impl From<ReportedHealth> for HealthReply {
 impl From<HealthReply> for ReportedHealth {
     fn from(reply: HealthReply) -> Self {
         Self {
-            free_space: FreeSpace::from_u32(reply.room),
-            median_sync_us: Some(reply.sync_us).filter(|time| *time != 0),
-            in_flight_sync_us: reply.running_us,
+            free_space: FreeSpace::from_u32(reply.free_space),
+            median_sync_us: Some(reply.median_sync_us).filter(|time| *time != 0),
+            in_flight_sync_us: reply.in_flight_sync_us,
             stopping: reply.stopping && !reply.damaged,
             min_level: reply.min_level,
             max_level: reply.max_level,

@@ -212,11 +212,11 @@ pub(crate) enum UnfitToLead {
     /// See [`ReportedHealth::damaged`].
     Damaged,
     /// Its disk is nearly full; see [`FreeSpace`].
-    NoRoom,
+    DiskFull,
     /// A sync has been in flight for too long.
-    Hangs,
+    SyncHung,
     /// Its median sync takes longer than the heartbeat interval.
-    Slow,
+    SlowSyncs,
 }
 
 /// The reason why a leader with this health should transfer leadership, if there is one.
@@ -225,16 +225,16 @@ pub(crate) fn unfit_reason(own: ReportedHealth, heartbeat: Duration) -> Option<U
         return Some(UnfitToLead::Damaged);
     }
     if own.free_space != FreeSpace::Sufficient {
-        return Some(UnfitToLead::NoRoom);
+        return Some(UnfitToLead::DiskFull);
     }
     if own.is_disk_hung() {
-        return Some(UnfitToLead::Hangs);
+        return Some(UnfitToLead::SyncHung);
     }
     if own
         .median_sync_us
         .is_some_and(|time| time > micros(heartbeat))
     {
-        return Some(UnfitToLead::Slow);
+        return Some(UnfitToLead::SlowSyncs);
     }
     None
 }
@@ -262,15 +262,15 @@ pub(crate) fn choose_successor(
             candidate.lag <= MAX_SUCCESSOR_LAG_ENTRIES
                 && health.is_some_and(|health| health.free_space == FreeSpace::Sufficient)
         }
-        (UnfitToLead::NoRoom, health) => {
+        (UnfitToLead::DiskFull, health) => {
             health.is_none_or(|health| health.free_space == FreeSpace::Sufficient)
         }
-        (UnfitToLead::Hangs | UnfitToLead::Slow, None) => false,
-        (UnfitToLead::Hangs | UnfitToLead::Slow, Some(health)) => {
+        (UnfitToLead::SyncHung | UnfitToLead::SlowSyncs, None) => false,
+        (UnfitToLead::SyncHung | UnfitToLead::SlowSyncs, Some(health)) => {
             let own = own.expected_sync_us().unwrap_or(0);
             let is_fast_enough = |time: u64| time.saturating_mul(SUCCESSOR_SPEEDUP_FACTOR) <= own;
             // A node with too few syncs to measure is still better than one whose disk hangs.
-            let accept_unknown = reason == UnfitToLead::Hangs;
+            let accept_unknown = reason == UnfitToLead::SyncHung;
             health.free_space == FreeSpace::Sufficient
                 && candidate.lag <= MAX_SUCCESSOR_LAG_ENTRIES
                 && health
@@ -376,7 +376,11 @@ mod tests {
 
     #[test]
     fn a_stopping_node_is_no_successor() {
-        for reason in [UnfitToLead::NoRoom, UnfitToLead::Hangs, UnfitToLead::Slow] {
+        for reason in [
+            UnfitToLead::DiskFull,
+            UnfitToLead::SyncHung,
+            UnfitToLead::SlowSyncs,
+        ] {
             for (stopping, want) in [(false, Some(2)), (true, None)] {
                 let own = health(FreeSpace::Low, 1_000_000);
                 let health = Some(ReportedHealth {
@@ -407,12 +411,12 @@ mod tests {
         for (own, want) in [
             (health(Sufficient, 0), None),
             (health(Sufficient, 100_000), None),
-            (health(Sufficient, 131_072), Some(UnfitToLead::Slow)),
-            (health(Low, 10), Some(UnfitToLead::NoRoom)),
-            (health(Critical, 131_072), Some(UnfitToLead::NoRoom)),
+            (health(Sufficient, 131_072), Some(UnfitToLead::SlowSyncs)),
+            (health(Low, 10), Some(UnfitToLead::DiskFull)),
+            (health(Critical, 131_072), Some(UnfitToLead::DiskFull)),
             // However quick the others were.
             (syncing(10, 999_999), None),
-            (syncing(10, 1_000_000), Some(UnfitToLead::Hangs)),
+            (syncing(10, 1_000_000), Some(UnfitToLead::SyncHung)),
         ] {
             assert_eq!(unfit_reason(own, beat), want, "{own:?}");
         }
@@ -426,17 +430,17 @@ mod tests {
         let quick = Some(health(Sufficient, 1 << 10));
         let full = health(Low, 1 << 10);
         for (case, reason, own, candidates, want) in [
-            ("nobody", UnfitToLead::Slow, slow, vec![], None),
+            ("nobody", UnfitToLead::SlowSyncs, slow, vec![], None),
             (
                 "the quick one",
-                UnfitToLead::Slow,
+                UnfitToLead::SlowSyncs,
                 slow,
                 vec![candidate(2, 0, Some(slow)), candidate(3, 5, quick)],
                 Some(3),
             ),
             (
                 "all are slow: it stays",
-                UnfitToLead::Slow,
+                UnfitToLead::SlowSyncs,
                 slow,
                 vec![
                     candidate(2, 0, Some(slow)),
@@ -446,14 +450,14 @@ mod tests {
             ),
             (
                 "four times better is better",
-                UnfitToLead::Slow,
+                UnfitToLead::SlowSyncs,
                 slow,
                 vec![candidate(2, 0, Some(health(Sufficient, 1 << 16)))],
                 Some(2),
             ),
             (
                 "unknown is not better",
-                UnfitToLead::Slow,
+                UnfitToLead::SlowSyncs,
                 slow,
                 vec![
                     candidate(2, 0, None),
@@ -463,21 +467,21 @@ mod tests {
             ),
             (
                 "quick, but far behind",
-                UnfitToLead::Slow,
+                UnfitToLead::SlowSyncs,
                 slow,
                 vec![candidate(2, 5000, quick)],
                 None,
             ),
             (
                 "quick, but full",
-                UnfitToLead::Slow,
+                UnfitToLead::SlowSyncs,
                 slow,
                 vec![candidate(2, 0, Some(health(Low, 1 << 10)))],
                 None,
             ),
             (
                 "it hangs: one that has had nothing to sync will do",
-                UnfitToLead::Hangs,
+                UnfitToLead::SyncHung,
                 syncing(10, 1_000_000),
                 vec![
                     candidate(2, 0, None),
@@ -487,42 +491,42 @@ mod tests {
             ),
             (
                 "all hang, one of them a little later: it stays",
-                UnfitToLead::Hangs,
+                UnfitToLead::SyncHung,
                 syncing(10, 1_000_000),
                 vec![candidate(2, 0, Some(syncing(10, 800_000)))],
                 None,
             ),
             (
                 "room first",
-                UnfitToLead::NoRoom,
+                UnfitToLead::DiskFull,
                 full,
                 vec![candidate(2, 0, Some(full)), candidate(3, 9, Some(slow))],
                 Some(3),
             ),
             (
                 "known before unknown",
-                UnfitToLead::NoRoom,
+                UnfitToLead::DiskFull,
                 full,
                 vec![candidate(2, 0, None), candidate(3, 0, quick)],
                 Some(3),
             ),
             (
                 "an older version will do",
-                UnfitToLead::NoRoom,
+                UnfitToLead::DiskFull,
                 full,
                 vec![candidate(2, 0, None)],
                 Some(2),
             ),
             (
                 "the nearest of equals",
-                UnfitToLead::NoRoom,
+                UnfitToLead::DiskFull,
                 full,
                 vec![candidate(2, 9, quick), candidate(3, 1, quick)],
                 Some(3),
             ),
             (
                 "all are full: it stays",
-                UnfitToLead::NoRoom,
+                UnfitToLead::DiskFull,
                 full,
                 vec![candidate(2, 0, Some(health(Critical, 1)))],
                 None,

@@ -36,8 +36,8 @@ const POLLS_PER_SECOND: u32 = 5;
 /// successor.
 fn transfer_retry_delay(reason: UnfitToLead) -> Duration {
     Duration::from_secs(match reason {
-        UnfitToLead::Damaged | UnfitToLead::NoRoom | UnfitToLead::Hangs => 5,
-        UnfitToLead::Slow => 60,
+        UnfitToLead::Damaged | UnfitToLead::DiskFull | UnfitToLead::SyncHung => 5,
+        UnfitToLead::SlowSyncs => 60,
     })
 }
 

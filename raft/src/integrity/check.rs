@@ -48,7 +48,7 @@ struct IntegrityCheck {
 impl IntegrityMonitor {
     /// Starts a check. The coordinator proposes the command afterwards.
     pub(crate) fn start_check(self: &Arc<Self>, call: &StartIntegrityCheckCall) -> PeerReply {
-        let Ok(verification_id) = <[u8; 16]>::try_from(call.round.as_slice()) else {
+        let Ok(verification_id) = <[u8; 16]>::try_from(call.verification_id.as_slice()) else {
             return PeerReply::Failed("the verification ID is not 16 bytes".to_owned());
         };
         if !is_damage_detection_enabled() {
@@ -157,7 +157,8 @@ impl IntegrityMonitor {
 
     /// Reports the progress of a check. A call with a verdict ends the check.
     pub(crate) fn poll_check(&self, call: PollIntegrityCheckCall) -> PeerReply {
-        let verification_id = <[u8; 16]>::try_from(call.round.as_slice()).unwrap_or_default();
+        let verification_id =
+            <[u8; 16]>::try_from(call.verification_id.as_slice()).unwrap_or_default();
         let Some(check) = lock(&self.checks.0).get(&verification_id).cloned() else {
             return PeerReply::Failed(
                 "the node has restarted, or the verification has expired".to_owned(),
@@ -213,7 +214,7 @@ impl IntegrityMonitor {
             *lock(&self.majority_voters) = verdict.voters;
             let reason = format!("at log index {index} it differed from a majority of voters");
             own_digest
-                .condition
+                .generation_health
                 .withhold(Damage::new(DamageKind::Diverged, reason));
         }
     }

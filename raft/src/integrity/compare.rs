@@ -5,10 +5,9 @@
 //! ```text
 //! StartCheck to every member ─► propose an empty command ─► PollCheck until all are done ─► PollCheck with the verdict
 //! ```
-//! The command's request id identifies the verification (`round` in the calls), and its log index
-//! is where digests are computed. To a member that did not receive `StartCheck`, or that runs an
-//! older version, it is an ordinary command: no format changes, and a replay of the log computes
-//! nothing.
+//! The command's request id identifies the verification, and its log index is where digests are
+//! computed. To a member that did not receive `StartCheck`, or that runs an older version, it is an
+//! ordinary command: no format changes, and a replay of the log computes nothing.
 
 use std::{sync::Arc, time::Duration};
 
@@ -135,7 +134,7 @@ impl IntegrityMonitor {
     ) -> ClusterVerification {
         let verification_id = (u128::from(random()) << 64 | u128::from(random() | 1)).to_ne_bytes();
         let start = StartIntegrityCheckCall {
-            round: verification_id.to_vec(),
+            verification_id: verification_id.to_vec(),
             scrub: scope == VerifyScope::DigestAndScrub,
             throttled: speed == VerifySpeed::Throttled,
         };
@@ -155,7 +154,7 @@ impl IntegrityMonitor {
             .map(|applied| applied.index);
 
         let mut poll = PollIntegrityCheckCall {
-            round: verification_id.to_vec(),
+            verification_id: verification_id.to_vec(),
             index: index.unwrap_or(0),
             verdict: None,
         };

@@ -178,7 +178,7 @@ impl IntegrityMonitor {
         loop {
             match self
                 .writes
-                .propose_anywhere(command.clone(), deadline)
+                .propose_or_forward(command.clone(), deadline)
                 .await
             {
                 Err(_) if Instant::now() + timing.heartbeat < deadline => {

@@ -118,9 +118,9 @@ pub(crate) async fn run(members: MembershipManager) {
     }
 }
 
-/// Sends a request to every other member: `Standing`, the query for its vote, which has no effect.
-/// A leader that knows that this node was removed reports it in the handshake, and the dialer
-/// records that.
+/// Sends a request to every other member: `CurrentVote`, the query for its vote, which has no
+/// effect. A leader that knows that this node was removed reports it in the handshake, and the
+/// dialer records that.
 async fn probe_membership(members: &MembershipManager) {
     let Some(links) = &members.cluster.links else {
         return;
@@ -132,7 +132,7 @@ async fn probe_membership(members: &MembershipManager) {
     let timeout = members.cluster.timing.election_max;
     let probes = others.into_iter().map(|id| {
         let link = links.control(id);
-        async move { link.call(PeerCall::Standing(true), timeout).await }
+        async move { link.call(PeerCall::CurrentVote(true), timeout).await }
     });
     // The responses do not matter: a leader that knows this node will contact it anyway.
     drop(join_all(probes).await);

@@ -78,7 +78,7 @@ pub(crate) async fn run_autopilot(
                 .reconcile
                 .is_some_and(|min_interval| since.elapsed() < min_interval)
         };
-        if action != AutopilotAction::FinishJoint && last_change.is_some_and(is_too_soon) {
+        if action != AutopilotAction::FinishJointConsensus && last_change.is_some_and(is_too_soon) {
             continue;
         }
 
@@ -226,7 +226,7 @@ fn to_membership_change(action: AutopilotAction) -> MembershipChange {
         // node that loses its vote remains as a learner, since it is no longer known whether it was
         // meant to leave; a replaced one is dropped next. `Transfer` never gets here:
         // `execute_action` handles it.
-        AutopilotAction::FinishJoint | AutopilotAction::Transfer(_) => MembershipChange {
+        AutopilotAction::FinishJointConsensus | AutopilotAction::Transfer(_) => MembershipChange {
             change: ChangeMembers::AddVoterIds(BTreeSet::new()),
             former_voters: FormerVoters::KeepAsLearners,
         },
@@ -251,7 +251,7 @@ fn to_membership_change(action: AutopilotAction) -> MembershipChange {
             ]),
             former_voters: FormerVoters::Remove,
         },
-        AutopilotAction::Reshape { promote, demote } => MembershipChange {
+        AutopilotAction::ChangeVoters { promote, demote } => MembershipChange {
             change: ChangeMembers::Batch(vec![
                 ChangeMembers::AddVoterIds(set(promote)),
                 ChangeMembers::RemoveVoters(set(demote)),

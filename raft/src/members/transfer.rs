@@ -100,7 +100,7 @@ async fn notify_chosen_leader(members: &MembershipManager, view: &AutopilotView,
     if !nodes.any(|(_, other)| has_newer_version(other, target_info)) {
         return;
     }
-    let call = PeerCall::Chosen(true);
+    let call = PeerCall::ChosenByOperator(true);
     let result = links
         .control(target)
         .call(call, members.cluster.timing.heartbeat)

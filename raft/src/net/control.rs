@@ -375,8 +375,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_connection_that_stops_after_an_answer_is_given_up() {
         let mut wire = Wire::new();
-        let answered = wire.ask(PeerCall::Standing(true));
-        let lost = wire.ask(PeerCall::Standing(true));
+        let answered = wire.ask(PeerCall::CurrentVote(true));
+        let lost = wire.ask(PeerCall::CurrentVote(true));
         let first = wire.take().await;
         wire.take().await;
         tokio::time::sleep(SILENCE / 2).await;
@@ -414,7 +414,7 @@ mod tests {
         let mut slow = wire.ask(PeerCall::Leave(true));
         let slow_seq = wire.take().await;
         for _ in 0..4 {
-            let quick = wire.ask(PeerCall::Standing(true));
+            let quick = wire.ask(PeerCall::CurrentVote(true));
             let seq = wire.take().await;
             tokio::time::sleep(SILENCE / 2).await;
             wire.answer(seq).await;
@@ -425,7 +425,7 @@ mod tests {
         assert!(slow.await.unwrap().is_ok());
         // No call is pending, so the response timeout does not apply.
         tokio::time::sleep(SILENCE * 2).await;
-        let after = wire.ask(PeerCall::Standing(true));
+        let after = wire.ask(PeerCall::CurrentVote(true));
         let seq = wire.take().await;
         wire.answer(seq).await;
         assert!(after.await.unwrap().is_ok());
@@ -434,7 +434,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_answer_that_is_there_wins_over_the_silence_before_it() {
         let mut wire = Wire::new();
-        let asked = wire.ask(PeerCall::Standing(true));
+        let asked = wire.ask(PeerCall::CurrentVote(true));
         let seq = wire.take().await;
         wire.answer(seq).await;
         // As after a long write, the response and the timeout become ready together.

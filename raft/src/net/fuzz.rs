@@ -97,7 +97,7 @@ fn seed_frames() -> Vec<Frame> {
         PeerReply::Transfer(TransferReply::from(&transferred)),
         PeerReply::Proposed(ProposeReply {
             outcome: Some(ProposeOutcome::Applied(2)),
-            first_answer: Some("a".into()),
+            original_response: Some("a".into()),
         }),
     ];
 

@@ -294,15 +294,14 @@ pub(crate) enum PeerCall {
     /// Asks the leader to remove the caller from the cluster.
     #[prost(bool, tag = "7")]
     Leave(bool),
-    /// "Chosen by an operator": tells the called node that an operator named it as the next leader
-    /// although nodes of a newer version exist, so that its autopilot does not transfer leadership
-    /// to one of them at once.
+    /// Tells the called node that an operator named it as the next leader although nodes of a newer
+    /// version exist, so that its autopilot does not transfer leadership to one of them at once.
     #[prost(bool, tag = "8")]
-    Chosen(bool),
-    /// A vote query: requests the node's current ("standing") vote, with which a leader confirms
-    /// its leadership for a read. It is not an election request, and changes nothing.
+    ChosenByOperator(bool),
+    /// A vote query: requests the node's current vote, with which a leader confirms its leadership
+    /// for a read. It is not an election request, and changes nothing.
     #[prost(bool, tag = "9")]
-    Standing(bool),
+    CurrentVote(bool),
     /// Queries the node's health.
     #[prost(bool, tag = "10")]
     Health(bool),
@@ -347,9 +346,9 @@ pub(crate) enum PeerReply {
     /// The call succeeded and has no result.
     #[prost(bool, tag = "8")]
     Done(bool),
-    /// The node's current vote, in response to [`PeerCall::Standing`].
+    /// The node's current vote, in response to [`PeerCall::CurrentVote`].
     #[prost(message, tag = "9")]
-    Standing(VoteProto),
+    CurrentVote(VoteProto),
     #[prost(message, tag = "10")]
     Health(HealthReply),
     #[prost(message, tag = "11")]
@@ -364,13 +363,13 @@ pub(crate) enum PeerReply {
 pub(crate) struct HealthReply {
     /// The node's `FreeSpace` on disk: 0 is sufficient, 1 low, 2 critical.
     #[prost(uint32, tag = "1")]
-    pub(crate) room: u32,
+    pub(crate) free_space: u32,
     /// Median duration of a log sync in microseconds; 0 if unknown.
     #[prost(uint64, tag = "2")]
-    pub(crate) sync_us: u64,
+    pub(crate) median_sync_us: u64,
     /// How long the log sync in flight has been running, in microseconds; 0 if there is none.
     #[prost(uint64, tag = "3")]
-    pub(crate) running_us: u64,
+    pub(crate) in_flight_sync_us: u64,
     /// The node is about to shut down.
     #[prost(bool, tag = "4")]
     pub(crate) stopping: bool,
@@ -395,7 +394,7 @@ pub(crate) struct HealthReply {
 pub(crate) struct StartIntegrityCheckCall {
     /// The ID of the check, which is also that command's request ID.
     #[prost(bytes = "vec", tag = "1")]
-    pub(crate) round: Vec<u8>,
+    pub(crate) verification_id: Vec<u8>,
     /// Also verify all checksums.
     #[prost(bool, tag = "2")]
     pub(crate) scrub: bool,
@@ -407,9 +406,9 @@ pub(crate) struct StartIntegrityCheckCall {
 /// Requests the result of a [`StartIntegrityCheckCall`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct PollIntegrityCheckCall {
-    /// The ID of the check: [`StartIntegrityCheckCall::round`].
+    /// The ID of the check: [`StartIntegrityCheckCall::verification_id`].
     #[prost(bytes = "vec", tag = "1")]
-    pub(crate) round: Vec<u8>,
+    pub(crate) verification_id: Vec<u8>,
     /// Log index of the command; 0 if it was not committed.
     #[prost(uint64, tag = "2")]
     pub(crate) index: u64,
@@ -475,7 +474,7 @@ pub(crate) struct ProposeReply {
     /// Set if the command repeats a request: the stored response of the first copy. See
     /// [`crate::Applied::first_answer`].
     #[prost(bytes = "bytes", optional, tag = "11")]
-    pub(crate) first_answer: Option<bytes::Bytes>,
+    pub(crate) original_response: Option<bytes::Bytes>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -506,7 +505,7 @@ pub(crate) enum ProposeOutcome {
     Superseded(u64),
     /// Nothing was written: the leader's disk is full.
     #[prost(bool, tag = "9")]
-    NoRoom(bool),
+    DiskFull(bool),
     /// Log index of the command, which came too late to tell whether an earlier copy was applied.
     #[prost(uint64, tag = "10")]
     Expired(u64),

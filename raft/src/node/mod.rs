@@ -261,14 +261,14 @@ impl Raft {
     /// # Errors
     /// As [`Raft::propose`]. `NotLeader` if no leader is known or reachable, or this node is the
     /// leader but not yet [ready](RaftRole::is_ready_leader).
-    pub async fn propose_anywhere(
+    pub async fn propose_or_forward(
         &self,
         command: Command,
         deadline: Instant,
     ) -> Result<Applied, ProposeError> {
         self.0
             .writes
-            .propose_anywhere(command, deadline.into())
+            .propose_or_forward(command, deadline.into())
             .await
     }
 

@@ -25,7 +25,7 @@ impl Raft {
             ..Command::default()
         };
         let applied = loop {
-            match self.propose_anywhere(abort.clone(), deadline).await {
+            match self.propose_or_forward(abort.clone(), deadline).await {
                 Ok(applied) => break applied,
                 Err(ProposeError::Fatal(_)) => return RestoreEnd::Unknown,
                 Err(_) if now() >= deadline => return RestoreEnd::Unknown,

@@ -203,7 +203,7 @@ async fn start_openraft(
 ) -> Result<OpenraftHandle, RaftStartError> {
     let machine = StateMachine::new(Arc::clone(&stores.state), stores.log.clone())
         .tolerating_damage()
-        .tracked_by(store_tasks);
+        .with_task_tracker(store_tasks);
     let config = Arc::new(openraft::Config {
         enable_elect: !stores.log.awaits_recovered_membership(),
         ..config

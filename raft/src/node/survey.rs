@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use super::{Raft, RaftMemberStatus};
 use crate::health::{fetch_health, vitals::ReportedHealth};
 
-/// A member's response to [`Raft::survey`].
+/// A member's response to [`Raft::query_members`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberReport {
     /// The feature levels that the member's build supports.
@@ -36,7 +36,7 @@ impl From<ReportedHealth> for MemberReport {
 impl Raft {
     /// Queries `members` in parallel; works on any node. `None` for a member that does not respond
     /// within an election timeout.
-    pub async fn survey(&self, members: &[RaftMemberStatus]) -> Vec<Option<MemberReport>> {
+    pub async fn query_members(&self, members: &[RaftMemberStatus]) -> Vec<Option<MemberReport>> {
         let cluster = &self.0.cluster;
         let query = async |id: u64| {
             if id == cluster.raft_id {

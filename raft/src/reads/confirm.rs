@@ -226,13 +226,13 @@ impl LeadershipConfirmer {
         };
         let link = links.control(id);
         let response = link
-            .call(PeerCall::Standing(true), self.0.probe_timeout)
+            .call(PeerCall::CurrentVote(true), self.0.probe_timeout)
             .await;
         // Any other result means that the voter has a different vote, is unreachable, or runs a
         // version that does not know this call.
         let is_unchanged = matches!(
             response,
-            Ok(PeerReply::Standing(peer_vote)) if LeaderId::from(peer_vote) == vote
+            Ok(PeerReply::CurrentVote(peer_vote)) if LeaderId::from(peer_vote) == vote
         );
         (id, is_unchanged)
     }

@@ -120,7 +120,7 @@ impl ReadIndexProvider {
     /// Responds with this node's current vote, so that a leader can confirm its leadership.
     pub(crate) fn handle_vote_query(&self) -> PeerReply {
         match self.confirmer.vote() {
-            Some(vote) => PeerReply::Standing(vote),
+            Some(vote) => PeerReply::CurrentVote(vote),
             None => PeerReply::Failed("the node has not voted yet".to_owned()),
         }
     }

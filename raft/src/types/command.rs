@@ -224,7 +224,7 @@ struct CheckProto {
     key: Bytes,
     /// The condition that the key must satisfy.
     #[prost(oneof = "PreconditionProto", tags = "2, 3")]
-    want: Option<PreconditionProto>,
+    precondition: Option<PreconditionProto>,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Oneof)]
@@ -308,7 +308,7 @@ impl Command {
                 Op::Delete { key } => OpKind::Delete(DeleteProto { key }),
                 Op::Check { key, expect } => OpKind::Check(CheckProto {
                     key,
-                    want: Some(match expect {
+                    precondition: Some(match expect {
                         KeyPrecondition::Absent => PreconditionProto::Absent(true),
                         KeyPrecondition::ModIndex(index) => PreconditionProto::ModIndex(index),
                     }),
@@ -384,9 +384,9 @@ fn op_from_proto(kind: Option<OpKind>) -> Result<Op, CommandError> {
     Ok(match kind {
         Some(OpKind::Put(PutProto { key, value })) => Op::Put { key, value },
         Some(OpKind::Delete(DeleteProto { key })) => Op::Delete { key },
-        Some(OpKind::Check(CheckProto { key, want })) => Op::Check {
+        Some(OpKind::Check(CheckProto { key, precondition })) => Op::Check {
             key,
-            expect: match want {
+            expect: match precondition {
                 Some(PreconditionProto::Absent(true)) => KeyPrecondition::Absent,
                 Some(PreconditionProto::ModIndex(index)) => KeyPrecondition::ModIndex(index),
                 Some(PreconditionProto::Absent(false)) | None => {

@@ -2,7 +2,10 @@
 
 use std::{fmt, io};
 
-use crate::{process::fail::is_safeguard_disabled, types::error::OpenError};
+use crate::{
+    process::fail::is_safeguard_disabled,
+    types::{disk_fault::DiskFault, error::OpenError},
+};
 
 /// Which part of a node's data is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,19 +77,16 @@ pub(crate) fn damage_reason(error: &io::Error) -> Option<String> {
     if let Some(open) = error.get_ref().and_then(|inner| inner.downcast_ref()) {
         return open_damage_reason(open);
     }
-    let text = error.to_string();
-    let is_damage = error.kind() == io::ErrorKind::InvalidData || is_damage_message(&text);
-    (is_damage && is_damage_detection_enabled()).then_some(text)
+    (DiskFault::from(error).is_damage() && is_damage_detection_enabled()).then(|| error.to_string())
 }
 
 /// As [`damage_reason`], for a database that did not open.
 pub(crate) fn open_damage_reason(error: &OpenError) -> Option<String> {
     let reason = match error {
         OpenError::Damaged { path, why } => Some(format!("{}: {why}", path.display())),
-        OpenError::Database { source, .. } => {
-            let text = source.to_string();
-            is_damage_message(&text).then_some(text)
-        }
+        OpenError::Database { source, .. } => DiskFault::from(source)
+            .is_damage()
+            .then(|| source.to_string()),
         OpenError::Read { source, .. } => damage_reason(source),
         OpenError::Locked { .. }
         | OpenError::Foreign { .. }
@@ -99,11 +99,4 @@ pub(crate) fn open_damage_reason(error: &OpenError) -> Option<String> {
     } else {
         None
     }
-}
-
-/// RocksDB's errors carry their kind in their text only.
-fn is_damage_message(text: &str) -> bool {
-    let files = [".sst", "MANIFEST-", "OPTIONS-"];
-    let is_missing = text.contains("No such file") && files.iter().any(|name| text.contains(name));
-    is_missing || text.contains("Corruption:") || text.contains("Input/output error")
 }

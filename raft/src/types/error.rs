@@ -6,20 +6,12 @@
 
 use std::{io, path::PathBuf};
 
+use crate::types::disk_fault::DiskFault;
+
 /// Advice to the operator for a data directory that cannot be trusted.
 pub(crate) const REJOIN_ADVICE: &str = "If the cluster has other nodes, move this data directory \
     aside and start the node with an empty one: it rejoins under its name and receives all data \
     from the others. A single node must be restored from a backup";
-
-/// Advice to append to the message of a disk error; empty unless the disk is full.
-pub(crate) fn disk_full_advice(error: &impl ToString) -> &'static str {
-    // RocksDB reports a full disk only in the error's text.
-    if error.to_string().contains("No space left") {
-        "; free up disk space and start the node again: no acknowledged write is lost"
-    } else {
-        ""
-    }
-}
 
 /// Formats an error and its causes on one line.
 pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
@@ -99,7 +91,7 @@ pub enum OpenError {
         why: String,
     },
     /// RocksDB did not open.
-    #[error("opening the database `{}` failed{}", path.display(), disk_full_advice(source))]
+    #[error("opening the database `{}` failed{}", path.display(), DiskFault::from(source).advice())]
     Database {
         /// The database.
         path: PathBuf,
@@ -116,6 +108,20 @@ pub enum OpenError {
         #[source]
         source: io::Error,
     },
+}
+
+impl OpenError {
+    pub(crate) fn io(path: impl Into<PathBuf>, source: io::Error) -> Self {
+        let path = path.into();
+        Self::Read { path, source }
+    }
+
+    pub(crate) fn damaged(path: impl Into<PathBuf>, reason: impl Into<String>) -> Self {
+        Self::Damaged {
+            path: path.into(),
+            why: reason.into(),
+        }
+    }
 }
 
 /// Why the local state was not read.

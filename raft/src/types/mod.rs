@@ -10,6 +10,7 @@
 pub(crate) mod change;
 pub(crate) mod command;
 pub(crate) mod damage;
+pub(crate) mod disk_fault;
 pub(crate) mod epoch;
 pub(crate) mod error;
 #[cfg(any(test, feature = "fuzz"))]

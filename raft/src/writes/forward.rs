@@ -28,8 +28,8 @@ use crate::{
 };
 
 impl CommandProposer {
-    /// See [`crate::Raft::propose_anywhere`].
-    pub(crate) async fn propose_anywhere(
+    /// Proposes `command` here if this node is the leader, and otherwise forwards it to the leader.
+    pub(crate) async fn propose_or_forward(
         &self,
         command: Command,
         deadline: Instant,
@@ -80,7 +80,7 @@ impl CommandProposer {
         }
     }
 
-    /// The leader's side of [`crate::Raft::propose_anywhere`].
+    /// The leader's side of [`crate::Raft::propose_or_forward`].
     pub(crate) async fn handle_propose(&self, call: ProposeCall) -> ProposeReply {
         let encoded = EncodedCommand(call.command);
         let deadline = Instant::now() + Duration::from_millis(call.wait_ms).min(MAX_FORWARDED_WAIT);
@@ -116,7 +116,7 @@ impl CommandProposer {
             Err(ProposeError::NotLeader { .. }) => ProposeOutcome::NotLeader(true),
             Err(ProposeError::NoQuorum) => ProposeOutcome::NoQuorum(true),
             Err(ProposeError::Busy) => ProposeOutcome::Busy(true),
-            Err(ProposeError::NoRoom) => ProposeOutcome::NoRoom(true),
+            Err(ProposeError::NoRoom) => ProposeOutcome::DiskFull(true),
             Err(ProposeError::TooLarge { max, .. }) => {
                 ProposeOutcome::TooLarge(u64::try_from(max).unwrap_or(u64::MAX))
             }
@@ -126,7 +126,7 @@ impl CommandProposer {
 
         ProposeReply {
             outcome: Some(outcome),
-            first_answer: original_response,
+            original_response,
         }
     }
 }
@@ -135,7 +135,7 @@ impl CommandProposer {
 const MAX_FORWARDED_WAIT: Duration = Duration::from_secs(600);
 
 fn reply_to_result(reply: ProposeReply, len: usize) -> Result<Applied, ProposeError> {
-    let original_response = reply.first_answer;
+    let original_response = reply.original_response;
     let applied = |index, outcome| {
         Ok(Applied {
             index,
@@ -153,7 +153,7 @@ fn reply_to_result(reply: ProposeReply, len: usize) -> Result<Applied, ProposeEr
         Some(ProposeOutcome::NotLeader(_)) => Err(ProposeError::NotLeader { leader: None }),
         Some(ProposeOutcome::NoQuorum(_)) => Err(ProposeError::NoQuorum),
         Some(ProposeOutcome::Busy(_)) => Err(ProposeError::Busy),
-        Some(ProposeOutcome::NoRoom(_)) => Err(ProposeError::NoRoom),
+        Some(ProposeOutcome::DiskFull(_)) => Err(ProposeError::NoRoom),
         Some(ProposeOutcome::TooLarge(max)) => Err(ProposeError::TooLarge {
             len,
             max: usize::try_from(max).unwrap_or(usize::MAX),

@@ -69,6 +69,7 @@ impl CommandProposer {
             move |command, responder| {
                 let core = raft_core.clone();
                 async move {
+                    // "Fire and forget": the outcome goes to `responder`.
                     match core.client_write_ff(command, Some(responder)).await {
                         Ok(_) => Submission::Accepted,
                         Err(_) => Submission::RaftStopped,
@@ -124,7 +125,7 @@ impl CommandProposer {
             .await
     }
 
-    /// See [`crate::Raft::propose_maintenance`].
+    /// Like [`Self::propose`], but with [`MAX_ENTRY_SIZE`] instead of the configured size limit.
     pub(crate) async fn propose_maintenance(
         &self,
         command: Command,

@@ -94,7 +94,7 @@ async fn commands_carry_a_time_only_while_there_is_a_clock() {
     let at = cluster.leader().await;
     let (leader, follower) = (&cluster.nodes[at].raft, &cluster.nodes[(at + 1) % 3].raft);
     let time_of = async |proposer: &Raft| {
-        let applied = proposer.propose_anywhere(put("k", "v"), soon()).await;
+        let applied = proposer.propose_or_forward(put("k", "v"), soon()).await;
         let index = applied.unwrap().index;
         stream(leader, index - 1, index, 0).await[0].time_ms
     };

@@ -163,7 +163,7 @@ async fn a_flipped_bit_is_repaired_under_load_however_it_is_found() {
     let load = tokio::spawn(async move {
         for count in 0u64.. {
             let command = put(&format!("load-{}", count % 50), &count.to_string());
-            if writer.propose_anywhere(command, soon()).await.is_err() {
+            if writer.propose_or_forward(command, soon()).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }

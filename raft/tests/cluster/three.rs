@@ -50,7 +50,7 @@ async fn a_follower_has_the_leader_propose() {
     let mut indexes = Vec::new();
     for position in [one, other, leader] {
         let raft = &cluster.nodes[position].raft;
-        let applied = raft.propose_anywhere(named(), soon()).await.unwrap();
+        let applied = raft.propose_or_forward(named(), soon()).await.unwrap();
         assert!(applied.is_applied());
         indexes.push(applied.index);
     }
@@ -63,10 +63,10 @@ async fn a_follower_has_the_leader_propose() {
         ops: vec![check("k", KeyPrecondition::Absent)],
         ..Command::default()
     };
-    let refused = raft.propose_anywhere(wrong, soon()).await.unwrap();
+    let refused = raft.propose_or_forward(wrong, soon()).await.unwrap();
     assert_eq!(refused.outcome, ApplyOutcome::CheckFailed { op: 0 });
     let huge = put("k", &"x".repeat(2 << 20));
-    let refused = raft.propose_anywhere(huge, soon()).await;
+    let refused = raft.propose_or_forward(huge, soon()).await;
     assert!(
         matches!(refused, Err(ProposeError::TooLarge { .. })),
         "{refused:?}"
@@ -74,7 +74,7 @@ async fn a_follower_has_the_leader_propose() {
     let many = (0..200).map(|n| {
         let raft = raft.clone();
         async move {
-            raft.propose_anywhere(put(&format!("m{n}"), "v"), soon())
+            raft.propose_or_forward(put(&format!("m{n}"), "v"), soon())
                 .await
         }
     });
@@ -89,7 +89,7 @@ async fn a_follower_has_the_leader_propose() {
     // waiting for the deadline.
     drop(cluster.stop(leader).await);
     let never = Instant::now() + Duration::from_secs(3600);
-    let lost = raft.propose_anywhere(put("late", "v"), never);
+    let lost = raft.propose_or_forward(put("late", "v"), never);
     let lost = tokio::time::timeout(Duration::from_secs(60), lost)
         .await
         .unwrap();
@@ -135,7 +135,7 @@ async fn a_repetition_gets_the_first_answer_from_a_new_leader() {
     assert_eq!(cluster.write(copy("second")).await, first);
     for node in &cluster.nodes {
         // One of them has the other propose it.
-        let again = node.raft.propose_anywhere(copy("third"), soon()).await;
+        let again = node.raft.propose_or_forward(copy("third"), soon()).await;
         assert_eq!(again.unwrap(), first);
         assert_eq!(read(node, "k").await.as_deref(), Some("first"));
         let known = node.raft.outcome([5; 16]).await.unwrap();

@@ -119,7 +119,7 @@ impl Clients {
             }
             let proposing = node
                 .raft
-                .propose_anywhere(write.command(), in_ms(choose(1..1000)));
+                .propose_or_forward(write.command(), in_ms(choose(1..1000)));
             match node.unless_killed(proposing).await {
                 Some(Ok(answer)) => {
                     assert!(

@@ -100,7 +100,10 @@ fn check_witness(path: &Path, batches: u64) -> io::Result<()> {
     let witness = read_optional(&path.join(WITNESS_FILE))?.unwrap_or_default();
     let synced = witness.split_first_chunk::<16>().and_then(|(head, rest)| {
         let is_intact = rest.starts_with(&crc32c::crc32c(head).to_be_bytes());
-        be_u64(head.strip_prefix(WITNESS_MAGIC)?).filter(|_| is_intact)
+        if !is_intact {
+            return None;
+        }
+        be_u64(head.strip_prefix(WITNESS_MAGIC)?)
     });
     match synced.and_then(|synced| synced.checked_sub(batches)) {
         None | Some(0) => Ok(()),

@@ -205,7 +205,7 @@ impl ApplyView for Format0Directory {
     }
 
     fn restore_count(&self) -> u64 {
-        self.position.last_restore.0
+        self.position.last_restore.count
     }
 
     fn staging(&self) -> io::Result<Option<StagedRestore>> {
@@ -221,7 +221,7 @@ impl ApplyView for Format0Directory {
 impl ReplayedChanges {
     /// Collects the effect of `changes` on a state whose position is `base`.
     pub(crate) fn new(base: &StatePosition, changes: BatchChanges) -> Self {
-        let mut restores = base.last_restore.0;
+        let mut restores = base.last_restore.count;
         for change in &changes.list {
             if let StateChange::Restored {
                 restores: new_restores,

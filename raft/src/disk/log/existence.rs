@@ -20,12 +20,11 @@ use crate::{
 
 /// The error for a member whose log in `path` is gone.
 pub(crate) fn missing_log_error(path: &Path) -> OpenError {
-    OpenError::Damaged {
-        path: path.to_owned(),
-        why: "the Raft log is missing, and with it this node's vote and the entries that it has \
-              acknowledged; if it is on a volume that is not mounted, mount that and start again"
-            .to_owned(),
-    }
+    OpenError::damaged(
+        path,
+        "the Raft log is missing, and with it this node's vote and the entries that it has \
+              acknowledged; if it is on a volume that is not mounted, mount that and start again",
+    )
 }
 
 /// Whether the directory `path` contains any segment file.
@@ -47,10 +46,7 @@ pub(super) fn require_vote(path: &Path, last: Option<&LogRecordHeader>) -> Resul
 /// `Foreign` if `dir` has another node's log; `Read` if it cannot be written.
 pub fn create_log(dir: &Path, identity: &RaftIdentity) -> Result<(), OpenError> {
     let path = dir.join(LOG_DIR);
-    let io_error = |source| OpenError::Read {
-        path: path.clone(),
-        source,
-    };
+    let io_error = |source| OpenError::io(&path, source);
     fs::create_dir_all(&path).map_err(io_error)?;
     let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
     synced.map_err(io_error)?;
@@ -74,10 +70,7 @@ pub fn create_log(dir: &Path, identity: &RaftIdentity) -> Result<(), OpenError> 
 /// When the log cannot be read or removed.
 pub fn remove_unused_log(dir: &Path) -> Result<bool, OpenError> {
     let path = dir.join(LOG_DIR);
-    let io_error = |source| OpenError::Read {
-        path: path.clone(),
-        source,
-    };
+    let io_error = |source| OpenError::io(&path, source);
     if dir.join(STATE_DIR).try_exists().map_err(io_error)? {
         return Ok(false);
     }

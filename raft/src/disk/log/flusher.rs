@@ -38,10 +38,7 @@ use crate::{
         metrics::{count_as_f64, instruments, seconds},
         runtime::Instant,
     },
-    types::{
-        RaftEntry, TypeConfig,
-        error::{disk_full_advice, error_chain},
-    },
+    types::{RaftEntry, TypeConfig, disk_fault::DiskFault, error::error_chain},
 };
 
 /// How long the idle thread waits before it writes the changes that have no waiter.
@@ -307,8 +304,9 @@ impl FlushWorker {
         let elapsed = started_at.elapsed();
         self.sync_times.end(elapsed);
         if let Err(error) = persisted {
-            let reason = error_chain(&error);
-            shared.fail(&format!("{reason}{}", disk_full_advice(&reason)), waiters);
+            let (PersistError::Write(cause) | PersistError::Sync(cause)) = &error;
+            let advice = DiskFault::from(cause).advice();
+            shared.fail(&format!("{}{advice}", error_chain(&error)), waiters);
             return false;
         }
 

@@ -159,15 +159,9 @@ impl LogWriter {
 /// Refuses a log that [`LogStore::mark_rolled_back`] has marked.
 fn check_not_rolled_back(path: &Path) -> Result<(), OpenError> {
     match std::fs::read_to_string(path.join(ROLLED_BACK_FILE)) {
-        Ok(reason) => Err(OpenError::Damaged {
-            path: path.to_owned(),
-            why: reason,
-        }),
+        Ok(reason) => Err(OpenError::damaged(path, reason)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(source) => Err(OpenError::Read {
-            path: path.to_owned(),
-            source,
-        }),
+        Err(source) => Err(OpenError::io(path, source)),
     }
 }
 
@@ -202,10 +196,7 @@ impl LogStore {
         recovered: RecoveredLog,
         mut before_sync: impl FnMut() -> io::Result<()> + Send + 'static,
     ) -> Result<Self, OpenError> {
-        let io_error = |source| OpenError::Read {
-            path: path.to_owned(),
-            source,
-        };
+        let io_error = |source| OpenError::io(path, source);
         let RecoveredLog {
             segments,
             last_header: last,

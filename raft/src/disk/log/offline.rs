@@ -16,10 +16,7 @@ impl ReadOnlyLog {
         identity: &RaftIdentity,
         applied: Option<LogId>,
     ) -> Result<Self, OpenError> {
-        let damaged = |reason: &str| OpenError::Damaged {
-            path: path.to_owned(),
-            why: reason.to_owned(),
-        };
+        let damaged = |reason: &str| OpenError::damaged(path, reason);
 
         if !path.is_dir() {
             return Err(existence::missing_log_error(path));

@@ -33,10 +33,7 @@ pub(super) fn recover(dir: &Path) -> Result<RecoveredLog, OpenError> {
     scan(dir).map_err(|source| {
         let path = dir.to_owned();
         if source.kind() == io::ErrorKind::InvalidData {
-            OpenError::Damaged {
-                path,
-                why: source.to_string(),
-            }
+            OpenError::damaged(path, source.to_string())
         } else {
             OpenError::Read { path, source }
         }

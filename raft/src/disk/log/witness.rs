@@ -35,10 +35,7 @@ impl Witness {
     /// # Errors
     /// `Damaged` if more changes than that were synced.
     pub(super) fn open(dir: &Path, recovered: u64) -> Result<Self, OpenError> {
-        let unreadable = |source| OpenError::Read {
-            path: dir.to_owned(),
-            source,
-        };
+        let unreadable = |source| OpenError::io(dir, source);
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -81,10 +78,10 @@ fn check_no_lost_writes(dir: &Path, synced: u64, recovered: u64) -> Result<(), O
     if synced <= recovered {
         return Ok(());
     }
-    Err(OpenError::Damaged {
-        path: dir.to_owned(),
-        why: format!("{} synced log writes are missing", synced - recovered),
-    })
+    Err(OpenError::damaged(
+        dir,
+        format!("{} synced log writes are missing", synced - recovered),
+    ))
 }
 
 fn encode(changes: u64) -> Vec<u8> {

@@ -22,7 +22,8 @@ use super::{
     RaftState, apply,
     snapshot::run_blocking_io,
     stored::{
-        StatePosition, applied_index, damaged_error, parse_last_restore, parse_tracked_since,
+        StatePosition, applied_index, damaged_error, parse_last_restore,
+        parse_markers_complete_after,
     },
 };
 use crate::{
@@ -50,7 +51,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 32;
 ///
 /// A marker is a row in `meta` for the log index of a command that had no effect, or of a restore.
 /// The range is the span of indexes for which the markers are complete.
-pub(super) fn write_tracking_rows(
+pub(super) fn write_markers(
     db: &DB,
     batch: &mut WriteBatch,
     changes: &apply::BatchChanges,
@@ -60,8 +61,11 @@ pub(super) fn write_tracking_rows(
 ) -> io::Result<()> {
     let meta = cf(db, CF_META)?;
     let (before, after) = (applied_index(old), applied_index(new));
-    let since = old.tracked_since.unwrap_or(before).max(purged.min(before));
-    if since > old.tracked_since.unwrap_or(0) {
+    let since = old
+        .markers_complete_after
+        .unwrap_or(before)
+        .max(purged.min(before));
+    if since > old.markers_complete_after.unwrap_or(0) {
         for key_at in [keys::no_effect_key, keys::restore_key] {
             batch.delete_range_cf(meta, key_at(0), key_at(since + 1));
         }
@@ -72,12 +76,12 @@ pub(super) fn write_tracking_rows(
     }
     // A restore's commit is the last entry of its batch.
     if changes.has_restore() {
-        batch.put_cf(meta, keys::restore_key(after), old.last_restore.1);
+        batch.put_cf(meta, keys::restore_key(after), old.last_restore.id);
     }
 
     let range = [since.to_be_bytes(), after.to_be_bytes()];
     batch.put_cf(meta, META_TRACKED, range.as_flattened());
-    new.tracked_since = Some(since);
+    new.markers_complete_after = Some(since);
     Ok(())
 }
 
@@ -117,7 +121,7 @@ fn read_markers(db: &DB, after: u64, through: u64) -> io::Result<Option<ChangeSt
     let applied = LogIdProto::decode(get(META_APPLIED)?.unwrap_or_default().as_slice())
         .map_err(|_| damaged_error("the applied log id"))?
         .index;
-    let since = parse_tracked_since(get(META_TRACKED)?.as_deref(), applied)?;
+    let since = parse_markers_complete_after(get(META_TRACKED)?.as_deref(), applied)?;
     if after < since.unwrap_or(applied) || through > applied {
         return Ok(None);
     }
@@ -127,7 +131,7 @@ fn read_markers(db: &DB, after: u64, through: u64) -> io::Result<Option<ChangeSt
     let restore = match &next_restore {
         Some((_, previous)) => <[u8; 16]>::try_from(previous.as_slice())
             .map_err(|_| damaged_error("a previous restore's ID"))?,
-        None => parse_last_restore(get(META_RESTORED)?.as_deref())?.1,
+        None => parse_last_restore(get(META_RESTORED)?.as_deref())?.id,
     };
 
     let puts = get(META_PUT_COUNT)?.map_or(Some(0), |bytes| be_u64(&bytes));

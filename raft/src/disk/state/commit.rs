@@ -1,5 +1,8 @@
 //! The database side of an apply batch: the view that it reads, and the write of its changes.
 //!
+//! A *family* is one of the two RocksDB column families for data. One is live; a restore uploads
+//! (*stages*) its data to the other, and then swaps them.
+//!
 //! Invariant: one RocksDB write batch holds all changes of an apply batch, and the
 //! [`StatePosition`] after it.
 
@@ -34,6 +37,7 @@ use crate::{
     },
     types::{
         command::Applied,
+        disk_fault::DiskFault,
         error::StateError,
         proto::{LogIdProto, StoredMembershipProto},
         restore::StagedRestore,
@@ -45,15 +49,15 @@ use crate::{
 const FLUSH_INTERVAL_ENTRIES: u64 = 30_000;
 
 impl RaftState {
-    /// Makes `changes` visible atomically. `purged` is the log's last purged index.
-    pub(super) fn commit(&self, changes: &BatchChanges, purged: u64) -> io::Result<()> {
-        let live = self.live.load_full();
-        let generation = live.ok_or_else(|| io::Error::other(StateError::Closed))?;
+    /// Makes `changes` visible atomically. `purged_index` is the log's last purged index.
+    pub(super) fn commit(&self, changes: &BatchChanges, purged_index: u64) -> io::Result<()> {
+        let generation = self.live.load_full();
+        let generation = generation.ok_or_else(|| io::Error::other(StateError::Closed))?;
         let db = &generation.db;
         let old = self.position.borrow().clone();
         let mut position = old.clone();
 
-        let staging_family = keys::staging_family_after(old.last_restore.0);
+        let staging_family = keys::staging_family_after(old.last_restore.count);
         let is_staged = |change: &StateChange| matches!(change, StateChange::Put { family, .. } if *family == staging_family);
         let has_staged_data = changes.list.iter().any(is_staged);
         // The family that is not live may hold data that a restore has replaced or abandoned.
@@ -71,37 +75,40 @@ impl RaftState {
             &mut position,
             clears_obsolete_data.then_some(staging_family),
         )?;
-        let before = applied_index(&old);
-        let after = applied_index(&position);
-        idempotency::delete_expired(db, &mut batch, before, after)?;
+        let applied_before = applied_index(&old);
+        let applied_after = applied_index(&position);
+        idempotency::delete_expired(db, &mut batch, applied_before, applied_after)?;
         // Marks the commands without effect and the restores, for the change stream.
-        change_stream::write_tracking_rows(db, &mut batch, changes, &old, &mut position, purged)?;
+        change_stream::write_markers(db, &mut batch, changes, &old, &mut position, purged_index)?;
 
         let restored = position.last_restore != old.last_restore;
-        let live = keys::live_family_after(old.last_restore.0);
-        let clears_live_family = |change: &StateChange| matches!(change, StateChange::Clear { family } if *family == live);
+        let live_family = keys::live_family_after(old.last_restore.count);
+        let clears_live_family = |change: &StateChange| matches!(change, StateChange::Clear { family } if *family == live_family);
         debug_assert!(
             !changes.list.iter().any(clears_live_family),
             "emptied under its readers"
         );
-        let in_flight_batch = generation
-            .value_cache
-            .begin_write(&changes.list, live, restored);
-        self.readable_index.fetch_max(after, Ordering::SeqCst);
+        let in_flight_batch =
+            generation
+                .value_cache
+                .begin_write(&changes.list, live_family, restored);
+        self.readable_index
+            .fetch_max(applied_after, Ordering::SeqCst);
         // After a failure nothing more is written. The keys in the batch, and uncached keys in the
         // same cache shards, continue to be read from the database.
         db.write_opt(batch, &without_wal()).map_err(|error| {
-            let advice = crate::types::error::disk_full_advice(&error);
-            io::Error::other(format!("writing the state failed: {error}{advice}"))
+            let fault = DiskFault::from(&error);
+            let advice = fault.advice();
+            fault.with_message(format!("writing the state failed: {error}{advice}"))
         })?;
 
         generation
             .restores
-            .store(position.last_restore.0, Ordering::Release);
+            .store(position.last_restore.count, Ordering::Release);
         generation
             .value_cache
-            .end_write(&changes.list, live, in_flight_batch);
-        generation.watches.record(&changes.list, live);
+            .end_write(&changes.list, live_family, in_flight_batch);
+        generation.watches.record(&changes.list, live_family);
         generation.index_request_ids(changes)?;
 
         if clears_obsolete_data {
@@ -112,7 +119,7 @@ impl RaftState {
         }
 
         self.position.send_replace(position);
-        if before / FLUSH_INTERVAL_ENTRIES != after / FLUSH_INTERVAL_ENTRIES {
+        if applied_before / FLUSH_INTERVAL_ENTRIES != applied_after / FLUSH_INTERVAL_ENTRIES {
             flush(db, FlushMode::Background)?;
         }
         Ok(())
@@ -170,7 +177,7 @@ fn build_write_batch(
         clear_family(db, &mut batch, family, &[])?;
     }
 
-    let mut row = Vec::new();
+    let mut stored_value = Vec::new();
     for (change_index, change) in changes.list.iter().enumerate() {
         match change {
             StateChange::Put {
@@ -179,10 +186,10 @@ fn build_write_batch(
                 mod_index,
                 value,
             } => {
-                row.clear();
-                row.extend_from_slice(&mod_index.to_be_bytes());
-                row.extend_from_slice(value);
-                batch.put_cf(cf(db, family)?, key, &row);
+                stored_value.clear();
+                stored_value.extend_from_slice(&mod_index.to_be_bytes());
+                stored_value.extend_from_slice(value);
+                batch.put_cf(cf(db, family)?, key, &stored_value);
             }
             StateChange::Delete { family, key } => batch.delete_cf(cf(db, family)?, key),
             StateChange::Clear { family } => {
@@ -201,7 +208,8 @@ fn build_write_batch(
                 }
             }
             StateChange::Restored { restores, id } => {
-                position.last_restore = (*restores, *id);
+                position.last_restore.count = *restores;
+                position.last_restore.id = *id;
                 batch.put_cf(
                     meta,
                     META_RESTORED,

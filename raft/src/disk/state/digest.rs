@@ -73,7 +73,7 @@ pub(crate) struct StateDigest {
     pub(crate) sha256: [u8; 32],
     /// The damage record of the generation (database) that was read, which may have been replaced
     /// since.
-    pub(crate) condition: Arc<GenerationHealth>,
+    pub(crate) generation_health: Arc<GenerationHealth>,
 }
 
 impl RaftState {
@@ -144,7 +144,7 @@ impl RaftState {
         Ok(StateDigest {
             index: point.index,
             sha256: hash.finalize().into(),
-            condition: Arc::clone(&generation.health),
+            generation_health: Arc::clone(&generation.health),
         })
     }
 }

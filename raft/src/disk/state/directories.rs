@@ -26,10 +26,10 @@ pub(crate) fn current_generation(dir: &Path) -> Result<Option<u64>, OpenError> {
         .strip_prefix("gen-")
         .and_then(|number| number.parse().ok())
         .map(Some)
-        .ok_or(OpenError::Damaged {
+        .ok_or(OpenError::damaged(
             path,
-            why: "it does not name a state generation".to_owned(),
-        })
+            "it does not name a state generation",
+        ))
 }
 
 /// Directory of generation `number`.

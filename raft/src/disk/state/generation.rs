@@ -42,7 +42,7 @@ pub(super) struct StateGeneration {
 
 impl StateGeneration {
     pub(super) fn new(number: u64, db: Arc<DB>, position: &StatePosition) -> io::Result<Self> {
-        let family = cf(&db, keys::staging_family_after(position.last_restore.0))?;
+        let family = cf(&db, keys::staging_family_after(position.last_restore.count))?;
         let has_obsolete_data = position.staging.is_none()
             && db.iterator_cf(family, IteratorMode::Start).next().is_some();
         let idempotency_index = IdempotencyIndex::open(&db, applied_index(position))?;
@@ -50,7 +50,7 @@ impl StateGeneration {
             number,
             health: Arc::new(GenerationHealth::load(db.path())),
             db,
-            restores: position.last_restore.0.into(),
+            restores: position.last_restore.count.into(),
             has_obsolete_data: has_obsolete_data.into(),
             idempotency_index: Mutex::new(idempotency_index),
             value_cache: ValueCache::default(),

@@ -28,7 +28,10 @@ use self::request_index::{MAX_WINDOW, OutOfOrderError, RequestIndex};
 use super::{apply::IDEMPOTENCY_WINDOW_ENTRIES, stored::damaged_error};
 use crate::{
     disk::{keys, keys::CF_META, rocks, rocks::cf},
-    types::command::{Applied, ApplyOutcome},
+    types::{
+        command::{Applied, ApplyOutcome},
+        disk_fault::DiskFault,
+    },
 };
 
 /// Expired runs are removed whenever this many entries have been applied.
@@ -88,7 +91,7 @@ impl IdempotencyIndex {
                 .unwrap_or_else(|_| Err(loader_panicked_error()));
         }
         let index = self.index.as_mut();
-        index.map_err(|error| io::Error::new(error.kind(), error.to_string()))
+        index.map_err(|error| DiskFault::from(&*error).with_message(error.to_string()))
     }
 
     /// Log indexes of the commands that may have this id, newest first, for [`read_record`].

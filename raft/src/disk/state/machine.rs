@@ -85,7 +85,7 @@ impl StateMachine {
     }
 
     /// Counts as one of `users` until openraft drops it.
-    pub(crate) fn tracked_by(mut self, users: &TaskTracker) -> Self {
+    pub(crate) fn with_task_tracker(mut self, users: &TaskTracker) -> Self {
         self._in_use = Some(users.token());
         self
     }

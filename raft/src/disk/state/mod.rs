@@ -144,10 +144,7 @@ impl RaftState {
         let db = Arc::new(rocks::open(&path)?);
         if rocks::check_identity(&db, &path, identity)? == DatabaseOwnership::NoIdentity {
             if number.is_some() {
-                return Err(OpenError::Damaged {
-                    path,
-                    why: "the state has no format key".to_owned(),
-                });
+                return Err(OpenError::damaged(path, "the state has no format key"));
             }
             write_identity(&db, identity).map_err(io_error(&path))?;
         }
@@ -155,10 +152,7 @@ impl RaftState {
             set_current(dir, FIRST_GENERATION).map_err(io_error(dir))?;
         }
 
-        let damaged = |error: io::Error| OpenError::Damaged {
-            path: path.clone(),
-            why: error.to_string(),
-        };
+        let damaged = |error: io::Error| OpenError::damaged(&path, error.to_string());
         let position = read_position(&db).map_err(damaged)?;
         let number = number.unwrap_or(FIRST_GENERATION);
         let generation = StateGeneration::new(number, db, &position).map_err(damaged)?;
@@ -385,15 +379,15 @@ impl RaftState {
     pub fn restores(&self) -> u64 {
         match &*self.live.load() {
             Some(generation) => generation.restores.load(Ordering::Acquire),
-            None => self.position.borrow().last_restore.0,
+            None => self.position.borrow().last_restore.count,
         }
     }
 
     /// Id of the last committed restore.
     #[must_use]
     pub fn last_restore(&self) -> Option<[u8; 16]> {
-        let (count, id) = self.position.borrow().last_restore;
-        (count > 0).then_some(id)
+        let restore = self.position.borrow().last_restore;
+        (restore.count > 0).then_some(restore.id)
     }
 
     /// Id of the restore in progress.
@@ -407,7 +401,7 @@ impl RaftState {
     pub async fn wait_for_restore(&self, known_restores: u64) -> u64 {
         let mut position = self.position.subscribe();
         loop {
-            let count = position.borrow_and_update().last_restore.0;
+            let count = position.borrow_and_update().last_restore.count;
             if count != known_restores {
                 return count;
             }
@@ -537,7 +531,9 @@ impl RaftState {
         // This may cancel a compaction that frees disk space. The next restore frees the rest.
         db.cancel_all_background_work(false);
         self.background_threads.join_all();
-        rocks::close_when_unshared(db);
+        if let Err(error) = rocks::close_when_unshared(db, std::time::Duration::from_secs(5)) {
+            tracing::warn!("{error}; it closes when the reads finish");
+        }
     }
 }
 

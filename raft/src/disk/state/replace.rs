@@ -130,10 +130,7 @@ impl RaftState {
         reason: &str,
     ) -> Result<Self, OpenError> {
         let dir = data_dir.join(STATE_DIR);
-        let io_error = |source| OpenError::Read {
-            path: dir.clone(),
-            source,
-        };
+        let io_error = |source| OpenError::io(&dir, source);
 
         let snapshots =
             LocalSnapshots::open(data_dir.join(SNAPSHOT_DIR), identity).map_err(io_error)?;

@@ -31,24 +31,34 @@ pub(crate) struct StatePosition {
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
     pub(crate) put_count: u64,
-    /// The number of committed restores, and the last one's id.
-    pub(crate) last_restore: (u64, [u8; 16]),
+    pub(crate) last_restore: LastRestore,
     /// Id of the restore in progress.
     pub(crate) staging: Option<[u8; 16]>,
     /// The change stream's markers (`change_stream.rs`) are complete after this index; `None`: the
     /// last entry was applied without them.
-    pub(crate) tracked_since: Option<u64>,
+    pub(crate) markers_complete_after: Option<u64>,
+}
+
+/// The last committed restore; all zeros if there was none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LastRestore {
+    /// How many restores have replaced the data, including this one.
+    pub(crate) count: u64,
+    pub(crate) id: [u8; 16],
 }
 
 impl StatePosition {
     pub(super) fn timeline(&self, cluster_id: &[u8; 16]) -> [u8; 16] {
         let term = self.applied.map_or(0, |id| id.leader_id.term);
-        timeline_id(cluster_id, &self.last_restore.1, term)
+        timeline_id(cluster_id, &self.last_restore.id, term)
     }
 }
 
-/// [`StatePosition::tracked_since`] from the value of [`META_TRACKED`].
-pub(super) fn parse_tracked_since(stored: Option<&[u8]>, applied: u64) -> io::Result<Option<u64>> {
+/// [`StatePosition::markers_complete_after`] from the value of [`META_TRACKED`].
+pub(super) fn parse_markers_complete_after(
+    stored: Option<&[u8]>,
+    applied: u64,
+) -> io::Result<Option<u64>> {
     let Some(stored) = stored else {
         return Ok(None);
     };
@@ -78,28 +88,30 @@ pub(crate) fn parse_mod_index(stored: Option<&[u8]>) -> io::Result<Option<u64>> 
     Ok(parts.map(|(mod_index, _)| mod_index))
 }
 
-/// Reads the number of restores and the last one's id.
-fn read_last_restore(db: &DB) -> io::Result<(u64, [u8; 16])> {
+fn read_last_restore(db: &DB) -> io::Result<LastRestore> {
     let stored = db
         .get_pinned_cf(cf(db, CF_META)?, META_RESTORED)
         .map_err(io::Error::other)?;
     parse_last_restore(stored.as_deref())
 }
 
-/// The number of restores and the ID of the last, from the value of [`META_RESTORED`].
-pub(super) fn parse_last_restore(stored: Option<&[u8]>) -> io::Result<(u64, [u8; 16])> {
+/// Parses the value of [`META_RESTORED`].
+pub(super) fn parse_last_restore(stored: Option<&[u8]>) -> io::Result<LastRestore> {
     let Some(stored) = stored else {
-        return Ok((0, [0; 16]));
+        return Ok(LastRestore::default());
     };
-    let parts = stored
-        .split_first_chunk()
-        .and_then(|(count, id)| Some((u64::from_be_bytes(*count), id.try_into().ok()?)));
+    let parts = stored.split_first_chunk().and_then(|(count, id)| {
+        Some(LastRestore {
+            count: u64::from_be_bytes(*count),
+            id: id.try_into().ok()?,
+        })
+    });
     parts.ok_or_else(|| damaged_error("the number of restores"))
 }
 
 /// Name of the live family in an opened database.
 pub(crate) fn live_family(db: &DB) -> io::Result<&'static str> {
-    Ok(keys::live_family_after(read_last_restore(db)?.0))
+    Ok(keys::live_family_after(read_last_restore(db)?.count))
 }
 
 pub(crate) fn read_staging(db: &DB) -> io::Result<Option<StagedRestore>> {
@@ -133,8 +145,8 @@ pub(crate) fn read_position(db: &DB) -> io::Result<StatePosition> {
     }
     position.last_restore = read_last_restore(db)?;
     position.staging = read_staging(db)?.map(|staging| staging.id);
-    position.tracked_since =
-        parse_tracked_since(read(META_TRACKED)?.as_deref(), applied_index(&position))?;
+    position.markers_complete_after =
+        parse_markers_complete_after(read(META_TRACKED)?.as_deref(), applied_index(&position))?;
     Ok(position)
 }
 

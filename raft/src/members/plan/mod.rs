@@ -133,7 +133,7 @@ pub(crate) struct AutopilotView {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AutopilotAction {
     /// Complete a membership change: leave the joint configuration for the new set of voters.
-    FinishJoint,
+    FinishJointConsensus,
     /// Remove a learner that a newer node with the same name has replaced.
     DropLearner(u64),
     /// Promote a learner and remove the voters that it replaces.
@@ -141,7 +141,7 @@ pub(crate) enum AutopilotAction {
     /// Remove voters that a non-voter with the same name has replaced.
     RemoveVoters(Vec<u64>),
     /// Promote some nodes and demote others, which remain as learners.
-    Reshape { promote: Vec<u64>, demote: Vec<u64> },
+    ChangeVoters { promote: Vec<u64>, demote: Vec<u64> },
     /// Remove a node that has been silent for too long.
     RemoveDead { id: u64, voter: bool },
     /// Transfer leadership to this voter.
@@ -151,7 +151,7 @@ pub(crate) enum AutopilotAction {
 /// The next action, if any.
 pub(crate) fn plan(view: &AutopilotView) -> Option<AutopilotAction> {
     if view.membership.get_joint_config().len() > 1 {
-        return Some(AutopilotAction::FinishJoint);
+        return Some(AutopilotAction::FinishJointConsensus);
     }
     view.replaced_learner()
         .map(AutopilotAction::DropLearner)
@@ -268,7 +268,7 @@ impl AutopilotView {
                 && *id != self.leader
                 && self.has_responsive_majority(&voters_without(&voters, &[*id]))
         })?;
-        Some(AutopilotAction::Reshape {
+        Some(AutopilotAction::ChangeVoters {
             promote: Vec::new(),
             demote: vec![id],
         })
@@ -323,7 +323,7 @@ impl AutopilotView {
         }
         let promotion = zones::plan_promotion(self, id)?;
         // The learner replaces the silent voter of its zone, whatever its version.
-        if matches!(promotion, AutopilotAction::Reshape { .. }) {
+        if matches!(promotion, AutopilotAction::ChangeVoters { .. }) {
             return Some(promotion);
         }
 
@@ -375,7 +375,7 @@ impl AutopilotView {
         if !self.has_responsive_majority(&voters) || !self.has_responsive_majority(&new_voters) {
             return None;
         }
-        Some(AutopilotAction::Reshape {
+        Some(AutopilotAction::ChangeVoters {
             promote,
             demote: vec![silent],
         })

@@ -122,7 +122,7 @@ fn promote(id: u64, replaces: &[u64]) -> Option<AutopilotAction> {
 }
 
 fn reshape(promote: &[u64], demote: &[u64]) -> Option<AutopilotAction> {
-    Some(AutopilotAction::Reshape {
+    Some(AutopilotAction::ChangeVoters {
         promote: promote.to_vec(),
         demote: demote.to_vec(),
     })
@@ -145,7 +145,7 @@ fn one_change_at_a_time() {
             "joint",
             &[&[1], &[1, 2]],
             vec![one(), two()],
-            Some(FinishJoint),
+            Some(FinishJointConsensus),
         ),
         ("caught up", &[&[1]], vec![one(), two()], promote(2, &[])),
         ("behind", &[&[1]], vec![one(), two().at(899)], None),
@@ -805,7 +805,7 @@ fn carried_out(view: &AutopilotView, action: &AutopilotAction) -> AutopilotView 
         }
     };
     match action {
-        AutopilotAction::FinishJoint => {}
+        AutopilotAction::FinishJointConsensus => {}
         AutopilotAction::DropLearner(id) | AutopilotAction::RemoveDead { id, .. } => {
             drop_all(&[*id], &mut voters, false);
         }
@@ -814,7 +814,7 @@ fn carried_out(view: &AutopilotView, action: &AutopilotAction) -> AutopilotView 
             drop_all(replaces, &mut voters, false);
         }
         AutopilotAction::RemoveVoters(ids) => drop_all(ids, &mut voters, false),
-        AutopilotAction::Reshape { promote, demote } => {
+        AutopilotAction::ChangeVoters { promote, demote } => {
             voters.extend(promote);
             drop_all(demote, &mut voters, true);
         }

@@ -154,7 +154,7 @@ pub(super) fn plan_upgrade_migration(view: &AutopilotView) -> Option<AutopilotAc
     if !can_migrate {
         return None;
     }
-    Some(AutopilotAction::Reshape {
+    Some(AutopilotAction::ChangeVoters {
         promote,
         demote: voters_without(&old_voters, &[]).into_iter().collect(),
     })

@@ -52,7 +52,7 @@ pub(super) fn plan_promotion(view: &AutopilotView, id: u64) -> Option<AutopilotA
     if !view.has_responsive_majority(&new_voters) {
         return None;
     }
-    Some(AutopilotAction::Reshape {
+    Some(AutopilotAction::ChangeVoters {
         promote: vec![id],
         demote: zone_voters,
     })
@@ -84,7 +84,7 @@ pub(super) fn demote_surplus_voter(view: &AutopilotView) -> Option<AutopilotActi
     let id = candidates
         .into_iter()
         .max_by_key(|id| (!view.is_responsive(*id), *id))?;
-    Some(AutopilotAction::Reshape {
+    Some(AutopilotAction::ChangeVoters {
         promote: Vec::new(),
         demote: vec![id],
     })

@@ -34,8 +34,8 @@ pub(in crate::net) fn seed_frames() -> [Frame; 3] {
     }];
     [
         push_frame(SnapshotPush::Offer((&offer).into())),
-        push_frame(SnapshotPush::Take(ReusedFiles { reuse: vec![1] })),
-        reply_frame(SnapshotReply::Have(ExistingFiles { files })),
+        push_frame(SnapshotPush::Reuse(ReusedFiles { reuse: vec![1] })),
+        reply_frame(SnapshotReply::Existing(ExistingFiles { files })),
     ]
 }
 

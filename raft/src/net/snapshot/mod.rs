@@ -4,13 +4,13 @@
 //! ```text
 //! sender                                    receiver
 //! Offer: vote, metadata, files ───────────►
-//!                                  ◄─────── Have: digests of its files of that name and size
-//! Take: those of them that are identical ─►
+//!                                  ◄─────── Existing: digests of its files of that name and size
+//! Reuse: those that are identical ────────►
 //! per file: data …, FileEnd(crc32c) ──────►  written, checked, synced
 //! Done ───────────────────────────────────►  verified, opened as a database, installed
 //!                                  ◄─────── Vote: its vote
 //! ```
-//! Either side sends `Working`, a keepalive, while the other waits for it. The receiver may end the
+//! Either side sends `Keepalive` while the other waits for it. The receiver may end the
 //! transfer with `Refused` or `Busy` at any time.
 //!
 //! Invariants
@@ -19,7 +19,7 @@
 //! - There is an idle timeout but no overall one: the transfer may take any time while it makes
 //!   progress.
 //! - File contents in memory are bounded by a few chunks, whatever the size of the snapshot.
-//! - Both sides verify every RocksDB block checksum: the sender before `Take`, since a receiver of
+//! - Both sides verify every RocksDB block checksum: the sender before `Reuse`, since a receiver of
 //!   an older version does not, and the receiver before it installs.
 //! - A name does not identify content: different table files of two nodes have the same names. A
 //!   file is reused only if its SHA-256 matches the sender's.
@@ -69,7 +69,7 @@ use crate::{
 
 /// How long the peer may be silent.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval between `Working` messages.
+/// Interval between `Keepalive` messages.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Bytes of a file in one frame.
 const CHUNK_BYTES: usize = 512 << 10;
@@ -213,18 +213,18 @@ struct SnapshotPushMessage {
 enum SnapshotPush {
     #[prost(message, tag = "1")]
     Offer(SnapshotOfferProto),
-    /// The files of `Have` that are identical to the sender's, and that the receiver is to reuse.
+    /// The files of `Existing` that are identical to the sender's, and that the receiver is to
+    /// reuse.
     #[prost(message, tag = "2")]
-    Take(ReusedFiles),
+    Reuse(ReusedFiles),
     /// The file is complete; CRC-32C of its content.
     #[prost(fixed32, tag = "3")]
     FileEnd(u32),
     /// All files are complete.
     #[prost(bool, tag = "4")]
     Done(bool),
-    /// A keepalive.
     #[prost(bool, tag = "5")]
-    Working(bool),
+    Keepalive(bool),
 }
 
 /// Positions, in the offer, of the files that are not sent because the receiver has them.
@@ -239,17 +239,16 @@ struct ReusedFiles {
 struct SnapshotReplyMessage {
     /// The reply; `None` if it is of a type that this version does not know.
     #[prost(oneof = "SnapshotReply", tags = "1, 2, 3, 4, 5")]
-    answer: Option<SnapshotReply>,
+    reply: Option<SnapshotReply>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 enum SnapshotReply {
     /// The offered files that the receiver may already have.
     #[prost(message, tag = "1")]
-    Have(ExistingFiles),
-    /// A keepalive.
+    Existing(ExistingFiles),
     #[prost(bool, tag = "2")]
-    Working(bool),
+    Keepalive(bool),
     /// The receiver's vote. The snapshot is installed, or not needed, or from an older leader.
     #[prost(message, tag = "3")]
     Vote(VoteProto),
@@ -295,10 +294,7 @@ fn data_frame(body: Bytes) -> Frame {
 
 fn reply_frame(reply: SnapshotReply) -> Frame {
     let reply = Some(reply);
-    peer::message_frame(
-        FrameKind::SnapshotReply,
-        &SnapshotReplyMessage { answer: reply },
-    )
+    peer::message_frame(FrameKind::SnapshotReply, &SnapshotReplyMessage { reply })
 }
 
 fn decode_reply(frame: Frame) -> io::Result<SnapshotReply> {
@@ -308,7 +304,7 @@ fn decode_reply(frame: Frame) -> io::Result<SnapshotReply> {
     let message = SnapshotReplyMessage::decode(frame.body).map_err(io::Error::other)?;
     // An unknown reply from a newer version is an error, not a reason to keep waiting.
     message
-        .answer
+        .reply
         .ok_or_else(|| io::Error::other(PeerError::UnexpectedMessage("a reply of a known kind")))
 }
 
@@ -366,7 +362,7 @@ impl SnapshotConnection {
 
             let received = timeout(IDLE_TIMEOUT, step).await??;
             let reply = received.map(decode_reply).transpose()?;
-            if !matches!(reply, Some(SnapshotReply::Working(_))) {
+            if !matches!(reply, Some(SnapshotReply::Keepalive(_))) {
                 return Ok(reply);
             }
         }
@@ -395,10 +391,10 @@ impl SnapshotConnection {
 
 fn expect_keepalive(frame: &Frame) -> io::Result<()> {
     let push = SnapshotPushMessage {
-        push: Some(SnapshotPush::Working(true)),
+        push: Some(SnapshotPush::Keepalive(true)),
     };
     let reply = SnapshotReplyMessage {
-        answer: Some(SnapshotReply::Working(true)),
+        reply: Some(SnapshotReply::Keepalive(true)),
     };
     let is_keepalive = match frame.kind {
         FrameKind::Snapshot => frame.body == push.encode_to_vec(),

@@ -301,13 +301,13 @@ impl SnapshotReceiver {
         let positions: Vec<u32> = existing.iter().map(|file| file.position).collect();
         let existing_files = ExistingFiles { files: existing };
         stream
-            .send(reply_frame(SnapshotReply::Have(existing_files)))
+            .send(reply_frame(SnapshotReply::Existing(existing_files)))
             .await?;
 
         let ReusedFiles { reuse } = loop {
             match decode_push(stream.next_frame().await?)? {
-                Some(SnapshotPush::Take(take)) => break take,
-                Some(SnapshotPush::Working(_)) => {}
+                Some(SnapshotPush::Reuse(reused)) => break reused,
+                Some(SnapshotPush::Keepalive(_)) => {}
                 _ => {
                     return Err(SnapshotReceiveError::Peer(io::Error::other(
                         PeerError::OutOfOrder,
@@ -354,7 +354,7 @@ impl SnapshotReceiver {
                 match decode_push(frame)? {
                     Some(SnapshotPush::FileEnd(crc)) => ReceivedFileChunk::End(crc),
                     Some(SnapshotPush::Done(_)) => break,
-                    Some(SnapshotPush::Working(_)) => continue,
+                    Some(SnapshotPush::Keepalive(_)) => continue,
                     _ => {
                         return Err(SnapshotReceiveError::Peer(io::Error::other(
                             PeerError::OutOfOrder,
@@ -380,7 +380,7 @@ impl SnapshotReceiver {
 }
 
 fn keepalive_frame() -> Frame {
-    reply_frame(SnapshotReply::Working(true))
+    reply_frame(SnapshotReply::Keepalive(true))
 }
 
 pub(super) fn decode_push(frame: Frame) -> io::Result<Option<SnapshotPush>> {

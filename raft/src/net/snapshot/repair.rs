@@ -104,7 +104,7 @@ impl SnapshotReceiver {
                 Some(SnapshotPush::Offer(offer)) => {
                     return offer.try_into().map_err(io::Error::other);
                 }
-                Some(SnapshotPush::Working(_)) => {}
+                Some(SnapshotPush::Keepalive(_)) => {}
                 _ => return Err(io::Error::other(PeerError::OutOfOrder)),
             }
         }
@@ -191,7 +191,7 @@ impl SnapshotReceiver {
             run_blocking_io(move || snapshot::build(&state)).await
         };
 
-        let keepalive = || push_frame(SnapshotPush::Working(true));
+        let keepalive = || push_frame(SnapshotPush::Keepalive(true));
         let local_snapshot = stream.with_keepalive(keepalive, building).await??;
         // An error means that Raft has stopped, which `Raft::wait_for_fatal_error` reports.
         drop(cluster.raft_core.trigger().snapshot().await);

@@ -109,14 +109,14 @@ pub(super) async fn send_on_connection(
         .send(push_frame(SnapshotPush::Offer((&offer).into())))
         .await?;
     let reply = next_reply(&mut stream).await?;
-    let SnapshotReply::Have(existing) = reply else {
+    let SnapshotReply::Existing(existing) = reply else {
         return reply_to_result(reply);
     };
 
     if is_damage_detection_enabled() {
         let verifying = verify_checksums(Arc::clone(&snapshot));
         let verified = stream
-            .with_keepalive(|| push_frame(SnapshotPush::Working(true)), verifying)
+            .with_keepalive(|| push_frame(SnapshotPush::Keepalive(true)), verifying)
             .await?;
         check_not_damaged(&snapshot)?;
         verified?;
@@ -124,11 +124,11 @@ pub(super) async fn send_on_connection(
 
     let comparing = identical_files(Arc::clone(&snapshot), offer.files.clone(), existing);
     let reuse = stream
-        .with_keepalive(|| push_frame(SnapshotPush::Working(true)), comparing)
+        .with_keepalive(|| push_frame(SnapshotPush::Keepalive(true)), comparing)
         .await??;
     let mut chunks = read_files(snapshot, &offer.files, &reuse);
     stream
-        .send(push_frame(SnapshotPush::Take(ReusedFiles { reuse })))
+        .send(push_frame(SnapshotPush::Reuse(ReusedFiles { reuse })))
         .await?;
 
     // The timeout keeps a hung disk from blocking the transfer forever.
@@ -164,7 +164,7 @@ pub(super) async fn send_on_connection(
 async fn next_reply(stream: &mut SnapshotConnection) -> io::Result<SnapshotReply> {
     loop {
         let reply = decode_reply(stream.next_frame().await?)?;
-        if !matches!(reply, SnapshotReply::Working(_)) {
+        if !matches!(reply, SnapshotReply::Keepalive(_)) {
             return Ok(reply);
         }
     }
@@ -175,7 +175,7 @@ fn reply_to_result(reply: SnapshotReply) -> Result<Vote, SnapshotSendError> {
         SnapshotReply::Vote(vote) => Ok(vote.into()),
         SnapshotReply::Refused(reason) => Err(SnapshotSendObstacle::Rejected(reason).into()),
         SnapshotReply::Busy(_) => Err(SnapshotSendObstacle::Busy.into()),
-        SnapshotReply::Have(_) | SnapshotReply::Working(_) => Err(SnapshotSendError::Io(
+        SnapshotReply::Existing(_) | SnapshotReply::Keepalive(_) => Err(SnapshotSendError::Io(
             io::Error::other(PeerError::OutOfOrder),
         )),
     }

@@ -124,8 +124,8 @@ fn an_offer_survives_the_wire_and_nonsense_does_not() {
 
 #[test]
 fn a_sign_of_life_is_one_on_either_side_and_nothing_else_is() {
-    expect_keepalive(&push_frame(SnapshotPush::Working(true))).unwrap();
-    expect_keepalive(&reply_frame(SnapshotReply::Working(true))).unwrap();
+    expect_keepalive(&push_frame(SnapshotPush::Keepalive(true))).unwrap();
+    expect_keepalive(&reply_frame(SnapshotReply::Keepalive(true))).unwrap();
     for frame in [
         push_frame(SnapshotPush::Done(true)),
         reply_frame(SnapshotReply::Busy(true)),
@@ -133,7 +133,7 @@ fn a_sign_of_life_is_one_on_either_side_and_nothing_else_is() {
         peer::message_frame(
             FrameKind::Call,
             &SnapshotPushMessage {
-                push: Some(SnapshotPush::Working(true)),
+                push: Some(SnapshotPush::Keepalive(true)),
             },
         ),
     ] {
@@ -159,17 +159,17 @@ fn version_one_is_what_it_was() {
     for (frame, want) in [
         (push_frame(SnapshotPush::Offer((&offer()).into())), OFFER),
         (
-            push_frame(SnapshotPush::Take(ReusedFiles { reuse: vec![3, 4] })),
+            push_frame(SnapshotPush::Reuse(ReusedFiles { reuse: vec![3, 4] })),
             "12040a020304",
         ),
         (push_frame(SnapshotPush::FileEnd(0x0102_0304)), "1d04030201"),
         (push_frame(SnapshotPush::Done(true)), "2001"),
-        (push_frame(SnapshotPush::Working(true)), "2801"),
+        (push_frame(SnapshotPush::Keepalive(true)), "2801"),
         (
-            reply_frame(SnapshotReply::Have(have)),
+            reply_frame(SnapshotReply::Existing(have)),
             "0a080a0608031202dddd",
         ),
-        (reply_frame(SnapshotReply::Working(true)), "1001"),
+        (reply_frame(SnapshotReply::Keepalive(true)), "1001"),
         (
             reply_frame(SnapshotReply::Vote((&offer().vote).into())),
             "1a06080310021801",

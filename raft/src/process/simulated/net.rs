@@ -79,7 +79,7 @@ pub fn set_latency(ms: Range<u64>) {
 }
 
 /// Returns when a packet that is sent now arrives.
-async fn travel(from: SocketAddr, to: SocketAddr) {
+async fn wait_for_delivery(from: SocketAddr, to: SocketAddr) {
     let (latency, mut cuts) =
         network(|network| (network.latency_ms.clone(), network.cuts.subscribe()));
     delay(latency).await;
@@ -89,7 +89,7 @@ async fn travel(from: SocketAddr, to: SocketAddr) {
 }
 
 /// Carries one direction of a connection until its sender closes it or is killed.
-async fn carry(
+async fn relay_bytes(
     from: &Process,
     to: SocketAddr,
     mut sent: impl AsyncRead + Unpin,
@@ -103,7 +103,7 @@ async fn carry(
             () = from.killed.cancelled() => false,
             read = sent.read_buf(&mut bytes) => matches!(read, Ok(1..)),
         };
-        travel(from.address, to).await;
+        wait_for_delivery(from.address, to).await;
         if !is_open {
             return;
         }
@@ -123,8 +123,8 @@ impl Tcp {
     pub(crate) async fn connect(&self, to: impl ToString) -> io::Result<TcpStream> {
         let to: SocketAddr = to.to_string().parse().map_err(io::Error::other)?;
         let (client, from) = (self.0.clone(), self.0.address);
-        travel(from, to).await;
-        travel(to, from).await;
+        wait_for_delivery(from, to).await;
+        wait_for_delivery(to, from).await;
         let (server, backlog) = network(|network| network.ports.get(&to).cloned())
             .filter(|(server, _)| !server.killed.is_cancelled())
             .ok_or(io::ErrorKind::ConnectionRefused)?;
@@ -136,8 +136,8 @@ impl Tcp {
         tokio::spawn(async move {
             let ((from_client, to_client), (from_server, to_server)) = (split(near), split(far));
             tokio::select! {
-                () = carry(&client, to, from_client, to_server) => {}
-                () = carry(&server, from, from_server, to_client) => {}
+                () = relay_bytes(&client, to, from_client, to_server) => {}
+                () = relay_bytes(&server, from, from_server, to_client) => {}
                 () = reset.cancelled() => {}
             }
         });

@@ -385,7 +385,7 @@ fn make_live(state: &RaftState, mut prepared: PreparedGeneration) -> io::Result<
             let db = Arc::clone(&old.db);
             let damage = old.health.damage();
             drop(old);
-            wait_and_close(db)?;
+            rocks::close_when_unshared(db, Duration::from_secs(60))?;
             // Keep a state that differed from the majority's: it is evidence of tampering, or else
             // the majority was wrong.
             if damage.is_some_and(|damage| damage.kind == DamageKind::Diverged) {
@@ -400,22 +400,6 @@ fn make_live(state: &RaftState, mut prepared: PreparedGeneration) -> io::Result<
     }
     fail::point("install-live");
     Ok(())
-}
-
-/// Closes a database when its last reader has dropped it, waiting up to a minute.
-fn wait_and_close(db: Arc<DB>) -> io::Result<()> {
-    let mut db = db;
-    for _ in 0..6_000 {
-        match Arc::try_unwrap(db) {
-            Ok(last) => {
-                drop(last);
-                return Ok(());
-            }
-            Err(shared) => db = shared,
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    Err(io::Error::other("the replaced state is still being read"))
 }
 
 /// Writes this node's identity into a database from any node of the same cluster, and records
