@@ -45,7 +45,11 @@ pub(crate) trait SealCipher {
     fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<SealCiphertext, HsmFault>;
 
     /// Decrypts the output of [`SealCipher::encrypt`] for the same `aad`.
-    fn decrypt(&self, aad: &[u8], sealed: SealCiphertextRef<'_>) -> Result<SecretBytes, HsmFault>;
+    fn decrypt(
+        &self,
+        aad: &[u8],
+        encrypted: SealCiphertextRef<'_>,
+    ) -> Result<SecretBytes, HsmFault>;
 }
 
 /// Returns the suite for encrypting a core parameter of `len` bytes directly, or `None` if it needs
@@ -67,8 +71,9 @@ pub(crate) fn wrap_dek(key: &dyn SealCipher, dek: &DataKey) -> Result<Vec<u8>, H
     let mut id = [0; DEK_ID_LEN];
     fill_random(&mut id)?;
     aad_prefix.extend_from_slice(&id);
-    let sealed = key.encrypt(&aad_prefix, dek.bytes())?;
-    envelope::encode_dek(&aad_prefix, &sealed).ok_or_else(|| unexpected_length("wrapped data key"))
+    let encrypted = key.encrypt(&aad_prefix, dek.bytes())?;
+    envelope::encode_dek(&aad_prefix, &encrypted)
+        .ok_or_else(|| unexpected_length("wrapped data key"))
 }
 
 /// Unwraps the data key of an envelope. `aad_prefix` is the header followed by the data key's ID.
@@ -80,7 +85,7 @@ pub(crate) fn unwrap_dek(
 ) -> Result<DataKey, HsmFault> {
     validate_header(key, header)?;
     let dek = key.decrypt(aad_prefix, wrapped)?;
-    DataKey::from_bytes(&dek).ok_or(HsmFault::Final(HsmError::Rejected))
+    DataKey::from_bytes(&dek).ok_or(HsmFault::Classified(HsmError::Rejected))
 }
 
 /// Encrypts a core parameter, bound to `path`. The seal key encrypts it directly if the mechanism
@@ -96,11 +101,12 @@ pub(crate) fn encrypt_core_parameter(
     match whole_suite_for_len(key, plaintext.len()) {
         Some(suite) => {
             let header = BlobHeader::new(suite, key.version()).encode();
-            let sealed = key.encrypt(
+            let encrypted = key.encrypt(
                 &associated_data(&header, DataKeyPurpose::CoreParameter, path),
                 plaintext,
             )?;
-            envelope::encode_whole(&header, &sealed).ok_or_else(|| unexpected_length("ciphertext"))
+            envelope::encode_whole(&header, &encrypted)
+                .ok_or_else(|| unexpected_length("ciphertext"))
         }
         None => {
             let dek = DataKey::generate()?;
@@ -126,13 +132,13 @@ pub(crate) fn decrypt_core_parameter(
             validate_header(key, whole.header)?;
             key.decrypt(
                 &associated_data(whole.aad_prefix, DataKeyPurpose::CoreParameter, path),
-                whole.sealed,
+                whole.encrypted,
             )
         }
         SealBlob::Enveloped(enveloped)
             if whole_suite_for_len(key, enveloped.body.ciphertext.len()).is_some() =>
         {
-            Err(HsmFault::Final(HsmError::Rejected))
+            Err(HsmFault::Classified(HsmError::Rejected))
         }
         SealBlob::Enveloped(enveloped) => {
             let dek = unwrap_dek(
@@ -143,7 +149,7 @@ pub(crate) fn decrypt_core_parameter(
             )?;
             dek.decrypt(&enveloped.body, DataKeyPurpose::CoreParameter, path)
                 .map(SecretBytes::from)
-                .ok_or(HsmFault::Final(HsmError::Rejected))
+                .ok_or(HsmFault::Classified(HsmError::Rejected))
         }
     }
 }
@@ -159,7 +165,7 @@ pub(crate) fn validate_header(key: &dyn SealCipher, header: BlobHeader) -> Resul
     if header.key_version == key.version() && has_expected_suite && same_hmac_key {
         Ok(())
     } else {
-        Err(HsmFault::Final(HsmError::Rejected))
+        Err(HsmFault::Classified(HsmError::Rejected))
     }
 }
 

@@ -108,6 +108,12 @@ impl Hsm {
         pub fn take_shared_key(&self, key: &[u8]) { self.set_unseal_key(key); } "use `set_unseal_key`"
         #[must_use] pub fn take_snapshot_key(&self, config: &SealConfig, key: SecretBytes) -> bool { self.set_snapshot_unseal_key(config, key) } "use `set_snapshot_unseal_key`"
         pub fn with_shared_key(&self, config: &SealConfig, key: &[u8]) -> Result<SealConfig, HsmError> { self.with_unseal_key(config, key) } "use `with_unseal_key`"
+        pub async fn ready_for(&self, config: &SealConfig) { self.wait_until_openable(config).await } "use `wait_until_openable`"
+        pub async fn try_any_seal(&self, config: &SealConfig) -> Result<(), HsmError> { self.prove_any_seal(config).await } "use `prove_any_seal`"
+        pub async fn try_seals<'a>(&'a self, config: &'a SealConfig) -> Vec<(&'a str, Result<(), HsmError>)> { self.prove_each_seal(config).await } "use `prove_each_seal`"
+        pub async fn wrap_core_by(&self, version: u32, path: &str, plaintext: &[u8]) -> Result<Vec<u8>, HsmError> { self.wrap_core_with_key_version(version, path, plaintext).await } "use `wrap_core_with_key_version`"
+        pub async fn wrap_core_by_any(&self, path: &str, plaintext: &[u8]) -> Result<Vec<u8>, HsmError> { self.wrap_core_with_available_seals(path, plaintext).await } "use `wrap_core_with_available_seals`"
+        pub async fn wrap_core_by_any_of(&self, version: u32, path: &str, plaintext: &[u8]) -> Result<Vec<u8>, HsmError> { self.wrap_core_with_available_seals_and_key_version(version, path, plaintext).await } "use `wrap_core_with_available_seals_and_key_version`"
     }
 }
 

@@ -287,8 +287,20 @@ impl SealKey {
         seals
     }
 
+    /// The key material of a software key, encrypted by its key protector.
+    #[must_use]
+    pub fn protected_key(&self) -> Option<&ProtectedSealKey> {
+        self.kept.as_ref()
+    }
+
+    /// Whether the key is held in memory instead of in an HSM. `false` until the key is generated.
+    #[must_use]
+    pub fn is_software_key(&self) -> bool {
+        self.kept.is_some()
+    }
+
     pub(crate) fn protector_kind(&self) -> Option<KeyProtectorKind> {
-        self.kept.as_ref().map(|protected| protected.by)
+        self.protected_key().map(|protected| protected.by)
     }
 
     /// Returns the part held by the seal `name`, as a standalone key.
@@ -394,7 +406,7 @@ impl SealKey {
         {
             return invalid("a canary is too long");
         }
-        if let Some(protected) = &self.kept
+        if let Some(protected) = self.protected_key()
             && (protected.blob.len() > MAX_ENCODED_BLOB_BYTES
                 || protected.id.len().max(protected.configured_as.len()) > MAX_ID_BYTES)
         {

@@ -64,8 +64,8 @@ pub(crate) fn encrypt_chunk(
     let suite = key.whole_suite();
     let suite = suite.ok_or_else(|| misconfigured_fault("the key is not an AES key".to_owned()))?;
     let header = BlobHeader::new(suite, key.version()).encode();
-    let sealed = key.encrypt(&position.associated_data(&header), plaintext)?;
-    envelope::encode_whole(&header, &sealed).ok_or_else(|| blob::unexpected_length("ciphertext"))
+    let encrypted = key.encrypt(&position.associated_data(&header), plaintext)?;
+    envelope::encode_whole(&header, &encrypted).ok_or_else(|| blob::unexpected_length("ciphertext"))
 }
 
 pub(crate) fn decrypt_chunk(
@@ -77,7 +77,7 @@ pub(crate) fn decrypt_chunk(
         return Err(HsmError::Rejected.into());
     };
     blob::validate_header(key, whole.header)?;
-    key.decrypt(&position.associated_data(whole.aad_prefix), whole.sealed)
+    key.decrypt(&position.associated_data(whole.aad_prefix), whole.encrypted)
 }
 
 /// Encodes the ID and the encrypted chunks as a slot.

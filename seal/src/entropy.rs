@@ -12,12 +12,12 @@
 //!   not reveal earlier output.
 //! - No caller that needs random numbers waits for an HSM.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use tokio::sync::SetOnce;
 use zeroize::Zeroizing;
 
-use crate::hmac_sha256;
+use crate::{hmac_sha256, sync::lock};
 
 /// Bytes requested from an HSM per seed: 1.5 times 256 bits, as SP 800-90A §8.6.7 requires.
 pub(crate) const SEED_LEN: usize = 48;
@@ -60,7 +60,7 @@ impl EntropyPool {
 
     /// Replaces the key with one derived from it and `input`. Returns the old key.
     fn ratchet(&self, input: &[u8]) -> Zeroizing<[u8; 32]> {
-        let mut key = self.key.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut key = lock(&self.key);
         let old = Zeroizing::new(*key);
         *key = hmac_sha256(&*old, &[b"next", input]);
         old

@@ -202,7 +202,7 @@ pub(crate) struct WholeBlob<'a> {
     pub(crate) header: BlobHeader,
     /// The bytes before `iv_len`, which the HSM authenticates together with the data.
     pub(crate) aad_prefix: &'a [u8],
-    pub(crate) sealed: SealCiphertextRef<'a>,
+    pub(crate) encrypted: SealCiphertextRef<'a>,
 }
 
 /// A wrapped data key and the value that it encrypted: a blob of suites 1 to 3, or 6.
@@ -258,26 +258,26 @@ impl SealBlob<'_> {
 }
 
 /// Encodes a blob of suite 4 or 5. `aad_prefix` is the output of [`BlobHeader::encode`].
-pub(crate) fn encode_whole(aad_prefix: &[u8], sealed: &SealCiphertext) -> Option<Vec<u8>> {
+pub(crate) fn encode_whole(aad_prefix: &[u8], encrypted: &SealCiphertext) -> Option<Vec<u8>> {
     let mut out = aad_prefix.to_vec();
-    push_iv(&mut out, &sealed.iv)?;
-    push_mac(&mut out, sealed.mac.as_ref());
-    out.extend_from_slice(&sealed.ciphertext);
+    push_iv(&mut out, &encrypted.iv)?;
+    push_mac(&mut out, encrypted.mac.as_ref());
+    out.extend_from_slice(&encrypted.ciphertext);
     Some(out)
 }
 
 /// Encodes the part of a data key blob that precedes `nonce`. `aad_prefix` is the output of
 /// [`BlobHeader::encode`] followed by the data key's ID.
-pub(crate) fn encode_dek(aad_prefix: &[u8], sealed: &SealCiphertext) -> Option<Vec<u8>> {
+pub(crate) fn encode_dek(aad_prefix: &[u8], encrypted: &SealCiphertext) -> Option<Vec<u8>> {
     let mut out = aad_prefix.to_vec();
-    push_iv(&mut out, &sealed.iv)?;
-    let len = u16::try_from(sealed.ciphertext.len()).ok()?;
+    push_iv(&mut out, &encrypted.iv)?;
+    let len = u16::try_from(encrypted.ciphertext.len()).ok()?;
     if usize::from(len) > MAX_WRAPPED_DEK_BYTES {
         return None;
     }
     out.extend_from_slice(&len.to_be_bytes());
-    out.extend_from_slice(&sealed.ciphertext);
-    push_mac(&mut out, sealed.mac.as_ref());
+    out.extend_from_slice(&encrypted.ciphertext);
+    push_mac(&mut out, encrypted.mac.as_ref());
     Some(out)
 }
 
@@ -313,7 +313,7 @@ fn parse_whole<'a>(bytes: &'a [u8], header: BlobHeader, rest: &'a [u8]) -> Optio
     Some(WholeBlob {
         header,
         aad_prefix,
-        sealed: SealCiphertextRef {
+        encrypted: SealCiphertextRef {
             iv,
             ciphertext,
             mac,
@@ -380,7 +380,7 @@ mod tests {
 
     use super::*;
 
-    fn sealed(suite: EnvelopeSuite) -> SealCiphertext {
+    fn encrypted(suite: EnvelopeSuite) -> SealCiphertext {
         SealCiphertext {
             iv: vec![3; suite.iv_len()],
             ciphertext: vec![4; if suite.iv_len() == 0 { 256 } else { 48 }],
@@ -392,11 +392,11 @@ mod tests {
         let mut aad_prefix = BlobHeader::new(suite, 7).encode();
         if suite.has_dek() {
             aad_prefix.extend_from_slice(&[9; DEK_ID_LEN]);
-            let mut out = encode_dek(&aad_prefix, &sealed(suite)).unwrap();
+            let mut out = encode_dek(&aad_prefix, &encrypted(suite)).unwrap();
             out.extend_from_slice(&[1; NONCE_LEN + 5 + TAG_LEN]);
             out
         } else {
-            encode_whole(&aad_prefix, &sealed(suite)).unwrap()
+            encode_whole(&aad_prefix, &encrypted(suite)).unwrap()
         }
     }
 
@@ -416,14 +416,14 @@ mod tests {
             let parsed = parse(&bytes).unwrap();
             assert_eq!(parsed.header(), BlobHeader::new(suite, 7));
             let back = match &parsed {
-                SealBlob::Whole(w) => w.sealed.to_owned(),
+                SealBlob::Whole(w) => w.encrypted.to_owned(),
                 SealBlob::Enveloped(e) => {
                     assert_eq!(e.dek_id, &[9; DEK_ID_LEN]);
                     assert_eq!(e.body.ciphertext.len(), 5);
                     e.wrapped_dek.to_owned()
                 }
             };
-            assert_eq!(back, sealed(suite), "{suite:?}");
+            assert_eq!(back, encrypted(suite), "{suite:?}");
         }
     }
 
@@ -457,7 +457,7 @@ mod tests {
         for suite in SUITES {
             let bytes = blob(suite);
             let least = match parse(&bytes).unwrap() {
-                SealBlob::Whole(w) => bytes.len() - w.sealed.ciphertext.len() + 16,
+                SealBlob::Whole(w) => bytes.len() - w.encrypted.ciphertext.len() + 16,
                 SealBlob::Enveloped(e) => e.body.prefix.len() + NONCE_LEN + TAG_LEN,
             };
             for at in 0..least {
@@ -482,7 +482,7 @@ mod tests {
             match parse(&bytes) {
                 None => {}
                 Some(SealBlob::Whole(w)) => {
-                    prop_assert_eq!(encode_whole(w.aad_prefix, &w.sealed.to_owned()).unwrap(), bytes.clone());
+                    prop_assert_eq!(encode_whole(w.aad_prefix, &w.encrypted.to_owned()).unwrap(), bytes.clone());
                     prop_assert_eq!(w.header.encode(), w.aad_prefix);
                 }
                 Some(SealBlob::Enveloped(e)) => {

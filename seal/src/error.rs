@@ -158,24 +158,17 @@ impl SealHealth {
     pub fn call_error(&self) -> Option<HsmError> {
         match self {
             Self::Ok => None,
-            Self::Connecting => Some(HsmError::Unavailable {
-                why: "the connection is being established".to_owned(),
-            }),
+            Self::Connecting => Some(unavailable("the connection is being established")),
             Self::Locked => Some(HsmError::Locked),
-            Self::Down { why: reason, .. } => Some(HsmError::Unavailable {
-                why: reason.clone(),
-            }),
+            Self::Down { why: reason, .. } => Some(unavailable(reason)),
             Self::PinRefused { why: reason } => Some(HsmError::PinRefused {
                 why: reason.clone(),
             }),
-            Self::Misconfigured { why: reason } => Some(HsmError::Misconfigured {
-                why: reason.clone(),
-            }),
-            Self::Stuck => Some(HsmError::Unavailable {
-                why: "calls into the PKCS#11 module do not return; restart this node if this \
-                      persists"
-                    .to_owned(),
-            }),
+            Self::Misconfigured { why: reason } => Some(misconfigured(reason)),
+            Self::Stuck => Some(unavailable(
+                "calls into the PKCS#11 module do not return; restart this node if this \
+                      persists",
+            )),
         }
     }
 }
@@ -228,7 +221,7 @@ pub(crate) enum HsmFault {
     /// An error from the module or from cryptoki that has not been classified yet.
     Module(Pkcs11Error),
     /// An error that is already classified, and is returned to the caller as it is.
-    Final(HsmError),
+    Classified(HsmError),
 }
 
 impl From<Pkcs11Error> for HsmFault {
@@ -239,19 +232,19 @@ impl From<Pkcs11Error> for HsmFault {
 
 impl From<HsmError> for HsmFault {
     fn from(error: HsmError) -> Self {
-        Self::Final(error)
+        Self::Classified(error)
     }
 }
 
 impl From<RandomError> for HsmFault {
     fn from(error: RandomError) -> Self {
-        Self::Final(error.into())
+        Self::Classified(error.into())
     }
 }
 
 impl From<SealConfigError> for HsmFault {
     fn from(error: SealConfigError) -> Self {
-        Self::Final(error.into())
+        Self::Classified(error.into())
     }
 }
 
@@ -428,7 +421,7 @@ pub(crate) fn unavailable(reason: impl Into<String>) -> HsmError {
 /// a request.
 pub(crate) fn into_hsm_error(fault: HsmFault) -> HsmError {
     match fault {
-        HsmFault::Final(error) => error,
+        HsmFault::Classified(error) => error,
         HsmFault::Module(error) => match classify(&error) {
             Pkcs11ErrorClass::Config => misconfigured(describe_pkcs11_error(&error)),
             Pkcs11ErrorClass::Pin => HsmError::PinRefused {
@@ -444,13 +437,11 @@ pub(crate) fn into_hsm_error(fault: HsmFault) -> HsmError {
 }
 
 pub(crate) fn misconfigured_fault(reason: String) -> HsmFault {
-    HsmFault::Final(HsmError::Misconfigured { why: reason })
+    HsmFault::Classified(HsmError::Misconfigured { why: reason })
 }
 
 pub(crate) fn shutting_down() -> HsmError {
-    HsmError::Unavailable {
-        why: "this node is shutting down".to_owned(),
-    }
+    unavailable("this node is shutting down")
 }
 
 #[cfg(test)]

@@ -118,7 +118,7 @@ pub fn describe(value: &[u8]) -> ValueLayer {
             Some(SealBlob::Whole(whole)) => ValueLayer::HsmWhole {
                 suite: whole.header.suite as u8,
                 key_version: whole.header.key_version,
-                ciphertext_len: whole.sealed.ciphertext.len(),
+                ciphertext_len: whole.encrypted.ciphertext.len(),
             },
             None => ValueLayer::UnknownWrapped,
         };

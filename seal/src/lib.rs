@@ -27,15 +27,6 @@
 //!   does not authenticate is rejected.
 //! - Barrier values, blobs, the keyring, the seal configuration and the PIN guard carry a format
 //!   version. An unknown version is rejected.
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )
-)]
 
 pub mod barrier;
 mod blob;

@@ -89,8 +89,7 @@ impl Wrapping {
 
                 // Another seal key wraps this part, so the value needs that key instead.
                 let blob = part
-                    .kept
-                    .as_ref()
+                    .protected_key()
                     .and_then(ProtectedSealKey::blob_if_wrapped_by_seal_key);
                 let parent_wrapping = blob.and_then(|blob| Self::from_stored(&blob));
                 if let Some(parent_wrapping) = parent_wrapping
@@ -139,8 +138,7 @@ impl NeededKey {
 /// when another static or cloud key takes over.
 pub(crate) fn physical_label(part: &SealKey) -> &str {
     let protected = part
-        .kept
-        .as_ref()
+        .protected_key()
         .filter(|protected| !protected.id.is_empty());
     protected.map_or(&part.label, |protected| &protected.id)
 }

@@ -179,7 +179,7 @@ impl ConfiguredKey {
             self.key.cloud_service() == Some(protected.by) && protected.is_named(&self.key.label)
         };
         self.selects(&name)
-            || part.kept.as_ref().is_some_and(is_resolved)
+            || part.protected_key().is_some_and(is_resolved)
             || (self.key.is_in_hsm()
                 && name.is_in_hsm()
                 && config.parts().chain([part]).any(is_successor))
@@ -211,7 +211,7 @@ fn physical_key_name(part: &SealKey, rekeys: u32) -> PhysicalKeyName {
     let is_software_intent = part.state == SealKeyState::Intent
         && part.origin == KeyOrigin::Generated
         && part.cka_id.is_empty();
-    match &part.kept {
+    match part.protected_key() {
         None if !is_software_intent => PhysicalKeyName::new(
             part.seal_name(),
             PKCS11_SEAL_TYPE,
@@ -273,7 +273,7 @@ impl SealConfig {
     pub fn former_keys(&self, part: &SealKey) -> Vec<PhysicalKeyName> {
         /// Bounds the list: the count comes from stored data.
         const MAX_REKEYS: u32 = 64;
-        if part.kept.is_none() {
+        if !part.is_software_key() {
             return Vec::new();
         }
         let rekeys = self.rekeys();
@@ -301,8 +301,7 @@ impl SealConfig {
 
                 // Another seal key wraps this part, so that key's physical keys count instead.
                 let blob = part
-                    .kept
-                    .as_ref()
+                    .protected_key()
                     .and_then(ProtectedSealKey::blob_if_wrapped_by_seal_key);
                 let parent_version = blob.and_then(|blob| wrapped_by(&blob));
                 if let Some(parent_version) = parent_version

@@ -117,7 +117,7 @@ pub fn seal_type(part: &SealKey) -> &'static str {
 /// Returns the name of the algorithm that `part` is used with.
 #[must_use]
 pub fn mechanism(part: &SealKey) -> &'static str {
-    if part.kept.is_some() {
+    if part.is_software_key() {
         "AES-256-GCM"
     } else if part.mechanism == Mechanism::RsaOaep && part.hmac_label.is_some() {
         "CKM_RSA_PKCS_OAEP with CKM_SHA256_HMAC"

@@ -24,7 +24,7 @@
 //!   every value. Nothing is written unwrapped.
 
 use std::{
-    sync::{Arc, Mutex as StdMutex, PoisonError, Weak},
+    sync::{Arc, Mutex as StdMutex, Weak},
     time::{Duration, Instant},
 };
 
@@ -37,9 +37,10 @@ pub use crate::slots::wrapped_by;
 use crate::{
     datakey::{DataKey, DataKeyPurpose},
     envelope::{self, EnvelopeBody, SealBlob},
-    error::HsmError,
+    error::{HsmError, misconfigured},
     seals::Hsm,
     slots,
+    sync::lock,
 };
 
 /// Maximum number of values encrypted under one data key.
@@ -122,9 +123,7 @@ impl SealWrapper {
     pub async fn wrap(&self, path: &str, barrier_ciphertext: &[u8]) -> Result<Vec<u8>, HsmError> {
         let (dek, prefix) = self.next_write_dek().await?;
         dek.encrypt(&prefix, DataKeyPurpose::SealWrap, path, barrier_ciphertext)
-            .ok_or_else(|| HsmError::Misconfigured {
-                why: "the value is too long to be wrapped".to_owned(),
-            })
+            .ok_or_else(|| misconfigured("the value is too long to be wrapped"))
     }
 
     /// Returns the barrier ciphertext in an envelope that was wrapped for the same `path`.
@@ -157,7 +156,9 @@ impl SealWrapper {
         path: &str,
         barrier_ciphertext: &[u8],
     ) -> Result<Vec<u8>, HsmError> {
-        self.hsm.wrap_core_by_any(path, barrier_ciphertext).await
+        self.hsm
+            .wrap_core_with_available_seals(path, barrier_ciphertext)
+            .await
     }
 
     /// Returns the barrier ciphertext in the output of [`SealWrapper::hsm_seal`] for the same
@@ -166,12 +167,12 @@ impl SealWrapper {
     /// # Errors
     /// `Rejected` when the value is damaged, was moved, or was wrapped by another method;
     /// `KeyUnknown`; or as any HSM call.
-    pub async fn hsm_open(&self, path: &str, sealed: &[u8]) -> Result<Bytes, HsmError> {
+    pub async fn hsm_open(&self, path: &str, encrypted: &[u8]) -> Result<Bytes, HsmError> {
         let cache_key = Sha256::new()
             .chain_update(Sha256::digest(path))
-            .chain_update(sealed);
+            .chain_update(encrypted);
         let fetch = async || {
-            let decrypted = self.hsm.unwrap_core(path, sealed).await?;
+            let decrypted = self.hsm.unwrap_core(path, encrypted).await?;
             // The content is barrier ciphertext, so it need not be wiped.
             Ok(Bytes::copy_from_slice(&decrypted))
         };
@@ -334,11 +335,7 @@ impl<T: Clone> UnwrapCacheEntry<T> {
             }
             let outcome = fetch().await;
             if let Err(error) = &outcome {
-                *self
-                    .last_failure
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner) =
-                    Some((Instant::now(), error.clone()));
+                *lock(&self.last_failure) = Some((Instant::now(), error.clone()));
             }
             outcome
         };
@@ -346,10 +343,7 @@ impl<T: Clone> UnwrapCacheEntry<T> {
     }
 
     fn recent_failure(&self, arrived: Instant) -> Option<HsmError> {
-        let last_failure = self
-            .last_failure
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let last_failure = lock(&self.last_failure);
         failure_since(last_failure.as_ref(), arrived)
     }
 }

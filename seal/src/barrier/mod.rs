@@ -16,7 +16,7 @@
 
 mod names;
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use zeroize::Zeroizing;
 
@@ -28,6 +28,7 @@ use crate::{
     keyring::{KeyTerm, Keyring, TERM_LIMIT},
     nonce::NonceGenerator,
     primitives::{Aes256Gcm, HmacSha256},
+    sync::{read_lock, write_lock},
 };
 
 #[doc(hidden)]
@@ -121,7 +122,7 @@ impl Barrier {
     /// one.
     pub fn replace_keyring(&self, keyring: Keyring) {
         let state = Arc::new(BarrierState::new(&keyring));
-        *self.inner.write().unwrap_or_else(PoisonError::into_inner) = state;
+        *write_lock(&self.inner) = state;
     }
 
     /// Returns the stored key of `path`, such as `logical/<mount>/app/db`. See `names` for the
@@ -240,7 +241,7 @@ impl Barrier {
     }
 
     fn inner(&self) -> Arc<BarrierState> {
-        let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
+        let inner = read_lock(&self.inner);
         Arc::clone(&inner)
     }
 }
@@ -279,10 +280,7 @@ impl BarrierState {
     }
 
     fn hmac_for(&self, purpose: &'static str) -> HmacSha256 {
-        let cache = self
-            .hmac_cache
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let cache = read_lock(&self.hmac_cache);
         if let Some((_, keyed)) = cache.iter().find(|(name, _)| *name == purpose) {
             return keyed.clone();
         }
@@ -294,10 +292,7 @@ impl BarrierState {
         ));
         let keyed = HmacSha256::new(key.as_slice());
 
-        let mut cache = self
-            .hmac_cache
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut cache = write_lock(&self.hmac_cache);
         if cache.iter().all(|(name, _)| *name != purpose) {
             cache.push((purpose, keyed.clone()));
         }

@@ -12,13 +12,14 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, PoisonError, RwLock},
+    sync::{Arc, RwLock},
 };
 
 use aes_siv::{KeyInit, siv::Aes256Siv};
 use zeroize::Zeroizing;
 
 use super::BarrierError;
+use crate::sync::{read_lock, write_lock};
 
 /// First byte of a plain core name.
 pub(crate) const CORE_KEY_TAG: u8 = 0x01;
@@ -159,10 +160,7 @@ impl NameCipher {
 
     /// Returns the encrypted prefix of `folder`, which must be validated.
     fn folder_prefix(&self, folder: &str) -> Result<Arc<[u8]>, BarrierError> {
-        let cache = self
-            .prefix_cache
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let cache = read_lock(&self.prefix_cache);
         if let Some(prefix) = cache.get(folder) {
             return Ok(Arc::clone(prefix));
         }
@@ -179,10 +177,7 @@ impl NameCipher {
         }
         let prefix: Arc<[u8]> = prefix.into();
 
-        let mut cache = self
-            .prefix_cache
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut cache = write_lock(&self.prefix_cache);
         if cache.len() >= MAX_CACHED_FOLDERS {
             cache.clear();
         }

@@ -54,7 +54,7 @@ pub(crate) struct ProtectedSealToken {
 impl ClientPin {
     /// Whether the PIN is known to be wrong without trying it, because the token belongs to a seal
     /// with a different PIN.
-    pub(crate) fn is_wrong_for(&self, slot: Slot, info: &TokenInfo) -> bool {
+    pub(crate) fn is_known_wrong_for(&self, slot: Slot, info: &TokenInfo) -> bool {
         self.seals
             .iter()
             .any(|seal| !seal.has_pin && seal.matches(slot, info))
@@ -67,7 +67,7 @@ impl ClientPin {
         slot: Slot,
         info: &TokenInfo,
     ) -> Option<&ProtectedSealToken> {
-        if self.is_wrong_for(slot, info) {
+        if self.is_known_wrong_for(slot, info) {
             return None;
         }
         self.seals.iter().find(|seal| seal.matches(slot, info))

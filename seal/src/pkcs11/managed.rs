@@ -166,7 +166,7 @@ impl ManagedKeyPool {
             .run_managed(
                 ManagedKeyOperation::Find {
                     name,
-                    wanted: key_type,
+                    key_type,
                     generate,
                 },
                 &[],
@@ -224,19 +224,19 @@ impl ManagedKeyPool {
     /// Decrypts the output of [`ManagedKeyPool::encrypt`].
     ///
     /// # Errors
-    /// As [`ManagedKeyPool::encrypt`]; `Rejected` if `sealed` or `associated_data` is not
+    /// As [`ManagedKeyPool::encrypt`]; `Rejected` if `encrypted` or `associated_data` is not
     /// authentic.
     pub async fn decrypt(
         &self,
         token: &ManagedKeyToken,
         pin: &str,
         (name, public): (ManagedKeyLabel, ManagedPublicKey),
-        sealed: &[u8],
+        encrypted: &[u8],
         associated_data: &[u8],
     ) -> Result<SecretBytes, HsmError> {
         let aad = aes::associated_data(associated_data);
         let operation = ManagedKeyOperation::Decrypt { name, public, aad };
-        self.run(token, pin, operation, sealed).await
+        self.run(token, pin, operation, encrypted).await
     }
 
     async fn run(

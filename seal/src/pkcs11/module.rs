@@ -37,7 +37,7 @@ pub(crate) struct Pkcs11Module {
     host: ModuleHost,
     direct_limiter: Arc<DirectWrapLimiter>,
     /// Set if this handle shares the connection of another handle, and pins no keys in it.
-    view: Option<Arc<UnpinnedKeyView>>,
+    unpinned_view: Option<Arc<UnpinnedKeyView>>,
 }
 
 /// The circumstances in which the successor of a seal key is planned.
@@ -80,15 +80,15 @@ impl Pkcs11Module {
             direct_limiter: Arc::new(DirectWrapLimiter::from_config(&config)),
             config,
             host,
-            view: None,
+            unpinned_view: None,
         })
     }
 
     /// Returns a handle to the same connection that has no keys open, and uses those that it opens
     /// without pinning them.
-    pub(crate) fn view(&self) -> Self {
+    pub(crate) fn unpinned_view(&self) -> Self {
         Self {
-            view: Some(Arc::default()),
+            unpinned_view: Some(Arc::default()),
             ..self.clone()
         }
     }
@@ -204,8 +204,8 @@ impl Pkcs11Module {
 
     /// Returns the versions of the keys that were found.
     pub(crate) fn found_versions(&self) -> Vec<u32> {
-        if let Some(view) = &self.view {
-            return view.found_versions();
+        if let Some(unpinned_view) = &self.unpinned_view {
+            return unpinned_view.found_versions();
         }
         let keys = match &self.host {
             ModuleHost::InProcess(local) => local.keys(),
@@ -227,8 +227,8 @@ impl Pkcs11Module {
         config: &SealConfig,
         search: KeySearch,
     ) -> Result<(), HsmError> {
-        if let Some(view) = &self.view {
-            return view.open(self, config).await;
+        if let Some(unpinned_view) = &self.unpinned_view {
+            return unpinned_view.open(self, config).await;
         }
         match &self.host {
             ModuleHost::InProcess(local) => local.open(config, search).await,
@@ -242,8 +242,8 @@ impl Pkcs11Module {
         T: Send + 'static,
         F: FnMut(&dyn SealCipher) -> Result<T, HsmFault> + Send + 'static,
     {
-        if let Some(view) = &self.view {
-            let config = view
+        if let Some(unpinned_view) = &self.unpinned_view {
+            let config = unpinned_view
                 .seal_config()
                 .ok_or_else(|| key_use.unknown_key_error())?;
             return self.with_unpinned_key(config, key_use, work).await;
@@ -272,7 +272,7 @@ impl Pkcs11Module {
     }
 
     pub(crate) async fn shutdown(&self) {
-        if self.view.is_some() {
+        if self.unpinned_view.is_some() {
             return;
         }
         match &self.host {

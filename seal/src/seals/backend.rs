@@ -7,7 +7,7 @@
 //!   unavailable when the other seals opened new records.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
+    sync::{Arc, Mutex, MutexGuard, RwLock},
     time::Instant,
 };
 
@@ -20,6 +20,7 @@ use crate::{
         protector::{KeyProtector, RemoteKey, StaticKey},
         soft::{self, SoftwareKeys},
     },
+    sync::lock,
 };
 
 /// The kinds of seal that can protect the seal key.
@@ -86,7 +87,7 @@ pub(super) enum SealKeyLocation {
 /// Options for the search for keys in an HSM.
 #[derive(Clone, Copy)]
 pub(super) struct KeySearchOptions {
-    pub(super) when: KeySearch,
+    pub(super) mode: KeySearch,
     /// Succeed even if the active key is missing.
     pub(super) allow_missing_active: bool,
 }
@@ -145,7 +146,7 @@ impl SealBackend {
     /// Whether this seal owns `part` and, for a software key, is configured with the key that
     /// protects it.
     pub(super) fn may_open(&self, part: &SealKey) -> bool {
-        let protected = self.protector().zip(part.kept.as_ref());
+        let protected = self.protector().zip(part.protected_key());
         self.owns(part)
             && protected.is_none_or(|(protector, protected)| protector.may_open(protected))
     }
@@ -162,7 +163,7 @@ impl SealBackend {
     }
 
     fn pinned(&self) -> MutexGuard<'_, Vec<Option<String>>> {
-        self.pinned.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.pinned)
     }
 
     /// Opens this seal's parts of `config`: pins them in its HSM, or decrypts them into
@@ -225,7 +226,7 @@ impl SealBackend {
         self.pinned()
             .retain(|fingerprint| new_fingerprints.contains(fingerprint));
 
-        let outcome = module.open(&seal_keys, search.when).await;
+        let outcome = module.open(&seal_keys, search.mode).await;
         match &outcome {
             Ok(()) => *self.pinned() = new_fingerprints,
             Err(HsmError::Timeout) => {}

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a node accepts the key only if its configuration enables break-glass mode.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 
@@ -11,6 +11,7 @@ use crate::{
     config::{BreakGlass, SealConfig, ShareConfig},
     error::HsmError,
     software::break_glass::BreakGlassKey,
+    sync::{read_lock, write_lock},
 };
 
 /// The path to which the wrapped *recipient* is bound: the keys with which nodes encrypt for the
@@ -58,20 +59,12 @@ impl Hsm {
     }
 
     pub(super) fn break_glass_key(&self, config: &SealConfig) -> Option<Arc<BreakGlassKey>> {
-        let provided = self
-            .0
-            .break_glass_key
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let provided = read_lock(&self.0.break_glass_key);
         provided.clone().filter(|key| key.belongs_to(config))
     }
 
     pub(super) fn set_break_glass_key(&self, key: Option<BreakGlassKey>) {
-        *self
-            .0
-            .break_glass_key
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = key.map(Arc::new);
+        *write_lock(&self.0.break_glass_key) = key.map(Arc::new);
         self.0.keys_or_seals_changed.send_replace(());
     }
 }

@@ -270,7 +270,7 @@ impl Hsm {
     /// time of that use.
     ///
     /// # Errors
-    /// As [`Hsm::wrap_core_by`].
+    /// As [`Hsm::wrap_core_with_key_version`].
     pub async fn rewrap_older_keys(
         &self,
         config: &SealConfig,
@@ -286,7 +286,7 @@ impl Hsm {
                 continue;
             };
             let blob = self
-                .wrap_core_by(version, PROTECTED_KEY_PATH, key.bytes())
+                .wrap_core_with_key_version(version, PROTECTED_KEY_PATH, key.bytes())
                 .await?;
             rewrapped.push(SealKey {
                 kept: Some(ProtectedSealKey {
@@ -308,7 +308,7 @@ impl Hsm {
             .and_then(|opened| opened.break_glass_recipient.clone());
         let recipient = recipient.ok_or_else(keys_not_loaded_error)?.to_bytes();
         let wrapped = self
-            .wrap_core_by(version, break_glass::RECIPIENT_PATH, &recipient)
+            .wrap_core_with_key_version(version, break_glass::RECIPIENT_PATH, &recipient)
             .await?;
         let used_ms = if self.has_break_glass_key(&config) {
             Some(now_ms)

@@ -15,7 +15,7 @@
 
 use std::{
     mem::discriminant,
-    sync::{Arc, PoisonError, RwLock},
+    sync::{Arc, RwLock},
     time::{Duration, Instant},
 };
 
@@ -25,13 +25,13 @@ use super::{
 };
 use crate::{
     config::{SealConfig, SealKey, seal_type_name},
-    error::{HsmError, misconfigured},
+    error::{HsmError, misconfigured, unavailable},
     needs::{SealKeyRequirements, Wrapping, physical_label},
     pkcs11::{config::HsmConfig, keys::find::KeySearch, module::Pkcs11Module},
     secret::SecretBytes,
     slots::wrapped_by,
     software::protector::{self, KeyProtector},
-    sync::lock,
+    sync::{lock, read_lock, write_lock},
 };
 
 /// How long a snapshot's unseal keys count as evidence that operators still have them.
@@ -77,7 +77,7 @@ impl SealKeyFailure {
 
     /// If the key was not found, returns the name of its seal, whose HSM may show it after a fresh
     /// C_Initialize.
-    fn seal_that_may_hide_key(&self) -> Option<&str> {
+    fn seal_to_reinitialize(&self) -> Option<&str> {
         if !self.error.is_key_absent() {
             return None;
         }
@@ -110,7 +110,7 @@ impl Hsm {
         let mut new_modules: Vec<(&str, Pkcs11Module)> = Vec::new();
         for name in failures
             .iter()
-            .filter_map(SealKeyFailure::seal_that_may_hide_key)
+            .filter_map(SealKeyFailure::seal_to_reinitialize)
         {
             if new_modules.iter().all(|(started, _)| *started != name)
                 && let Some(hsm_config) = reconnect(name)
@@ -209,10 +209,10 @@ impl Hsm {
     #[must_use]
     pub fn has_on_record(&self, part: &SealKey) -> bool {
         let is_same = |key_record: &SealKey| {
-            if part.kept.is_some() {
+            if part.is_software_key() {
                 return key_record.fingerprint == part.fingerprint;
             }
-            key_record.kept.is_none()
+            !key_record.is_software_key()
                 && key_record.seal_name() == part.seal_name()
                 && (&key_record.label, &key_record.cka_id) == (&part.label, &part.cka_id)
                 && (key_record.mechanism, &key_record.hmac_label)
@@ -253,7 +253,7 @@ impl Hsm {
                     SealKeyLocation::Hsm(
                         replacement
                             .map_or(module_in_use, |(_, module)| module)
-                            .view(),
+                            .unpinned_view(),
                     )
                 }
                 SealKeyLocation::Software(protector) => {
@@ -272,14 +272,14 @@ impl Hsm {
         });
 
         let detached = Self::from_backends(backends.collect(), self.0.is_break_glass_mode);
-        let break_glass = detached.0.break_glass_key.write();
-        *break_glass.unwrap_or_else(PoisonError::into_inner) = self.break_glass_key(config);
+        *write_lock(&detached.0.break_glass_key) = self.break_glass_key(config);
 
         // After a rekey the node may lack the new unseal keys, but its next start requires them
         // with or without the restore.
         if let Some(key) = config.active()
             && key.needs_unseal_keys()
-            && active_key.is_some_and(|active_key| active_key.kept == key.kept)
+            && active_key
+                .is_some_and(|active_key| active_key.protected_key() == key.protected_key())
         {
             self.copy_software_key(key, &detached);
         }
@@ -298,14 +298,11 @@ impl Hsm {
             return Arc::clone(protector);
         };
 
-        let unseal_key = unseal_key
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let unseal_key = read_lock(unseal_key).clone();
         let opened = self.opened();
         let active_key = opened.as_ref().and_then(|opened| opened.config.active());
         let is_unlocked = |key_record: &SealKey| {
-            let protected = key_record.kept.as_ref();
+            let protected = key_record.protected_key();
             protected.is_some_and(|protected| !protector.is_locked(key_record.version, protected))
         };
         let is_current = unseal_key.is_some() && active_key.is_none_or(is_unlocked);
@@ -445,9 +442,7 @@ fn unexplained_failure(config: &SealConfig, wrapping: Wrapping) -> SealKeyFailur
     } else if wrapping.break_glass && wrapping.keys(config).is_empty() {
         misconfigured("some values can be decrypted only with the break-glass key; set break_glass")
     } else {
-        HsmError::Unavailable {
-            why: "the seal key could not be loaded; try again".to_owned(),
-        }
+        unavailable("the seal key could not be loaded; try again")
     };
     SealKeyFailure {
         version,
@@ -459,7 +454,6 @@ fn unexplained_failure(config: &SealConfig, wrapping: Wrapping) -> SealKeyFailur
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::unavailable;
 
     fn failure(version: u32, error: HsmError) -> SealKeyFailure {
         SealKeyFailure {

@@ -46,7 +46,8 @@ impl Hsm {
             return false;
         };
         let was_searched = |backend: SealBackend, part: &SealKey| {
-            part.kept.is_some() || (backend.health() == SealHealth::Ok && backend.has_pinned(part))
+            part.is_software_key()
+                || (backend.health() == SealHealth::Ok && backend.has_pinned(part))
         };
         wrapping.parts(&opened.config).all(|part| {
             let backend = self.backend_for(part).ok();

@@ -29,7 +29,7 @@ impl SealKey {
     pub fn direct_unsupported_reason(&self) -> Option<String> {
         self.parts().find_map(|part| {
             let name = part.seal_name();
-            if part.kept.is_some() {
+            if part.is_software_key() {
                 Some(format!(
                     "the seal `{name}` is not an HSM, so its key is in the server's memory"
                 ))
@@ -127,7 +127,7 @@ impl Hsm {
         let mut attempts = Vec::new();
         // Skip software keys, which never encrypt direct values.
         let filled = self.filled_slots(key, &slots).into_iter();
-        for (part, slot) in filled.filter(|(part, _)| part.kept.is_none()) {
+        for (part, slot) in filled.filter(|(part, _)| !part.is_software_key()) {
             let attempt = async move {
                 let (id, chunks) = direct::parse(slot).ok_or(HsmError::Rejected)?;
                 let decrypted = self.map_chunks(

@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, PoisonError, RwLock, atomic::AtomicBool},
+    sync::{Arc, RwLock, atomic::AtomicBool},
 };
 
 use tokio::sync::{Mutex, watch};
@@ -18,6 +18,7 @@ use crate::{
         protector::{KeyProtector, StaticKey},
         soft::SoftwareKeys,
     },
+    sync::read_lock,
 };
 
 /// A handle to the seal keys, which all its clones share. An HSM's supervisor exits when the last
@@ -181,13 +182,7 @@ impl Hsm {
     }
 
     pub(super) fn backends(&self) -> Arc<[SealBackend]> {
-        Arc::clone(
-            &self
-                .0
-                .backends
-                .read()
-                .unwrap_or_else(PoisonError::into_inner),
-        )
+        Arc::clone(&read_lock(&self.0.backends))
     }
 
     pub(super) fn enabled_backends(&self) -> Vec<SealBackend> {

@@ -9,7 +9,7 @@
 //! - A cluster with a break-glass key is not open until its *recipient*, the keys that encrypt for
 //!   it, is decrypted. So nothing is ever wrapped without the break-glass slot.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use futures_util::{
@@ -33,7 +33,7 @@ use crate::{
         protector::{self, PROTECTED_KEY_PATH},
         soft,
     },
-    sync::lock,
+    sync::{lock, read_lock, write_lock},
 };
 
 impl Hsm {
@@ -120,7 +120,7 @@ impl Hsm {
 
     /// Tests whether each seal of `config`, which must be open, can use its part of the active key,
     /// as it must at startup. Returns the outcomes by seal name.
-    pub async fn try_seals<'a>(
+    pub async fn prove_each_seal<'a>(
         &'a self,
         config: &'a SealConfig,
     ) -> Vec<(&'a str, Result<(), HsmError>)> {
@@ -134,7 +134,7 @@ impl Hsm {
     ///
     /// # Errors
     /// The combined errors of all seals.
-    pub async fn try_any_seal(&self, config: &SealConfig) -> Result<(), HsmError> {
+    pub async fn prove_any_seal(&self, config: &SealConfig) -> Result<(), HsmError> {
         race::first_success(self.active_part_proofs(config)).await
     }
 
@@ -178,7 +178,7 @@ impl Hsm {
 
     /// Resolves when `config` can be opened: an HSM is logged in and has proved any pinned keys, or
     /// operators have submitted their key. Cancel safe.
-    pub async fn ready_for(&self, config: &SealConfig) {
+    pub async fn wait_until_openable(&self, config: &SealConfig) {
         loop {
             let mut state_changes = self.0.keys_or_seals_changed.subscribe();
             // `changed` fails only when the sender is dropped, and this handle keeps the senders
@@ -249,20 +249,13 @@ impl Hsm {
     }
 
     pub(super) fn opened(&self) -> Option<Arc<OpenedSealKeys>> {
-        self.0
-            .opened
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.0.opened)
             .clone()
             .filter(|opened| self.may_use(&opened.config))
     }
 
     fn set_opened(&self, opened: Option<OpenedSealKeys>) {
-        *self
-            .0
-            .opened
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = opened.map(Arc::new);
+        *write_lock(&self.0.opened) = opened.map(Arc::new);
     }
 
     /// Returns the configured seal that can use `part`.
@@ -276,7 +269,7 @@ impl Hsm {
 
     /// Whether `part` is in memory, or was found in its HSM.
     pub(super) fn has_part(&self, part: &SealKey) -> bool {
-        if part.kept.is_some() {
+        if part.is_software_key() {
             return self.0.software_keys.get(part).is_some();
         }
         let versions = self
@@ -291,7 +284,7 @@ impl Hsm {
             return Some(SealHealth::Ok);
         }
         let backend = self.backend_for(part).ok()?;
-        let protected = backend.protector().zip(part.kept.as_ref());
+        let protected = backend.protector().zip(part.protected_key());
         let is_locked = protected
             .is_some_and(|(protector, protected)| protector.is_locked(part.version, protected));
         Some(if is_locked {
@@ -313,22 +306,22 @@ impl Hsm {
         config.active_parts().map(proof).collect()
     }
 
-    pub(super) fn search_options(&self, config: &SealConfig, when: KeySearch) -> KeySearchOptions {
+    pub(super) fn search_options(&self, config: &SealConfig, mode: KeySearch) -> KeySearchOptions {
         // In break-glass mode, a new HSM may have replaced the one that held the active key.
         let allow_missing_active = self.has_break_glass_key(config);
         KeySearchOptions {
-            when,
+            mode,
             allow_missing_active,
         }
     }
 
-    async fn open_config(&self, config: &SealConfig, when: KeySearch) -> Result<(), HsmError> {
+    async fn open_config(&self, config: &SealConfig, mode: KeySearch) -> Result<(), HsmError> {
         config.validate()?;
         if self.awaits_break_glass(config).is_some() {
             return Err(HsmError::Locked);
         }
         let _guard = self.0.pinning_lock.lock().await;
-        self.open_backends(config, self.search_options(config, when))
+        self.open_backends(config, self.search_options(config, mode))
             .await?;
         let recipient = self.open_break_glass_recipient(config).await?;
         self.open_older_keys(config).await;
@@ -410,8 +403,7 @@ impl Hsm {
         missing.sort_by_key(|part| std::cmp::Reverse(part.version));
         for part in missing {
             let Some(blob) = part
-                .kept
-                .as_ref()
+                .protected_key()
                 .and_then(ProtectedSealKey::blob_if_wrapped_by_seal_key)
             else {
                 continue;
@@ -439,7 +431,7 @@ impl Hsm {
 pub(super) fn seal_not_configured_error(part: &SealKey) -> HsmError {
     let kind = seal_type_name(part.protector_kind());
     let name = part.seal_name();
-    misconfigured(match &part.kept {
+    misconfigured(match part.protected_key() {
         None => format!(
             "the cluster's seal key `{}` is in an HSM, and the configuration has no seal \
              \"{kind}\" with the name `{name}`",

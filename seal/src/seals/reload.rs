@@ -10,7 +10,7 @@
 //! - A node whose keys are open never switches to a set of seals that could not unseal it.
 
 use std::{
-    sync::{Arc, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -25,6 +25,7 @@ use crate::{
     config::{KeyProtectorKind, SealConfig},
     error::{HsmError, SealHealth, misconfigured},
     pkcs11::keys::find::KeySearch,
+    sync::write_lock,
 };
 
 /// How long a new HSM may take to log in.
@@ -101,11 +102,7 @@ impl Hsm {
 
         // The operators' consent applied only to the previously configured seals.
         self.0.is_migration_allowed.store(false, Ordering::Relaxed);
-        *self
-            .0
-            .backends
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = Arc::from(new_backends);
+        *write_lock(&self.0.backends) = Arc::from(new_backends);
         self.0.keys_or_seals_changed.send_replace(());
         Ok(())
     }

@@ -64,7 +64,7 @@ impl Hsm {
     pub fn lacks_unseal_key(&self, config: &SealConfig) -> bool {
         config.active_parts().any(|part| {
             self.backend_for(part).is_ok_and(|backend| {
-                let protected = backend.protector().zip(part.kept.as_ref());
+                let protected = backend.protector().zip(part.protected_key());
                 protected.is_some_and(|(protector, protected)| {
                     protector.is_locked(part.version, protected)
                 })

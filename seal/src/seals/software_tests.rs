@@ -112,7 +112,7 @@ async fn operators_open_and_lock() {
         assert_eq!(hsm.health_for(Some(&config)), SealHealth::Locked);
         let waits = hsm.clone();
         let wanted = config.clone();
-        let ready = tokio::spawn(async move { waits.ready_for(&wanted).await });
+        let ready = tokio::spawn(async move { waits.wait_until_openable(&wanted).await });
         hsm.unlock(&config, b"the key").unwrap();
         ready.await.unwrap();
         hsm.open(&config).await.unwrap();
@@ -179,6 +179,6 @@ async fn a_key_that_is_kept_in_another_way_is_the_same_key() {
     ] {
         hsm.open(&after).await.unwrap();
         assert_eq!(&*hsm.unwrap_core("core/x", &blob).await.unwrap(), b"value");
-        assert_eq!(hsm.try_any_seal(&after).await.is_ok(), could_restart);
+        assert_eq!(hsm.prove_any_seal(&after).await.is_ok(), could_restart);
     }
 }

@@ -86,13 +86,16 @@ async fn a_seal_that_is_away_is_left_out_and_fetched_later() {
     let only_remote = opened(vec![remote(&server)], &config).await;
     server.0.store(true, Ordering::SeqCst);
     // Its key is in memory, and would not be after a restart.
-    assert!(only_remote.try_any_seal(&config).await.is_err());
+    assert!(only_remote.prove_any_seal(&config).await.is_err());
 
     let hsm = opened(vec![remote(&server), in_file(1)], &config).await;
     assert_eq!(hsm.unavailable_seals(&config), ["transit"]);
-    hsm.try_any_seal(&config).await.unwrap();
+    hsm.prove_any_seal(&config).await.unwrap();
     assert!(hsm.wrap_core("p", b"value").await.is_err());
-    let partial = hsm.wrap_core_by_any("p", b"value").await.unwrap();
+    let partial = hsm
+        .wrap_core_with_available_seals("p", b"value")
+        .await
+        .unwrap();
     assert!(is_partial(&partial));
     // Not "damaged": nobody may give it up.
     assert_ne!(

@@ -5,9 +5,9 @@
 //! or of `slots` if several can. Unwrapping reverses this.
 //!
 //! Invariants
-//! - [`Hsm::wrap_core`] and [`Hsm::wrap_core_by`] wrap with all seals or not at all. The other
-//!   methods wrap with the seals that respond, and the result shows whether any is missing
-//!   ([`is_partial`](crate::wrap::is_partial)).
+//! - [`Hsm::wrap_core`] and [`Hsm::wrap_core_with_key_version`] wrap with all seals or not at all.
+//!   The other methods wrap with the seals that respond, and the result shows whether any is
+//!   missing ([`is_partial`](crate::wrap::is_partial)).
 
 use std::{sync::Arc, time::Instant};
 
@@ -56,7 +56,7 @@ impl Hsm {
     ///
     /// # Errors
     /// As [`Hsm::wrap_core`], if no seal succeeds.
-    pub async fn wrap_core_by_any(
+    pub async fn wrap_core_with_available_seals(
         &self,
         path: &str,
         plaintext: &[u8],
@@ -65,12 +65,12 @@ impl Hsm {
             .await
     }
 
-    /// Like [`Hsm::wrap_core_by_any`], but with the key of `version`, which may no longer be
-    /// active.
+    /// Like [`Hsm::wrap_core_with_available_seals`], but with the key of `version`, which may no
+    /// longer be active.
     ///
     /// # Errors
-    /// As [`Hsm::wrap_core_by_any`], and `KeyUnknown`.
-    pub async fn wrap_core_by_any_of(
+    /// As [`Hsm::wrap_core_with_available_seals`], and `KeyUnknown`.
+    pub async fn wrap_core_with_available_seals_and_key_version(
         &self,
         version: u32,
         path: &str,
@@ -84,7 +84,7 @@ impl Hsm {
     ///
     /// # Errors
     /// As [`Hsm::wrap_core`], and `KeyUnknown`.
-    pub async fn wrap_core_by(
+    pub async fn wrap_core_with_key_version(
         &self,
         version: u32,
         path: &str,
@@ -336,7 +336,7 @@ impl Hsm {
     {
         let key_use = key_use(part.version);
         let started = Instant::now();
-        let outcome = if part.kept.is_some() {
+        let outcome = if part.is_software_key() {
             let key = self
                 .0
                 .software_keys

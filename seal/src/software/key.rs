@@ -54,8 +54,8 @@ impl SealCipher for SoftwareKey {
 
     fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<SealCiphertext, HsmFault> {
         let nonce = || NonceGenerator::for_key(self.bytes()).generate(&[aad, plaintext]);
-        let sealed = self.cipher().encrypt(&[], nonce, aad, plaintext);
-        let parts = sealed
+        let encrypted = self.cipher().encrypt(&[], nonce, aad, plaintext);
+        let parts = encrypted
             .as_ref()
             .and_then(|bytes| bytes.split_at_checked(GCM_IV_LEN));
         let (iv, ciphertext) = parts.ok_or_else(|| blob::unexpected_length("core parameter"))?;
@@ -66,9 +66,13 @@ impl SealCipher for SoftwareKey {
         })
     }
 
-    fn decrypt(&self, aad: &[u8], sealed: SealCiphertextRef<'_>) -> Result<SecretBytes, HsmFault> {
-        let iv: [u8; GCM_IV_LEN] = sealed.iv.try_into().map_err(|_| HsmError::Rejected)?;
-        let parts = sealed.ciphertext.split_last_chunk();
+    fn decrypt(
+        &self,
+        aad: &[u8],
+        encrypted: SealCiphertextRef<'_>,
+    ) -> Result<SecretBytes, HsmFault> {
+        let iv: [u8; GCM_IV_LEN] = encrypted.iv.try_into().map_err(|_| HsmError::Rejected)?;
+        let parts = encrypted.ciphertext.split_last_chunk();
         let (ciphertext, tag) = parts.ok_or(HsmError::Rejected)?;
         let plaintext = self.cipher().decrypt(&iv, aad, ciphertext, tag);
         Ok(plaintext.ok_or(HsmError::Rejected)?.into())

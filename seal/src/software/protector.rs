@@ -13,7 +13,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, PoisonError, RwLock},
+    sync::{Arc, RwLock},
 };
 
 use async_trait::async_trait;
@@ -28,6 +28,7 @@ use crate::{
     error::{HsmError, into_hsm_error, misconfigured},
     hmac_sha256,
     secret::SecretBytes,
+    sync::{read_lock, write_lock},
 };
 
 /// The path to which an encrypted seal key is bound.
@@ -239,7 +240,7 @@ impl KeyProtector {
     pub(crate) fn set_unseal_key(&self, key: &[u8]) {
         if let Self::Shamir(unseal_key) = self {
             let derived = Arc::new(derive_wrapping_key(key));
-            *unseal_key.write().unwrap_or_else(PoisonError::into_inner) = Some(derived);
+            *write_lock(unseal_key) = Some(derived);
         }
     }
 
@@ -256,7 +257,7 @@ impl KeyProtector {
     /// Wipes the unseal key.
     pub(crate) fn clear_unseal_key(&self) {
         if let Self::Shamir(unseal_key) = self {
-            *unseal_key.write().unwrap_or_else(PoisonError::into_inner) = None;
+            *write_lock(unseal_key) = None;
         }
     }
 
@@ -275,7 +276,7 @@ impl KeyProtector {
 /// Whether `key`, combined from operators' shares, decrypts the seal key of `record`.
 pub(crate) fn is_unseal_key_for(key: &[u8], record: &SealKey) -> bool {
     let wrapping_key = Arc::new(derive_wrapping_key(key));
-    let protected = record.kept.as_ref();
+    let protected = record.protected_key();
     let protected = protected.filter(|protected| protected.by == KeyProtectorKind::Shares);
     let decrypted = protected
         .and_then(|protected| decrypt_seal_key(&wrapping_key, record.version, protected).ok());
@@ -325,7 +326,7 @@ fn decrypt_seal_key(
 fn require_unseal_key(
     unseal_key: &RwLock<Option<SharedKeyBytes>>,
 ) -> Result<SharedKeyBytes, HsmError> {
-    let unseal_key = unseal_key.read().unwrap_or_else(PoisonError::into_inner);
+    let unseal_key = read_lock(unseal_key);
     unseal_key.clone().ok_or(HsmError::Locked)
 }
 

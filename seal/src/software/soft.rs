@@ -7,7 +7,7 @@
 //! - A key is identified by its canary, never by its ID alone.
 //! - Keys are wiped on drop and never appear in a message.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use super::{
     key::SoftwareKey,
@@ -20,6 +20,7 @@ use crate::{
     mechanism::Mechanism,
     physical::UNSEAL_KEY_LABEL,
     secret::random_array,
+    sync::{read_lock, write_lock},
 };
 
 /// The decrypted keys, each with the fingerprint of its record.
@@ -57,7 +58,7 @@ impl SoftwareKeys {
     /// Returns the key of `record` if it is in memory, even if the record has since been rewrapped
     /// by another protector.
     pub(crate) fn get(&self, record: &SealKey) -> Option<SoftwareKey> {
-        let opened = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let opened = read_lock(&self.0);
         let entry = opened.iter().find(|(fingerprint, key)| {
             *fingerprint == record.fingerprint && key.version == record.version
         });
@@ -66,23 +67,20 @@ impl SoftwareKeys {
 
     /// Adds `key`, which must have decrypted the canary of `record`.
     pub(crate) fn add(&self, record: &SealKey, key: SoftwareKey) {
-        let mut opened = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut opened = write_lock(&self.0);
         opened.push((record.fingerprint.clone(), key));
     }
 
     /// Drops the keys that are not in `config`.
     pub(crate) fn retain_configured(&self, config: &SealConfig) {
-        let mut opened = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut opened = write_lock(&self.0);
         opened
             .retain(|(fingerprint, _)| config.parts().any(|part| part.fingerprint == *fingerprint));
     }
 
     /// Drops all keys, after which nothing can be encrypted or decrypted.
     pub(crate) fn clear(&self) {
-        self.0
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clear();
+        write_lock(&self.0).clear();
     }
 
     /// Returns `record` rewrapped by the current key of `protector`, or `None` if it already uses
@@ -94,8 +92,7 @@ impl SoftwareKeys {
     ) -> Result<Option<SealKey>, HsmError> {
         let id = protector.current_key_id()?;
         let is_current = record
-            .kept
-            .as_ref()
+            .protected_key()
             .is_some_and(|protected| protected.is_named(&id));
         if is_current {
             return Ok(None);
@@ -182,7 +179,7 @@ pub(crate) async fn decrypt_and_prove(
     protector: &KeyProtector,
     record: &SealKey,
 ) -> Result<SoftwareKey, HsmError> {
-    let protected = record.kept.as_ref().ok_or(HsmError::Rejected)?;
+    let protected = record.protected_key().ok_or(HsmError::Rejected)?;
     prove_by_canary(record, protector.decrypt_key(record, protected).await)
 }
 
@@ -201,7 +198,7 @@ pub(crate) fn prove_by_canary(
     });
     match proved {
         Err(HsmError::Rejected) => {
-            let name = match &record.kept {
+            let name = match record.protected_key() {
                 Some(protected) if !protected.id.is_empty() => &protected.id,
                 Some(_) | None => &record.label,
             };

@@ -116,7 +116,7 @@ impl IsolatedModule {
             KEYGEN_DEADLINE_FACTOR,
             HelperRequest::Open {
                 keys,
-                again: search == KeySearch::Always,
+                search_even_if_pinned: search == KeySearch::Always,
             },
         )
         .await
@@ -196,7 +196,7 @@ impl IsolatedModule {
     }
 
     pub(crate) async fn reinitialize_on_next_open(&self) -> Result<(), HsmError> {
-        self.send_request(1, HelperRequest::MarkStale)
+        self.send_request(1, HelperRequest::ReinitializeOnNextOpen)
             .await
             .map(drop)
     }
@@ -309,20 +309,24 @@ impl SealCipher for HelperCipher<'_> {
             is_chunk: matches!(self.key_use, SealKeyUse::EncryptChunk(_)),
             aad: aad.to_vec(),
         };
-        let (HelperResponse::Sealed(sealed), _) =
+        let (HelperResponse::Encrypted(encrypted), _) =
             self.link.send_request(&request, plaintext, self.deadline)?
         else {
             return Err(unexpected_response().into());
         };
-        Ok(sealed)
+        Ok(encrypted)
     }
 
-    fn decrypt(&self, aad: &[u8], sealed: SealCiphertextRef<'_>) -> Result<SecretBytes, HsmFault> {
+    fn decrypt(
+        &self,
+        aad: &[u8],
+        encrypted: SealCiphertextRef<'_>,
+    ) -> Result<SecretBytes, HsmFault> {
         let request = HelperRequest::Decrypt {
             unpinned: self.unpinned_records.clone(),
             version: self.key.version,
             aad: aad.to_vec(),
-            sealed: sealed.to_owned(),
+            encrypted: encrypted.to_owned(),
         };
         let (HelperResponse::Plaintext, plaintext) =
             self.link.send_request(&request, &[], self.deadline)?

@@ -73,7 +73,7 @@ pub fn serve() -> io::Result<()> {
                 node.send_status(&module);
             }
             node.send(
-                || HelperMessage::Answer(id, response),
+                || HelperMessage::Response(id, response),
                 secret.as_deref().unwrap_or_default(),
             );
         });
@@ -131,8 +131,11 @@ async fn handle_request(
             let output = module.run_managed(operation, secret).await?;
             return Ok((HelperResponse::Managed, Some(output)));
         }
-        HelperRequest::Open { keys, again } => {
-            let search = if again {
+        HelperRequest::Open {
+            keys,
+            search_even_if_pinned,
+        } => {
+            let search = if search_even_if_pinned {
                 KeySearch::Always
             } else {
                 KeySearch::UnlessPinned
@@ -143,7 +146,7 @@ async fn handle_request(
         HelperRequest::Attributes(version) => {
             HelperResponse::Attributes(module.attributes(version).await?)
         }
-        HelperRequest::MarkStale => {
+        HelperRequest::ReinitializeOnNextOpen => {
             module.reinitialize_on_next_open();
             HelperResponse::Done
         }
@@ -162,19 +165,19 @@ async fn handle_request(
             } else {
                 SealKeyUse::Encrypt(version)
             };
-            let sealed = with_key(module, unpinned, key_use, move |key| {
+            let encrypted = with_key(module, unpinned, key_use, move |key| {
                 key.encrypt(&aad, &secret)
             });
-            HelperResponse::Sealed(sealed.await?)
+            HelperResponse::Encrypted(encrypted.await?)
         }
         HelperRequest::Decrypt {
             unpinned,
             version,
             aad,
-            sealed,
+            encrypted,
         } => {
             let plaintext = with_key(module, unpinned, SealKeyUse::Decrypt(version), move |key| {
-                key.decrypt(&aad, sealed.as_ref())
+                key.decrypt(&aad, encrypted.as_ref())
             });
             return Ok((HelperResponse::Plaintext, Some(plaintext.await?)));
         }
@@ -211,7 +214,7 @@ async fn heartbeat(module: InProcessModule, node: Arc<NodeSocket>, max_memory_by
         was_connected |= *health.borrow_and_update() == SealHealth::Ok;
         node.send_status(&module);
         if let Some(reason) = restart_reason(&module, was_connected, max_memory_bytes) {
-            node.send(|| HelperMessage::Unfit(reason.to_owned()), &[]);
+            node.send(|| HelperMessage::RestartRequired(reason.to_owned()), &[]);
         }
         // Report again after a health change or after the interval, whichever comes first.
         let _ = tokio::time::timeout(HEARTBEAT_INTERVAL, health.changed()).await;

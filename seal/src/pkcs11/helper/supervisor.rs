@@ -240,7 +240,7 @@ impl HelperLink {
                         self.set_health(health);
                     }
                 }
-                Ok((HelperMessage::Answer(id, response), secret)) => {
+                Ok((HelperMessage::Response(id, response), secret)) => {
                     let mut state = lock(&self.state);
                     if let Ok(HelperResponse::Opened(keys)) = &response {
                         state.pinned_records = Some(keys.clone());
@@ -251,7 +251,7 @@ impl HelperLink {
                     }
                 }
                 Ok((HelperMessage::Seed, seed)) => entropy::add_seed(&seed),
-                Ok((HelperMessage::Unfit(reason), _)) => return reason,
+                Ok((HelperMessage::RestartRequired(reason), _)) => return reason,
                 Err(error) => break error.kind(),
             }
         };

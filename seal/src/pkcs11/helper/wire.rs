@@ -62,10 +62,10 @@ pub(super) enum HelperRequest {
     Open {
         keys: ModuleKeyRecords,
         /// Search for the keys even if they are already pinned.
-        again: bool,
+        search_even_if_pinned: bool,
     },
     /// Makes the next `Open` call C_Finalize and C_Initialize first.
-    MarkStale,
+    ReinitializeOnNextOpen,
     /// Reads the attributes of the pinned key with this version.
     Attributes(u32),
     /// Locates a key that is not pinned, and checks its canary.
@@ -86,7 +86,7 @@ pub(super) enum HelperRequest {
         unpinned: Option<ModuleKeyRecords>,
         version: u32,
         aad: Vec<u8>,
-        sealed: SealCiphertext,
+        encrypted: SealCiphertext,
     },
 }
 
@@ -98,7 +98,7 @@ pub(super) enum HelperResponse {
     Done,
     Attributes(SealKeyAttributes),
     /// The result of `Encrypt`.
-    Sealed(SealCiphertext),
+    Encrypted(SealCiphertext),
     /// The frame's secret is the output.
     Managed,
     /// The frame's secret is the plaintext.
@@ -117,11 +117,11 @@ pub(super) enum HelperMessage {
         failed_proof: bool,
     },
     /// The response to the request with this ID.
-    Answer(u64, Result<HelperResponse, HsmError>),
+    Response(u64, Result<HelperResponse, HsmError>),
     /// The frame's secret is a random seed from the HSM.
     Seed,
     /// The helper must be replaced, for the given reason.
-    Unfit(String),
+    RestartRequired(String),
 }
 
 pub(super) fn encode(message: &impl Serialize, secret: &[u8]) -> io::Result<SecretBytes> {

@@ -1,12 +1,15 @@
 //! A logged-in PKCS#11 context (the library's state from C_Initialize to C_Finalize) with the
 //! cluster's keys.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use cryptoki::{context::Pkcs11, error::Error as Pkcs11Error, session::Session, slot::Slot};
 
 use super::crypto::KeyHandles;
-use crate::config::{SealKey, SealKeyState};
+use crate::{
+    config::{SealKey, SealKeyState},
+    sync::lock,
+};
 
 /// A logged-in context, and the cluster's keys in it once they are known.
 pub(crate) struct HsmConnection {
@@ -62,8 +65,8 @@ impl HsmConnection {
 
     /// Takes [`HsmConnection::call_lock`], if there is one.
     pub(crate) fn acquire_call_lock(&self) -> Option<MutexGuard<'_, ()>> {
-        let lock = self.call_lock.as_ref()?;
-        Some(lock.lock().unwrap_or_else(PoisonError::into_inner))
+        let mutex = self.call_lock.as_ref()?;
+        Some(lock(mutex))
     }
 
     pub(crate) fn key(&self, version: u32) -> Option<&ResolvedSealKey> {

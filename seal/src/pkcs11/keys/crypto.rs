@@ -96,11 +96,8 @@ impl KeyHandles {
     }
 
     fn hmac(&self) -> Result<ObjectHandle, HsmFault> {
-        self.hmac.ok_or_else(|| {
-            HsmFault::Final(HsmError::Misconfigured {
-                why: "the CBC key has no HMAC key".to_owned(),
-            })
-        })
+        self.hmac
+            .ok_or_else(|| misconfigured_fault("the CBC key has no HMAC key".to_owned()))
     }
 }
 
@@ -127,8 +124,12 @@ impl SealCipher for SessionCipher<'_> {
         encrypt(self.session, self.key, aad, plaintext)
     }
 
-    fn decrypt(&self, aad: &[u8], sealed: SealCiphertextRef<'_>) -> Result<SecretBytes, HsmFault> {
-        decrypt(self.session, self.key, aad, sealed)
+    fn decrypt(
+        &self,
+        aad: &[u8],
+        encrypted: SealCiphertextRef<'_>,
+    ) -> Result<SecretBytes, HsmFault> {
+        decrypt(self.session, self.key, aad, encrypted)
     }
 }
 
@@ -201,39 +202,39 @@ fn decrypt(
     session: &Session,
     key: &KeyHandles,
     aad: &[u8],
-    sealed: SealCiphertextRef<'_>,
+    encrypted: SealCiphertextRef<'_>,
 ) -> Result<SecretBytes, HsmFault> {
     let plaintext = match key.mechanism {
         Mechanism::AesGcm => {
-            if !matches!(sealed.iv.len(), GCM_IV_LEN | LONG_GCM_IV_LEN) {
+            if !matches!(encrypted.iv.len(), GCM_IV_LEN | LONG_GCM_IV_LEN) {
                 return Err(HsmError::Rejected.into());
             }
-            let mut iv = sealed.iv.to_vec();
+            let mut iv = encrypted.iv.to_vec();
             let params = GcmParams::new(&mut iv, aad, TAG_BITS.into())?;
             let mechanism = Pkcs11Mechanism::AesGcm(params);
-            session.decrypt(&mechanism, key.decrypt, sealed.ciphertext)?
+            session.decrypt(&mechanism, key.decrypt, encrypted.ciphertext)?
         }
         Mechanism::AesCbcPadHmac => {
-            let iv: [u8; CBC_IV_LEN] = sealed.iv.try_into().map_err(|_| HsmError::Rejected)?;
-            let mac = sealed.mac.ok_or(HsmError::Rejected)?;
-            let message = mac_input(aad, &iv, sealed.ciphertext);
+            let iv: [u8; CBC_IV_LEN] = encrypted.iv.try_into().map_err(|_| HsmError::Rejected)?;
+            let mac = encrypted.mac.ok_or(HsmError::Rejected)?;
+            let message = mac_input(aad, &iv, encrypted.ciphertext);
             session.verify(&Pkcs11Mechanism::Sha256Hmac, key.hmac()?, &message, mac)?;
             session.decrypt(
                 &Pkcs11Mechanism::AesCbcPad(iv),
                 key.decrypt,
-                sealed.ciphertext,
+                encrypted.ciphertext,
             )?
         }
         Mechanism::RsaOaep => {
             if let Some(hmac) = key.hmac {
-                let mac = sealed.mac.ok_or(HsmError::Rejected)?;
-                let message = mac_input(aad, &[], sealed.ciphertext);
+                let mac = encrypted.mac.ok_or(HsmError::Rejected)?;
+                let message = mac_input(aad, &[], encrypted.ciphertext);
                 session.verify(&Pkcs11Mechanism::Sha256Hmac, hmac, &message, mac)?;
             }
             session.decrypt(
                 &oaep_mechanism(key.oaep_hash),
                 key.decrypt,
-                sealed.ciphertext,
+                encrypted.ciphertext,
             )?
         }
     };

@@ -135,14 +135,14 @@ pub(crate) fn at_most_one(
 }
 
 pub(crate) fn duplicate_key(label: &str, count: usize) -> HsmFault {
-    HsmFault::Final(HsmError::KeyDuplicate {
+    HsmFault::Classified(HsmError::KeyDuplicate {
         label: label.to_owned(),
         count,
     })
 }
 
 pub(crate) fn missing_key(label: &str, hint: &'static str) -> HsmFault {
-    HsmFault::Final(HsmError::KeyMissing {
+    HsmFault::Classified(HsmError::KeyMissing {
         label: label.to_owned(),
         hint: hint.to_owned(),
     })
@@ -187,7 +187,7 @@ pub(crate) fn locate(
     let kind = KeyObjectKind::for_mechanism(key.mechanism);
     let id_filter: &[u8] = if by_id.key { &id } else { &[] };
     let objects = find_objects(session, kind, &key.label, id_filter)?;
-    let decrypt = select_non_sibling(objects, &key.label, &id, |other_id| {
+    let decrypt = select_excluding_other_versions(objects, &key.label, &id, |other_id| {
         siblings
             .iter()
             .any(|sibling| sibling.label == key.label && sibling.cka_id == hex::encode(other_id))
@@ -232,7 +232,7 @@ fn locate_hmac(
     let id = key.hmac_id_bytes()?;
     let id_filter: &[u8] = if by_id.hmac { &id } else { &[] };
     let objects = find_objects(session, KeyObjectKind::Hmac, label, id_filter)?;
-    select_non_sibling(objects, label, &id, |other_id| {
+    select_excluding_other_versions(objects, label, &id, |other_id| {
         siblings.iter().any(|sibling| {
             sibling.hmac_label.as_ref() == Some(label)
                 && sibling.hmac_id.as_deref() == Some(&hex::encode(other_id))
@@ -242,7 +242,7 @@ fn locate_hmac(
 
 /// Returns the only object that is not a known sibling, even if its ID differs from `id`: anyone
 /// with the PIN can change IDs, and the canary identifies the object.
-fn select_non_sibling(
+fn select_excluding_other_versions(
     objects: Vec<KeyObject>,
     label: &str,
     id: &[u8],
@@ -384,7 +384,7 @@ fn prove_by_canary(
     if decrypts {
         return Ok(());
     }
-    Err(HsmFault::Final(HsmError::KeyForeign {
+    Err(HsmFault::Classified(HsmError::KeyForeign {
         label: key.record.label.clone(),
     }))
 }

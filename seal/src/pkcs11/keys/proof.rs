@@ -47,7 +47,7 @@ impl<'a> ProvingCipher<'a> {
     /// Whether the key decrypts its canary.
     pub(crate) fn decrypts_canary(&self) -> Result<bool, HsmFault> {
         match blob::decrypts_canary(&self.key, self.record) {
-            Err(HsmFault::Final(HsmError::Rejected)) => Ok(false),
+            Err(HsmFault::Classified(HsmError::Rejected)) => Ok(false),
             outcome => outcome,
         }
     }
@@ -111,7 +111,7 @@ pub(crate) fn check_key(
 ) -> Result<(), HsmFault> {
     match key {
         Some(key) if !ProvingCipher::new(key, session).decrypts_canary()? => {
-            Err(HsmFault::Final(HsmError::KeyForeign {
+            Err(HsmFault::Classified(HsmError::KeyForeign {
                 label: key.record.label.clone(),
             }))
         }
@@ -153,7 +153,7 @@ pub(crate) fn is_failed_decryption(error: &Pkcs11Error) -> bool {
 /// responds but lacks a usable key. Anything else is an outage.
 pub(crate) fn is_failed_proof(fault: &HsmFault) -> bool {
     match fault {
-        HsmFault::Final(error) => {
+        HsmFault::Classified(error) => {
             error.is_key_absent()
                 || matches!(
                     error,

@@ -258,7 +258,7 @@ pub(crate) fn establish(
         let intent = match adapt_intent_to_mechanism(session, conn, config, intent, mechanism) {
             Ok(Some(intent)) => intent,
             Ok(None) => continue,
-            Err(HsmFault::Final(error @ HsmError::KeyMissing { .. })) => {
+            Err(HsmFault::Classified(error @ HsmError::KeyMissing { .. })) => {
                 failures.push(format!("{}: {error}", mechanism.name()));
                 continue;
             }

@@ -12,8 +12,6 @@
 //! - Decrypting a stored value needs none of these tests, so a key that may no longer encrypt can
 //!   still unseal.
 
-use std::sync::PoisonError;
-
 use cryptoki::{
     error::{Error as Pkcs11Error, RvError},
     mechanism::MechanismType,
@@ -33,6 +31,7 @@ use crate::{
     },
     mechanism::Mechanism,
     secret::SecretBytes,
+    sync::lock,
 };
 
 const AAD: &[u8] = b"strongroom-trial/1";
@@ -43,8 +42,8 @@ const SHORT_VALUE_BYTES: usize = 32;
 /// HSM or the connection is failing.
 pub(crate) fn unsupported_reason(fault: &HsmFault) -> Option<String> {
     match fault {
-        HsmFault::Final(HsmError::Misconfigured { why: reason }) => Some(reason.clone()),
-        HsmFault::Final(_) => None,
+        HsmFault::Classified(HsmError::Misconfigured { why: reason }) => Some(reason.clone()),
+        HsmFault::Classified(_) => None,
         // NSS reports too small an output size for AES-GCM.
         HsmFault::Module(
             error @ Pkcs11Error::Pkcs11(RvError::BufferTooSmall | RvError::VendorDefined(_), _),
@@ -66,10 +65,7 @@ pub(crate) fn detect_encrypt_method(
     conn: &HsmConnection,
     key: &KeyHandles,
 ) -> Result<(), HsmFault> {
-    let _guard = conn
-        .method_detection_lock
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
+    let _guard = lock(&conn.method_detection_lock);
     if key.method.get().is_some() {
         return Ok(());
     }

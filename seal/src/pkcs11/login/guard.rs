@@ -58,7 +58,7 @@ const MAX_LOGIN_RETRY_DELAY: Duration = Duration::from_secs(60 * 60);
 /// The delays after consecutive logins that failed without showing whether the PIN is right. The
 /// last one repeats.
 const BACKOFF_SECONDS: [u64; 6] = [0, 5, 60, 120, 300, 900];
-/// The minimum index into [`BACKOFF_SECONDS`] after an [`HsmLoginOutcome::Suspect`].
+/// The minimum index into [`BACKOFF_SECONDS`] after an [`HsmLoginOutcome::WrongPinOrOutage`].
 const SUSPECT_BACKOFF_INDEX: usize = 2;
 /// How long a reset, or a write to another process's guard, waits for the lock. A node takes that
 /// lock at its connection attempts, even if they are then blocked.
@@ -152,10 +152,10 @@ pub(super) enum HsmLoginOutcome {
     /// The token accepts no PIN, so this one is not necessarily wrong.
     Locked,
     /// The HSM or the session failed, and the PIN was not checked.
-    NotJudged,
+    PinNotChecked,
     /// `CKR_USER_TYPE_INVALID`, which NetHSM's module returns both for a wrong PIN and when it
     /// cannot reach the HSM.
-    Suspect,
+    WrongPinOrOutage,
     /// A vendor-specific or unknown code.
     Unknown,
 }
@@ -166,7 +166,7 @@ pub(super) fn classify_login(result: &Result<(), Pkcs11Error>) -> HsmLoginOutcom
         // The login belongs to the whole process.
         Ok(()) | Err(Pkcs11(RvError::UserAlreadyLoggedIn, _)) => HsmLoginOutcome::Accepted,
         Err(Pkcs11(RvError::PinLocked, _)) => HsmLoginOutcome::Locked,
-        Err(Pkcs11(RvError::UserTypeInvalid, _)) => HsmLoginOutcome::Suspect,
+        Err(Pkcs11(RvError::UserTypeInvalid, _)) => HsmLoginOutcome::WrongPinOrOutage,
         Err(Pkcs11(RvError::VendorDefined(_) | RvError::UnknownErrorCode(_), _)) => {
             HsmLoginOutcome::Unknown
         }
@@ -177,7 +177,7 @@ pub(super) fn classify_login(result: &Result<(), Pkcs11Error>) -> HsmLoginOutcom
             | Pkcs11ErrorClass::Session
             | Pkcs11ErrorClass::Login
             | Pkcs11ErrorClass::Device
-            | Pkcs11ErrorClass::Config => HsmLoginOutcome::NotJudged,
+            | Pkcs11ErrorClass::Config => HsmLoginOutcome::PinNotChecked,
         },
     }
 }
@@ -247,7 +247,7 @@ impl PinGuardFile {
         if self.has_rejected(token, pin)? {
             return Ok(PinHistory::Rejected);
         }
-        Ok(match self.unsettled {
+        Ok(match self.unknown_outcomes {
             0 if self.retry => PinHistory::Reset,
             0 if self.refused.is_empty() => PinHistory::Clean,
             0 => PinHistory::OtherPinsRejected,
@@ -259,7 +259,10 @@ impl PinGuardFile {
     /// Returns a copy that counts one more login with an unknown outcome.
     fn with_login_in_flight(&self) -> Self {
         Self {
-            unsettled: self.unsettled.saturating_add(1).min(MAX_UNKNOWN_OUTCOMES),
+            unknown_outcomes: self
+                .unknown_outcomes
+                .saturating_add(1)
+                .min(MAX_UNKNOWN_OUTCOMES),
             retry: false,
             ..self.clone()
         }
@@ -423,7 +426,7 @@ impl PinGuard {
                 let mut cached = cached.clone();
                 if let Some(stored) = stored {
                     if self.is_saved {
-                        cached.unsettled = stored.unsettled;
+                        cached.unknown_outcomes = stored.unknown_outcomes;
                         cached.retry = stored.retry;
                     }
                     stored
@@ -564,7 +567,9 @@ impl HsmLoginAttempt<'_> {
         let mut outcome = classify_login(&result);
         // Each new PIN of a managed key gets its own `PinGuard`, so only the file can keep a client
         // from trying more PINs.
-        if outcome == HsmLoginOutcome::Suspect && self.guard.client_pin_is_new == Some(true) {
+        if outcome == HsmLoginOutcome::WrongPinOrOutage
+            && self.guard.client_pin_is_new == Some(true)
+        {
             outcome = HsmLoginOutcome::Unknown;
         }
 
@@ -579,7 +584,7 @@ impl HsmLoginAttempt<'_> {
                 "failed to record the outcome of a login in the PIN guard"
             );
         }
-        let is_final_attempt = file_after.unsettled >= MAX_UNKNOWN_OUTCOMES;
+        let is_final_attempt = file_after.unknown_outcomes >= MAX_UNKNOWN_OUTCOMES;
         guard.cached = Some(file_after);
 
         if outcome != HsmLoginOutcome::Locked {
@@ -594,11 +599,11 @@ impl HsmLoginAttempt<'_> {
         guard.last_error_code = format!(" ({})", describe_pkcs11_error(&error));
         Err(match outcome {
             HsmLoginOutcome::Accepted => return Ok(()),
-            HsmLoginOutcome::NotJudged if is_token_or_session_gone(&error) => {
+            HsmLoginOutcome::PinNotChecked if is_token_or_session_gone(&error) => {
                 into_hsm_error(error.into())
             }
-            HsmLoginOutcome::NotJudged => guard.back_off(error),
-            HsmLoginOutcome::Suspect => {
+            HsmLoginOutcome::PinNotChecked => guard.back_off(error),
+            HsmLoginOutcome::WrongPinOrOutage => {
                 guard.backoff_index = guard.backoff_index.max(SUSPECT_BACKOFF_INDEX);
                 guard.back_off(error)
             }
@@ -629,19 +634,21 @@ impl HsmLoginAttempt<'_> {
         match outcome {
             HsmLoginOutcome::Accepted => {
                 file.refused.clear();
-                file.unsettled = 0;
+                file.unknown_outcomes = 0;
                 file.retry = false;
             }
             HsmLoginOutcome::Refused => {
-                file.unsettled = 0;
+                file.unknown_outcomes = 0;
                 file.retry = false;
                 match self.file_before.pin_tag(self.token, self.pin) {
                     Ok(tag) => file.add_rejected_tag(tag),
                     // Without a tag, block all PINs rather than risk retrying this one.
-                    Err(_) => file.unsettled = MAX_UNKNOWN_OUTCOMES,
+                    Err(_) => file.unknown_outcomes = MAX_UNKNOWN_OUTCOMES,
                 }
             }
-            HsmLoginOutcome::Locked | HsmLoginOutcome::NotJudged | HsmLoginOutcome::Suspect => {}
+            HsmLoginOutcome::Locked
+            | HsmLoginOutcome::PinNotChecked
+            | HsmLoginOutcome::WrongPinOrOutage => {}
             HsmLoginOutcome::Unknown => file = self.file_before.with_login_in_flight(),
         }
         file
@@ -821,7 +828,7 @@ mod tests {
             for (at, want) in want.into_iter().enumerate() {
                 let (_dir, mut guard) = guard();
                 let mut file = PinGuardFile::new().unwrap();
-                file.unsettled = u8::from(at == 1);
+                file.unknown_outcomes = u8::from(at == 1);
                 file.retry = at == 2;
                 file.save(&guard.path).unwrap();
                 let pin = SecretString::from("1");
@@ -872,7 +879,7 @@ mod tests {
         let accepted = log_in(&mut again(&guard), "2222", PinFlags::CountLow, OK);
         assert_eq!(accepted, Some(Ok(())));
         let stored = PinGuardFile::load(&guard.path).unwrap().unwrap();
-        assert_eq!((stored.refused.len(), stored.unsettled), (0, 0));
+        assert_eq!((stored.refused.len(), stored.unknown_outcomes), (0, 0));
     }
 
     /// Also when it dies again: two logins at most.

@@ -36,8 +36,8 @@ pub(super) struct PinGuardFile {
     /// The tags of rejected PINs, oldest first.
     pub(super) refused: Vec<String>,
     /// Number of consecutive logins that began and whose outcome is unknown.
-    #[serde(default)]
-    pub(super) unsettled: u8,
+    #[serde(default, rename = "unsettled")]
+    pub(super) unknown_outcomes: u8,
     /// Set by [`reset`](super::guard::reset): one attempt is allowed even if the token reports a
     /// wrong PIN.
     pub(super) retry: bool,
@@ -51,7 +51,7 @@ impl PinGuardFile {
             format: FORMAT,
             salt: hex::encode(salt),
             refused: Vec::new(),
-            unsettled: 0,
+            unknown_outcomes: 0,
             retry: false,
         })
     }

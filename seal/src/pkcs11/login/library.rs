@@ -27,29 +27,18 @@ pub(crate) enum ModuleLocking {
 pub(crate) fn load(path: &Path) -> Result<Pkcs11, HsmError> {
     let display_path = path.display();
     Pkcs11::new(path).map_err(|error| {
-        misconfigured(match &error {
-            Pkcs11Error::MissingSymbol(_) => {
-                format!(
-                    "{display_path} is a library, but not a PKCS#11 module (it has no \
+        misconfigured(if let Pkcs11Error::MissingSymbol(_) = &error {
+            format!(
+                "{display_path} is a library, but not a PKCS#11 module (it has no \
                      C_GetFunctionList)"
-                )
-            }
-            Pkcs11Error::LibraryLoading(source) => {
-                format!("{display_path} cannot be loaded as a PKCS#11 module: {source}")
-            }
-            Pkcs11Error::Pkcs11(..)
-            | Pkcs11Error::NotSupported
-            | Pkcs11Error::TryFromInt(_)
-            | Pkcs11Error::TryFromSlice(_)
-            | Pkcs11Error::ParseInt(_)
-            | Pkcs11Error::Utf8(_)
-            | Pkcs11Error::NulError(_)
-            | Pkcs11Error::NullFunctionPointer
-            | Pkcs11Error::InvalidValue
-            | Pkcs11Error::PinNotSet => format!(
+            )
+        } else if let Pkcs11Error::LibraryLoading(source) = &error {
+            format!("{display_path} cannot be loaded as a PKCS#11 module: {source}")
+        } else {
+            format!(
                 "{display_path} does not start as a PKCS#11 module: {}",
                 describe_pkcs11_error(&error)
-            ),
+            )
         })
     })
 }

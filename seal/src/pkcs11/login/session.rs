@@ -109,7 +109,7 @@ pub(crate) fn log_in(
 
     before_login();
     let result = if was_rejected
-        || client_pin.is_some_and(|client_pin| client_pin.is_wrong_for(slot, info))
+        || client_pin.is_some_and(|client_pin| client_pin.is_known_wrong_for(slot, info))
     {
         // Count the attempt in the guard, so that the seal's PIN cannot be guessed, but do not send
         // it to the token.
@@ -120,8 +120,8 @@ pub(crate) fn log_in(
             HsmLoginOutcome::Refused => rejected.add(pin, was_accepted_before),
             HsmLoginOutcome::Accepted => rejected.record_accepted(),
             HsmLoginOutcome::Locked
-            | HsmLoginOutcome::NotJudged
-            | HsmLoginOutcome::Suspect
+            | HsmLoginOutcome::PinNotChecked
+            | HsmLoginOutcome::WrongPinOrOutage
             | HsmLoginOutcome::Unknown => Ok(()),
         };
         if let Err(error) = recorded {

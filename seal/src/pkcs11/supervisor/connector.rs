@@ -13,7 +13,7 @@
 use std::{
     collections::VecDeque,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
+    sync::{Arc, Mutex, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -320,11 +320,7 @@ impl HsmConnector {
 
         self.restart_hang_timer();
         let session = {
-            let pin = self
-                .shared
-                .pin
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let pin = lock(&self.shared.pin);
             let pin = pin.as_ref().ok_or_else(shutting_down)?;
             let shared = &self.shared;
             let mark_login_pending = || shared.set_login_pending(true);
@@ -664,11 +660,7 @@ impl HsmConnector {
     fn shut_down(mut self, inbox: ConnectorInbox) {
         self.shared.stopping.store(true, Ordering::Relaxed);
         self.shared.jobs.close();
-        *self
-            .shared
-            .pin
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = None;
+        *lock(&self.shared.pin) = None;
 
         for ConnectorCommand::Open { reply, .. } in inbox.commands {
             // The caller may have stopped waiting.

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::pkcs11::keys::conn::HsmConnection;
+use crate::{pkcs11::keys::conn::HsmConnection, sync::lock};
 
 #[derive(Default)]
 struct CallGateState {
@@ -52,7 +52,7 @@ impl Drop for ModuleCallPermit<'_> {
 
 impl ModuleCallGate {
     fn lock(&self) -> MutexGuard<'_, CallGateState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Enters the gate, or returns `None` if there is no connection. During a deliberate reconnect,

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     config::SealConfig,
-    error::{HsmError, SealHealth, shutting_down},
+    error::{HsmError, SealHealth, shutting_down, unavailable},
     pkcs11::{
         config::HsmConfig,
         keys::{conn::HsmConnection, find::KeySearch},
@@ -203,9 +203,9 @@ impl SupervisorState {
         if self.stopping.load(Ordering::Relaxed) {
             return shutting_down();
         }
-        self.health().call_error().unwrap_or(HsmError::Unavailable {
-            why: "the connection is being reestablished".to_owned(),
-        })
+        self.health()
+            .call_error()
+            .unwrap_or(unavailable("the connection is being reestablished"))
     }
 
     /// Handles a worker's report of a broken connection: rejects further calls and makes the

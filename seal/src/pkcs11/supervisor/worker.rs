@@ -159,7 +159,7 @@ impl HsmWorker {
     fn run_with_retry(&mut self, conn: &HsmConnection, job: &mut HsmJob) -> Result<(), HsmError> {
         let mut is_first_attempt = true;
         loop {
-            let Err(fault) = self.attempt(conn, job) else {
+            let Err(fault) = self.run_once(conn, job) else {
                 self.shared.record_success();
                 return Ok(());
             };
@@ -172,7 +172,7 @@ impl HsmWorker {
         }
     }
 
-    fn attempt(&mut self, conn: &HsmConnection, job: &mut HsmJob) -> Result<(), HsmFault> {
+    fn run_once(&mut self, conn: &HsmConnection, job: &mut HsmJob) -> Result<(), HsmFault> {
         if let Some(SealKeyUse::EncryptChunk(version)) = job.key_use {
             self.prove_session(conn, version)?;
         }
@@ -210,7 +210,7 @@ impl HsmWorker {
         is_first_attempt: bool,
     ) -> HsmRetryDecision {
         let error = match fault {
-            HsmFault::Final(error) => return HsmRetryDecision::Fail(error),
+            HsmFault::Classified(error) => return HsmRetryDecision::Fail(error),
             HsmFault::Module(error) => error,
         };
 
@@ -266,7 +266,7 @@ impl HsmWorker {
                 failure.failed_proof = classify(&error) == Pkcs11ErrorClass::Data;
                 describe_pkcs11_error(&error)
             }
-            HsmFault::Final(error) => {
+            HsmFault::Classified(error) => {
                 failure.failed_proof = true;
                 error.to_string()
             }

@@ -83,9 +83,9 @@ pub(super) fn find_or_generate(
     }
 
     // The key must decrypt its own output, and reject it under other associated data.
-    let sealed = encrypt(session, key, AAD_PREFIX, CHECK_BLOCK)?;
-    if *decrypt(session, key, AAD_PREFIX, &sealed)? != *CHECK_BLOCK
-        || decrypt(session, key, &associated_data(&[]), &sealed).is_ok()
+    let encrypted = encrypt(session, key, AAD_PREFIX, CHECK_BLOCK)?;
+    if *decrypt(session, key, AAD_PREFIX, &encrypted)? != *CHECK_BLOCK
+        || decrypt(session, key, &associated_data(&[]), &encrypted).is_ok()
     {
         return Err(unusable_key("the HSM failed the AES-GCM self-test"));
     }
@@ -115,9 +115,9 @@ pub(super) fn encrypt_with_registered_key(
     plaintext: &[u8],
 ) -> Result<Vec<u8>, HsmFault> {
     let key = find_registered_key(session, name, public)?;
-    let sealed = encrypt(session, key, aad, plaintext)?;
+    let encrypted = encrypt(session, key, aad, plaintext)?;
     verify_fingerprint(session, key, public)?;
-    Ok(sealed)
+    Ok(encrypted)
 }
 
 /// Decrypts with the registered key. If the HSM fails to decrypt, the ciphertext is reported as
@@ -127,10 +127,10 @@ pub(super) fn decrypt_with_registered_key(
     session: &Session,
     (name, public): (&ManagedKeyLabel, &ManagedPublicKey),
     aad: &[u8],
-    sealed: &[u8],
+    encrypted: &[u8],
 ) -> Result<SecretBytes, HsmFault> {
     let key = find_registered_key(session, name, public)?;
-    match decrypt(session, key, aad, sealed) {
+    match decrypt(session, key, aad, encrypted) {
         // Some modules return the same code for a wrong tag and a broken device. One client's
         // invalid input must not break the shared connection.
         Err(HsmFault::Module(error))
@@ -170,29 +170,31 @@ fn encrypt(
     plaintext: &[u8],
 ) -> Result<Vec<u8>, HsmFault> {
     let padded = SecretBytes::from([&[0], plaintext].concat());
-    let sealed = gcm_handles(key).in_session(session).encrypt(aad, &padded)?;
+    let encrypted = gcm_handles(key).in_session(session).encrypt(aad, &padded)?;
     let len =
-        u8::try_from(sealed.iv.len()).map_err(|_| unusable_key("the HSM's IV is too long"))?;
-    Ok([vec![len], sealed.iv, sealed.ciphertext].concat())
+        u8::try_from(encrypted.iv.len()).map_err(|_| unusable_key("the HSM's IV is too long"))?;
+    Ok([vec![len], encrypted.iv, encrypted.ciphertext].concat())
 }
 
 fn decrypt(
     session: &Session,
     key: ObjectHandle,
     aad: &[u8],
-    sealed: &[u8],
+    encrypted: &[u8],
 ) -> Result<SecretBytes, HsmFault> {
-    let (iv, ciphertext) = sealed
+    let (iv, ciphertext) = encrypted
         .split_first()
         .and_then(|(len, rest)| rest.split_at_checked(usize::from(*len)))
         .filter(|(_, ciphertext)| ciphertext.len() > TAG_LEN)
         .ok_or(HsmError::Rejected)?;
-    let sealed = SealCiphertextRef {
+    let encrypted = SealCiphertextRef {
         iv,
         ciphertext,
         mac: None,
     };
-    let padded = gcm_handles(key).in_session(session).decrypt(aad, sealed)?;
+    let padded = gcm_handles(key)
+        .in_session(session)
+        .decrypt(aad, encrypted)?;
     Ok(padded.get(1..).ok_or(HsmError::Rejected)?.to_vec().into())
 }
 

@@ -22,7 +22,7 @@ pub(crate) enum ManagedKeyOperation {
     Find {
         name: ManagedKeyLabel,
         /// The type of key to find or generate.
-        wanted: HsmKeyType,
+        key_type: HsmKeyType,
         generate: bool,
     },
     /// Returns the signature of `digest`.
@@ -65,7 +65,7 @@ impl ManagedKeyOperation {
         Ok(match self {
             Self::Find {
                 name,
-                wanted: key_type,
+                key_type,
                 generate,
             } => {
                 let public = match key_type {
