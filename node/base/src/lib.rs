@@ -1,13 +1,4 @@
 //! Internal: utilities that all crates of the node share.
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )
-)]
 
 pub mod clock;
 pub mod environment;

@@ -329,11 +329,7 @@ impl CliClient {
             return Err(self.preview_request(&method, target, data));
         }
 
-        let client_error = |source| CliRequestError::Client {
-            method: method.clone(),
-            url: url.clone(),
-            source,
-        };
+        let client_error = |source| no_response_error(&method, &url, source);
         let headers = self.request_headers(&method).map_err(client_error)?;
         let request_body = Bytes::from(body.unwrap_or_default());
 
@@ -372,11 +368,7 @@ impl CliClient {
         }
 
         let url = self.url(&target);
-        let client_error = |source| CliRequestError::Client {
-            method: Method::GET,
-            url: url.clone(),
-            source,
-        };
+        let client_error = |source| no_response_error(&Method::GET, &url, source);
         let headers = self.request_headers(&Method::GET).map_err(client_error)?;
         let request = Box::pin(self.client.tail(&url, &headers, sink));
         match self.runtime.block_on(stop.run_until_cancelled(request)) {
@@ -397,12 +389,8 @@ impl CliClient {
         path: &str,
         sink: &mut dyn Write,
     ) -> Result<(), CliRequestError> {
-        let url = format!("{}/v1/{}", self.address, encode_path(path));
-        let client_error = |source| CliRequestError::Client {
-            method: Method::GET,
-            url: url.clone(),
-            source,
-        };
+        let url = self.url(&encode_path(path));
+        let client_error = |source| no_response_error(&Method::GET, &url, source);
         let headers = self.request_headers(&Method::GET).map_err(client_error)?;
         let request = Box::pin(self.client.download(&url, &headers, sink));
         let response = self.runtime.block_on(request).map_err(client_error)?;
@@ -415,7 +403,7 @@ impl CliClient {
         target: &str,
         file: &Path,
     ) -> Result<http::Response<Bytes>, CliRequestError> {
-        let url = format!("{}/v1/{target}", self.address);
+        let url = self.url(target);
         if self.preview_only {
             return Err(self.preview_request(
                 &Method::POST,
@@ -423,11 +411,7 @@ impl CliClient {
                 Some(preview::PreviewBody::File(file)),
             ));
         }
-        let client_error = |source| CliRequestError::Client {
-            method: Method::POST,
-            url: url.clone(),
-            source,
-        };
+        let client_error = |source| no_response_error(&Method::POST, &url, source);
         let headers = self.request_headers(&Method::POST).map_err(client_error)?;
         let request = Box::pin(self.client.upload(&url, &headers, file));
         let response = self.runtime.block_on(request).map_err(client_error)?;
@@ -443,11 +427,7 @@ impl CliClient {
         on_progress: &mut dyn FnMut(),
     ) -> Result<http::Response<Bytes>, CliRequestError> {
         let url = self.url(target);
-        let client_error = |source| CliRequestError::Client {
-            method: Method::POST,
-            url: url.clone(),
-            source,
-        };
+        let client_error = |source| no_response_error(&Method::POST, &url, source);
         let headers = self.request_headers(&Method::POST).map_err(client_error)?;
 
         let mut request = Box::pin(self.client.upload_stream(&url, &headers, open_body));
@@ -468,11 +448,7 @@ impl CliClient {
     /// `POST`s `body` unchanged, without copying it, and returns the response body.
     pub fn post_bytes(&mut self, path: &str, body: &Bytes) -> Result<Bytes, CliRequestError> {
         let url = self.url(&encode_path(path));
-        let client_error = |source| CliRequestError::Client {
-            method: Method::POST,
-            url: url.clone(),
-            source,
-        };
+        let client_error = |source| no_response_error(&Method::POST, &url, source);
         let headers = self.request_headers(&Method::POST).map_err(client_error)?;
         let request = Box::pin(self.client.send(&Method::POST, &url, &headers, body));
         let response = self.runtime.block_on(request).map_err(client_error)?;
@@ -521,6 +497,14 @@ fn check_status(
         status,
         body,
     })
+}
+
+fn no_response_error(method: &Method, url: &str, source: HttpClientError) -> CliRequestError {
+    CliRequestError::Client {
+        method: method.clone(),
+        url: url.to_owned(),
+        source,
+    }
 }
 
 /// Builds the percent-encoded path and query of a request.

@@ -92,16 +92,16 @@ impl RunCommand for AuthEnableCommand {
 pub struct AuthHelpCommand {
     /// Type of an auth method, or the path where one is enabled.
     #[arg(value_name = "TYPE | PATH")]
-    named: String,
+    type_or_path: String,
 }
 
 impl RunCommand for AuthHelpCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        if let Some(text) = login::login_help(&self.named) {
+        if let Some(text) = login::login_help(&self.type_or_path) {
             return cx.print(&text);
         }
 
-        let path = format!("{}/", sanitize_path(&self.named));
+        let path = format!("{}/", sanitize_path(&self.type_or_path));
         let response = cx
             .api()?
             .get("sys/auth")

@@ -3,15 +3,6 @@
 //!
 //! The output follows that of Vault's and OpenBao's CLIs.
 #![allow(missing_docs, reason = "an internal crate")]
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )
-)]
 
 pub mod api;
 pub mod audit;

@@ -67,7 +67,7 @@ fn parse_query(
     Ok(query)
 }
 
-fn not_found_error(path: &str) -> CliError {
+pub(crate) fn not_found_error(path: &str) -> CliError {
     CliError::Remote(format!("No value found at {path}"))
 }
 

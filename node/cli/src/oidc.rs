@@ -14,7 +14,10 @@ use serde_json::{Map, Value, json};
 use strongroom_base::limited_input::limit_input;
 use uuid::Uuid;
 
-use super::{CliError, CommandContext, api::CliClient};
+use super::{
+    CliError, CommandContext,
+    api::{CliClient, CliRequestError},
+};
 
 /// How long the user has to complete the login in the browser.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -184,11 +187,19 @@ fn poll_until_authorized(
             Some(poll_request),
         ) {
             Ok(response) => return Ok(response.unwrap_or_default()),
-            Err(error) if error.to_string().contains("slow_down") => interval += 5,
-            Err(error) if error.to_string().contains("authorization_pending") => {}
+            Err(error) if has_oauth_error_code(&error, "slow_down") => interval += 5,
+            Err(error) if has_oauth_error_code(&error, "authorization_pending") => {}
             Err(error) => return Err(error.with_context("Error authenticating")),
         }
     }
+}
+
+/// Whether the response's `errors` hold this code of RFC 8628 §3.5.
+fn has_oauth_error_code(error: &CliRequestError, code: &str) -> bool {
+    let CliRequestError::Status { errors, .. } = error else {
+        return false;
+    };
+    errors.iter().flatten().any(|entry| entry.contains(code))
 }
 
 /// Opens `url` in the desktop's browser. A failure is ignored, because the user can open the

@@ -64,12 +64,12 @@ impl RunCommand for TokenCommand {
 pub struct TokenCapabilitiesCommand {
     /// An API path, optionally preceded by the token to check.
     #[arg(value_names = ["TOKEN", "PATH"], num_args = 1..=2, required = true)]
-    words: Vec<String>,
+    token_and_path: Vec<String>,
 }
 
 impl RunCommand for TokenCapabilitiesCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let (endpoint, body) = match self.words.as_slice() {
+        let (endpoint, body) = match self.token_and_path.as_slice() {
             [token, path] => ("sys/capabilities", json!({"token": token, "path": path})),
             args => ("sys/capabilities-self", json!({"path": args.concat()})),
         };
@@ -278,9 +278,12 @@ pub struct TokenRevokeCommand {
     mode: Option<TokenRevokeMode>,
     /// Revoke the current token.
     #[arg(long = "self", conflicts_with_all = ["token", "accessor", "mode"])]
-    own: bool,
+    revoke_self: bool,
     /// The token, or its accessor with -accessor.
-    #[arg(value_name = "TOKEN | ACCESSOR", required_unless_present = "own")]
+    #[arg(
+        value_name = "TOKEN | ACCESSOR",
+        required_unless_present = "revoke_self"
+    )]
     token: Option<String>,
 }
 

@@ -3,15 +3,6 @@
 //!
 //! It takes a method, URL, headers and body, and returns the whole response, up to a size limit.
 //! `transfer.rs` streams larger bodies.
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )
-)]
 
 pub mod address;
 mod client;

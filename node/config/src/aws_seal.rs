@@ -12,28 +12,28 @@ use crate::{AwsKmsKey, seal_reader::SealStanzaReader};
 settings! {
     table:
     /// ID, ARN or alias (`alias/NAME`) of a symmetric KMS key
-    KMS_KEY_ID = Setting::described("kms_key_id", "required").unprefixed_env(&["AWSKMS_WRAPPER_KEY_ID"]).env("AWSKMS_SEAL_KEY_ID");
+    KMS_KEY_ID = Setting::with_default_text("kms_key_id", "required").unprefixed_env(&["AWSKMS_WRAPPER_KEY_ID"]).env("AWSKMS_SEAL_KEY_ID");
     /// Region of the key
-    REGION = Setting::described("region", "that of the ARN, the profile or the instance, else `us-east-1`")
+    REGION = Setting::with_default_text("region", "that of the ARN, the profile or the instance, else `us-east-1`")
         .unprefixed_env(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
     /// URL of the KMS API, such as a VPC endpoint or a FIPS endpoint
-    ENDPOINT = Setting::described("endpoint", "that of the region").unprefixed_env(&["AWSKMS_ENDPOINT", "AWS_KMS_ENDPOINT"]);
+    ENDPOINT = Setting::with_default_text("endpoint", "that of the region").unprefixed_env(&["AWSKMS_ENDPOINT", "AWS_KMS_ENDPOINT"]);
     /// Access key ID, or `file://PATH` or `env://NAME`
-    ACCESS_KEY = Setting::described("access_key", "the machine's credentials").unprefixed_env(&["AWS_ACCESS_KEY_ID"]);
+    ACCESS_KEY = Setting::with_default_text("access_key", "the machine's credentials").unprefixed_env(&["AWS_ACCESS_KEY_ID"]);
     /// Secret access key, or `file://PATH` or `env://NAME`
-    SECRET_KEY = Setting::described("secret_key", "none").unprefixed_env(&["AWS_SECRET_ACCESS_KEY"]);
+    SECRET_KEY = Setting::with_default_text("secret_key", "none").unprefixed_env(&["AWS_SECRET_ACCESS_KEY"]);
     /// Session token of a temporary access key, or `file://PATH` or `env://NAME`
-    SESSION_TOKEN = Setting::described("session_token", "none").unprefixed_env(&["AWS_SESSION_TOKEN"]);
+    SESSION_TOKEN = Setting::with_default_text("session_token", "none").unprefixed_env(&["AWS_SESSION_TOKEN"]);
     /// Shared credentials file. It is reread for every request
-    SHARED_CREDS_FILENAME = Setting::described("shared_creds_filename", "`~/.aws/credentials`");
+    SHARED_CREDS_FILENAME = Setting::with_default_text("shared_creds_filename", "`~/.aws/credentials`");
     /// Profile in the shared credentials file
-    SHARED_CREDS_PROFILE = Setting::described("shared_creds_profile", "`default`");
+    SHARED_CREDS_PROFILE = Setting::with_default_text("shared_creds_profile", "`default`");
     /// Role to assume, with the web identity token or the other credentials
-    ROLE_ARN = Setting::described("role_arn", "none");
+    ROLE_ARN = Setting::with_default_text("role_arn", "none");
     /// Session name for the assumed role
-    ROLE_SESSION_NAME = Setting::described("role_session_name", "`strongroom`");
+    ROLE_SESSION_NAME = Setting::with_default_text("role_session_name", "`strongroom`");
     /// File with an OIDC token to exchange for the role. It is reread for every request
-    WEB_IDENTITY_TOKEN_FILE = Setting::described("web_identity_token_file", "none");
+    WEB_IDENTITY_TOKEN_FILE = Setting::with_default_text("web_identity_token_file", "none");
 }
 
 const TOKEN_FILE_VARIABLE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";

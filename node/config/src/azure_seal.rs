@@ -14,21 +14,21 @@ use crate::{AzureKeyVaultKey, seal_reader::SealStanzaReader};
 settings! {
     table:
     /// Name of the key vault or Managed HSM
-    VAULT_NAME = Setting::described("vault_name", "required").unprefixed_env(&["AZUREKEYVAULT_WRAPPER_VAULT_NAME"]).env("AZUREKEYVAULT_VAULT_NAME");
+    VAULT_NAME = Setting::with_default_text("vault_name", "required").unprefixed_env(&["AZUREKEYVAULT_WRAPPER_VAULT_NAME"]).env("AZUREKEYVAULT_VAULT_NAME");
     /// Name of an RSA key
-    KEY_NAME = Setting::described("key_name", "required").unprefixed_env(&["AZUREKEYVAULT_WRAPPER_KEY_NAME"]).env("AZUREKEYVAULT_KEY_NAME");
+    KEY_NAME = Setting::with_default_text("key_name", "required").unprefixed_env(&["AZUREKEYVAULT_WRAPPER_KEY_NAME"]).env("AZUREKEYVAULT_KEY_NAME");
     /// ID of the Entra ID tenant. A managed identity needs none
-    TENANT_ID = Setting::described("tenant_id", "none").unprefixed_env(&["AZURE_TENANT_ID"]);
+    TENANT_ID = Setting::with_default_text("tenant_id", "none").unprefixed_env(&["AZURE_TENANT_ID"]);
     /// Client ID of the application, or of a user-assigned managed identity
-    CLIENT_ID = Setting::described("client_id", "none").unprefixed_env(&["AZURE_CLIENT_ID"]);
+    CLIENT_ID = Setting::with_default_text("client_id", "none").unprefixed_env(&["AZURE_CLIENT_ID"]);
     /// Client secret, or `file://PATH` or `env://NAME`
-    CLIENT_SECRET = Setting::described("client_secret", "the machine's credentials").unprefixed_env(&["AZURE_CLIENT_SECRET"]);
+    CLIENT_SECRET = Setting::with_default_text("client_secret", "the machine's credentials").unprefixed_env(&["AZURE_CLIENT_SECRET"]);
     /// `AzurePublicCloud`, `AzureChinaCloud` or `AzureUSGovernmentCloud`
-    ENVIRONMENT = Setting::described("environment", "`AzurePublicCloud`").unprefixed_env(&["AZURE_ENVIRONMENT"]);
+    ENVIRONMENT = Setting::with_default_text("environment", "`AzurePublicCloud`").unprefixed_env(&["AZURE_ENVIRONMENT"]);
     /// DNS suffix of the service: `managedhsm.azure.net` for Managed HSM
-    RESOURCE = Setting::described("resource", "Key Vault's, such as `vault.azure.net`").unprefixed_env(&["AZURE_AD_RESOURCE"]);
+    RESOURCE = Setting::with_default_text("resource", "Key Vault's, such as `vault.azure.net`").unprefixed_env(&["AZURE_AD_RESOURCE"]);
     /// URL to send requests to
-    ENDPOINT = Setting::described("endpoint", "`https://VAULT_NAME.RESOURCE`");
+    ENDPOINT = Setting::with_default_text("endpoint", "`https://VAULT_NAME.RESOURCE`");
 }
 
 pub(super) fn parse_stanza(reader: SealStanzaReader<'_>) -> Option<SealSettings> {

@@ -25,17 +25,17 @@ settings! {
     table:
     /// URL that clients use to reach this node, and that other nodes return in redirects. Can be a
     /// [template](#address-templates)
-    API_ADDR = Setting::described("api_addr", "the first listener's address").env("API_ADDR");
+    API_ADDR = Setting::with_default_text("api_addr", "the first listener's address").env("API_ADDR");
     /// Size of the storage cache, in units of 512 bytes: Vault's default of 131072 is 64 MiB.
     /// Memory is allocated as values are read
-    CACHE_SIZE = Setting::described("cache_size", "5% of the host's memory or of the cgroup limit");
+    CACHE_SIZE = Setting::with_default_text("cache_size", "5% of the host's memory or of the cgroup limit");
     /// URL or `host:port` that other nodes use to reach this node. Can be a template
-    CLUSTER_ADDR = Setting::described("cluster_addr", "`api_addr` with the port + 1").env("CLUSTER_ADDR");
+    CLUSTER_ADDR = Setting::with_default_text("cluster_addr", "`api_addr` with the port + 1").env("CLUSTER_ADDR");
     /// Name of the cluster, shown by `status`
-    CLUSTER_NAME = Setting::described("cluster_name", "derived from the cluster ID").env("CLUSTER_NAME");
+    CLUSTER_NAME = Setting::with_default_text("cluster_name", "derived from the cluster ID").env("CLUSTER_NAME");
     /// Threads that one kind of [CPU-intensive work](../operations/production.md#cpu) can use at a
     /// time, from 1 to 1024
-    CPU_POOL_THREADS = Setting::described("cpu_pool_threads", "the number of processors minus one, and at least 1");
+    CPU_POOL_THREADS = Setting::with_default_text("cpu_pool_threads", "the number of processors minus one, and at least 1");
     /// Do not lock memory. Set it only if the host has no swap, or only encrypted swap
     DISABLE_MLOCK: bool = Setting::new("disable_mlock", false).env("DISABLE_MLOCK");
     /// How long a [DR primary that starts](../operations/disaster-recovery.md#a-primary-asks-before-it-serves)
@@ -60,9 +60,9 @@ settings! {
     MAX_LEASE_TTL: Duration = Setting::new("max_lease_ttl", Duration::from_secs(LeaseLimits::DEFAULT.longest));
     /// [Require](../concepts/policies.md#strict-policies) `sudo` to merge entities, and check
     /// wildcard rules over endpoints that Vault lacks. Use the same value on all nodes
-    STRICT_POLICIES = Setting::described("strict_policies", "`true` from feature level 3, or after an import");
+    STRICT_POLICIES = Setting::with_default_text("strict_policies", "`true` from feature level 3, or after an import");
     /// File to write the process ID to at startup
-    PID_FILE = Setting::described("pid_file", "none");
+    PID_FILE = Setting::with_default_text("pid_file", "none");
     /// Serve the [web console](../operations/console.md) at `/ui`
     UI: bool = Setting::new("ui", false).env("UI");
 }

@@ -11,7 +11,7 @@ use super::{
 settings! {
     table:
     /// Must be `augmentation`
-    MODE = Setting::described("mode", "required");
+    MODE = Setting::with_default_text("mode", "required");
 }
 
 /// Returns whether entropy augmentation is enabled.

@@ -12,18 +12,18 @@ use crate::{GoogleKmsKey, seal_reader::SealStanzaReader};
 settings! {
     table:
     /// Project of the key ring
-    PROJECT = Setting::described("project", "required").unprefixed_env(&["GOOGLE_PROJECT"]);
+    PROJECT = Setting::with_default_text("project", "required").unprefixed_env(&["GOOGLE_PROJECT"]);
     /// Location of the key ring, such as `global` or `europe-west3`
-    REGION = Setting::described("region", "required").unprefixed_env(&["GOOGLE_REGION"]);
+    REGION = Setting::with_default_text("region", "required").unprefixed_env(&["GOOGLE_REGION"]);
     /// Name of the key ring
-    KEY_RING = Setting::described("key_ring", "required").unprefixed_env(&["GCPCKMS_WRAPPER_KEY_RING"]).env("GCPCKMS_SEAL_KEY_RING");
+    KEY_RING = Setting::with_default_text("key_ring", "required").unprefixed_env(&["GCPCKMS_WRAPPER_KEY_RING"]).env("GCPCKMS_SEAL_KEY_RING");
     /// Name of a symmetric encryption key
-    CRYPTO_KEY = Setting::described("crypto_key", "required").unprefixed_env(&["GCPCKMS_WRAPPER_CRYPTO_KEY"]).env("GCPCKMS_SEAL_CRYPTO_KEY");
+    CRYPTO_KEY = Setting::with_default_text("crypto_key", "required").unprefixed_env(&["GCPCKMS_WRAPPER_CRYPTO_KEY"]).env("GCPCKMS_SEAL_CRYPTO_KEY");
     /// Path of a JSON credential file, or its content. A file is reread for every request
-    CREDENTIALS = Setting::described("credentials", "the machine's credentials")
+    CREDENTIALS = Setting::with_default_text("credentials", "the machine's credentials")
         .unprefixed_env(&["GOOGLE_CREDENTIALS", "GOOGLE_APPLICATION_CREDENTIALS"]);
     /// URL of the Cloud KMS API, such as a Private Service Connect endpoint
-    ENDPOINT = Setting::described("endpoint", "`https://cloudkms.googleapis.com`");
+    ENDPOINT = Setting::with_default_text("endpoint", "`https://cloudkms.googleapis.com`");
 }
 
 const IGNORED_SETTINGS: &[(&str, &str)] =

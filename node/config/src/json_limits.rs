@@ -15,7 +15,7 @@ settings! {
     /// Maximum nesting depth of objects and arrays. A value above the default has no effect
     MAX_JSON_DEPTH: usize = Setting::new("max_json_depth", DEFAULT.max_json_depth);
     /// Maximum length of a string, in bytes
-    MAX_JSON_STRING_VALUE_LENGTH = Setting::described("max_json_string_value_length", "no limit");
+    MAX_JSON_STRING_VALUE_LENGTH = Setting::with_default_text("max_json_string_value_length", "no limit");
     /// Maximum number of entries in an object, such as the keys of a secret, or of fields in a form
     MAX_JSON_OBJECT_ENTRY_COUNT: usize = Setting::new("max_json_object_entry_count", DEFAULT.max_json_object_entry_count);
     /// Maximum number of elements in an array
@@ -23,9 +23,9 @@ settings! {
     /// Maximum total number of keys, scalar values and brackets
     MAX_JSON_TOKEN: usize = Setting::new("max_json_token", DEFAULT.max_json_token);
     /// Maximum total number of keys and string values. From OpenBao
-    MAX_REQUEST_JSON_STRINGS = Setting::described("max_request_json_strings", "no limit");
+    MAX_REQUEST_JSON_STRINGS = Setting::with_default_text("max_request_json_strings", "no limit");
     /// Maximum estimated size of the parsed body, in bytes. From OpenBao
-    MAX_REQUEST_JSON_MEMORY = Setting::described("max_request_json_memory", "no limit");
+    MAX_REQUEST_JSON_MEMORY = Setting::with_default_text("max_request_json_memory", "no limit");
 }
 
 pub(super) fn take_json_limits(

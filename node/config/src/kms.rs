@@ -17,11 +17,11 @@ settings! {
     table:
     /// Name of the library in the API: letters, digits, `-` and `_`, case-insensitive. Use the same
     /// name on all nodes
-    NAME = Setting::described("name", "required");
+    NAME = Setting::with_default_text("name", "required");
     /// Absolute path of the PKCS#11 module
-    LIBRARY = Setting::described("library", "required");
+    LIBRARY = Setting::with_default_text("library", "required");
     /// String to pass to `C_Initialize`, for a module that expects one
-    MODULE_PARAMETERS = Setting::described("module_parameters", "none");
+    MODULE_PARAMETERS = Setting::with_default_text("module_parameters", "none");
     /// Maximum number of concurrent signing operations for each token, up to 64
     MAX_PARALLEL: usize = Setting::new("max_parallel", 4);
 }

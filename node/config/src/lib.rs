@@ -12,15 +12,6 @@
 //!
 //! Source: the configuration pages of Vault 1.21 and OpenBao 2.7.
 #![allow(missing_docs, reason = "an internal crate")]
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )
-)]
 
 mod addresses;
 mod aws_seal;

@@ -28,11 +28,11 @@ settings! {
     /// [template](#address-templates)
     ADDRESS: SocketAddr = Setting::new("address", SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8200));
     /// Address to listen on for other nodes. Can be a template
-    CLUSTER_ADDRESS = Setting::described("cluster_address", "`address` with the port + 1");
+    CLUSTER_ADDRESS = Setting::with_default_text("cluster_address", "`address` with the port + 1");
     /// PEM file with the server's certificate chain. Reloaded on SIGHUP
-    TLS_CERT_FILE = Setting::described("tls_cert_file", "required");
+    TLS_CERT_FILE = Setting::with_default_text("tls_cert_file", "required");
     /// PEM file with the server's private key. Reloaded on SIGHUP
-    TLS_KEY_FILE = Setting::described("tls_key_file", "required");
+    TLS_KEY_FILE = Setting::with_default_text("tls_key_file", "required");
     /// Serve plain HTTP. Use it only behind a proxy that encrypts the traffic
     TLS_DISABLE: bool = Setting::new("tls_disable", false);
     /// Minimum TLS version: `tls12` or `tls13`
@@ -41,7 +41,7 @@ settings! {
     TLS_MAX_VERSION: TlsVersion = Setting::new("tls_max_version", TlsVersion::Tls13);
     /// PEM file with the CA certificates for `tls_require_and_verify_client_cert` or
     /// `tls_verify_client_cert_if_given`. It has no effect without one of them
-    TLS_CLIENT_CA_FILE = Setting::described("tls_client_ca_file", "none");
+    TLS_CLIENT_CA_FILE = Setting::with_default_text("tls_client_ca_file", "none");
     /// Reject connections without a valid client certificate
     TLS_REQUIRE_AND_VERIFY_CLIENT_CERT: bool = Setting::new("tls_require_and_verify_client_cert", false);
     /// Reject connections with an invalid client certificate, but accept those without one
@@ -57,26 +57,26 @@ settings! {
     /// to send within the same time
     HTTP_READ_HEADER_TIMEOUT: Duration = Setting::new("http_read_header_timeout", Duration::from_secs(10));
     /// Timeout for reading a request's body, from the end of its headers. Snapshots are exempt
-    HTTP_READ_TIMEOUT = Setting::described("http_read_timeout", "none");
+    HTTP_READ_TIMEOUT = Setting::with_default_text("http_read_timeout", "none");
     /// Time from a request's headers after which it is aborted without a response. Snapshots and
     /// `sys/monitor` are exempt. Prefer `max_request_duration`, which returns an error
-    HTTP_WRITE_TIMEOUT = Setting::described("http_write_timeout", "none");
+    HTTP_WRITE_TIMEOUT = Setting::with_default_text("http_write_timeout", "none");
     /// Time after which a connection without requests is closed. Keep it above the [load
     /// balancer's](../operations/load-balancing.md#idle-connections)
     HTTP_IDLE_TIMEOUT: Duration = Setting::new("http_idle_timeout", Duration::from_secs(300));
     /// Require a valid token, in addition to the key shares, to [generate a root
     /// token](../operations/recovery-keys.md)
     DISABLE_UNAUTHED_GENERATE_ROOT_ENDPOINTS =
-        Setting::described("disable_unauthed_generate_root_endpoints", "`false` on a loopback address, else `true`");
+        Setting::with_default_text("disable_unauthed_generate_root_endpoints", "`false` on a loopback address, else `true`");
     /// Require a valid token, in addition to the key shares, to [replace the
     /// shares](../operations/recovery-keys.md)
-    DISABLE_UNAUTHED_REKEY_ENDPOINTS = Setting::described("disable_unauthed_rekey_endpoints", "`false` on a loopback address, else `true`");
+    DISABLE_UNAUTHED_REKEY_ENDPOINTS = Setting::with_default_text("disable_unauthed_rekey_endpoints", "`false` on a loopback address, else `true`");
     /// Respond with 404 to `sys/replication/status` and `sys/replication/*/status`, which need no
     /// token and name the other site's addresses. `operator dr` needs them
     DISABLE_REPLICATION_STATUS_ENDPOINTS: bool = Setting::new("disable_replication_status_endpoints", false);
     /// Addresses and CIDR blocks of the load balancers whose `X-Forwarded-For` header is trusted,
     /// as a list or a comma-separated string. Enables the header
-    X_FORWARDED_FOR_AUTHORIZED_ADDRS = Setting::described("x_forwarded_for_authorized_addrs", "none");
+    X_FORWARDED_FOR_AUTHORIZED_ADDRS = Setting::with_default_text("x_forwarded_for_authorized_addrs", "none");
     /// Number of addresses to skip from the end of `X-Forwarded-For`, for chained load balancers
     X_FORWARDED_FOR_HOP_SKIPS: usize = Setting::new("x_forwarded_for_hop_skips", 0);
     /// Return 400 for an `X-Forwarded-For` header from an unauthorized address, instead of ignoring
@@ -86,17 +86,17 @@ settings! {
     X_FORWARDED_FOR_REJECT_NOT_PRESENT: bool = Setting::new("x_forwarded_for_reject_not_present", false);
     /// Header in which the authorized load balancers forward client certificates. They must strip
     /// it from client requests
-    X_FORWARDED_FOR_CLIENT_CERT_HEADER = Setting::described("x_forwarded_for_client_cert_header", "none");
+    X_FORWARDED_FOR_CLIENT_CERT_HEADER = Setting::with_default_text("x_forwarded_for_client_cert_header", "none");
     /// No effect: the header's encoding is detected automatically
-    X_FORWARDED_FOR_CLIENT_CERT_HEADER_DECODERS = Setting::described("x_forwarded_for_client_cert_header_decoders", "none");
+    X_FORWARDED_FOR_CLIENT_CERT_HEADER_DECODERS = Setting::with_default_text("x_forwarded_for_client_cert_header_decoders", "none");
     /// Enable the PROXY protocol, version 1 or 2. `use_always` trusts every source.
     /// `allow_authorized` trusts only `proxy_protocol_authorized_addrs`, and `deny_unauthorized`
     /// also rejects connections from other sources. A connection without a PROXY header is treated
     /// as direct
-    PROXY_PROTOCOL_BEHAVIOR = Setting::described("proxy_protocol_behavior", "none");
+    PROXY_PROTOCOL_BEHAVIOR = Setting::with_default_text("proxy_protocol_behavior", "none");
     /// Addresses and CIDR blocks that are trusted to send PROXY headers. Required unless the
     /// behavior is `use_always`
-    PROXY_PROTOCOL_AUTHORIZED_ADDRS = Setting::described("proxy_protocol_authorized_addrs", "none");
+    PROXY_PROTOCOL_AUTHORIZED_ADDRS = Setting::with_default_text("proxy_protocol_authorized_addrs", "none");
 }
 
 /// Maximum number of chained load balancers.

@@ -14,7 +14,7 @@ use super::{
 settings! {
     table:
     /// Also write the log to this file, or to `vault.log` in this directory
-    LOG_FILE = Setting::described("log_file", "none");
+    LOG_FILE = Setting::with_default_text("log_file", "none");
     /// Rotate the log file at this age
     LOG_ROTATE_DURATION: Duration = Setting::new("log_rotate_duration", Duration::from_secs(24 * 3600));
     /// Rotate the log file at this size, in bytes; 0 is no limit

@@ -44,8 +44,7 @@ pub(super) fn parse_stanza(
             reader.add_error(&text.origin, "slot must be a slot number")
         }
         None if token_label.is_none() && token_filter.serial.is_none() => {
-            let origin = reader.section.origin.clone();
-            reader.add_error(&origin, "slot, token_label or serial must be set");
+            reader.add_stanza_error("slot, token_label or serial must be set");
         }
         Some(_) | None => {}
     }
@@ -60,11 +59,7 @@ pub(super) fn parse_stanza(
     let mechanism = take_mechanism(&mut reader);
     validate_hmac_mechanism(&mut reader);
     if mechanism == Some(ConfiguredMechanism::AesCbcPadHmac) && hmac_key_label.is_none() {
-        let origin = reader.section.origin.clone();
-        reader.add_error(
-            &origin,
-            "hmac_key_label must be set: the mechanism needs a key for HMAC",
-        );
+        reader.add_stanza_error("hmac_key_label must be set: the mechanism needs a key for HMAC");
     }
     let rsa_oaep_hash = take_oaep_hash(&mut reader);
     let rsa_encrypt_local = take_rsa_encrypt_local(&mut reader);
@@ -128,9 +123,7 @@ fn take_rsa_encrypt_local(reader: &mut SealStanzaReader<'_>) -> Option<bool> {
     let local = flag(RSA_ENCRYPT_LOCAL);
     let software_encryption_disabled = flag(DISABLE_SOFTWARE_ENCRYPTION);
     if local.is_some() && local == software_encryption_disabled {
-        let origin = reader.section.origin.clone();
-        reader.add_error(
-            &origin,
+        reader.add_stanza_error(
             "rsa_encrypt_local and disable_software_encryption contradict each other",
         );
     }
@@ -185,9 +178,7 @@ fn take_module_path(reader: &mut SealStanzaReader<'_>) -> Option<PathBuf> {
 /// Takes the PIN, given inline or as `env://NAME`, `file://PATH` or `string://PIN`.
 fn take_pin(reader: &mut SealStanzaReader<'_>) -> Option<Zeroizing<String>> {
     let Some(configured) = reader.take_secret(PIN) else {
-        let origin = reader.section.origin.clone();
-        reader.add_error(
-            &origin,
+        reader.add_stanza_error(
             "pin must be set (the PIN, or file://PATH, env://NAME, string://PIN)",
         );
         return None;

@@ -28,7 +28,7 @@ impl SealStanzaReader<'_> {
     ) -> Option<WithOrigin<Zeroizing<String>>> {
         let configured = self
             .section
-            .take_secret_text(setting.verbatim(), self.report);
+            .take_secret_text(setting.keep_leading_zeros(), self.report);
         configured.filter(|text| !text.value.is_empty())
     }
 
@@ -70,6 +70,11 @@ impl SealStanzaReader<'_> {
     pub(super) fn add_error(&mut self, origin: &SettingOrigin, message: impl std::fmt::Display) {
         let message = format!("{}: {message}", self.section.title);
         self.report.add_error(origin, message);
+    }
+
+    /// Reports an error at the start of the stanza.
+    pub(super) fn add_stanza_error(&mut self, message: impl std::fmt::Display) {
+        self.add_error(&self.section.origin.clone(), message);
     }
 
     pub(super) fn add_warning(&mut self, origin: &SettingOrigin, message: impl std::fmt::Display) {

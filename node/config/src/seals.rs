@@ -19,10 +19,10 @@ use super::{
 settings! {
     table:
     /// Name that distinguishes seals of the same type: letters, digits, `-` and `_`
-    NAME = Setting::described("name", "the seal type");
+    NAME = Setting::with_default_text("name", "the seal type");
     /// Order in which seals are tried, lowest first. Required with
     /// [multi-seal](../hsm/migration.md)
-    PRIORITY = Setting::described("priority", "none");
+    PRIORITY = Setting::with_default_text("priority", "none");
     /// Marks the old seal during a [seal migration](../hsm/migration.md)
     DISABLED: bool = Setting::new("disabled", false);
 }

@@ -28,7 +28,7 @@ pub(super) struct DefaultDescription(
 
 impl Setting {
     /// A setting without a fixed default. `default` documents what applies when it is unset.
-    pub(super) const fn described(key: &'static str, default: &'static str) -> Self {
+    pub(super) const fn with_default_text(key: &'static str, default: &'static str) -> Self {
         Self::new(key, DefaultDescription(default))
     }
 }
@@ -46,7 +46,7 @@ impl<T: Copy> Setting<T> {
     }
 
     /// Keeps a number as written, including its leading zeros.
-    pub(super) const fn verbatim(mut self) -> Self {
+    pub(super) const fn keep_leading_zeros(mut self) -> Self {
         self.is_verbatim = true;
         self
     }
@@ -65,7 +65,7 @@ impl<T: Copy> Setting<T> {
 
     /// Adds a variable that clients also read. The file takes precedence, because the variable may
     /// be meant for a user's CLI on this host.
-    pub(super) const fn client_env(mut self, variable: &'static str) -> Self {
+    pub(super) const fn fallback_env(mut self, variable: &'static str) -> Self {
         self.file_takes_precedence = true;
         self.env(variable)
     }

@@ -20,14 +20,14 @@ use crate::seal_reader::{SealStanzaReader, read_secret_file};
 settings! {
     table:
     /// Permanent identifier of `current_key`
-    CURRENT_KEY_ID = Setting::described("current_key_id", "required").env("STATIC_SEAL_CURRENT_KEY_ID");
+    CURRENT_KEY_ID = Setting::with_default_text("current_key_id", "required").env("STATIC_SEAL_CURRENT_KEY_ID");
     /// 32-byte key in hexadecimal or base64, or `file://PATH` or `env://NAME`. A file can also
     /// contain the raw bytes
-    CURRENT_KEY = Setting::described("current_key", "required").env("STATIC_SEAL_CURRENT_KEY");
+    CURRENT_KEY = Setting::with_default_text("current_key", "required").env("STATIC_SEAL_CURRENT_KEY");
     /// Identifier of `previous_key`
-    PREVIOUS_KEY_ID = Setting::described("previous_key_id", "none").env("STATIC_SEAL_PREVIOUS_KEY_ID");
+    PREVIOUS_KEY_ID = Setting::with_default_text("previous_key_id", "none").env("STATIC_SEAL_PREVIOUS_KEY_ID");
     /// Earlier key that the cluster may still use, for [key rotation](../hsm/other-seals.md)
-    PREVIOUS_KEY = Setting::described("previous_key", "none").env("STATIC_SEAL_PREVIOUS_KEY");
+    PREVIOUS_KEY = Setting::with_default_text("previous_key", "none").env("STATIC_SEAL_PREVIOUS_KEY");
 }
 
 const MAX_KEY_ID_BYTES: usize = 255;

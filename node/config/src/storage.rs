@@ -29,9 +29,9 @@ use crate::discovery::AutoJoinProvider;
 settings! {
     table:
     /// Data directory. Created if it does not exist
-    PATH = Setting::described("path", "required").env("RAFT_PATH");
+    PATH = Setting::with_default_text("path", "required").env("RAFT_PATH");
     /// Name of this node, unique in the cluster
-    NODE_ID = Setting::described("node_id", "generated once and stored in `path`/node-id").env("RAFT_NODE_ID");
+    NODE_ID = Setting::with_default_text("node_id", "generated once and stored in `path`/node-id").env("RAFT_NODE_ID");
     /// Multiplier for election timeouts, 1 to 10. Vault's default is 5, which slows failover on a
     /// local network
     PERFORMANCE_MULTIPLIER: u64 = Setting::new("performance_multiplier", 1);
@@ -39,7 +39,7 @@ settings! {
     MAX_ENTRY_SIZE: u64 = Setting::new("max_entry_size", 1 << 20);
     /// Disk space to keep free, in bytes. Below it, the node [rejects
     /// writes](../operations/troubleshooting.md). Strongroom only
-    DISK_RESERVE = Setting::described("disk_reserve", "2% of the disk, between 96 MiB and 1 GiB");
+    DISK_RESERVE = Setting::with_default_text("disk_reserve", "2% of the disk, between 96 MiB and 1 GiB");
     /// Join as a non-voter. Afterwards, use `operator raft promote` and `demote`
     RETRY_JOIN_AS_NON_VOTER: bool = Setting::new("retry_join_as_non_voter", false).env("RAFT_RETRY_JOIN_AS_NON_VOTER");
     /// Avoid leadership while another voter can lead: the node is never the target of a transfer,
@@ -49,14 +49,14 @@ settings! {
     /// the next start
     LEAVE_ON_SHUTDOWN: bool = Setting::new("leave_on_shutdown", false);
     /// Version, such as `1.2.3`, that this node reports for automated upgrades
-    AUTOPILOT_UPGRADE_VERSION = Setting::described("autopilot_upgrade_version", "the server's version");
+    AUTOPILOT_UPGRADE_VERSION = Setting::with_default_text("autopilot_upgrade_version", "the server's version");
     /// Redundancy zone of this node. One node in each zone is a voter, and the others are
     /// non-voting standbys
-    AUTOPILOT_REDUNDANCY_ZONE = Setting::described("autopilot_redundancy_zone", "none");
+    AUTOPILOT_REDUNDANCY_ZONE = Setting::with_default_text("autopilot_redundancy_zone", "none");
     /// How often the leader polls the state of the other nodes; at most `1h`
-    AUTOPILOT_UPDATE_INTERVAL = Setting::described("autopilot_update_interval", "0.2s");
+    AUTOPILOT_UPDATE_INTERVAL = Setting::with_default_text("autopilot_update_interval", "0.2s");
     /// Minimum time between two membership changes by autopilot; at most `1h`
-    AUTOPILOT_RECONCILE_INTERVAL = Setting::described("autopilot_reconcile_interval", "0");
+    AUTOPILOT_RECONCILE_INTERVAL = Setting::with_default_text("autopilot_reconcile_interval", "0");
     /// How often the node checks whether to take a Raft snapshot, 5ms to 24h. Each wait is random,
     /// between one and two times this value
     SNAPSHOT_INTERVAL: Duration = Setting::new("snapshot_interval", SnapshotOptions::DEFAULT.interval);
@@ -68,42 +68,42 @@ settings! {
     TRAILING_LOGS: u64 = Setting::new("trailing_logs", SnapshotOptions::DEFAULT.trailing_logs);
     /// How often the node [verifies its data](../operations/integrity.md) and state digests are
     /// compared; 1s to 8760h, or 0 to disable. Strongroom only
-    SCRUB_INTERVAL = Setting::described("scrub_interval", "24h");
+    SCRUB_INTERVAL = Setting::with_default_text("scrub_interval", "24h");
     /// Read rate limit of a periodic scrub, in bytes per second; at least 65536, or 0 for no limit.
     /// Strongroom only
     SCRUB_RATE: u64 = Setting::new("scrub_rate", ScrubOptions::DEFAULT.bytes_per_second);
     /// Legacy form of the top-level `api_addr`, which takes precedence
-    REDIRECT_ADDR = Setting::described("redirect_addr", "none");
+    REDIRECT_ADDR = Setting::with_default_text("redirect_addr", "none");
     /// Older name of `redirect_addr`
-    ADVERTISE_ADDR = Setting::described("advertise_addr", "none");
+    ADVERTISE_ADDR = Setting::with_default_text("advertise_addr", "none");
     /// Legacy form of the top-level `cluster_addr`, which takes precedence
-    CLUSTER_ADDR = Setting::described("cluster_addr", "none");
+    CLUSTER_ADDR = Setting::with_default_text("cluster_addr", "none");
 }
 
 settings! {
     retry_join_table:
     /// API address of a cluster node, which need not be the leader
-    LEADER_API_ADDR = Setting::described("leader_api_addr", "none");
+    LEADER_API_ADDR = Setting::with_default_text("leader_api_addr", "none");
     /// Discovery configuration, instead of `leader_api_addr`; see below
-    AUTO_JOIN = Setting::described("auto_join", "none");
+    AUTO_JOIN = Setting::with_default_text("auto_join", "none");
     /// URL scheme of discovered nodes: `http` or `https`
     AUTO_JOIN_SCHEME: &str = Setting::new("auto_join_scheme", "https");
     /// API port of discovered nodes
     AUTO_JOIN_PORT: u16 = Setting::new("auto_join_port", 8200);
     /// PEM file with the CA certificate to verify the remote node with
-    LEADER_CA_CERT_FILE = Setting::described("leader_ca_cert_file", "the system's CAs");
+    LEADER_CA_CERT_FILE = Setting::with_default_text("leader_ca_cert_file", "the system's CAs");
     /// CA certificate as PEM text, instead of `leader_ca_cert_file`
-    LEADER_CA_CERT = Setting::described("leader_ca_cert", "none");
+    LEADER_CA_CERT = Setting::with_default_text("leader_ca_cert", "none");
     /// PEM file with the client certificate to present to the remote node
-    LEADER_CLIENT_CERT_FILE = Setting::described("leader_client_cert_file", "none");
+    LEADER_CLIENT_CERT_FILE = Setting::with_default_text("leader_client_cert_file", "none");
     /// Client certificate as PEM text, instead of `leader_client_cert_file`
-    LEADER_CLIENT_CERT = Setting::described("leader_client_cert", "none");
+    LEADER_CLIENT_CERT = Setting::with_default_text("leader_client_cert", "none");
     /// PEM file with the private key of the client certificate
-    LEADER_CLIENT_KEY_FILE = Setting::described("leader_client_key_file", "none");
+    LEADER_CLIENT_KEY_FILE = Setting::with_default_text("leader_client_key_file", "none");
     /// Private key as PEM text, instead of `leader_client_key_file`
-    LEADER_CLIENT_KEY = Setting::described("leader_client_key", "none");
+    LEADER_CLIENT_KEY = Setting::with_default_text("leader_client_key", "none");
     /// Name to verify the remote node's certificate against; `*.example.com` requires that wildcard
-    LEADER_TLS_SERVERNAME = Setting::described("leader_tls_servername", "the host in the URL");
+    LEADER_TLS_SERVERNAME = Setting::with_default_text("leader_tls_servername", "the host in the URL");
 }
 
 /// The file in the data directory that stores a generated node ID, as in Vault.

@@ -21,28 +21,28 @@ use crate::seal_reader::{SealStanzaReader, read_secret_file};
 settings! {
     table:
     /// Address of the transit server, `https://host:port`
-    ADDRESS = Setting::described("address", "required").client_env("ADDR");
+    ADDRESS = Setting::with_default_text("address", "required").fallback_env("ADDR");
     /// Token for the transit server, or `file://PATH` or `env://NAME`. A file is reread for every
     /// request
-    TOKEN = Setting::described("token", "required").client_env("TOKEN");
+    TOKEN = Setting::with_default_text("token", "required").fallback_env("TOKEN");
     /// Name of the transit key
-    KEY_NAME = Setting::described("key_name", "required").env("TRANSIT_SEAL_KEY_NAME");
+    KEY_NAME = Setting::with_default_text("key_name", "required").env("TRANSIT_SEAL_KEY_NAME");
     /// Mount path of the transit engine
-    MOUNT_PATH = Setting::described("mount_path", "required").env("TRANSIT_SEAL_MOUNT_PATH");
+    MOUNT_PATH = Setting::with_default_text("mount_path", "required").env("TRANSIT_SEAL_MOUNT_PATH");
     /// Namespace of the transit engine
-    NAMESPACE = Setting::described("namespace", "the root namespace").client_env("NAMESPACE");
+    NAMESPACE = Setting::with_default_text("namespace", "the root namespace").fallback_env("NAMESPACE");
     /// Do not renew the token, for example because Vault Agent does
     DISABLE_RENEWAL: bool = Setting::new("disable_renewal", false).env("TRANSIT_SEAL_DISABLE_RENEWAL");
     /// PEM file with the CA certificate to verify the transit server with
-    TLS_CA_CERT = Setting::described("tls_ca_cert", "the system's CAs").client_env("CACERT");
+    TLS_CA_CERT = Setting::with_default_text("tls_ca_cert", "the system's CAs").fallback_env("CACERT");
     /// PEM file with the client certificate to present to the transit server
-    TLS_CLIENT_CERT = Setting::described("tls_client_cert", "none").client_env("CLIENT_CERT");
+    TLS_CLIENT_CERT = Setting::with_default_text("tls_client_cert", "none").fallback_env("CLIENT_CERT");
     /// PEM file with the private key of the client certificate
-    TLS_CLIENT_KEY = Setting::described("tls_client_key", "none").client_env("CLIENT_KEY");
+    TLS_CLIENT_KEY = Setting::with_default_text("tls_client_key", "none").fallback_env("CLIENT_KEY");
     /// Name to verify the transit server's certificate against
-    TLS_SERVER_NAME = Setting::described("tls_server_name", "the host in `address`").client_env("TLS_SERVER_NAME");
+    TLS_SERVER_NAME = Setting::with_default_text("tls_server_name", "the host in `address`").fallback_env("TLS_SERVER_NAME");
     /// Do not verify the transit server's certificate. Insecure
-    TLS_SKIP_VERIFY: bool = Setting::new("tls_skip_verify", false).client_env("SKIP_VERIFY");
+    TLS_SKIP_VERIFY: bool = Setting::new("tls_skip_verify", false).fallback_env("SKIP_VERIFY");
 }
 
 /// The settings of `seal "transit"`.
@@ -179,11 +179,7 @@ pub(super) fn parse_stanza(mut reader: SealStanzaReader<'_>) -> Option<TransitSe
 /// Takes the token, given inline or as `file://PATH` or `env://NAME`.
 fn take_token(reader: &mut SealStanzaReader<'_>) -> Option<TransitSealToken> {
     let Some(configured) = reader.take_secret(TOKEN) else {
-        let origin = reader.section.origin.clone();
-        reader.add_error(
-            &origin,
-            "token must be set (the token, or file://PATH, env://NAME)",
-        );
+        reader.add_stanza_error("token must be set (the token, or file://PATH, env://NAME)");
         return None;
     };
 

@@ -18,11 +18,11 @@ settings! {
     /// Path of the socket. Its directory must exist
     ADDRESS: &str = Setting::new("address", "/run/vault.sock");
     /// Permissions of the socket, in octal, such as `"660"`. Clients need write permission
-    SOCKET_MODE = Setting::described("socket_mode", "set by the umask").verbatim();
+    SOCKET_MODE = Setting::with_default_text("socket_mode", "set by the umask").keep_leading_zeros();
     /// Owner of the socket: a numeric ID, or a name in `/etc/passwd`
-    SOCKET_USER = Setting::described("socket_user", "that of the server process");
+    SOCKET_USER = Setting::with_default_text("socket_user", "that of the server process");
     /// Group of the socket: a numeric ID, or a name in `/etc/group`
-    SOCKET_GROUP = Setting::described("socket_group", "that of the server process");
+    SOCKET_GROUP = Setting::with_default_text("socket_group", "that of the server process");
 }
 
 /// Bytes of `sun_path`, without its NUL. Source: unix(7).

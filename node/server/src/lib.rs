@@ -1,15 +1,6 @@
 //! Internal: the server. It runs a node from a configuration until the node stops, and returns an
 //! exit code.
 #![allow(missing_docs, reason = "an internal crate")]
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )
-)]
 
 mod backup;
 mod cluster;

@@ -6,15 +6,6 @@
 //! (`strongroom.…`, histograms in seconds). Every duration is recorded in seconds and converted
 //! when rendered. `docs/reference/metrics.md` lists all metrics.
 #![allow(missing_docs, reason = "an internal crate")]
-#![cfg_attr(
-    test,
-    allow(
-        clippy::unwrap_used,
-        clippy::expect_used,
-        clippy::indexing_slicing,
-        clippy::panic
-    )
-)]
 
 mod aliases;
 pub mod levels;

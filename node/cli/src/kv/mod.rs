@@ -17,7 +17,7 @@ use self::{
 use super::{
     CliError, CommandContext,
     api::CliClient,
-    logical::{self, ignore_not_found, parse_pairs, sanitize_path},
+    logical::{self, ignore_not_found, not_found_error, parse_pairs, sanitize_path},
     mounts::{self, MountCommandKind},
     options::{RunCommand, WithField, WithFormat, WithServer},
     output::{OutputFormat, display_value, render_heading, render_key_values},
@@ -205,10 +205,6 @@ fn read_secret_with_query(
     let query: Vec<_> = query.into_iter().chain(parameter).collect();
     ignore_not_found(api.call_with_query(Method::GET, path, &query))
         .map_err(|error| error.with_context(&format!("Error reading {path}")))
-}
-
-fn not_found_error(path: &str) -> CliError {
-    CliError::Remote(format!("No value found at {path}"))
 }
 
 /// `kv get`.

@@ -199,7 +199,7 @@ impl ServerMigration {
             if !mount.is_token_store() || rules.any(|rule| rule.may_write(&create_path)) {
                 self.keep_logins_blocked(mount_path, &format!("only the target has {path}"));
             }
-            self.report.kept.insert(path);
+            self.report.only_on_target.insert(path);
         }
         Ok(())
     }
@@ -377,7 +377,7 @@ impl ServerMigration {
         self.report_not_migrated(path, "the password cannot be read: set a new one");
         if self.target.read(path)?.is_none() {
             // Create the user with a random password that is never disclosed.
-            self.write_gated(path, json!({"password": Uuid::new_v4().to_string()}))?;
+            self.block_logins_and_write(path, json!({"password": Uuid::new_v4().to_string()}))?;
         }
         self.write_and_verify(path, settings)
     }

@@ -47,18 +47,18 @@ impl LoginGate {
 impl ServerMigration {
     /// Closes the gate, then performs a write that can change access. Returns the data of the
     /// response.
-    pub(super) fn write_gated(
+    pub(super) fn block_logins_and_write(
         &mut self,
         path: &str,
         body: impl Into<Value>,
     ) -> Result<MigratedFields, MigrateError> {
-        self.close_gate()?;
+        self.block_logins()?;
         self.target.write_with_response(path, body)
     }
 
     /// Deletes an item that this run has created.
-    pub(super) fn delete_gated(&mut self, path: &str) -> Result<(), MigrateError> {
-        self.close_gate()?;
+    pub(super) fn block_logins_and_delete(&mut self, path: &str) -> Result<(), MigrateError> {
+        self.block_logins()?;
         // A failure is fatal, so that the gate is not opened while the item still exists.
         self.target
             .delete(path)
@@ -104,7 +104,7 @@ impl ServerMigration {
         parse_field(&enforcement.unwrap_or_default(), "auth_method_accessors")
     }
 
-    fn close_gate(&mut self) -> Result<(), MigrateError> {
+    fn block_logins(&mut self) -> Result<(), MigrateError> {
         if !self.gate.is_closed && !self.gate.accessors_by_path.is_empty() {
             let accessors = self.gate.accessors_by_path.values().cloned().collect();
             self.set_blocked_accessors(accessors).map_err(|error| {
@@ -117,7 +117,7 @@ impl ServerMigration {
 
     /// Unblocks logins except at the auth methods that must stay blocked. If there are none,
     /// deletes the enforcement and its method.
-    pub(super) fn open_gate(&mut self) -> Result<(), MigrateError> {
+    pub(super) fn unblock_logins(&mut self) -> Result<(), MigrateError> {
         let LoginGate {
             accessors_by_path,
             keep_blocked,

@@ -287,7 +287,7 @@ impl ServerMigration {
                 if !record.is_implicit_entity() || group_members.contains(&record.id) {
                     pending.push((record, format!("only the target has {report_name}")));
                 }
-                self.report.kept.insert(report_name);
+                self.report.only_on_target.insert(report_name);
             } else {
                 let aliases = record.aliases.iter();
                 for alias in aliases.filter(|alias| !migrated.contains(&alias.id)) {
@@ -299,7 +299,7 @@ impl ServerMigration {
                         Some(path) => self.keep_logins_blocked(path, &reason),
                         None => {}
                     }
-                    self.report.kept.insert(item);
+                    self.report.only_on_target.insert(item);
                 }
             }
         }
@@ -335,7 +335,10 @@ impl ServerMigration {
                 if record.is_disabled {
                     request_body.insert("disabled".to_owned(), true.into());
                 }
-                parse_field(&self.write_gated(record.base_path, request_body)?, "id")?
+                parse_field(
+                    &self.block_logins_and_write(record.base_path, request_body)?,
+                    "id",
+                )?
             }
         };
         if id.is_empty() {
@@ -422,7 +425,7 @@ impl ServerMigration {
         let id: String = match target_alias {
             Some(target_alias) => {
                 if !is_current {
-                    self.write_gated(
+                    self.block_logins_and_write(
                         &format!("{base_path}-alias/id/{}", target_alias.id),
                         request_body,
                     )?;
@@ -430,7 +433,7 @@ impl ServerMigration {
                 target_alias.id.clone()
             }
             None => parse_field(
-                &self.write_gated(&format!("{base_path}-alias"), request_body)?,
+                &self.block_logins_and_write(&format!("{base_path}-alias"), request_body)?,
                 "id",
             )?,
         };

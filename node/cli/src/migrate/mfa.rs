@@ -81,11 +81,17 @@ impl ServerMigration {
         let target_id: String = match existing {
             Some((target_id, _)) => {
                 if !is_current {
-                    self.write_gated(&format!("{TOTP_METHOD_PATH}/{target_id}"), desired)?;
+                    self.block_logins_and_write(
+                        &format!("{TOTP_METHOD_PATH}/{target_id}"),
+                        desired,
+                    )?;
                 }
                 target_id
             }
-            None => parse_field(&self.write_gated(TOTP_METHOD_PATH, desired)?, "method_id")?,
+            None => parse_field(
+                &self.block_logins_and_write(TOTP_METHOD_PATH, desired)?,
+                "method_id",
+            )?,
         };
 
         self.report_not_migrated(

@@ -133,7 +133,7 @@ impl RunCommand for MigrateCommand {
                  Run it again with -resume."
             ))
         })?;
-        if migration.report.not_moved.is_empty() {
+        if migration.report.not_migrated.is_empty() {
             Ok(())
         } else {
             Err(CliError::ExitCode(EXIT_INCOMPLETE))
@@ -251,7 +251,7 @@ impl ServerMigration {
         self.report_unmigrated_settings()?;
         // Quotas are copied last, because they apply to the migration's own requests.
         self.copy_quotas()?;
-        self.open_gate()
+        self.unblock_logins()
     }
 
     /// Runs `work`. An item failure is recorded in the report under `path` and yields `None`; a
@@ -313,7 +313,7 @@ impl ServerMigration {
 
     fn report_not_migrated(&mut self, path: &str, reason: &str) {
         let reason = reason.split_whitespace().collect::<Vec<_>>().join(" ");
-        let reasons = self.report.not_moved.entry(path.to_owned()).or_default();
+        let reasons = self.report.not_migrated.entry(path.to_owned()).or_default();
         if !reasons.contains(&reason) {
             reasons.push(reason);
         }
@@ -325,9 +325,11 @@ struct MigrateReport {
     copied: u64,
     unchanged: u64,
     /// The reasons why items were not fully migrated, by path.
-    not_moved: BTreeMap<String, Vec<String>>,
+    #[serde(rename = "not_moved")]
+    not_migrated: BTreeMap<String, Vec<String>>,
     /// The roles, mappings and identities that a resumed run has found only on the target.
-    kept: BTreeSet<String>,
+    #[serde(rename = "kept")]
+    only_on_target: BTreeSet<String>,
 }
 
 impl MigrateReport {
@@ -338,21 +340,21 @@ impl MigrateReport {
         let Self {
             copied,
             unchanged,
-            not_moved,
-            kept,
+            not_migrated,
+            only_on_target,
         } = self;
         cx.print(&format!(
             "Copied: {copied}. Already present: {unchanged}. Not or partly migrated: {}.\n",
-            not_moved.len()
+            not_migrated.len()
         ))?;
-        for (path, reasons) in not_moved {
+        for (path, reasons) in not_migrated {
             cx.print(&format!(
                 "  {}: {}\n",
                 path.escape_debug(),
                 reasons.join("; ")
             ))?;
         }
-        for item in kept {
+        for item in only_on_target {
             cx.print(&format!("Only on the target: {}\n", item.escape_debug()))?;
         }
         cx.print("Tokens, leases and cubbyholes are not migrated: clients must log in again.\n")

@@ -235,7 +235,7 @@ impl ServerMigration {
                     "local": local,
                     "seal_wrap": seal_wrap,
                 });
-                self.write_gated(&mount.sys_path(), body)?;
+                self.block_logins_and_write(&mount.sys_path(), body)?;
             }
         }
 
@@ -284,7 +284,7 @@ impl ServerMigration {
             .iter()
             .map(|(name, value)| (name.replace("user_", ""), value.clone()))
             .collect();
-        self.write_gated(&path, json!({"user_lockout_config": lockout_config}))?;
+        self.block_logins_and_write(&path, json!({"user_lockout_config": lockout_config}))?;
         if fields_match(&lockout, &self.target.read_required(&path)?) {
             return Ok(());
         }

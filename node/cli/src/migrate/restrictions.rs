@@ -85,7 +85,7 @@ impl ServerMigration {
             let on_target = stores.existing_on_target(entity).unwrap_or(entity);
             if should_disable != on_target.is_disabled {
                 // A failure stops the run, so that logins stay blocked.
-                self.write_gated(&path, json!({"disabled": should_disable}))?;
+                self.block_logins_and_write(&path, json!({"disabled": should_disable}))?;
             }
         }
         Ok(())

@@ -47,7 +47,7 @@ impl MigratedPolicyRule {
     pub(super) fn restricts<'r>(&self, others: impl IntoIterator<Item = &'r Self>) -> bool {
         self.is_restriction
             || others.into_iter().any(|other| {
-                other.may_cover(self)
+                other.may_be_wider_than(self)
                     && !other.capabilities.contains("deny")
                     && !other.capabilities.is_subset(&self.capabilities)
             })
@@ -70,7 +70,7 @@ impl MigratedPolicyRule {
 
     /// Whether this rule's path can be wider than that of `narrow`, judging by the text before its
     /// first wildcard.
-    fn may_cover(&self, narrow: &Self) -> bool {
+    fn may_be_wider_than(&self, narrow: &Self) -> bool {
         let Some((literal, _)) = self.normalized_path().split_once(['*', '+']) else {
             return false;
         };
@@ -127,7 +127,9 @@ impl MigratedPolicyRule {
 
         // A rule without a literal prefix covers names as well as IDs, and names keep the source's
         // ID.
-        if self.literal_prefix().is_empty() && id_words(path).any(|(_, word)| is_target_id(word)) {
+        if self.literal_prefix().is_empty()
+            && id_candidates(path).any(|(_, word)| is_target_id(word))
+        {
             return true;
         }
 
@@ -162,7 +164,7 @@ fn is_id_template(rest: &str) -> bool {
 }
 
 /// Runs of the characters that IDs and accessors consist of, with their offsets.
-fn id_words(text: &str) -> impl Iterator<Item = (usize, &str)> {
+fn id_candidates(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_');
     let mut offset = 0;
     text.split_inclusive(is_separator).map(move |piece| {
@@ -179,7 +181,7 @@ pub(super) fn translate_ids(
     rules: &[MigratedPolicyRule],
     ids: &MigratedIdMap,
 ) -> String {
-    let occurrences: Vec<_> = id_words(text)
+    let occurrences: Vec<_> = id_candidates(text)
         .filter_map(|(start, word)| Some((start, word, ids.get(word)?)))
         .collect();
     if occurrences.is_empty() {

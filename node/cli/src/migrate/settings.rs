@@ -24,7 +24,7 @@ impl ServerMigration {
         {
             return Ok(());
         }
-        self.write_gated(
+        self.block_logins_and_write(
             path,
             build_request_body(&desired, &existing.unwrap_or_default()),
         )?;
@@ -75,7 +75,7 @@ impl ServerMigration {
         if matches!(self.target.read(path), Ok(None)) {
             return Ok(());
         }
-        self.delete_gated(path)
+        self.block_logins_and_delete(path)
     }
 }
 

@@ -154,7 +154,7 @@ impl ServerMigration {
         if self.target.read(path)?.as_ref().is_some_and(is_copy) {
             return Ok(());
         }
-        self.write_gated(path, build_request_body(&quota, &MigratedFields::new()))?;
+        self.block_logins_and_write(path, build_request_body(&quota, &MigratedFields::new()))?;
         if is_copy(&self.target.read_required(path)?) {
             return Ok(());
         }

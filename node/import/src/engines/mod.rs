@@ -21,7 +21,7 @@ pub(crate) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         "totp" => totp::convert(job),
         "transit" => transit::convert(job),
         _ => {
-            job.report_remaining(
+            job.report_unhandled_records(
                 "",
                 FindingEffect::NotImported,
                 "its engine is not supported",

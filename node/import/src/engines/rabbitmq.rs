@@ -15,18 +15,18 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             "username_template",
         ]);
         config.set("verify_connection", false);
-        job.write_endpoint("config/connection", &config.finish()?)
+        job.write_endpoint("config/connection", &config.into_request()?)
     })?;
 
     let imported_lease_config = job.convert_record("config/lease", |json| {
         let mut config = JsonRecord::parse(json)?;
         config.copy_durations(&["max_ttl", "ttl"])?;
-        job.write_endpoint("config/lease", &config.finish()?)
+        job.write_endpoint("config/lease", &config.into_request()?)
     })?;
     if imported_lease_config.is_none() && job.source.contains("config/lease") {
         let reason =
             "config/lease, which limits its credentials, is not imported; write both again";
-        job.report_remaining("role/", FindingEffect::Disabled, reason);
+        job.report_unhandled_records("role/", FindingEffect::Disabled, reason);
         return Ok(());
     }
 
@@ -37,7 +37,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             let permissions: Map<String, Value> = role.take(field)?;
             role.set(field, Value::from(permissions).to_string());
         }
-        job.write_endpoint_uncached(&format!("roles/{name}"), &role.finish()?)?;
+        job.write_endpoint_uncached(&format!("roles/{name}"), &role.into_request()?)?;
         Ok(())
     })?;
     Ok(())

@@ -47,7 +47,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 
 /// Returns whether the mount has, or had before OpenBao's migration, a single CA with an RSA key.
 fn convert_issuers(job: &MountJob<'_, '_>) -> Result<bool, ImportError> {
-    let has_rsa_ca = job.attempt("config/ca", || {
+    let has_rsa_ca = job.convert_atomically("config/ca", || {
         let public_key = take_ca_key(job, CA_PUBLIC_KEY_PATHS)?;
         let private_key = take_ca_key(job, CA_PRIVATE_KEY_PATHS)?;
         let is_configured = !public_key.reveal().is_empty() || !private_key.reveal().is_empty();
@@ -57,7 +57,7 @@ fn convert_issuers(job: &MountJob<'_, '_>) -> Result<bool, ImportError> {
             store_issuer(job, "config/ca", &id, "", public_key.reveal(), &private_key)?;
             let mut config = JsonRecord::default();
             config.set("default", id);
-            job.write_endpoint("config/issuers", &config.finish()?)?;
+            job.write_endpoint("config/issuers", &config.into_request()?)?;
         }
         Ok(public_key.reveal().starts_with("ssh-rsa "))
     })?;
@@ -68,7 +68,7 @@ fn convert_issuers(job: &MountJob<'_, '_>) -> Result<bool, ImportError> {
         let public_key: String = stored.take("public_key")?;
         let private_key: Secret = stored.take("private_key")?;
         stored.ignore(&["id", "version"]);
-        stored.finish()?;
+        stored.reject_unhandled_fields()?;
         let subject = format!("config/issuer/{id}");
         store_issuer(job, &subject, id, &name, &public_key, &private_key)
     })?;
@@ -76,7 +76,7 @@ fn convert_issuers(job: &MountJob<'_, '_>) -> Result<bool, ImportError> {
     job.convert_record("config/issuers", |stored| {
         let mut config = JsonRecord::parse(stored)?;
         config.copy_nonzero(&["default"]);
-        let config = config.finish()?;
+        let config = config.into_request()?;
         if !config.is_empty() {
             job.write_endpoint("config/issuers", &config)?;
         }
@@ -85,8 +85,8 @@ fn convert_issuers(job: &MountJob<'_, '_>) -> Result<bool, ImportError> {
     Ok(has_rsa_ca == Some(true))
 }
 
-/// In an [attempt](MountJob::attempt), the atomic conversion of one object: returns the key at the
-/// first of `paths` that exists, or an empty key if neither does.
+/// In an [atomic conversion](MountJob::convert_atomically): returns the key at the first of `paths`
+/// that exists, or an empty key if neither does.
 fn take_ca_key(job: &MountJob<'_, '_>, paths: [&str; 2]) -> Result<Secret, ConversionError> {
     let [current, legacy] = paths.map(|path| job.consume_record(path));
     let Some(stored) = current?.or(legacy?) else {
@@ -98,7 +98,7 @@ fn take_ca_key(job: &MountJob<'_, '_>, paths: [&str; 2]) -> Result<Secret, Conve
     let mut stored = JsonRecord::parse(&stored)?;
     let key = stored.take_optional::<Secret>("key")?;
     let key = key.or(stored.take_optional("certificate")?);
-    stored.finish()?;
+    stored.reject_unhandled_fields()?;
     Ok(key.unwrap_or_default())
 }
 
@@ -112,7 +112,7 @@ fn store_issuer(
 ) -> Result<(), ConversionError> {
     if private_key.reveal().is_empty() {
         let reason = "the snapshot has only its public key, so it cannot sign; configure a new CA";
-        job.report_change(subject, reason);
+        job.report_difference(subject, reason);
     }
     job.run_in_engine(async |cx: Cx<'_>| ssh_issuer(cx, id, name, public_key, private_key))
 }
@@ -121,7 +121,7 @@ fn convert_roles(job: &MountJob<'_, '_>, has_rsa_ca: bool) -> Result<(), ImportE
     let zero_address_roles = job.convert_record(ZERO_ADDRESS_PATH, |stored| {
         let mut config = JsonRecord::parse(stored)?;
         let roles: Vec<String> = config.take("roles")?;
-        config.finish()?;
+        config.reject_unhandled_fields()?;
         Ok(roles)
     })?;
     let mut zero_address_roles = zero_address_roles.unwrap_or_default();
@@ -153,8 +153,8 @@ fn convert_roles(job: &MountJob<'_, '_>, has_rsa_ca: bool) -> Result<(), ImportE
     if !zero_address_roles.is_empty() {
         let mut config = JsonRecord::default();
         config.set("roles", zero_address_roles);
-        job.attempt(ZERO_ADDRESS_PATH, || {
-            job.write_endpoint(ZERO_ADDRESS_PATH, &config.finish()?)
+        job.convert_atomically(ZERO_ADDRESS_PATH, || {
+            job.write_endpoint(ZERO_ADDRESS_PATH, &config.into_request()?)
         })?;
     }
     Ok(())
@@ -169,7 +169,7 @@ fn role_fields(
     has_rsa_ca: bool,
 ) -> Result<Option<RequestFields>, ConversionError> {
     if role.peek("key_type").and_then(Value::as_str) == Some("dynamic") {
-        job.report_change(path, "dynamic key roles issue nothing, and were dropped");
+        job.report_difference(path, "dynamic key roles issue nothing, and were dropped");
         return Ok(None);
     }
 
@@ -180,7 +180,7 @@ fn role_fields(
     };
     let has_templates = has_template("allowed_users") || has_template("allowed_domains");
     if has_templates && role.peek(ALLOW_COMMAS_FIELD).is_none() {
-        job.report_change(
+        job.report_difference(
             path,
             "an identity template expands to several principals only for metadata that operators \
              write; set allow_commas_in_identity_templates if others must",
@@ -231,7 +231,7 @@ fn role_fields(
         "port",
         "ttl",
     ]);
-    role.finish().map(Some)
+    role.into_request().map(Some)
 }
 
 /// Takes the allowed key sizes by key type. Early releases stored a single size for each type.

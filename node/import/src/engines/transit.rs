@@ -47,7 +47,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         let imported = job.convert_record(path, |stored| {
             let mut config = JsonRecord::parse(stored)?;
             config.copy(&[field]);
-            job.write_endpoint(endpoint, &config.finish()?)
+            job.write_endpoint(endpoint, &config.into_request()?)
         })?;
         all_imported &= imported.is_some() || path == "config/cache" || !job.source.contains(path);
     }
@@ -55,8 +55,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     if !all_imported {
         let mut config = JsonRecord::default();
         config.set("disable_upsert", true);
-        job.attempt("config/keys", || {
-            job.write_endpoint("config/keys", &config.finish()?)
+        job.convert_atomically("config/keys", || {
+            job.write_endpoint("config/keys", &config.into_request()?)
         })?;
         job.add_finding(
             FindingEffect::Disabled,
@@ -77,7 +77,7 @@ fn convert_key(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<(), 
     let mut request = JsonRecord::default();
     request.set("name", name);
     request.set("backup", BASE64_STANDARD.encode(backup.as_slice()));
-    job.write_endpoint_uncached("restore", &request.finish()?)
+    job.write_endpoint_uncached("restore", &request.into_request()?)
         .map(drop)
 }
 
@@ -107,11 +107,11 @@ fn build_backup(
     if versions.len() > VERSION_COUNT_WARNING_THRESHOLD {
         let reason = "its versions may exceed the default max_entry_size; trim the key, or raise \
                       that setting";
-        job.report_change(&subject, reason);
+        job.report_difference(&subject, reason);
     }
     let had_convergent_version_2 = upgrade_convergence(&mut policy, &versions)?;
     if had_convergent_version_2 {
-        job.report_change(
+        job.report_difference(
             &subject,
             "versions with convergent encryption version 2 decrypt as before, but encrypt to \
              other ciphertexts; rewrap ciphertexts that are compared",
@@ -147,7 +147,7 @@ fn build_backup(
     ]);
     policy.ignore(&["backup_info", "name", "restore_info"]);
 
-    let policy = response::object_to_json_bytes(&*policy.finish()?)?;
+    let policy = response::object_to_json_bytes(&*policy.into_request()?)?;
     let parts: [&[u8]; 3] = [br#"{"policy":"#, policy.as_slice(), b"}"];
     Ok(ZeroizingVec::new(parts.concat()))
 }

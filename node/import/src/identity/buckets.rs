@@ -3,7 +3,7 @@
 
 use prost::Message as _;
 
-use super::{attempt_or_abort, messages::IdentityBucketProto, namespace_id_or_root};
+use super::{convert_or_abort_import, messages::IdentityBucketProto, namespace_id_or_root};
 use crate::{
     ImportError,
     error::ConversionError,
@@ -31,7 +31,7 @@ pub(super) const LOCAL_ALIASES: IdentityBucketKind = IdentityBucketKind {
 };
 
 /// Calls `convert_item` with the ID and the encoded message of each item, in one atomic
-/// [attempt](MountJob::attempt) for each bucket. Any failure stops the import.
+/// [conversion](MountJob::convert_atomically) for each bucket. Any failure stops the import.
 pub(super) fn for_each_item(
     job: &MountJob<'_, '_>,
     kind: &IdentityBucketKind,
@@ -39,7 +39,7 @@ pub(super) fn for_each_item(
 ) -> Result<(), ImportError> {
     for name in job.source.names(kind.folder) {
         let path = [kind.folder, name].concat();
-        attempt_or_abort(job, &path, || {
+        convert_or_abort_import(job, &path, || {
             let stored = job.consume_record(&path)?.unwrap_or_default();
             let decompressed = decompress(&stored)?;
             for item in IdentityBucketProto::decode(decompressed.as_slice())?.items {

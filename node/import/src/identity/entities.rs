@@ -170,13 +170,13 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
                 );
                 job.add_finding(FindingEffect::Disabled, &subject, reason);
             } else {
-                job.report_change(&subject, renamed);
+                job.report_difference(&subject, renamed);
             }
         }
 
         if !entity.external_id.is_empty() && !used.external_ids.insert(entity.external_id.clone()) {
             entity.external_id.clear();
-            job.report_change(
+            job.report_difference(
                 &subject,
                 "its external_id was removed, because another entity has the same",
             );
@@ -206,7 +206,7 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
                 );
                 job.add_finding(FindingEffect::Disabled, &subject, reason);
             } else if !keeps_alias {
-                job.report_change(
+                job.report_difference(
                     &subject,
                     format!("{description} is a duplicate, and was removed"),
                 );

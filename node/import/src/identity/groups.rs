@@ -106,7 +106,7 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
                          rename the group and take a new snapshot"
                     )));
                 }
-                job.report_change(
+                job.report_difference(
                     &subject,
                     format!("renamed to {:?}, because {cause}", group.name),
                 );
@@ -152,7 +152,7 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
         }
         group.alias = None;
         let reason = "its alias is a duplicate, and was removed";
-        self.job.report_change(&report_subject(group), reason);
+        self.job.report_difference(&report_subject(group), reason);
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use strongroom_identity::import;
 use strongroom_kit::{Secret, table::is_generic_name};
 
 use super::{
-    attempt_or_abort,
+    convert_or_abort_import,
     messages::{EntityProto, MfaEnforcementProto, MfaMethodProto, TotpEnrollmentProto},
     namespace_id_or_root, run_in_transaction,
 };
@@ -131,7 +131,7 @@ impl MfaConverter<'_, '_> {
             if !self.belongs_to_namespace(folder, owner) {
                 continue;
             }
-            let id = job.attempt(&format!("mfa/method/{name}"), || {
+            let id = job.convert_atomically(&format!("mfa/method/{name}"), || {
                 let method = method?;
                 store_method(job, &method).map(|()| method.id)
             })?;
@@ -152,14 +152,14 @@ impl MfaConverter<'_, '_> {
         let job = self.job;
         for name in folder.names("") {
             let stored = folder.get(name)?.unwrap_or_default();
-            attempt_or_abort(job, &[folder.prefix(), name].concat(), || {
+            convert_or_abort_import(job, &[folder.prefix(), name].concat(), || {
                 let mut enforcement = MfaEnforcementProto::decode(stored.as_slice())?;
                 if !self.belongs_to_namespace(folder, &enforcement.namespace_id) {
                     return Ok(());
                 }
                 if !is_generic_name(&enforcement.name) || !names.insert(enforcement.name.clone()) {
                     let reason = format!("renamed to {name}: its name is invalid or a duplicate");
-                    job.report_change(&report_subject(&enforcement), reason);
+                    job.report_difference(&report_subject(&enforcement), reason);
                     name.clone_into(&mut enforcement.name);
                 }
                 folder.mark(name, ConversionStatus::Converted);
@@ -184,7 +184,7 @@ impl MfaConverter<'_, '_> {
                 store_method(job, method)?;
                 let reason = "an enforcement uses this method of a parent namespace, so it was \
                               copied; change both copies together";
-                job.report_change(&format!("mfa/method/{id}"), reason);
+                job.report_difference(&format!("mfa/method/{id}"), reason);
             }
         }
 
@@ -210,7 +210,7 @@ impl MfaConverter<'_, '_> {
             enforcement.types.push("aws".to_owned());
             let reason = "aws was added to auth_method_types, because mounts of the type aws-ec2 \
                           have the type aws here";
-            job.report_change(&subject, reason);
+            job.report_difference(&subject, reason);
         }
 
         self.enforced_group_ids
@@ -232,8 +232,8 @@ impl MfaConverter<'_, '_> {
         self.enforced_group_ids.contains(id)
     }
 
-    /// In an [attempt](MountJob::attempt), the atomic conversion of one object: converts the TOTP
-    /// secrets of `entity`. If a secret is missing, the entity's logins fail that MFA method.
+    /// In an [atomic conversion](MountJob::convert_atomically): converts the TOTP secrets of
+    /// `entity`. If a secret is missing, the entity's logins fail that MFA method.
     pub(super) fn convert_secrets(&self, entity: &EntityProto) -> Result<(), ImportError> {
         for (method_id, enrollment) in &entity.enrollments {
             let has_method = self.stored_method_ids.contains(method_id)
@@ -313,7 +313,7 @@ fn totp_settings(
     })
 }
 
-/// In an attempt: stores a TOTP method. Fails for a method of any other type.
+/// In an atomic conversion: stores a TOTP method. Fails for a method of any other type.
 fn store_method(job: &MountJob<'_, '_>, method: &MfaMethodProto) -> Result<(), ConversionError> {
     let Some(totp) = &method.totp else {
         return Err(ConversionError::Skipped(format!(
@@ -324,7 +324,7 @@ fn store_method(job: &MountJob<'_, '_>, method: &MfaMethodProto) -> Result<(), C
     if totp.key_size > MAX_KEY_BYTES || totp.qr_size > MAX_QR_SIZE_PIXELS {
         let reason =
             format!("key_size is limited to {MAX_KEY_BYTES}, and qr_size to {MAX_QR_SIZE_PIXELS}");
-        job.report_change(&format!("mfa/method/{}", method.id), reason);
+        job.report_difference(&format!("mfa/method/{}", method.id), reason);
     }
     let method = import::TotpMethod {
         id: method.id.clone(),

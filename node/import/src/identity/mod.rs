@@ -77,8 +77,8 @@ impl RestrictivePolicies {
     }
 }
 
-/// In an [attempt](MountJob::attempt), the atomic conversion of one object: runs a function of
-/// [`import`]. Later transactions cannot read its writes.
+/// In an [atomic conversion](MountJob::convert_atomically): runs a function of [`import`]. Later
+/// transactions cannot read its writes.
 fn run_in_transaction(
     job: &MountJob<'_, '_>,
     work: impl FnOnce(&Transaction<'_>) -> Result<(), Failure>,
@@ -86,13 +86,13 @@ fn run_in_transaction(
     job.run_in_engine_uncached(async move |cx: Cx<'_>| work(cx.store))
 }
 
-/// Runs an attempt that stops the import if it fails.
-fn attempt_or_abort(
+/// Runs an atomic conversion that stops the import if it fails.
+fn convert_or_abort_import(
     job: &MountJob<'_, '_>,
     subject: &str,
     work: impl FnOnce() -> Result<(), ConversionError>,
 ) -> Result<(), ImportError> {
-    let outcome = job.attempt(subject, || {
+    let outcome = job.convert_atomically(subject, || {
         work().map_err(|problem| match problem {
             ConversionError::Skipped(reason) => {
                 let message = format!(
@@ -144,7 +144,7 @@ fn is_alias_mount_imported(job: &MountJob<'_, '_>, alias: &messages::AliasProto)
     mounts.any(|mount| mount.target.accessor == alias.mount_accessor)
 }
 
-/// In an attempt: returns `names` without the root policy, which only a token can have.
+/// In an atomic conversion: returns `names` without the root policy, which only a token can have.
 fn without_root_policy(
     job: &MountJob<'_, '_>,
     subject: &str,
@@ -153,7 +153,7 @@ fn without_root_policy(
     let count = names.len();
     names.retain(|name| name.trim().fold_case() != "root");
     if names.len() < count {
-        job.report_change(subject, "the root policy was removed from its policies");
+        job.report_difference(subject, "the root policy was removed from its policies");
     }
     names
 }

@@ -68,13 +68,13 @@ fn replace_failed_defaults(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             verification_ttl: SECONDS_PER_DAY,
             ..import::OidcKey::default()
         };
-        super::attempt_or_abort(job, "oidc/key/default", || {
+        super::convert_or_abort_import(job, "oidc/key/default", || {
             run_in_transaction(job, |store| import::oidc_key(store, "default", key))
         })?;
         job.add_finding(FindingEffect::Disabled, "oidc/key/default", reason);
     }
     if failed(PROVIDERS_PREFIX) {
-        super::attempt_or_abort(job, "oidc/provider/default", || {
+        super::convert_or_abort_import(job, "oidc/provider/default", || {
             convert_provider(job, "default", b"{}")
         })?;
         job.add_finding(FindingEffect::Disabled, "oidc/provider/default", reason);
@@ -86,7 +86,7 @@ fn replace_failed_defaults(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 fn convert_config(job: &MountJob<'_, '_>, stored: &[u8]) -> Result<bool, ConversionError> {
     let mut config = JsonRecord::parse(stored)?;
     config.copy_nonzero(&["issuer"]);
-    let fields = config.finish()?;
+    let fields = config.into_request()?;
     let has_issuer = fields.contains_key("issuer");
     if has_issuer {
         job.write_endpoint("oidc/config", &fields)?;
@@ -137,7 +137,7 @@ fn convert_key(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<(), 
     }
 
     record.ignore(&["name"]);
-    record.finish()?;
+    record.reject_unhandled_fields()?;
     run_in_transaction(job, |store| import::oidc_key(store, name, key))
 }
 
@@ -160,7 +160,7 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<(),
         template: record.take("template")?,
         ttl: record.take_seconds("token_ttl")?,
     };
-    record.finish()?;
+    record.reject_unhandled_fields()?;
     check_template(job, &format!("oidc/role/{name}"), &role.template);
     run_in_transaction(job, |store| import::oidc_role(store, name, role))
 }
@@ -169,7 +169,7 @@ fn convert_scope(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<()
     let mut record = JsonRecord::parse(stored)?;
     let description: String = record.take("description")?;
     let template: String = record.take("template")?;
-    record.finish()?;
+    record.reject_unhandled_fields()?;
     check_template(job, &format!("oidc/scope/{name}"), &template);
     // The write is cached in memory for later transactions, because a provider checks that its
     // scopes exist.
@@ -197,11 +197,11 @@ fn convert_assignment(
                 "\"*\" was removed from {field}: it matched nobody in the source, and would match \
                  everybody here"
             );
-            job.report_change(&path, reason);
+            job.report_difference(&path, reason);
         }
         record.set(field, ids);
     }
-    job.write_endpoint_uncached(&path, &record.finish()?)
+    job.write_endpoint_uncached(&path, &record.into_request()?)
         .map(|_| ())
 }
 
@@ -238,7 +238,7 @@ fn convert_client(
         .unwrap_or(true);
     let uses_client_credentials_flow: bool = record.take("client_credentials")?;
     record.ignore(&["name", "namespace_id"]);
-    record.finish()?;
+    record.reject_unhandled_fields()?;
 
     let subject = format!("oidc/client/{name}");
     if uses_client_credentials_flow {
@@ -267,11 +267,11 @@ fn convert_provider(
     let is_used = !clients.is_empty() && job.source.names(CLIENTS_PREFIX).next().is_some();
     record.set("allowed_client_ids", clients);
     record.copy_nonzero(&["issuer", "scopes_supported"]);
-    let fields = record.finish()?;
+    let fields = record.into_request()?;
     if is_used && !fields.contains_key("issuer") {
         let reason = "without an issuer, the source put its api_addr into the iss claim; if \
                       clients use this provider, set issuer to that address";
-        job.report_change(&path, reason);
+        job.report_difference(&path, reason);
     }
     job.write_endpoint_uncached(&path, &fields).map(|_| ())
 }

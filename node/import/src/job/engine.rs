@@ -22,9 +22,8 @@ thread_local! {
 }
 
 impl MountJob<'_, '_> {
-    /// In an [attempt](MountJob::attempt), the atomic conversion of one object: writes to an
-    /// endpoint of the mount, which must not call another system. Its writes are cached, so later
-    /// calls can read them.
+    /// In an [atomic conversion](MountJob::convert_atomically): writes to an endpoint of the mount,
+    /// which must not call another system. Its writes are cached, so later calls can read them.
     pub(crate) fn write_endpoint(
         &self,
         path: &str,
@@ -43,8 +42,8 @@ impl MountJob<'_, '_> {
         self.call_endpoint(path, fields, WriteMode::Uncached)
     }
 
-    /// In an attempt: runs a function of the mount's engine in a transaction. Its writes are
-    /// cached, so later calls can read them.
+    /// In an atomic conversion: runs a function of the mount's engine in a transaction. Its writes
+    /// are cached, so later calls can read them.
     pub(crate) fn run_in_engine<T>(
         &self,
         work: impl AsyncFnOnce(Cx<'_>) -> Result<T, Failure>,
@@ -77,7 +76,7 @@ impl MountJob<'_, '_> {
             table.handle_request(&(), cx.store, cx.request).await
         })?;
         // A `refusal` is an error with which a handler still commits its writes. Here it fails the
-        // attempt.
+        // conversion.
         match response.refusal.take() {
             Some(refusal) => Err((*refusal).into()),
             None => Ok(response),

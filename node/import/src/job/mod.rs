@@ -1,12 +1,12 @@
 //! The conversion of one mount: its records in the snapshot, its engine in memory, and its
 //! findings, which are its entries in the report.
 //!
-//! An *attempt* ([`MountJob::attempt`]) converts one object, such as a role or a key, atomically. A
-//! function whose documentation starts with "In an attempt" must be called inside one. To *send* an
-//! item is to pass it to the [`ImportSink`].
+//! [`MountJob::convert_atomically`] converts one object, such as a role or a key. A function whose
+//! documentation starts with "In an atomic conversion" must be called inside it. To *send* an item
+//! is to pass it to the [`ImportSink`].
 //!
-//! Invariant: the writes of an attempt are sent completely or not at all, so no object is imported
-//! without its restrictions.
+//! Invariant: the writes of an atomic conversion are sent completely or not at all, so no object is
+//! imported without its restrictions.
 
 mod engine;
 mod layout;
@@ -90,17 +90,17 @@ impl<'a> ConversionContext<'a> {
     }
 }
 
-/// The output of the current attempt, held back until its outcome is known.
+/// The output of the current conversion, held back until its outcome is known.
 #[derive(Default)]
-struct AttemptBuffer {
+struct PendingOutput {
     items: Vec<ImportItem>,
-    /// The paths of the source records that the attempt has consumed.
+    /// The paths of the source records that the conversion has consumed.
     consumed_paths: Vec<String>,
-    changes: Vec<BufferedChange>,
+    changes: Vec<PendingDifference>,
 }
 
-/// A [`FindingEffect::Changed`] finding that is reported only if its attempt succeeds.
-struct BufferedChange {
+/// A [`FindingEffect::Changed`] finding that is reported only if its conversion succeeds.
+struct PendingDifference {
     subject: String,
     reason: String,
 }
@@ -113,7 +113,7 @@ pub(crate) struct MountJob<'j, 'a> {
     /// The mount's records.
     pub(crate) source: SourceFolder<'a>,
     storage: ConversionStorage,
-    attempt_buffer: RefCell<AttemptBuffer>,
+    pending_output: RefCell<PendingOutput>,
 }
 
 impl<'j, 'a> MountJob<'j, 'a> {
@@ -128,28 +128,28 @@ impl<'j, 'a> MountJob<'j, 'a> {
             mount,
             source: context.source.folder(&mount.folder),
             storage: ConversionStorage::default(),
-            attempt_buffer: RefCell::default(),
+            pending_output: RefCell::default(),
         }
     }
 
-    /// Runs `work` as one attempt. Attempts do not nest.
+    /// Runs `work` as one atomic conversion. Conversions do not nest.
     ///
     /// If `work` succeeds, its writes are sent, the records that it has
     /// [consumed](MountJob::mark_consumed) count as converted, and its result is returned.
     /// Otherwise nothing is sent, those records count as reported, `subject` is reported as not
     /// imported, and the result is `None`. A fatal error is returned instead of being reported.
-    pub(crate) fn attempt<T>(
+    pub(crate) fn convert_atomically<T>(
         &self,
         subject: &str,
         work: impl FnOnce() -> Result<T, ConversionError>,
     ) -> Result<Option<T>, ImportError> {
         let outcome = work();
-        let AttemptBuffer {
+        let PendingOutput {
             items,
             consumed_paths,
             changes,
-        } = self.attempt_buffer.take();
-        self.storage.end_attempt(outcome.is_ok());
+        } = self.pending_output.take();
+        self.storage.commit_or_roll_back(outcome.is_ok());
 
         let status = if outcome.is_ok() {
             ConversionStatus::Converted
@@ -162,7 +162,7 @@ impl<'j, 'a> MountJob<'j, 'a> {
 
         match outcome {
             Ok(result) => {
-                for BufferedChange { subject, reason } in changes {
+                for PendingDifference { subject, reason } in changes {
                     self.add_finding(FindingEffect::Changed, &subject, reason);
                 }
                 items
@@ -178,21 +178,21 @@ impl<'j, 'a> MountJob<'j, 'a> {
         }
     }
 
-    /// Runs an [attempt](MountJob::attempt) on the record at `path`. Returns `None` if the attempt
-    /// fails or there is no such record.
+    /// Runs an [atomic conversion](MountJob::convert_atomically) on the record at `path`. Returns
+    /// `None` if the conversion fails or there is no such record.
     pub(crate) fn convert_record<T>(
         &self,
         path: &str,
         work: impl FnOnce(&[u8]) -> Result<T, ConversionError>,
     ) -> Result<Option<T>, ImportError> {
         match self.consume_record(path)? {
-            Some(value) => self.attempt(path, || work(&value)),
+            Some(value) => self.convert_atomically(path, || work(&value)),
             None => Ok(None),
         }
     }
 
-    /// Runs an [attempt](MountJob::attempt) on each record below `prefix`. `work` gets the rest of
-    /// the path and the value. Returns whether all attempts succeeded.
+    /// Runs an [atomic conversion](MountJob::convert_atomically) on each record below `prefix`.
+    /// `work` gets the rest of the path and the value. Returns whether all conversions succeeded.
     pub(crate) fn convert_each(
         &self,
         prefix: &str,
@@ -207,16 +207,16 @@ impl<'j, 'a> MountJob<'j, 'a> {
         Ok(all_converted)
     }
 
-    /// In an attempt: makes the record at `path` count as converted if the attempt succeeds, and as
-    /// reported if it fails.
+    /// In an atomic conversion: makes the record at `path` count as converted if the conversion
+    /// succeeds, and as reported if it fails.
     pub(crate) fn mark_consumed(&self, path: &str) {
-        self.attempt_buffer
+        self.pending_output
             .borrow_mut()
             .consumed_paths
             .push(path.to_owned());
     }
 
-    /// In an attempt: returns the plaintext at `path`, and marks the record as
+    /// In an atomic conversion: returns the plaintext at `path`, and marks the record as
     /// [consumed](MountJob::mark_consumed).
     pub(crate) fn consume_record(&self, path: &str) -> Result<Option<ZeroizingVec>, ImportError> {
         let value = self.source.get(path)?;
@@ -226,13 +226,13 @@ impl<'j, 'a> MountJob<'j, 'a> {
         Ok(value)
     }
 
-    /// In an attempt: queues `item`, which is sent if the attempt succeeds.
+    /// In an atomic conversion: queues `item`, which is sent if the conversion succeeds.
     pub(crate) fn send(&self, item: ImportItem) {
-        self.attempt_buffer.borrow_mut().items.push(item);
+        self.pending_output.borrow_mut().items.push(item);
     }
 
-    /// In an attempt: queues a write to the mount's storage, as an [`ImportItem::Row`], which is
-    /// one stored key-value pair. The job's engine cannot read it.
+    /// In an atomic conversion: queues a write to the mount's storage, as an [`ImportItem::Row`],
+    /// which is one stored key-value pair. The job's engine cannot read it.
     pub(crate) fn put(&self, write: StorageWrite) {
         self.send(ImportItem::Row(ImportedRow {
             mount: self.mount.target.uuid.clone(),
@@ -242,17 +242,17 @@ impl<'j, 'a> MountJob<'j, 'a> {
         }));
     }
 
-    /// In an attempt: queues a finding about a difference from the source, which is reported if the
-    /// attempt succeeds.
-    pub(crate) fn report_change(&self, subject: &str, reason: impl Into<String>) {
-        let change = BufferedChange {
+    /// In an atomic conversion: queues a finding about a difference from the source, which is
+    /// reported if the conversion succeeds.
+    pub(crate) fn report_difference(&self, subject: &str, reason: impl Into<String>) {
+        let change = PendingDifference {
             subject: subject.to_owned(),
             reason: reason.into(),
         };
-        self.attempt_buffer.borrow_mut().changes.push(change);
+        self.pending_output.borrow_mut().changes.push(change);
     }
 
-    /// Adds a finding about this mount, whatever the outcome of the current attempt.
+    /// Adds a finding about this mount, whatever the outcome of the current conversion.
     pub(crate) fn add_finding(
         &self,
         effect: FindingEffect,
@@ -264,7 +264,12 @@ impl<'j, 'a> MountJob<'j, 'a> {
     }
 
     /// Reports each record whose path starts with `prefix` and that no converter has handled.
-    pub(crate) fn report_remaining(&self, prefix: &str, effect: FindingEffect, reason: &str) {
+    pub(crate) fn report_unhandled_records(
+        &self,
+        prefix: &str,
+        effect: FindingEffect,
+        reason: &str,
+    ) {
         for name in self.source.names(prefix) {
             let path = [prefix, name].concat();
             if self.source.status(&path) == Some(ConversionStatus::Pending) {

@@ -1,5 +1,5 @@
 //! The in-memory storage that a job's engine reads and writes. It also collects all writes, which
-//! the job sends to the server if their *attempt*, the atomic conversion of one object, succeeds.
+//! the job sends to the server if the atomic conversion of their object succeeds.
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +28,7 @@ pub(super) struct ConversionStorage(Mutex<ConversionStorageState>);
 struct ConversionStorageState {
     /// The cached values, by path.
     cached_values: BTreeMap<String, ZeroizingVec>,
-    /// The paths and previous values that the current attempt has replaced, in order.
+    /// The paths and previous values that the current conversion has replaced, in order.
     undo_log: Vec<(String, Option<ZeroizingVec>)>,
     /// Writes that the job has not taken yet.
     unsent_writes: Vec<StorageWrite>,
@@ -68,8 +68,8 @@ impl ConversionStorage {
         std::mem::take(&mut self.state().unsent_writes)
     }
 
-    /// Clears the undo log. If the attempt failed, rolls back its cached writes.
-    pub(super) fn end_attempt(&self, succeeded: bool) {
+    /// Clears the undo log. If the conversion failed, rolls back its cached writes.
+    pub(super) fn commit_or_roll_back(&self, succeeded: bool) {
         let mut state = self.state();
         let undo = std::mem::take(&mut state.undo_log);
         if succeeded {

@@ -41,7 +41,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 
     if !all_roles_imported {
         for prefix in [SECRET_ID_PREFIX, LOCAL_SECRET_ID_PREFIX] {
-            job.report_remaining(
+            job.report_unhandled_records(
                 prefix,
                 FindingEffect::NotImported,
                 "the role of this secret ID was not imported",
@@ -140,7 +140,7 @@ fn convert_role(
     );
     let has_secret_ids = job.source.names(&secret_id_prefix).next().is_some();
 
-    let fields = role.finish()?;
+    let fields = role.into_request()?;
     let target = job.run_in_engine_uncached(async |cx: Cx<'_>| {
         approle::role(cx, name, &fields, key, has_secret_ids).await
     })?;
@@ -188,7 +188,7 @@ fn convert_secret_ids(
             job.source.mark_unneeded(&[path.as_str()]);
             continue;
         }
-        job.attempt(&path, || {
+        job.convert_atomically(&path, || {
             job.mark_consumed(&path);
             let parsed = parsed?;
             job.run_in_engine_uncached(async |cx: Cx<'_>| {
@@ -218,6 +218,6 @@ fn parse_secret_id(name: &str, json: &[u8]) -> Result<ImportedSecretId, Conversi
         updated_ms: entry.take_unix_ms("last_updated_time")?,
         expires_ms: entry.take_unix_ms("expiration_time")?,
     };
-    entry.finish()?;
+    entry.reject_unhandled_fields()?;
     Ok(secret_id)
 }

@@ -20,7 +20,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let copy = |path: String, json: &[u8], fields: &[&str]| -> Result<(), ConversionError> {
         let mut object = JsonRecord::parse(json)?;
         object.copy(fields);
-        job.write_endpoint_uncached(&path, &object.finish()?)
+        job.write_endpoint_uncached(&path, &object.into_request()?)
             .map(drop)
     };
     job.convert_each("config/certificate/", |name, json| {
@@ -92,7 +92,7 @@ fn convert_client_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), Conv
         "sts_region",
         "use_sts_region_from_client",
     ]);
-    job.write_endpoint("config/client", &client.finish()?)
+    job.write_endpoint("config/client", &client.into_request()?)
         .map(drop)
 }
 
@@ -101,7 +101,7 @@ fn convert_identity_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), Co
     identity.copy_nonzero(&["ec2_alias", "iam_alias"]);
     copy_alias_metadata_selection(&mut identity, "ec2")?;
     copy_alias_metadata_selection(&mut identity, "iam")?;
-    job.write_endpoint("config/identity", &identity.finish()?)
+    job.write_endpoint("config/identity", &identity.into_request()?)
         .map(drop)
 }
 
@@ -122,7 +122,7 @@ fn convert_instance(job: &MountJob<'_, '_>, id: &str, json: &[u8]) -> Result<(),
         updated_ms: entry.take_unix_ms("last_updated_time")?,
         expires_ms: entry.take_unix_ms("expiration_time")?,
     };
-    entry.finish()?;
+    entry.reject_unhandled_fields()?;
     job.run_in_engine_uncached(async |cx: Cx<'_>| import::aws_instance(cx, id, instance))
 }
 
@@ -137,7 +137,7 @@ fn convert_denied_tag(
     let mut entry = JsonRecord::parse(json)?;
     let created_ms = entry.take_unix_ms("creation_time")?;
     let expires_ms = entry.take_unix_ms("expiration_time")?;
-    entry.finish()?;
+    entry.reject_unhandled_fields()?;
     job.run_in_engine_uncached(async |cx: Cx<'_>| {
         import::aws_denied_tag(cx, tag, created_ms, expires_ms)
     })
@@ -180,7 +180,7 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
         "role_tag",
     ]);
 
-    let fields = role.finish()?;
+    let fields = role.into_request()?;
     job.run_in_engine_uncached(async |cx: Cx<'_>| {
         import::aws_role(cx, name, &fields, imported).await
     })

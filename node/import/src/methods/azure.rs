@@ -26,7 +26,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             "bound_service_principal_ids",
             "bound_subscription_ids",
         ]);
-        let response = job.write_endpoint_uncached(&path, &role.finish()?)?;
+        let response = job.write_endpoint_uncached(&path, &role.into_request()?)?;
         report_login_warnings(job, &path, &response);
         Ok(())
     })?;
@@ -40,14 +40,14 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
         .peek("new_client_secret")
         .is_some_and(|new_secret| !is_zero(new_secret))
     {
-        job.report_change(
+        job.report_difference(
             "config",
             "a rotation of client_secret was in progress, and the new secret is used; remove the \
              old one in Entra ID",
         );
     }
     if config.peek("client_secret").is_none_or(is_zero) {
-        job.report_change(
+        job.report_difference(
             "config",
             "without client_secret, bounds are checked against the client's token only; set \
              use_server_credentials to ask Azure Resource Manager with the server's identity, as \
@@ -74,5 +74,6 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
     ]);
     config.copy(&["max_retries"]);
     config.copy_durations(&["max_retry_delay", "retry_delay", "root_password_ttl"])?;
-    job.write_endpoint("config", &config.finish()?).map(drop)
+    job.write_endpoint("config", &config.into_request()?)
+        .map(drop)
 }

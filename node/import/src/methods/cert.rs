@@ -44,14 +44,15 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
     if size != 0 {
         config.set("ocsp_cache_size", size.clamp(2, 100_000));
     }
-    job.write_endpoint("config", &config.finish()?).map(drop)
+    job.write_endpoint("config", &config.into_request()?)
+        .map(drop)
 }
 
 fn convert_crl(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), ConversionError> {
     let mut crl = JsonRecord::parse(json)?;
     let url: String = crl.take_object("cdp")?.take("url")?;
     let serials: BTreeMap<String, IgnoredAny> = crl.take("serials")?;
-    crl.finish()?;
+    crl.reject_unhandled_fields()?;
     job.run_in_engine_uncached(async |cx: Cx<'_>| {
         import::cert_crl(cx, name, url, serials.into_keys().collect())
     })
@@ -82,7 +83,7 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
     role.copy(&["OcspMaxRetries=ocsp_max_retries"]);
     role.copy_durations(&["OcspThisUpdateMaxAge=ocsp_this_update_max_age"])?;
 
-    let response = job.write_endpoint_uncached(&format!("certs/{name}"), &role.finish()?)?;
+    let response = job.write_endpoint_uncached(&format!("certs/{name}"), &role.into_request()?)?;
     report_login_warnings(job, &subject, &response);
     Ok(())
 }

@@ -49,7 +49,8 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
     if !endpoints.is_empty() {
         config.set("custom_endpoint", endpoints);
     }
-    job.write_endpoint("config", &config.finish()?).map(drop)
+    job.write_endpoint("config", &config.into_request()?)
+        .map(drop)
 }
 
 fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), ConversionError> {
@@ -92,7 +93,7 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
         role.set("bound_labels", labels.collect::<Vec<_>>());
     }
 
-    let fields = role.finish()?;
+    let fields = role.into_request()?;
     let response = job.run_in_engine_uncached(async |cx: Cx<'_>| {
         import::gcp_role(cx, name, &fields, role_id).await
     })?;

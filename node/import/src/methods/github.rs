@@ -22,7 +22,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
                 // The source stores whatever a request contains, and uses only `value`.
                 let mut request = JsonRecord::default();
                 request.set("value", mapping.take::<String>("value")?);
-                job.write_endpoint_uncached(&format!("map/{kind}/{name}"), &request.finish()?)
+                job.write_endpoint_uncached(&format!("map/{kind}/{name}"), &request.into_request()?)
                     .map(drop)
             })?;
     }
@@ -35,7 +35,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     job.convert_record("config", |json| {
         let mut config = parse_with_token_settings(job, "config", json, &["max_ttl", "ttl"])?;
         config.copy_nonzero(&["base_url", "organization", "organization_id"]);
-        let fields = config.finish()?;
+        let fields = config.into_request()?;
         job.run_in_engine(async |cx: Cx<'_>| import::github_config(cx, &fields))
     })?;
     Ok(())

@@ -30,7 +30,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     convert_each_lowercase_name(job, "role/", |name, json| {
         convert_role(job, &format!("role/{name}"), json)
     })?;
-    job.report_remaining(
+    job.report_unhandled_records(
         "cel/",
         FindingEffect::NotImported,
         "CEL roles are not supported; create a role with bound_claims",
@@ -59,7 +59,7 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
         "provider_config",
         "unsupported_critical_cert_extensions",
     ]);
-    let fields = config.finish()?;
+    let fields = config.into_request()?;
     job.run_in_engine(async |cx: Cx<'_>| import::jwt_config(cx, &fields).await)
 }
 
@@ -69,7 +69,7 @@ fn convert_role(job: &MountJob<'_, '_>, path: &str, json: &[u8]) -> Result<(), C
     role.set("role_type", "jwt");
     if role.peek("callback_mode").and_then(Value::as_str) == Some("direct") {
         role.ignore(&["callback_mode"]);
-        job.report_change(
+        job.report_difference(
             path,
             "callback_mode direct is not supported and becomes client; add the client's address \
              to allowed_redirect_uris",
@@ -108,5 +108,6 @@ fn convert_role(job: &MountJob<'_, '_>, path: &str, json: &[u8]) -> Result<(), C
             i64::try_from(time::nanos_to_seconds(leeway.unsigned_abs())).unwrap_or(i64::MAX);
         role.set(field, seconds * leeway.signum());
     }
-    job.write_endpoint_uncached(path, &role.finish()?).map(drop)
+    job.write_endpoint_uncached(path, &role.into_request()?)
+        .map(drop)
 }

@@ -32,7 +32,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             "bound_service_account_namespace_selector",
             "bound_service_account_namespaces",
         ]);
-        job.write_endpoint_uncached(&path, &role.finish()?)
+        job.write_endpoint_uncached(&path, &role.into_request()?)
             .map(drop)
     })?;
     Ok(())
@@ -50,7 +50,7 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
         "token_reviewer_jwt",
         "use_annotations_as_alias_metadata",
     ]);
-    let fields = config.finish()?;
+    let fields = config.into_request()?;
 
     let is_set = |name: &str| fields.contains_key(name);
     let uses_pod_credentials = fields.get("disable_local_ca_jwt") != Some(&Value::Bool(true))
@@ -63,7 +63,7 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
             "a namespace cannot use the token of the server's own pod; set token_reviewer_jwt, or \
              the client's token is used"
         };
-        job.report_change("config", reason);
+        job.report_difference("config", reason);
     }
     job.run_in_engine(async |cx: Cx<'_>| import::kubernetes_config(cx, &fields))
 }

@@ -21,14 +21,14 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let all_groups_imported = job.convert_each("group/", |name, json| {
         let mut group = JsonRecord::parse(json)?;
         let policies: Vec<String> = group.take("Policies")?;
-        group.finish()?;
+        group.reject_unhandled_fields()?;
         job.run_in_engine_uncached(async |cx: Cx<'_>| import::ldap_group(cx, name, policies))
     })?;
     let all_users_imported = job.convert_each("user/", |name, json| {
         let mut user = JsonRecord::parse(json)?;
         let groups: Vec<String> = user.take("Groups")?;
         let policies: Vec<String> = user.take("Policies")?;
-        user.finish()?;
+        user.reject_unhandled_fields()?;
         job.run_in_engine_uncached(async |cx: Cx<'_>| import::ldap_user(cx, name, groups, policies))
     })?;
 
@@ -46,10 +46,10 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     }
 
     // The configuration is not imported. Store a placeholder with which every login fails.
-    job.attempt("config", || {
+    job.convert_atomically("config", || {
         let mut placeholder_config = JsonRecord::default();
         placeholder_config.set("url", UNRESOLVABLE_URL);
-        job.write_endpoint("config", &placeholder_config.finish()?)
+        job.write_endpoint("config", &placeholder_config.into_request()?)
     })?;
     Ok(())
 }
@@ -61,7 +61,7 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
     copy_flag(&mut config, "use_pre111_group_cn_behavior", true)?;
     if config.peek("schema").and_then(Value::as_str) == Some("racf") {
         config.ignore(&["schema"]);
-        job.report_change(
+        job.report_difference(
             "config",
             "the schema racf is not supported; logins work, but do not call config/rotate-root",
         );
@@ -96,5 +96,6 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
         "userfilter",
         "username_as_alias",
     ]);
-    job.write_endpoint("config", &config.finish()?).map(drop)
+    job.write_endpoint("config", &config.into_request()?)
+        .map(drop)
 }

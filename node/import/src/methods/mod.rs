@@ -34,7 +34,7 @@ pub(crate) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         "ldap" => ldap::convert(job),
         "userpass" => userpass::convert(job),
         _ => {
-            job.report_remaining(
+            job.report_unhandled_records(
                 "",
                 FindingEffect::NotImported,
                 "this auth method is not supported",
@@ -81,7 +81,7 @@ fn check_name(name: &str) -> Result<(), ConversionError> {
 fn report_as_disabled(job: &MountJob<'_, '_>, prefix: &str) {
     let reason = "it is left out, because a record of this mount that restricts logins was not \
                   imported; correct that record in the source and repeat the import";
-    job.report_remaining(prefix, FindingEffect::Disabled, reason);
+    job.report_unhandled_records(prefix, FindingEffect::Disabled, reason);
 }
 
 /// Reports those of the endpoint's warnings about a role that say that logins fail.
@@ -90,7 +90,7 @@ fn report_login_warnings(job: &MountJob<'_, '_>, subject: &str, response: &Respo
         if warning.contains("rejects every login") {
             job.add_finding(FindingEffect::Disabled, subject, warning.as_str());
         } else if warning.contains("logins fail") {
-            job.report_change(subject, warning.as_str());
+            job.report_difference(subject, warning.as_str());
         }
     }
 }

@@ -56,7 +56,7 @@ pub(super) fn parse_with_token_settings(
             && value.as_u64().is_some_and(|value| value > limit)
         {
             *value = limit.into();
-            job.report_change(
+            job.report_difference(
                 subject,
                 format!("{field} is lowered to {limit_name}, which capped it before"),
             );
@@ -85,7 +85,7 @@ pub(super) fn drop_rotation_settings(
     let schedule = ["rotation_period", "rotation_policy", "rotation_schedule"];
     let mut values = schedule.iter().filter_map(|name| config.peek(name));
     if values.any(|value| !is_zero(value)) {
-        job.report_change(
+        job.report_difference(
             subject,
             "the mount's credentials are not rotated automatically; schedule their rotation \
              yourself",
@@ -110,7 +110,7 @@ pub(super) fn copy_alias_metadata_selection(
     if let Some(metadata_fields) = handler.take_optional::<Vec<String>>("auth_metadata")? {
         config.set(&format!("{kind}_metadata"), metadata_fields);
     }
-    handler.finish().map(drop)
+    handler.reject_unhandled_fields()
 }
 
 /// Moves a flag to the request. `mapping` is `"field"` or `"Stored=field"`. `default` is its value

@@ -105,9 +105,10 @@ impl SourceBarrier {
             let term = u32::from_be_bytes(*term);
             Some((term, *version, rest.split_at_checked(NONCE_LEN)?))
         });
-        let parts = parts.filter(|_| is_encrypted(value));
-        let (term, version, (nonce, ciphertext)) =
-            parts.ok_or_else(|| decryption_error("its format is not known"))?;
+        let (term, version, (nonce, ciphertext)) = match parts {
+            Some(parts) if is_encrypted(value) => parts,
+            _ => return Err(decryption_error("its format is not known")),
+        };
 
         let aad = match version {
             1 => "",

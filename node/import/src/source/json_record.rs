@@ -1,5 +1,5 @@
 //! A JSON record of the source whose fields are taken out one by one, so that
-//! [`JsonRecord::finish`] can detect any that was not handled.
+//! [`JsonRecord::into_request`] can detect any that was not handled.
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -174,9 +174,14 @@ impl JsonRecord {
         }
     }
 
+    /// Only the check of [`JsonRecord::into_request`], for a record that becomes no request.
+    pub(crate) fn reject_unhandled_fields(self) -> Result<(), ConversionError> {
+        self.into_request().map(drop)
+    }
+
     /// Returns the request fields. Fails if a stored field that was not taken has a nonzero value,
     /// because it may be a restriction.
-    pub(crate) fn finish(mut self) -> Result<RequestFields, ConversionError> {
+    pub(crate) fn into_request(mut self) -> Result<RequestFields, ConversionError> {
         let unhandled = self.stored.iter().filter(|(_, value)| !is_zero(value));
         let unhandled: Vec<_> = unhandled.map(|(name, _)| name.as_str()).collect();
         if unhandled.is_empty() {

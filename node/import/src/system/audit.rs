@@ -73,7 +73,7 @@ fn convert_devices(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             let salt = records.get(&salt_path)?;
             let salt = salt.as_ref().map(|salt| salt.as_slice());
 
-            let is_supported = job.attempt(&subject, || {
+            let is_supported = job.convert_atomically(&subject, || {
                 convert_device(job, &subject, &path, entry, salt)
             })?;
             records.mark(
@@ -126,7 +126,7 @@ fn convert_device(
     if entry.take::<String>("table")? == "audit-config" {
         let reason = "the device was declared in the source's configuration file; here it is \
                       managed through sys/audit";
-        job.report_change(subject, reason);
+        job.report_difference(subject, reason);
     }
 
     let mut options: BTreeMap<String, String> = entry.take("options")?;
@@ -134,7 +134,7 @@ fn convert_device(
         // Normalize the value as Vault does.
         *format = format.trim().to_ascii_lowercase();
         if format.as_str() == "jsonx" {
-            job.report_change(
+            job.report_difference(
                 subject,
                 "the device writes json, because jsonx is not supported",
             );

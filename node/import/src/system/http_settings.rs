@@ -20,7 +20,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         });
         cors.set("allowed_headers", headers);
         cors.copy_nonzero(&["allowed_origins", "allow_credentials"]);
-        job.write_endpoint("config/cors", &cors.finish()?).map(drop)
+        job.write_endpoint("config/cors", &cors.into_request()?)
+            .map(drop)
     })?;
 
     // A copy outside the barrier, for a sealed server.
@@ -28,10 +29,10 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     job.convert_record("uiconfig", |value| {
         let mut config = JsonRecord::parse(value)?;
         let headers: BTreeMap<String, Vec<String>> = config.take("headers")?;
-        config.finish()?;
+        config.reject_unhandled_fields()?;
         for (name, values) in headers {
             if name.eq_ignore_ascii_case("content-security-policy") {
-                job.report_change(
+                job.report_difference(
                     &name,
                     "this UI header was written for the source's UI; check that the console works \
                      with it",
@@ -39,7 +40,10 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             }
             let mut header = JsonRecord::default();
             header.set("values", values);
-            job.write_endpoint(&format!("config/ui/headers/{name}"), &header.finish()?)?;
+            job.write_endpoint(
+                &format!("config/ui/headers/{name}"),
+                &header.into_request()?,
+            )?;
         }
         Ok(())
     })?;

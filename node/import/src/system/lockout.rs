@@ -37,7 +37,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
                 convert_record_outside_mount(&method_job, &path, "locked users", |value| {
                     let last_failure_seconds: u64 = serde_json::from_slice(&decompress(value)?)?;
                     if !matches!(mount.target.kind.as_str(), "userpass" | "ldap") {
-                        method_job.report_change(
+                        method_job.report_difference(
                             "locked users",
                             "a lockout is lifted, because this auth method has none in Strongroom",
                         );

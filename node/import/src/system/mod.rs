@@ -60,8 +60,8 @@ pub(crate) fn convert_settings(
     Ok(())
 }
 
-/// Runs an atomic [attempt](MountJob::attempt) to convert the record at the full `path`, which lies
-/// outside the job's mount.
+/// Runs an atomic [conversion](MountJob::convert_atomically) to convert the record at the full
+/// `path`, which lies outside the job's mount.
 fn convert_record_outside_mount(
     job: &MountJob<'_, '_>,
     path: &str,
@@ -70,7 +70,7 @@ fn convert_record_outside_mount(
 ) -> Result<(), ImportError> {
     let records = job.context.source.folder("");
     if let Some(value) = records.get(path)? {
-        let converted = job.attempt(subject, || work(&value))?;
+        let converted = job.convert_atomically(subject, || work(&value))?;
         records.mark(
             path,
             converted.map_or(ConversionStatus::Reported, |()| ConversionStatus::Converted),

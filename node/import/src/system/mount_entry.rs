@@ -170,7 +170,7 @@ impl SourceMountEntry {
             "running_plugin_version",
             "running_sha256",
         ]);
-        remaining_fields.finish()?;
+        remaining_fields.reject_unhandled_fields()?;
         Ok(mount)
     }
 }
@@ -209,7 +209,7 @@ fn parse_mount_config(
     };
 
     stored.ignore(&["override_pinned_version"]);
-    stored.finish()?;
+    stored.reject_unhandled_fields()?;
     Ok(config)
 }
 
@@ -220,6 +220,6 @@ fn parse_user_lockout(mut stored: JsonRecord) -> Result<UserLockout, ConversionE
         lockout_counter_reset_duration: stored.take_seconds("lockout_counter_reset")?,
         lockout_disable: stored.take("disable_lockout")?,
     };
-    stored.finish()?;
+    stored.reject_unhandled_fields()?;
     Ok(lockout)
 }

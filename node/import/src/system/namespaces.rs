@@ -151,7 +151,7 @@ fn convert_namespace(
     if !unlock_key.reveal().is_empty() {
         entry.ignore(&["locked"]);
     }
-    entry.finish()?;
+    entry.reject_unhandled_fields()?;
 
     let trimmed_path = path.strip_suffix('/');
     let trimmed_path =

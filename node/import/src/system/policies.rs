@@ -72,7 +72,10 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     job.convert_each("password_policy/", |name, value| {
         let mut policy = JsonRecord::parse(value)?;
         policy.copy_nonzero(&["policy", "entropy_source"]);
-        job.write_endpoint_uncached(&format!("policies/password/{name}"), &policy.finish()?)?;
+        job.write_endpoint_uncached(
+            &format!("policies/password/{name}"),
+            &policy.into_request()?,
+        )?;
         Ok(())
     })?;
     Ok(())
@@ -104,7 +107,7 @@ fn convert_policy(job: &MountJob<'_, '_>, path: &str, name: &str) -> Result<(), 
         Err(ConversionError::Fatal(error)) => return Err(error),
     }
 
-    job.attempt(path, || {
+    job.convert_atomically(path, || {
         job.mark_consumed(path);
         job.run_in_engine_uncached(async |cx: Cx<'_>| cx.store.put(name, &policy))
             .map_err(|cause| ConversionError::Fatal(into_fatal_error(path, cause)))
@@ -168,7 +171,7 @@ fn parse_policy(
 
     let cas_required: bool = stored.take("CASRequired")?;
     stored.ignore(&["Version", "DataVersion", "Modified", "Templated"]);
-    stored.finish()?;
+    stored.reject_unhandled_fields()?;
     if cas_required {
         let reason =
             "policies are not versioned, so cas_required is dropped and writes must not send cas";

@@ -46,20 +46,20 @@ pub(super) fn convert(
             "enable_rate_limit_audit_logging",
             "enable_rate_limit_response_headers",
         ]);
-        Ok(quotas.configure(&config.finish()?)?)
+        Ok(quotas.configure(&config.into_request()?)?)
     })?;
 
     for_each_quota(job, "quotas/rate-limit/", &scopes, |mut quota| {
         quota.copy(&["rate", "group_by", "secondary_rate"]);
         quota.copy_durations(&["interval", "block_interval"])?;
-        Ok(quotas.add_rate_limit(&quota.finish()?)?)
+        Ok(quotas.add_rate_limit(&quota.into_request()?)?)
     })?;
     for_each_quota(job, "quotas/lease-count/", &scopes, |mut quota| {
         quota.copy(&["max_leases"]);
-        Ok(quotas.add_lease_count(&quota.finish()?)?)
+        Ok(quotas.add_lease_count(&quota.into_request()?)?)
     })?;
 
-    job.attempt("quotas", || {
+    job.convert_atomically("quotas", || {
         job.run_in_engine_uncached(async |cx: Cx<'_>| quotas.save(cx.store))
             .map_err(|error| ConversionError::Fatal(into_fatal_error("quotas", error)))
     })?;
@@ -119,7 +119,7 @@ fn parse_common_quota_fields(
 
     if !has_namespace || scopes.skipped.contains(quota_path.as_str()) {
         let reason = format!("the quota is dropped, because {quota_path} is not imported");
-        job.report_change(&format!("quota {name}"), reason);
+        job.report_difference(&format!("quota {name}"), reason);
         return Ok(None);
     }
     // When a mount is moved, the source moves its quotas only in memory. It enforces them until it

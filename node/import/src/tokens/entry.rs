@@ -232,7 +232,7 @@ fn reject_unsupported(
         )));
     }
     stored.ignore(&["namespace_id", "external_id"]);
-    stored.finish().map(drop)
+    stored.reject_unhandled_fields()
 }
 
 /// Takes a list of bound CIDRs. The source ignores the port of an address.

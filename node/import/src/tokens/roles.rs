@@ -37,7 +37,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         // A token role has no use for alias metadata.
         role.ignore(&["name", "alias_metadata"]);
         role.copy_token_settings()?;
-        job.put(import::token_role(name, &role.finish()?)?);
+        job.put(import::token_role(name, &role.into_request()?)?);
         Ok(())
     })?;
     Ok(())

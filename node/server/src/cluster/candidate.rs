@@ -17,8 +17,8 @@ use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use strongroom_backup::snapshot::{
     SEAL_CONFIG,
-    archive::{self, SUMS_PATH, Whole},
-    needs::{Collector, SnapshotNeeds},
+    archive::{self, SUMS_PATH, VerifiedArchive},
+    needs::{SnapshotNeeds, SnapshotNeedsCollector},
 };
 use strongroom_base::errors::format_chain;
 use strongroom_config::RaftStorageConfig;
@@ -51,7 +51,7 @@ pub struct RestoreCandidate {
     /// The snapshot. A spooled upload is unlinked, so it disappears when the process exits.
     pub file: File,
     /// The file's metadata and checksums, and the count and checksum of its key-value pairs.
-    pub verified_archive: Whole,
+    pub verified_archive: VerifiedArchive,
     /// The seal configuration, and the wrapped root key, recovery key and keyring, by name.
     pub(super) core_parameters: HashMap<&'static str, Bytes>,
     pub bundle: SealBundle,
@@ -91,7 +91,7 @@ impl RestoreCandidate {
                 .map(|name| (core_key(name), name))
                 .collect();
         let mut core_parameters = HashMap::new();
-        let mut collector = Collector::new();
+        let mut collector = SnapshotNeedsCollector::new();
         let copy = file.try_clone().map_err(spool_error)?;
         let verified = archive::read(copy, |_, pair| {
             collector.add(&pair.key, &pair.value);
@@ -221,7 +221,7 @@ impl RestoreCandidate {
             .map_err(|error| unavailable(format_chain(&error)))?;
         // A backup is needed most when a seal is lost, so one available seal is enough. The leader
         // wraps the keyring with the others when they are available.
-        hsm.wrap_core_by_any(KEYRING, &encrypted)
+        hsm.wrap_core_with_available_seals(KEYRING, &encrypted)
             .await
             .map_err(|error| keyring_error(error.into()))
     }

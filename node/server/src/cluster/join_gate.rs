@@ -74,7 +74,10 @@ impl JoinGate {
         }
 
         let secret = SecretBytes::random(32).map_err(|e| JoinError::Failed(format_chain(&e)))?;
-        let wrapped = match hsm.wrap_core_by_any(CHALLENGE_PATH, &secret).await {
+        let wrapped = match hsm
+            .wrap_core_with_available_seals(CHALLENGE_PATH, &secret)
+            .await
+        {
             Ok(wrapped) => BASE64.encode(wrapped),
             Err(error) => {
                 let reason = format_chain(&error);

@@ -90,7 +90,7 @@ impl RestoreCoordinator {
     ) -> Result<RestorePermit, SnapshotError> {
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| unavailable(error.to_string()))?;
-        let mut current = self.lock_slot(kind);
+        let mut current = self.lock_current_id(kind);
         if current.is_some() {
             let operation = match kind {
                 RestoreKind::Restore => "restore",
@@ -107,10 +107,10 @@ impl RestoreCoordinator {
     }
 
     pub(crate) fn lock_current_restore(&self) -> std::sync::MutexGuard<'_, Option<RestoreId>> {
-        self.lock_slot(RestoreKind::Restore)
+        self.lock_current_id(RestoreKind::Restore)
     }
 
-    fn lock_slot(&self, kind: RestoreKind) -> std::sync::MutexGuard<'_, Option<RestoreId>> {
+    fn lock_current_id(&self, kind: RestoreKind) -> std::sync::MutexGuard<'_, Option<RestoreId>> {
         let slot = match kind {
             RestoreKind::Restore => &self.current_restore,
             RestoreKind::Verification => &self.current_verification,
@@ -121,7 +121,7 @@ impl RestoreCoordinator {
 
 impl Drop for RestorePermit {
     fn drop(&mut self) {
-        *self.coordinator.lock_slot(self.kind) = None;
+        *self.coordinator.lock_current_id(self.kind) = None;
     }
 }
 

@@ -20,5 +20,5 @@ pub(crate) struct NodeClusterHandle {
     /// Held for reading while a joining node is admitted. Held for writing while the members are
     /// checked for a higher feature level, while that level is committed, and while a restore is
     /// committed.
-    pub(crate) admission_lock: RwLock<()>,
+    pub(crate) join_lock: RwLock<()>,
 }

@@ -80,7 +80,7 @@ impl StorePort {
         let puts = batch.puts.len();
         let deletes = batch.deletes.len();
         let started = Instant::now();
-        let in_flight = self.encryption_counter.begin_report(values);
+        let in_flight = self.encryption_counter.count_for_command(values);
         let command = Command {
             restores: self.restores,
             lost_puts: in_flight.lost_puts,
@@ -203,10 +203,11 @@ impl Store for StorePort {
         batch: StoredBatch,
         deadline: Instant,
     ) -> Result<Committed, StoreError> {
-        let propose = async |command| self.raft.propose_anywhere(command, deadline).await;
+        let propose = async |command| self.raft.propose_or_forward(command, deadline).await;
         self.propose(batch, propose).await
     }
 
+    /// Evicts the value from the cache of `raft`, because the API caches it.
     fn release(&self, key: &[u8]) {
         self.state.release(key);
     }
@@ -285,6 +286,7 @@ pub(crate) fn to_command(batch: StoredBatch) -> Command {
         .map(|key| Op::Delete { key: key.into() });
     Command {
         request_id: batch.request_id,
+        // A log index that precedes every copy of this request.
         seen_at: batch.seen_at,
         answer: batch.answer,
         ops: checks.chain(puts).chain(deletes).collect(),
@@ -415,7 +417,8 @@ impl Barrier for BarrierPort {
         }
     }
 
-    /// The precondition of every write: the stored keyring is still the one in use.
+    /// The precondition of every write: the stored keyring is still the one in use. `since` is the
+    /// log index at which that one was written.
     fn condition(&self) -> Option<(Vec<u8>, Precondition)> {
         let keys = self.keys.as_ref()?;
         Some((
@@ -482,6 +485,7 @@ impl SealWrap for SealWrapPort {
         self.0.unwrap(path, envelope).await.map_err(hsm_error)
     }
 
+    /// Has the HSM encrypt a short value itself, without a shared data key. `hsm_open` decrypts it.
     async fn hsm_seal(
         &self,
         path: &str,

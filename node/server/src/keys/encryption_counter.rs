@@ -78,9 +78,9 @@ impl EncryptionCounter {
         }
     }
 
-    /// Starts the report for a command that is about to be proposed. `puts` is the number of its
-    /// encrypted values, including its stored response.
-    pub(crate) fn begin_report(self: &Arc<Self>, puts: usize) -> InFlightEncryptions {
+    /// Assigns the unreported encryptions to a command that is about to be proposed. `puts` is the
+    /// number of its encrypted values, including its stored response.
+    pub(crate) fn count_for_command(self: &Arc<Self>, puts: usize) -> InFlightEncryptions {
         let puts = i64::try_from(puts).unwrap_or(i64::MAX);
         let remainder = |unreported: i64| Some(unreported.saturating_sub(puts).min(0));
         let (Ok(unreported) | Err(unreported)) =
@@ -161,27 +161,27 @@ mod tests {
         // Two commands at a time, of which the second is lost; a value that never gets into one.
         encrypt(&counted.here, 3);
         encrypt(&counted.here, 2);
-        let first = counted.here.begin_report(3);
+        let first = counted.here.count_for_command(3);
         assert_eq!(first.lost_puts, 2);
-        let second = counted.here.begin_report(2);
+        let second = counted.here.count_for_command(2);
         assert_eq!(second.lost_puts, 0);
         counted.apply(first);
         drop(second);
         encrypt(&counted.here, 1);
         assert_eq!(counted.total(), 6);
         encrypt(&counted.here, 1);
-        let last = counted.here.begin_report(1);
+        let last = counted.here.count_for_command(1);
         assert_eq!(last.lost_puts, 1);
         counted.apply(last);
         assert_eq!((counted.replicated, counted.total()), (7, 7));
         // A repetition: what it tells of is counted with it, its own values with the next command.
         encrypt(&counted.here, 3);
-        let again = counted.here.begin_report(2);
+        let again = counted.here.count_for_command(2);
         assert_eq!(again.lost_puts, 1);
         counted.replicated += again.lost_puts;
         again.mark_not_applied();
         assert_eq!((counted.replicated, counted.total()), (8, 10));
-        assert_eq!(counted.here.begin_report(0).lost_puts, 2);
+        assert_eq!(counted.here.count_for_command(0).lost_puts, 2);
     }
 
     #[test]

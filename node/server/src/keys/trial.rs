@@ -37,9 +37,8 @@ pub(crate) async fn run_unseal_trial(
         ));
     }
 
-    if let Err(error) = hsm.try_any_seal(config).await {
-        // `kept` is the stored, encrypted material of a key outside an HSM.
-        let has_hsm = config.active_parts().any(|part| part.kept.is_none());
+    if let Err(error) = hsm.prove_any_seal(config).await {
+        let has_hsm = config.active_parts().any(|part| !part.is_software_key());
         return Err(
             if matches!(error, HsmError::Misconfigured { .. }) && !has_hsm {
                 UnsealTrialError::FailedProof(format_chain(&error))

@@ -51,7 +51,7 @@ pub(crate) fn wait_for_unseal_keys(shared: &SharedNodeState, config: SealConfig)
 }
 
 /// Tries each target once, and returns the first challenge. Never resolves if there are no targets.
-pub(crate) async fn join_round(
+pub(crate) async fn try_each_join_target(
     shared: &SharedNodeState,
     targets: &[RetryTarget],
 ) -> Result<ChallengeOutcome, JoinError> {

@@ -43,8 +43,8 @@ use tokio_util::sync::CancellationToken;
 use self::{
     create::{INIT_RESPONSE_LOST, initialize, reply_when_ready, restore},
     joining::{
-        RetryTarget, WAITING_FOR_UNSEAL_KEYS, configured_targets, handle_join_request, join_round,
-        wait_for_unseal_keys,
+        RetryTarget, WAITING_FOR_UNSEAL_KEYS, configured_targets, handle_join_request,
+        try_each_join_target, wait_for_unseal_keys,
     },
     stage::{DataDirectoryError, FatalError, LifecycleStage, NodeStartError, SealedNode},
     startup::{local_peer_info, publish_peer_info, start_unsealed_node},
@@ -195,7 +195,7 @@ async fn run_uninitialized(
 
     let mut last_reason = String::new();
     loop {
-        let round = join_round(shared, &retry_targets);
+        let round = try_each_join_target(shared, &retry_targets);
         let outcome = tokio::select! {
             () = stop.cancelled() => return Ok(LifecycleStage::Stopped),
             lifecycle_request = requests.recv() => match lifecycle_request {
@@ -317,7 +317,7 @@ async fn unseal(
 
     loop {
         let attempt = async {
-            shared.hsm.ready_for(&bundle.config).await;
+            shared.hsm.wait_until_openable(&bundle.config).await;
             bundle.open(&shared.hsm).await
         };
         let opened = tokio::select! {
@@ -426,7 +426,7 @@ async fn run_unsealed(
         () = stop.cancelled() => Ok(LifecycleStage::Stopped),
         () = reject_requests(requests) => Ok(LifecycleStage::Stopped),
         reason = running.raft.wait_for_fatal_error() => Err(FatalError::Storage(reason)),
-        error = feature_level::follow(
+        error = feature_level::record_changes(
             &shared.config.storage.path,
             &identity,
             &running.key_store,

@@ -129,7 +129,7 @@ pub(super) async fn start_unsealed_node(
         id: identity.cluster_id,
         name: cluster_identity(config, &identity.cluster_id).name,
         forwarder: Arc::new(Forwarder::new(raft.clone())),
-        admission_lock: RwLock::default(),
+        join_lock: RwLock::default(),
     };
     let key_store = KeyStore {
         raft,

@@ -42,10 +42,10 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub(super) struct ListenerContext {
     pub(super) service: Service,
     pub(super) timeouts: HttpTimeouts,
-    /// Every connection holds a receiver, which signals the shutdown.
-    pub(super) connections: watch::Sender<()>,
+    /// Every connection holds a receiver, so their number is that of the open connections.
+    pub(super) shutdown_sender: watch::Sender<()>,
     /// Returns the number of connections above which idle ones are closed early.
-    pub(super) crowding_threshold: fn() -> usize,
+    pub(super) idle_close_threshold: fn() -> usize,
 }
 
 /// An accepted connection.
@@ -115,7 +115,7 @@ pub(super) async fn serve<S>(
             _in_flight: request_activity.begin_request(),
             // An HTTP/2 client cancels a request explicitly, so its stream needs no monitoring.
             stream: (protocol == HttpProtocol::Http1).then(|| monitored_stream.clone()),
-            survives_eof: survives_eof(&request),
+            survives_half_close: survives_half_close(&request),
             write_timer: timer(timeouts.write),
         };
         let timer = timer(timeouts.read);
@@ -125,8 +125,10 @@ pub(super) async fn serve<S>(
 
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection.into_owned());
-    let is_crowded =
-        || listener_context.connections.receiver_count() > (listener_context.crowding_threshold)();
+    let is_crowded = || {
+        listener_context.shutdown_sender.receiver_count()
+            > (listener_context.idle_close_threshold)()
+    };
     let mut is_closing = false;
     loop {
         tokio::select! {
@@ -195,7 +197,7 @@ fn is_log_monitor_path(path: &str) -> bool {
 /// half-close from a client that has given up, whose write must not overwrite a later one. A log
 /// stream (`sys/monitor`) is aborted too: it never ends by itself, and only a few may run at a
 /// time.
-fn survives_eof<B>(request: &Request<B>) -> bool {
+fn survives_half_close<B>(request: &Request<B>) -> bool {
     let is_read = matches!(
         request.method().as_str(),
         "GET" | "HEAD" | "LIST" | "OPTIONS"
@@ -208,7 +210,7 @@ struct RequestMonitor<S> {
     _in_flight: ActiveRequestGuard,
     /// `None` for HTTP/2, and after an EOF that the request survives.
     stream: Option<ClientStream<S>>,
-    survives_eof: bool,
+    survives_half_close: bool,
     write_timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -216,7 +218,7 @@ impl<S: AsyncRead + Unpin> RequestMonitor<S> {
     fn poll_aborted(&mut self, context: &mut Context<'_>) -> Poll<RequestAbortedError> {
         if let Some(Poll::Ready(end)) = self.stream.as_ref().map(|stream| stream.poll_end(context))
         {
-            if end == StreamEnd::Reset || !self.survives_eof {
+            if end == StreamEnd::Reset || !self.survives_half_close {
                 return Poll::Ready(RequestAbortedError::Disconnected);
             }
             self.stream = None;
@@ -325,7 +327,9 @@ mod tests {
     #[test]
     fn every_read_but_the_log_monitor_survives_eof() {
         let get = |path| Request::get(path).body(()).unwrap();
-        assert!(survives_eof(&get("/v1/secret/sys/monitor")));
-        assert!(!survives_eof(&get("/v1/sys/monitor?log_level=debug")));
+        assert!(survives_half_close(&get("/v1/secret/sys/monitor")));
+        assert!(!survives_half_close(&get(
+            "/v1/sys/monitor?log_level=debug"
+        )));
     }
 }

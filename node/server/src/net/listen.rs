@@ -152,8 +152,8 @@ pub(crate) async fn serve(
     let context = Arc::new(ListenerContext {
         service,
         timeouts,
-        connections: watch::Sender::new(()),
-        crowding_threshold,
+        shutdown_sender: watch::Sender::new(()),
+        idle_close_threshold,
     });
 
     loop {
@@ -165,7 +165,7 @@ pub(crate) async fn serve(
             continue;
         };
 
-        let shutdown = context.connections.subscribe();
+        let shutdown = context.shutdown_sender.subscribe();
         let acceptor = acceptor.clone();
         let context = Arc::clone(&context);
         let stop = stop.clone();
@@ -204,14 +204,14 @@ pub(crate) async fn serve(
 
     // Stop accepting, signal every connection, and wait until all have closed.
     drop(listener);
-    context.connections.send_replace(());
-    context.connections.closed().await;
+    context.shutdown_sender.send_replace(());
+    context.shutdown_sender.closed().await;
 }
 
 /// Half of the connections that a listener can have. An authenticated connection is never evicted,
 /// so beyond this number idle ones must not keep their slots and descriptors for
 /// `http_idle_timeout`.
-fn crowding_threshold() -> usize {
+fn idle_close_threshold() -> usize {
     let descriptors = getrlimit(Resource::Nofile).current;
     let descriptors = descriptors.and_then(|limit| usize::try_from(limit).ok());
     MAX_CONNECTIONS.min(descriptors.unwrap_or(usize::MAX)) / 2

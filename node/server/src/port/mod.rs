@@ -270,8 +270,8 @@ impl NodeCluster for NodePort {
         deadline: Instant,
     ) -> Result<FeatureLevels, ClusterError> {
         let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
-        // Runs in its own task, so that a client that disconnects does not release the admission
-        // lock early.
+        // Runs in its own task, so that a client that disconnects does not release the join lock
+        // early.
         let raise = async move { feature_level::raise(&unsealed.cluster, level, deadline).await };
         let raised = tokio::spawn(raise).await;
         raised.map_err(|error| ClusterError::Failed(format_chain(&error)))?
@@ -358,7 +358,7 @@ impl NodeCluster for NodePort {
             .join_gate
             .verify_answer(unsealed.raft.role().term, &request)?;
 
-        let _admission_guard = unsealed.cluster.admission_lock.try_read().map_err(|_| {
+        let _join_guard = unsealed.cluster.join_lock.try_read().map_err(|_| {
             JoinError::Unavailable(
                 "the feature level is being raised, or a snapshot is being restored; try again"
                     .to_owned(),
@@ -699,7 +699,7 @@ impl NodeHealth for NodePort {
             let id = status.leader?;
             status.members.iter().find(|member| member.raft_id == id)
         });
-        let is_self = status.as_ref().is_some_and(|s| s.is_ready_leader);
+        let is_self = status.as_ref().is_some_and(|status| status.is_ready_leader);
         let leader_since_ms = match &status {
             Some(status) if is_self => status.leader_since_ms,
             Some(_) | None => None,
@@ -709,13 +709,14 @@ impl NodeHealth for NodePort {
             ha_enabled: true,
             is_self,
             active_time: leader_since_ms.map(clock::rfc3339),
-            leader_address: leader.map_or_else(String::new, |m| m.info.api_addr.clone()),
-            leader_cluster_address: leader
-                .map_or_else(String::new, |m| format!("https://{}", m.info.cluster_addr)),
+            leader_address: leader.map_or_else(String::new, |member| member.info.api_addr.clone()),
+            leader_cluster_address: leader.map_or_else(String::new, |member| {
+                format!("https://{}", member.info.cluster_addr)
+            }),
             performance_standby: false,
             performance_standby_last_remote_wal: 0,
-            raft_committed_index: status.as_ref().map_or(0, |s| s.committed),
-            raft_applied_index: status.as_ref().map_or(0, |s| s.applied),
+            raft_committed_index: status.as_ref().map_or(0, |status| status.committed),
+            raft_applied_index: status.as_ref().map_or(0, |status| status.applied),
         }
     }
 

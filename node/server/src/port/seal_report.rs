@@ -76,8 +76,7 @@ pub(super) async fn inventory(
 /// Reports the key of one seal, and its HMAC key if it has one. Attributes are queried only if
 /// there is a `deadline`.
 async fn report_keys(hsm: &Hsm, part: &SealKey, deadline: Option<Instant>) -> Vec<ReportedKey> {
-    // `kept` is the stored, encrypted material of a key outside an HSM.
-    let in_hsm = part.kept.is_none();
+    let in_hsm = !part.is_software_key();
     let queried = match deadline {
         Some(deadline) if in_hsm => tokio::time::timeout_at(deadline.into(), hsm.attributes(part))
             .await
@@ -91,7 +90,7 @@ async fn report_keys(hsm: &Hsm, part: &SealKey, deadline: Option<Instant>) -> Ve
         seal: part.seal_name().to_owned(),
         seal_type: report::seal_type(part),
         label: part.label.clone(),
-        id: match &part.kept {
+        id: match part.protected_key() {
             Some(wrapped_key) => wrapped_key.id.clone(),
             None => part.cka_id.clone(),
         },

@@ -71,7 +71,8 @@ pub(crate) async fn run(
             continue;
         };
 
-        let reason = match advance(&cluster, &key_store, &active_core, &ca_state.digest).await {
+        let reason = match run_next_step(&cluster, &key_store, &active_core, &ca_state.digest).await
+        {
             Ok(blocked_reason) => blocked_reason,
             Err(error) => format_chain(&error),
         };
@@ -85,7 +86,7 @@ pub(crate) async fn run(
 
 /// Confirms this node's CAs and, on the leader, takes the next step once all members have
 /// confirmed. Returns what the step is waiting for, or an empty string.
-async fn advance(
+async fn run_next_step(
     cluster: &NodeClusterHandle,
     key_store: &KeyStore,
     active_core: &ActiveCore,

@@ -7,7 +7,7 @@
 //! - The level rises only if every member, including learners, has just reported that it supports
 //!   the new level.
 //! - No node is admitted between that report and the commit
-//!   ([`NodeClusterHandle::admission_lock`]).
+//!   ([`NodeClusterHandle::join_lock`]).
 
 use std::time::{Duration, Instant};
 
@@ -24,7 +24,7 @@ use crate::{handles::NodeClusterHandle, keys::core_parameters::CoreParameters};
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 const CONFIRMATION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for joins that are in progress.
-const ADMISSION_TIMEOUT: Duration = Duration::from_secs(15);
+const JOIN_LOCK_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Returns the active level and the levels that each member currently reports. Works on any node.
 pub(crate) async fn status(raft: &Raft) -> Result<FeatureLevels, ClusterError> {
@@ -33,7 +33,7 @@ pub(crate) async fn status(raft: &Raft) -> Result<FeatureLevels, ClusterError> {
 }
 
 async fn query_members(raft: &Raft, active: u32, members: Vec<RaftMemberStatus>) -> FeatureLevels {
-    let reports = raft.survey(&members).await;
+    let reports = raft.query_members(&members).await;
     let members = members.into_iter().zip(reports);
     let members = members.map(|(member, report)| MemberLevels {
         node_id: member.info.name,
@@ -55,7 +55,7 @@ async fn query_members(raft: &Raft, active: u32, members: Vec<RaftMemberStatus>)
 pub(crate) struct FeatureLevelAgreement<'r> {
     raft: &'r Raft,
     term: u64,
-    _admission_guard: RwLockWriteGuard<'r, ()>,
+    _join_guard: RwLockWriteGuard<'r, ()>,
 }
 
 impl<'r> FeatureLevelAgreement<'r> {
@@ -64,16 +64,15 @@ impl<'r> FeatureLevelAgreement<'r> {
         cluster: &'r NodeClusterHandle,
         level: u32,
     ) -> Result<Self, ClusterError> {
-        let admission_guard =
-            tokio::time::timeout(ADMISSION_TIMEOUT, cluster.admission_lock.write()).await;
-        let admission_guard = admission_guard.map_err(|_| {
+        let join_guard = tokio::time::timeout(JOIN_LOCK_TIMEOUT, cluster.join_lock.write()).await;
+        let join_guard = join_guard.map_err(|_| {
             ClusterError::Unavailable("a join or a restore is in progress; try again".to_owned())
         })?;
         let status = cluster.raft.status();
         let agreement = Self {
             raft: &cluster.raft,
             term: status.term,
-            _admission_guard: admission_guard,
+            _join_guard: join_guard,
         };
         agreement.ensure_still_leader()?;
         let levels = query_members(&cluster.raft, level, status.members).await;

@@ -73,7 +73,7 @@ pub(crate) async fn physical_keys(
     }
     if inventory.has_retired_key() {
         let query = KeyReportQuery {
-            details_at: Some(reporter.cluster.raft.state().applied()),
+            details_at_index: Some(reporter.cluster.raft.state().applied()),
             ..KeyReportQuery::default()
         };
         inventory = build_inventory(&collect_reports(reporter, &query).await);
@@ -342,7 +342,7 @@ impl PhysicalKeyInventory {
     /// Keeps every key if `node` is behind: it may restart with any keys between those in its file
     /// and the current ones.
     fn add_seal_file_keys(&mut self, view: &ClusterKeyView, node: &str, report: &KeyReport) {
-        let stored = report.stored.as_ref();
+        let stored = report.seal_file.as_ref();
         for name in stored.iter().flat_map(|stored| &stored.keys) {
             self.upsert(name, |_| {});
         }
@@ -377,7 +377,7 @@ impl PhysicalKeyInventory {
     /// keys beyond those of the stored values.
     fn add_snapshots(&mut self, node: &str, details: &KeyReportDetails, settled_index: u64) {
         if details
-            .writing_since
+            .in_flight_snapshot_index
             .is_some_and(|since| since < settled_index)
         {
             let message = format!("{node} is writing a scheduled snapshot that may need this key");
@@ -416,7 +416,7 @@ impl PhysicalKeyInventory {
     /// beyond those of the stored values.
     fn add_backups(&mut self, node: &str, details: &KeyReportDetails, settled_index: u64) {
         if details
-            .backups_through
+            .backed_up_through_index
             .is_some_and(|through| through < settled_index)
         {
             let message =

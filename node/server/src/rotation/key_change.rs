@@ -67,9 +67,13 @@ pub(super) async fn plan_next_step(
     // whose encrypted key material (`kept`) has changed.
     let rewrapped = hsm.rewrap_active_key(config).await?;
     let changed = rewrapped.iter().flat_map(SealConfig::active_parts);
-    let is_changed = |part: &&SealKey| config.active_parts().all(|old| old.kept != part.kept);
+    let is_changed = |part: &&SealKey| {
+        config
+            .active_parts()
+            .all(|old| old.protected_key() != part.protected_key())
+    };
     let query = KeyReportQuery {
-        prove: changed.filter(is_changed).cloned().collect(),
+        parts_to_prove: changed.filter(is_changed).cloned().collect(),
         ..KeyReportQuery::default()
     };
 
@@ -78,7 +82,7 @@ pub(super) async fn plan_next_step(
             "{name}, which is configured for {}",
             format_configured_labels(&report.configured)
         )),
-        Ok(report) => report.unproven.map(|reason| format!("{name}: {reason}")),
+        Ok(report) => report.proof_error.map(|reason| format!("{name}: {reason}")),
         Err(MemberCallError::Unsupported) => Some(format!("{name}, which must be upgraded first")),
         Err(MemberCallError::Failed(_)) => Some(format!("{name}, which is unreachable or sealed")),
     };
@@ -125,12 +129,12 @@ pub(super) async fn is_configured_on_no_member(
 /// member that does not respond, its record is trusted.
 pub(super) async fn members_failing_proof(reporter: &KeyReporter, next: &SealKey) -> Vec<String> {
     let query = KeyReportQuery {
-        prove: next.parts().cloned().collect(),
+        parts_to_prove: next.parts().cloned().collect(),
         ..KeyReportQuery::default()
     };
     let members = collect_reports(reporter, &query).await.into_iter();
     let failing = members.filter_map(|MemberKeyReport { name, report }| {
-        let reason = report.ok()?.unproven?;
+        let reason = report.ok()?.proof_error?;
         Some(format!("{name} ({reason})"))
     });
     failing.collect()

@@ -48,9 +48,11 @@ const PROOF_TIMEOUT: Duration = Duration::from_secs(15);
 #[serde(default)]
 pub(crate) struct KeyReportQuery {
     /// Parts of seal keys that the member must open as it would at startup.
-    pub(super) prove: Vec<SealKey>,
+    #[serde(rename = "prove")]
+    pub(super) parts_to_prove: Vec<SealKey>,
     /// Requests [`KeyReportDetails`], once this log index is applied.
-    pub(super) details_at: Option<u64>,
+    #[serde(rename = "details_at")]
+    pub(super) details_at_index: Option<u64>,
 }
 
 /// A member's response to a [`KeyReportQuery`].
@@ -59,9 +61,12 @@ pub(crate) struct KeyReport {
     /// The keys that the `seal` stanzas of the member's configuration name.
     pub(super) configured: Vec<ConfiguredKey>,
     /// The keys in `seal.json`; `None` if that file cannot be read.
-    pub(super) stored: Option<SealFileKeys>,
-    /// Why a key of [`KeyReportQuery::prove`] could not be opened; `None` if all were opened.
-    pub(super) unproven: Option<String>,
+    #[serde(rename = "stored")]
+    pub(super) seal_file: Option<SealFileKeys>,
+    /// Why a key of [`KeyReportQuery::parts_to_prove`] could not be opened; `None` if all were
+    /// opened.
+    #[serde(rename = "unproven")]
+    pub(super) proof_error: Option<String>,
     pub(super) details: Option<KeyReportDetails>,
 }
 
@@ -87,7 +92,8 @@ pub(super) struct KeyReportDetails {
     pub(super) unseal_error: Option<String>,
     pub(super) is_restoring: bool,
     /// The log index at which a scheduled snapshot that is still being written was started.
-    pub(super) writing_since: Option<u64>,
+    #[serde(rename = "writing_since")]
+    pub(super) in_flight_snapshot_index: Option<u64>,
     /// The snapshots that the member retains, with the keys that each needs.
     pub(super) snapshots: Vec<RetainedSnapshot>,
     /// Why `snapshots` is unknown.
@@ -96,8 +102,8 @@ pub(super) struct KeyReportDetails {
     #[serde(default)]
     pub(super) backups: Vec<RetainedSnapshot>,
     /// Changes after this log index may still be added to the chains.
-    #[serde(default)]
-    pub(super) backups_through: Option<u64>,
+    #[serde(default, rename = "backups_through")]
+    pub(super) backed_up_through_index: Option<u64>,
     /// Why `backups` is unknown.
     #[serde(default)]
     pub(super) backups_error: Option<String>,
@@ -111,9 +117,9 @@ pub(super) struct MemberKeyReport {
 
 impl KeyReportQuery {
     fn timeout(&self) -> Duration {
-        if !self.prove.is_empty() {
+        if !self.parts_to_prove.is_empty() {
             BASIC_REPORT_TIMEOUT + PROOF_TIMEOUT
-        } else if self.details_at.is_some() {
+        } else if self.details_at_index.is_some() {
             BASIC_REPORT_TIMEOUT + CATCH_UP_TIMEOUT + DETAILS_TIMEOUT
         } else {
             BASIC_REPORT_TIMEOUT
@@ -164,13 +170,13 @@ pub(crate) async fn prove_on_member(
     deadline: Instant,
 ) -> Option<u64> {
     let query = KeyReportQuery {
-        prove: vec![part.clone()],
-        details_at: None,
+        parts_to_prove: vec![part.clone()],
+        details_at_index: None,
     };
     let report = member_call::call(&cluster.forwarder, member, CALL_NAME, &query, deadline).await;
     let report: KeyReport = report.ok()?;
-    let index = report.stored.map_or(0, |stored| stored.index);
-    report.unproven.is_none().then_some(index)
+    let index = report.seal_file.map_or(0, |stored| stored.index);
+    report.proof_error.is_none().then_some(index)
 }
 
 /// Builds this node's report, and requests those of the other members.
@@ -219,21 +225,23 @@ impl KeyReporter {
 
 /// Builds this node's report.
 pub(crate) async fn local_report(reporter: &KeyReporter, query: KeyReportQuery) -> KeyReport {
-    let unproven =
-        match tokio::time::timeout(PROOF_TIMEOUT, prove_parts(&reporter.host.hsm, &query.prove))
-            .await
-        {
-            Ok(proved) => proved.err().map(|error| format_chain(&error)),
-            Err(_elapsed) => Some("its seal did not respond in time".to_owned()),
-        };
-    let details = match query.details_at {
+    let proof_error = match tokio::time::timeout(
+        PROOF_TIMEOUT,
+        prove_parts(&reporter.host.hsm, &query.parts_to_prove),
+    )
+    .await
+    {
+        Ok(proved) => proved.err().map(|error| format_chain(&error)),
+        Err(_elapsed) => Some("its seal did not respond in time".to_owned()),
+    };
+    let details = match query.details_at_index {
         Some(index) => Some(collect_details(reporter, index).await),
         None => None,
     };
     KeyReport {
         configured: reporter.host.hsm.configured_keys(),
-        stored: read_seal_file_keys(reporter),
-        unproven,
+        seal_file: read_seal_file_keys(reporter),
+        proof_error,
         details,
     }
 }
@@ -283,7 +291,7 @@ async fn collect_details(reporter: &KeyReporter, index: u64) -> KeyReportDetails
         .lock_current_restore()
         .is_some();
     // Read before the files are listed, so that a snapshot that finishes in between is among them.
-    let writing_since = reporter.snapshots.retained.writing_since();
+    let in_flight_snapshot_index = reporter.snapshots.retained.writing_since();
 
     let deadline = Instant::now() + DETAILS_TIMEOUT;
     let backups = async {
@@ -305,15 +313,15 @@ async fn collect_details(reporter: &KeyReporter, index: u64) -> KeyReportDetails
     .await;
 
     let backups_error = backups.as_ref().err().cloned();
-    let (backups, backups_through) = backups.unwrap_or_default();
+    let (backups, backed_up_through_index) = backups.unwrap_or_default();
     KeyReportDetails {
         backups,
-        backups_through,
+        backed_up_through_index,
         backups_error,
         has_caught_up,
         unseal_error,
         is_restoring,
-        writing_since,
+        in_flight_snapshot_index,
         snapshots_error: snapshots.as_ref().err().cloned(),
         snapshots: snapshots.unwrap_or_default(),
     }

@@ -45,8 +45,11 @@ pub(crate) async fn cluster_keys(rotation: &SealKeyRotation) -> Result<ClusterKe
     let config = parameters.config()?;
     let intent = parameters.intent()?;
 
-    let mut behind = members_recorded_as_behind(&rotation.key_store, &rotation.serving).await?;
-    for member in members.iter().filter(|member| is_behind(member, &config)) {
+    let mut behind = members_recorded_with_old_keys(&rotation.key_store, &rotation.serving).await?;
+    for member in members
+        .iter()
+        .filter(|member| has_old_keys_on_disk(member, &config))
+    {
         if !behind.contains(&member.name) {
             behind.push(member.name.clone());
         }
@@ -94,9 +97,9 @@ fn seal_key_status(key: &SealKey) -> SealKeyStatus {
 }
 
 /// Whether `member` reports that the keys that unseal its disk are not the active ones.
-fn is_behind(member: &MemberKeyReport, config: &SealConfig) -> bool {
+fn has_old_keys_on_disk(member: &MemberKeyReport, config: &SealConfig) -> bool {
     member.report.as_ref().is_ok_and(|report| {
-        let stored = report.stored.as_ref();
+        let stored = report.seal_file.as_ref();
         stored.is_none_or(|stored| stored.keys != config.active_keys())
     })
 }
@@ -131,7 +134,7 @@ fn describe_unconfirmed_members(
 
 /// Returns the members that have not recorded the active key and the current unseal keys. This also
 /// covers unreachable members.
-async fn members_recorded_as_behind(
+async fn members_recorded_with_old_keys(
     key_store: &KeyStore,
     serving: &ServingHandle,
 ) -> Result<Vec<String>, StorageError> {
@@ -161,7 +164,7 @@ pub(crate) async fn nodes_with_old_unseal_keys(
     let wait_for_members = async {
         while !behind.is_empty() {
             tokio::time::sleep(Duration::from_millis(50)).await;
-            behind = members_recorded_as_behind(key_store, serving).await?;
+            behind = members_recorded_with_old_keys(key_store, serving).await?;
         }
         Ok::<(), StorageError>(())
     };

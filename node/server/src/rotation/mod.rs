@@ -219,7 +219,10 @@ pub(crate) async fn wrap_keyring(
     let encrypted = keyring.encrypt(root_key).map_err(keyring_error)?;
     let wrapped = match required_seals {
         RequiredSeals::AllSeals => hsm.wrap_core(KEYRING, &encrypted).await,
-        RequiredSeals::AvailableSeals => hsm.wrap_core_by_any(KEYRING, &encrypted).await,
+        RequiredSeals::AvailableSeals => {
+            hsm.wrap_core_with_available_seals(KEYRING, &encrypted)
+                .await
+        }
     };
     Ok(wrapped.map_err(adapters::hsm_error)?)
 }

@@ -111,7 +111,7 @@ pub(crate) async fn recovery_key_replacement_batch(
     let _guard = key_store.update_lock.lock().await;
     let wrapped = key_store
         .hsm
-        .wrap_core_by(version, RECOVERY_KEY, &record)
+        .wrap_core_with_key_version(version, RECOVERY_KEY, &record)
         .await
         .map_err(adapters::hsm_error)?;
     fail_point("shares-wrapped");

@@ -106,7 +106,7 @@ pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
         let is_leader = rotation.cluster.raft.watch().borrow().is_ready_leader;
         let outcome = match published {
             Ok(()) if is_leader => {
-                advance(&rotation, &active_core, &mut prepared_key_may_be_inherited).await
+                run_next_step(&rotation, &active_core, &mut prepared_key_may_be_inherited).await
             }
             published => published.map(|()| None),
         };
@@ -133,7 +133,7 @@ pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
 
 /// Takes the next step, if there is one. Returns what the rotation is waiting for, if anything.
 /// `prepared_key_may_be_inherited` is true until this process has prepared a key itself.
-async fn advance(
+async fn run_next_step(
     rotation: &SealKeyRotation,
     active_core: &ActiveCore,
     prepared_key_may_be_inherited: &mut bool,
@@ -189,7 +189,7 @@ async fn advance(
                 )
                 .await?;
                 // Start over to read the stored intent with its log index.
-                Box::pin(advance(
+                Box::pin(run_next_step(
                     rotation,
                     active_core,
                     prepared_key_may_be_inherited,
@@ -478,7 +478,9 @@ async fn commit_activation(
             (RECOVERY_KEY, &*recovery_key),
             (KEYRING, &keyring),
         ] {
-            let blob = hsm.wrap_core_by(next_key.version, name, plaintext).await?;
+            let blob = hsm
+                .wrap_core_with_key_version(next_key.version, name, plaintext)
+                .await?;
             wrapped.push((name, blob));
         }
         CoreParameterChange {

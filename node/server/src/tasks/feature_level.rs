@@ -45,7 +45,7 @@ pub(crate) async fn record(dir: &Path, level: u32) -> Result<u32, StartupFileErr
 }
 
 /// Polls the feature level in the state. Returns only when the node must exit, with the reason.
-pub(crate) async fn follow(
+pub(crate) async fn record_changes(
     dir: &Path,
     identity: &strongroom_raft::RaftIdentity,
     key_store: &KeyStore,

@@ -37,7 +37,7 @@ pub(super) enum LoadKeysError {
 
 /// Follows the keys in the state. Never returns: the caller drops it when a restore replaces the
 /// data.
-pub(crate) async fn follow(
+pub(crate) async fn reload_on_change(
     host: &HostHandle,
     key_store: &KeyStore,
     serving: &ServingHandle,

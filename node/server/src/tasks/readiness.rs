@@ -73,7 +73,9 @@ impl Readiness {
                     if !is_ready()
                         && MemberAvailability::query(raft)
                             .await
-                            .is_some_and(|availability| availability.is_as_safe_as_possible())
+                            .is_some_and(|availability| {
+                                availability.gains_no_failure_tolerance_by_waiting()
+                            })
                     {
                         self.is_ready.store(true, Ordering::Relaxed);
                     }
@@ -113,7 +115,7 @@ impl MemberAvailability {
         if status.membership_index > status.committed {
             return None;
         }
-        let reports = raft.survey(&status.members).await;
+        let reports = raft.query_members(&status.members).await;
         let members = status
             .members
             .into_iter()
@@ -156,7 +158,7 @@ impl MemberAvailability {
     }
 
     /// Whether a voter may be stopped, or waiting would not make that any safer.
-    fn is_as_safe_as_possible(&self) -> bool {
+    fn gains_no_failure_tolerance_by_waiting(&self) -> bool {
         // With an even number of voters, autopilot demotes an unresponsive one.
         let voters = self.voters().count();
         let awaits_demotion = voters > MIN_REDUNDANT_VOTERS && voters.is_multiple_of(2);
@@ -187,7 +189,7 @@ pub(crate) async fn request_promotion(
             // Only one learner requests promotion, because that leader adds voters without demoting
             // the unresponsive one.
             let is_first = members.awaiting_promotion().min() == Some(raft.status().raft_id);
-            if is_first && !members.is_as_safe_as_possible() {
+            if is_first && !members.gains_no_failure_tolerance_by_waiting() {
                 needed_version = Some(version);
             }
         }
@@ -282,7 +284,11 @@ mod tests {
             ("V1 V2 v3 L1", true),
             ("V1 V2 v3 L3", false),
         ] {
-            assert_eq!(members(text).is_as_safe_as_possible(), is_settled, "{text}");
+            assert_eq!(
+                members(text).gains_no_failure_tolerance_by_waiting(),
+                is_settled,
+                "{text}"
+            );
         }
     }
 }

@@ -135,7 +135,7 @@ async fn try_failover(cluster: &NodeClusterHandle, key_store: &KeyStore) -> Seal
     if candidates.is_empty() {
         return SealFailover::Impossible;
     }
-    if seal_works(key_store).await {
+    if can_prove_active_key(key_store).await {
         return SealFailover::SealWorks;
     }
 
@@ -175,7 +175,7 @@ async fn try_failover(cluster: &NodeClusterHandle, key_store: &KeyStore) -> Seal
 }
 
 /// Whether one of this node's seals proves the active key now.
-async fn seal_works(key_store: &KeyStore) -> bool {
+async fn can_prove_active_key(key_store: &KeyStore) -> bool {
     if has_stale_keys_or_failed_proof(key_store) {
         return false;
     }
@@ -183,12 +183,12 @@ async fn seal_works(key_store: &KeyStore) -> bool {
     let config = &bundle.config;
     // A key outside an HSM (`kept`) is held in memory, and serves requests without its transit
     // server or cloud KMS.
-    if config.active_parts().any(|part| part.kept.is_some()) {
+    if config.active_parts().any(|part| part.is_software_key()) {
         return true;
     }
     // An overloaded HSM counts as working, because the load would follow leadership to the next
     // node.
-    let proof = timeout(PROBE_TIMEOUT, key_store.hsm.try_any_seal(config)).await;
+    let proof = timeout(PROBE_TIMEOUT, key_store.hsm.prove_any_seal(config)).await;
     matches!(proof, Ok(Ok(()) | Err(HsmError::Overloaded)))
 }
 

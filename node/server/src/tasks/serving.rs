@@ -135,7 +135,7 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
             let state = supervisor.cluster.raft.state();
             tokio::select! {
                 _ = state.wait_for_restore(bundle.restores) => {}
-                () = keyring::follow(
+                () = keyring::reload_on_change(
                     &supervisor.host,
                     &supervisor.key_store,
                     &supervisor.serving,

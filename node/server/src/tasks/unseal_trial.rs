@@ -127,7 +127,7 @@ async fn try_each_seal(
     previous: Option<&UnsealCheck>,
 ) -> UnsealCheck {
     let results = if bundle.config.active_parts().count() > 1 {
-        hsm.try_seals(&bundle.config).await
+        hsm.prove_each_seal(&bundle.config).await
     } else {
         Vec::new()
     };

@@ -53,13 +53,13 @@ pub(crate) async fn run(
     STEP_DOWN_TIMER.register();
     tokio::select! {
         () = count_while_leader(&serving, &counts, &settings) => {}
-        () = follow_mounts(&serving) => {}
+        () = refresh_mount_table_loop(&serving) => {}
     }
 }
 
 /// Refreshes the mount table. A mount's request metrics are dropped with the mount, and a follower
 /// without requests would otherwise keep a deleted mount in memory. Never returns.
-async fn follow_mounts(serving: &ServingHandle) {
+async fn refresh_mount_table_loop(serving: &ServingHandle) {
     loop {
         tokio::time::sleep(MIN_COUNT_INTERVAL).await;
         if let Some(core) = serving.core()

@@ -129,10 +129,10 @@ fn convert_connection(
     if config.take::<bool>("skip_static_role_import_rotation")? {
         let reason = "skip_static_role_import_rotation is not supported: creating a static role \
                       rotates its password";
-        job.report_change(&subject, reason);
+        job.report_difference(&subject, reason);
     }
 
-    let fields = config.finish()?;
+    let fields = config.into_request()?;
     let pending_password = rotations.take_root_password(name);
     let imported = job.run_in_engine_uncached(async |cx| {
         import::connection(cx, name, &fields, pending_password)
@@ -145,7 +145,7 @@ fn convert_connection(
     }
     if !imported.ignored.is_empty() {
         let names = imported.ignored.join(", ");
-        job.report_change(&subject, format!("these fields are ignored: {names}"));
+        job.report_difference(&subject, format!("these fields are ignored: {names}"));
     }
     // `obstacle`: why the connection, which is stored regardless, does not work as it did in the
     // source.
@@ -215,9 +215,9 @@ fn convert_dynamic_role(
         role.set(field, list);
     }
     statements.ignore(&["rotation"]);
-    statements.finish()?;
+    statements.reject_unhandled_fields()?;
     role.copy_durations(&["default_ttl", "max_ttl"])?;
-    job.write_endpoint_uncached(&format!("roles/{name}"), &role.finish()?)?;
+    job.write_endpoint_uncached(&format!("roles/{name}"), &role.into_request()?)?;
     Ok(())
 }
 
@@ -249,7 +249,7 @@ fn convert_static_role(
 
     // The parsed form of `rotation_schedule`.
     stored_account.ignore(&["schedule"]);
-    stored_account.finish()?;
-    let fields = role.finish()?;
+    stored_account.reject_unhandled_fields()?;
+    let fields = role.into_request()?;
     job.run_in_engine_uncached(async |cx| import::static_role(cx, name, &fields, account))
 }

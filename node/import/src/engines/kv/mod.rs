@@ -51,8 +51,8 @@ fn check_name(name: &str, max_len: usize) -> Result<(), ConversionError> {
     Ok(())
 }
 
-/// In an [attempt](MountJob::attempt), the atomic conversion of one object: sends the data of a
-/// secret. Fails if it is too large for any cluster to store.
+/// In an [atomic conversion](MountJob::convert_atomically): sends the data of a secret. Fails if it
+/// is too large for any cluster to store.
 fn put_secret_data(
     job: &MountJob<'_, '_>,
     subject: &str,
@@ -65,7 +65,7 @@ fn put_secret_data(
         ));
     }
     if size > 1 << 20 {
-        job.report_change(
+        job.report_difference(
             subject,
             "it is imported, but writing it again may exceed the default max_entry_size of 1 MiB; \
              raise that setting",

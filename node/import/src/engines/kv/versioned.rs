@@ -1,8 +1,8 @@
 //! Converts KV version 2.
 //!
-//! Each version is converted in its own [attempt](MountJob::attempt), an atomic step whose writes
-//! are sent when it ends, so memory use does not grow with a secret's history. The metadata, which
-//! makes the versions readable, is written last.
+//! Each version is converted in its own atomic step, whose writes are sent when it ends, so memory
+//! use does not grow with a secret's history. The metadata, which makes the versions readable, is
+//! written last.
 
 use std::collections::BTreeSet;
 
@@ -61,7 +61,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 
     if !all_imported {
         let reason = "it may belong to a secret that was not imported";
-        job.report_remaining(
+        job.report_unhandled_records(
             &format!("{folder}versions/"),
             FindingEffect::NotImported,
             reason,
@@ -99,18 +99,18 @@ impl Kv2Converter<'_, '_, '_> {
             .map_or(path, |decoded_metadata| decoded_metadata.name.as_str());
         let name = name.to_owned();
 
-        let converted_metadata = job.attempt(&name, || {
+        let converted_metadata = job.convert_atomically(&name, || {
             job.mark_consumed(path);
             let metadata = decoded?;
             check_name(&name, MAX_NAME_LEN)?;
             if metadata.encoded_len() < stored.len() {
-                job.report_change(&name, "metadata fields that are not known were dropped");
+                job.report_difference(&name, "metadata fields that are not known were dropped");
             }
             let first_version = metadata.first_version();
             let stored_version_count = metadata.versions.len();
             let history = metadata.into_history()?;
             if history.versions.len() > stored_version_count {
-                job.report_change(&name, "gaps in its history are shown as destroyed versions");
+                job.report_difference(&name, "gaps in its history are shown as destroyed versions");
             }
             Ok((first_version, history))
         })?;
@@ -125,7 +125,7 @@ impl Kv2Converter<'_, '_, '_> {
             }
         }
 
-        let has_attribution = job.attempt(&name, || {
+        let has_attribution = job.convert_atomically(&name, || {
             job.mark_consumed(path);
             // The upgrade was interrupted after it had copied this secret.
             if self.unmoved_v1_names.contains(name.as_str()) {
@@ -143,10 +143,10 @@ impl Kv2Converter<'_, '_, '_> {
         let job = self.job;
         let path = format!("{}{}", self.folder, version_path(&self.salt, name, number));
         let subject = format!("{name} (version {number})");
-        let has_data = job.attempt(&subject, || {
+        let has_data = job.convert_atomically(&subject, || {
             let Some(stored) = job.consume_record(&path)? else {
                 let reason = "the source has no data for it, so it is shown as destroyed";
-                job.report_change(&subject, reason);
+                job.report_difference(&subject, reason);
                 return Ok(false);
             };
             let data = ZeroizingVec::new(KvVersionDataProto::decode(stored.as_slice())?.json);
@@ -186,7 +186,7 @@ impl Kv2Converter<'_, '_, '_> {
 
     fn convert_config(&self) -> Result<(), ImportError> {
         let job = self.job;
-        let converted = job.attempt("config", || {
+        let converted = job.convert_atomically("config", || {
             let stored = job.consume_record(&format!("{}config", self.folder))?;
             let stored = stored.unwrap_or_default();
             let config = KvConfigProto::decode(stored.as_slice())?;
@@ -209,7 +209,7 @@ impl Kv2Converter<'_, '_, '_> {
             delete_version_after: None,
             metadata_cas_required: true,
         };
-        job.attempt("config", || self.write_config(&strict))?;
+        job.convert_atomically("config", || self.write_config(&strict))?;
         let reason = "writes without check-and-set are refused; write the mount's config again";
         job.add_finding(FindingEffect::Disabled, "config", reason);
         Ok(())
@@ -226,7 +226,7 @@ impl Kv2Converter<'_, '_, '_> {
         request.set("metadata_cas_required", config.metadata_cas_required);
         request.set("record_attribution", self.has_attribution);
         self.job
-            .write_endpoint("config", &request.finish()?)
+            .write_endpoint("config", &request.into_request()?)
             .map(drop)
     }
 }

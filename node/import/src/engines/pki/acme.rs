@@ -38,7 +38,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         let directory: String = binding.take("acme-directory")?;
         let created_ms = binding.take_unix_ms("created-on")?;
         binding.ignore(&["key-id", "key-type"]);
-        binding.finish()?;
+        binding.reject_unhandled_fields()?;
         job.run_in_engine_uncached(async |cx| {
             import::acme_binding(cx, id, &key, &directory, created_ms)
         })
@@ -68,7 +68,7 @@ fn convert_settings(job: &MountJob<'_, '_>, mut config: JsonRecord) -> Result<()
     config.set("default_directory_policy", "forbid");
     config.copy_nonzero(&["default_directory_policy"]);
     config.copy_durations(&["max_ttl"])?;
-    let fields = config.finish()?;
+    let fields = config.into_request()?;
     job.run_in_engine(async |cx| import::acme_settings(cx, &fields).await)
 }
 
@@ -128,6 +128,6 @@ fn parse_account(
     };
 
     stored.ignore(&["terms-of-service-agreed"]);
-    stored.finish()?;
+    stored.reject_unhandled_fields()?;
     Ok(new_account)
 }

@@ -44,7 +44,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<PkiMountImport, ImportEr
             ));
         }
         key.ignore(&["id", "public_key"]);
-        key.finish()?;
+        key.reject_unhandled_fields()?;
         job.run_in_engine(async |cx| mount_import.add_key(cx, id, &name, private_key.reveal()))
     })?;
 
@@ -116,11 +116,11 @@ fn parse_issuer(
     if algorithm.is_none() {
         let reason =
             "its revocation_signature_algorithm is not supported; the default for its key is used";
-        job.report_change(&subject, reason);
+        job.report_difference(&subject, reason);
     }
     for flag in DISABLE_CHECK_FLAGS {
         if stored.take::<bool>(flag)? {
-            job.report_change(&subject, format!("{flag} is not supported"));
+            job.report_difference(&subject, format!("{flag} is not supported"));
         }
     }
 
@@ -142,7 +142,7 @@ fn parse_issuer(
 
     // These are derived from the certificates and keys.
     stored.ignore(&["id", "key_id", "last_modified", "serial_number"]);
-    stored.finish()?;
+    stored.reject_unhandled_fields()?;
     Ok(new_issuer)
 }
 
@@ -183,7 +183,7 @@ fn convert_legacy_bundle(
         return Ok(());
     };
 
-    job.attempt(LEGACY_BUNDLE_PATH, || {
+    job.convert_atomically(LEGACY_BUNDLE_PATH, || {
         job.run_in_engine(async |cx| {
             let id = random::uuid()?;
             mount_import.add_key(cx, &id, "", key.reveal())?;
@@ -200,7 +200,7 @@ fn convert_legacy_bundle(
         if certificate.is_empty() || is_repeated {
             continue;
         }
-        job.attempt(LEGACY_BUNDLE_PATH, || {
+        job.convert_atomically(LEGACY_BUNDLE_PATH, || {
             job.run_in_engine(async |cx| {
                 let id = random::uuid()?;
                 let new_issuer = ImportedPkiIssuer {

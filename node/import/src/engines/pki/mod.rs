@@ -25,7 +25,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     settings::convert(job)?;
     job.convert_each("role/", |name, json| roles::convert(job, name, json))?;
     let reason = "CEL roles are not supported; replace it with a role";
-    job.report_remaining("cel/", FindingEffect::NotImported, reason);
+    job.report_unhandled_records("cel/", FindingEffect::NotImported, reason);
     convert_certificates(job, issuers::convert(job)?)?;
     acme::convert(job)?;
     job.source.mark_unneeded(&[
@@ -76,7 +76,7 @@ fn convert_certificates(
     job.convert_each("certs/", |_, der| {
         job.run_in_engine_uncached(async |cx| mount_import.add_certificate(cx, der))
     })?;
-    job.attempt("config/issuers", move || {
+    job.convert_atomically("config/issuers", move || {
         job.run_in_engine(async move |cx| mount_import.finish(cx, all_revocations_imported).await)
     })?;
     Ok(())

@@ -18,7 +18,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     job.convert_record("config/cluster", |json| {
         let mut config = JsonRecord::parse(json)?;
         config.copy_nonzero(&["aia_path", "path"]);
-        job.write_endpoint("config/cluster", &config.finish()?)
+        job.write_endpoint("config/cluster", &config.into_request()?)
     })?;
     job.convert_record("config/crl", |json| {
         job.write_endpoint("config/crl", &crl_fields(job, JsonRecord::parse(json)?)?)
@@ -41,7 +41,7 @@ pub(super) fn url_fields(mut urls: JsonRecord) -> Result<RequestFields, Conversi
         "issuing_certificates",
         "ocsp_servers",
     ]);
-    urls.finish()
+    urls.into_request()
 }
 
 fn crl_fields(
@@ -72,7 +72,7 @@ fn crl_fields(
         }
     }
     config.ignore(&["version"]);
-    config.finish()
+    config.into_request()
 }
 
 fn auto_tidy_fields(mut config: JsonRecord) -> Result<RequestFields, ConversionError> {
@@ -106,5 +106,5 @@ fn auto_tidy_fields(mut config: JsonRecord) -> Result<RequestFields, ConversionE
     config.set("pause_duration", duration::format_go(pause));
     // Strongroom has no such records to tidy.
     config.ignore(&["tidy_cert_metadata", "tidy_cmpv2_nonce_store"]);
-    config.finish()
+    config.into_request()
 }
