@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_let_in() {
+    fn only_clients_in_a_bound_cidr_are_allowed() {
         for (cidrs, client, want) in [
             ("", "9.9.9.9", true),
             ("10.1.2.3/8", "10.9.9.9", true),

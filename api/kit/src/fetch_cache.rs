@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_fails_is_not_tried_again_at_once_and_the_last_answer_counts() {
+    async fn what_fails_is_not_tried_again_at_once_and_the_last_response_counts() {
         let (memory, tried) = (FetchCache::<u32, u32>::new(2), AtomicU32::new(0));
         let fail = || async { Err(tried.fetch_add(1, Relaxed)) };
         for _ in 0..3 {

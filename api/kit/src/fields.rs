@@ -936,7 +936,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_send_is_taken_for_what_the_struct_says() {
+    fn values_are_coerced_to_the_field_type() {
         for json in [
             r#"{"count":5,"on":true,"ttl":5400,"list":["a","b"],"word":"7","perhaps":3,"texts":{"k":"v"},"inner":{"cas":1}}"#,
             r#"{"count":"5","on":"1","ttl":"1h30m","list":"a, b","word":7,"perhaps":"3","texts":"k=v","inner":{"cas":"1"}}"#,
@@ -997,7 +997,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_named_and_not_repeated() {
+    fn errors_name_the_field_but_not_its_value() {
         let field = |name: &str, wanted: &str| {
             format!(
                 "Field validation failed: error converting input for field \"{name}\": expected {wanted}"

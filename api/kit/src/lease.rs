@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn time_is_given_as_vault_does() {
+    fn ttls_are_calculated_as_in_vault() {
         let mount = TtlCalculation {
             default: 100,
             longest: 1000,
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_is_said_in_short() {
+    fn warnings_use_short_durations() {
         for (seconds, want) in [
             (3600, "1h"),
             (1800, "30m"),

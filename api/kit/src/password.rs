@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn errors_state_the_reason() {
         let rule = r#"rule "charset" { charset = "abcde" }"#;
         let invalid = |reason: &str| format!("invalid password policy: {reason}");
         for (policy, want) in [

@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_take_what_they_say() {
+    fn filters_select_matching_records() {
         let input = FilterInput {
             mount_point: "kv/",
             mount_type: "kv",
@@ -390,7 +390,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn filters_mean_what_logic_says((text, want) in filter()) {
+        fn filters_follow_boolean_logic((text, want) in filter()) {
             let input = FilterInput { mount_point: "kv/", mount_type: "kv", ..FilterInput::default() };
             prop_assert_eq!(AuditFilter::parse(&text).map(|filter| filter.matches(&input)), Ok(want));
         }

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_told_in_vaults_words() {
+    fn invalid_options_have_vaults_messages() {
         for (kind, options, want) in [
             ("nothing", "{}", r#"unknown backend type: "nothing""#),
             ("", "{}", r#"unknown backend type: """#),

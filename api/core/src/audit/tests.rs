@@ -109,7 +109,7 @@ fn paths(file: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn the_chain_goes_on_across_rotation_and_restarts() {
+async fn the_chain_continues_across_rotation_and_restarts() {
     let folder = tempfile::tempdir().unwrap();
     let [log, first, second, third] =
         ["log", "log.3", "log.2", "log.1"].map(|name| folder.path().join(name));
@@ -240,7 +240,7 @@ async fn sockets_get_a_line_for_each_record() {
 }
 
 #[tokio::test]
-async fn filters_decide_who_gets_what() {
+async fn filters_route_records_to_devices() {
     let folder = tempfile::tempdir().unwrap();
     let [some, rest] = ["some", "rest"].map(|name| folder.path().join(name));
     let with = |path: &Path, name, value| {
@@ -272,7 +272,7 @@ async fn filters_decide_who_gets_what() {
 }
 
 #[tokio::test]
-async fn what_is_stored_is_followed() {
+async fn devices_follow_the_stored_table() {
     let audit = audit([]);
     assert!(!audit.is_enabled() && write(&audit, "a").await.is_ok());
     let table = |kind| AuditTable {
@@ -362,7 +362,7 @@ async fn a_batch_is_written_although_the_client_that_began_it_has_gone() {
 }
 
 #[tokio::test]
-async fn a_device_that_came_meanwhile_gets_the_answer_with_its_own_hashes() {
+async fn a_device_that_came_meanwhile_gets_the_response_with_its_own_hashes() {
     let folder = tempfile::tempdir().unwrap();
     let [old, new] = ["old", "new"].map(|name| folder.path().join(name));
     let audit = audit([file(&old)]);

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happened_is_said() {
+    fn findings_describe_the_damage() {
         let whole = lines(6);
         let file = |order: &[usize]| order.iter().flat_map(|at| whole[*at].clone()).collect();
         let other: Vec<u8> = {

@@ -301,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_bounded_and_given_back() {
+    fn permits_are_bounded_and_released() {
         let limits = RequestLimits::new(2, 0);
         let pool = limits.pool(false);
         let (first, second) = (pool.try_acquire(), pool.try_acquire());

@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_asked_for_before_parsing() {
+    fn memory_is_reserved_before_parsing() {
         for (what, many) in [
             ("[0]", 80_000),
             ("0", 200_000),

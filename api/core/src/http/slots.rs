@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn one_who_takes_everything_makes_room_for_others() {
+    fn the_address_with_most_slots_is_evicted() {
         let places = FairSlotPool::new(4, "tests");
         let greedy: Vec<_> = (0..4)
             .map(|_| places.acquire(address(1)).unwrap())
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kept_place_stays() {
+    fn a_protected_slot_is_not_evicted() {
         let places = FairSlotPool::new(2, "tests");
         let [first, second] = [1, 2].map(|last| places.acquire(address(last)).unwrap());
         assert_eq!((first.protect(), first.protect()), (Ok(()), Ok(())));
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn no_purpose_keeps_all_places() {
+    fn no_group_protects_all_slots() {
         let places = FairSlotPool::new(256, "test");
         let flood = |group| -> Vec<_> {
             let entered = (0..270).filter_map(|_| places.acquire(IpAddr::from([10, 0, 0, 1])));

@@ -127,43 +127,43 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn work_in_time_is_done_and_other_work_is_not() {
-        let alarms = TimerPool::default();
+        let timers = TimerPool::default();
         let now = clock();
-        assert_eq!(alarms.timeout_at(now, async { 1 }).await, Ok(1));
-        assert!(alarms.lock().is_empty(), "nothing was set");
+        assert_eq!(timers.timeout_at(now, async { 1 }).await, Ok(1));
+        assert!(timers.lock().is_empty(), "nothing was set");
         let waits = tokio::task::yield_now();
-        assert_eq!(alarms.timeout_at(now + LATE, waits).await, Ok(()));
-        assert_eq!(alarms.lock().len(), 1);
+        assert_eq!(timers.timeout_at(now + LATE, waits).await, Ok(()));
+        assert_eq!(timers.lock().len(), 1);
         let never = std::future::pending::<()>();
-        assert_eq!(alarms.timeout_at(now + SOON, never).await, Err(Elapsed));
+        assert_eq!(timers.timeout_at(now + SOON, never).await, Err(Elapsed));
         assert!(clock() >= now + SOON);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_that_is_used_again_goes_off_at_its_new_time() {
-        let alarms = TimerPool::default();
+    async fn a_reused_timer_fires_at_its_new_deadline() {
+        let timers = TimerPool::default();
         let (now, later, still_later) = (clock(), SOON * 20, SOON * 21);
         // Moved to a later time while it waits, after it went off, and to an earlier one.
         for (first, second) in [(later, still_later), (Duration::ZERO, SOON), (LATE, SOON)] {
-            let mut alarm = alarms.sleep_until(now + first);
+            let mut alarm = timers.sleep_until(now + first);
             let waits = futures_util::poll!(&mut alarm).is_pending();
             assert_eq!(waits, !first.is_zero());
             drop(alarm);
-            let (began, again) = (clock(), alarms.sleep_until(clock() + second));
+            let (began, again) = (clock(), timers.sleep_until(clock() + second));
             again.await;
             assert!((second..second + SOON).contains(&(clock() - began)));
-            assert_eq!(alarms.lock().len(), 1);
+            assert_eq!(timers.lock().len(), 1);
         }
     }
 
     #[tokio::test]
-    async fn what_is_kept_is_bounded() {
-        let alarms = TimerPool::default();
+    async fn the_pool_is_bounded() {
+        let timers = TimerPool::default();
         let late = Instant::now() + LATE;
         let many: Vec<_> = (0..MAX_POOLED_TIMERS + 9)
-            .map(|_| alarms.sleep_until(late))
+            .map(|_| timers.sleep_until(late))
             .collect();
         drop(many);
-        assert_eq!(alarms.lock().len(), MAX_POOLED_TIMERS);
+        assert_eq!(timers.lock().len(), MAX_POOLED_TIMERS);
     }
 }

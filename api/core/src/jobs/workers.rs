@@ -344,7 +344,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_tenant_whose_tasks_hang_leaves_places_for_others_and_its_removal() {
+    async fn a_tenant_whose_tasks_hang_leaves_slots_for_others_and_its_removal() {
         let mut workers = LeaderTasks::default();
         for (work, tenant) in [
             (LeaderTaskKind::Revocation, "a"),

@@ -581,7 +581,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_remembered_as_it_was() {
+    fn a_response_is_remembered_as_it_was() {
         let nothing = HttpResponse::from_response(&kit::Response::default(), "").unwrap();
         let short = HttpResponse::from_response(&of(r#"{"a":1}"#), "id").unwrap();
         let raw = kit::Response {

@@ -199,9 +199,7 @@ impl PolicyCache {
         sources.add(key, mod_index);
         let malformed = || StorageError::Malformed("policy");
         let stored = match stored {
-            Some(stored) => {
-                strongroom_kit::record::decode(&stored.value).map_err(|_| malformed())?
-            }
+            Some(stored) => stored.to_record("policy")?,
             None => match StoredPolicy::built_in(name) {
                 Some(built_in) => built_in,
                 None => return Ok(None),

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, StoredRecord, table::is_generic_name};
 
 use super::namespaces::Namespace;
-use crate::storage::{Layer, Storage, StorageError};
+use crate::storage::{Layer, Storage};
 
 /// A password policy.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -34,7 +34,6 @@ pub(crate) async fn read_password_policy(
     let Some(stored) = storage.get(&path, Layer::Barrier).await? else {
         return Ok(None);
     };
-    let policy: PasswordPolicy = strongroom_kit::record::decode(&stored.value)
-        .map_err(|_| StorageError::Malformed("password policy"))?;
+    let policy: PasswordPolicy = stored.to_record("password policy")?;
     Ok(Some(policy.policy))
 }

@@ -64,8 +64,7 @@ impl RotationConfig {
         let Some(stored) = storage.get(&path, Layer::Barrier).await? else {
             return Ok(Self::default());
         };
-        strongroom_kit::record::decode(&stored.value)
-            .map_err(|_| StorageError::Malformed(Self::FOLDER))
+        stored.to_record(Self::FOLDER)
     }
 
     /// Validates the settings, with Vault's error messages.

@@ -41,6 +41,7 @@ use std::{
 
 use bytes::Bytes;
 use quick_cache::sync::Cache;
+use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
 use self::cache::{
@@ -75,6 +76,16 @@ pub struct StorageEntry {
     pub value: Zeroizing<Vec<u8>>,
     /// The log index of the write.
     pub mod_index: u64,
+}
+
+impl StorageEntry {
+    /// Strictly decodes the value as a JSON record. `kind` names the record in an error.
+    pub(crate) fn to_record<T: DeserializeOwned>(
+        &self,
+        kind: &'static str,
+    ) -> Result<T, StorageError> {
+        strongroom_kit::record::decode(&self.value).map_err(|_| StorageError::Malformed(kind))
+    }
 }
 
 /// Reads and writes decrypted values.

@@ -62,7 +62,7 @@ fn ask(
 }
 
 #[test]
-fn nobody_gets_in_but_by_the_table() {
+fn the_table_authorizes_every_request() {
     let table = table();
     let open: Vec<_> = table
         .rows()
@@ -153,7 +153,7 @@ fn paths_lead_where_vaults_do() {
 }
 
 #[test]
-fn making_and_changing_need_different_rights() {
+fn create_and_update_need_different_capabilities() {
     let table = table();
     let mut mount = TestMount::new(&table);
     let mut put = |rights| {
@@ -171,7 +171,7 @@ fn making_and_changing_need_different_rights() {
 }
 
 #[test]
-fn who_gets_an_answer_learns_what_was_passed_over() {
+fn responses_warn_of_ignored_fields() {
     let table = table();
     let mount = TestMount::new(&table);
     let warnings = |operation| {

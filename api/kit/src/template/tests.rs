@@ -132,7 +132,7 @@ fn the_length_limit_applies_to_all_actions_together() {
 
 proptest! {
     #[test]
-    fn whatever_is_written_ends(template in "(\\{\\{|\\}\\}|[-|()`\"%. a-z0-9]|random|if |else|end|\\$a|:=|printf|truncate|\\.RoleName){0,30}") {
+    fn rendering_always_terminates(template in "(\\{\\{|\\}\\}|[-|()`\"%. a-z0-9]|random|if |else|end|\\$a|:=|printf|truncate|\\.RoleName){0,30}") {
         let _ = make(&template);
     }
 }

@@ -4,12 +4,12 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Secret, StoredRecord, record};
+use strongroom_kit::{Failure, Secret, StoredRecord};
 
 use super::{put_setting, setting_path};
 use crate::{
     ports::{Precondition, RequestId},
-    storage::{Batch, FolderCursor, Layer, Storage, StorageError},
+    storage::{Batch, FolderCursor, Layer, Storage},
 };
 
 /// The maximum number of values that one command deletes.
@@ -60,9 +60,7 @@ impl ImportProgress {
         let Some(stored) = storage.get(&path, Layer::Barrier).await? else {
             return Ok(None);
         };
-        let progress = record::decode(&stored.value);
-        let progress = progress.map_err(|_| StorageError::Malformed(Self::FOLDER))?;
-        Ok(Some((progress, stored.mod_index)))
+        Ok(Some((stored.to_record(Self::FOLDER)?, stored.mod_index)))
     }
 
     /// Like [`ImportProgress::read`], but fails unless the import `id` is being loaded.

@@ -206,11 +206,10 @@ pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<StoredLea
     let Some(stored) = storage.get(&lease_path(id), Layer::Barrier).await? else {
         return Ok(None);
     };
-    let malformed = StorageError::Malformed("lease");
-    let entry: LeaseEntry =
-        strongroom_kit::record::decode(&stored.value).map_err(|_| malformed.clone())?;
+
+    let entry: LeaseEntry = stored.to_record("lease")?;
     if entry.version != ENTRY_VERSION {
-        return Err(malformed);
+        return Err(StorageError::Malformed("lease"));
     }
     Ok(Some(StoredLease {
         id: id.to_owned(),

@@ -23,9 +23,7 @@ pub(crate) async fn read(
     let Some(stored) = stored else {
         return Ok(None);
     };
-    let revocation = strongroom_kit::record::decode(&stored.value);
-    let revocation = revocation.map_err(|_| StorageError::Malformed("debt"))?;
-    Ok(Some((revocation, stored.mod_index)))
+    Ok(Some((stored.to_record("debt")?, stored.mod_index)))
 }
 
 /// The queues in `folder` of the mounts whose UUID passes `filter`.

@@ -554,7 +554,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mount_says_how_long_things_are_valid_or_else_the_system_does() {
+    fn mount_ttls_default_to_the_system_ttls() {
         let mut mount = Mount::new("kv/", "kv", "");
         mount.system = LeaseLimits {
             default: 10,

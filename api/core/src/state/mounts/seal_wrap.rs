@@ -69,7 +69,7 @@ impl SealWrapConfig {
         let Some(stored) = storage.get(&path, Layer::Barrier).await? else {
             return Ok(Self::default());
         };
-        record::decode(&stored.value).map_err(|_| StorageError::Malformed(Self::FOLDER))
+        stored.to_record(Self::FOLDER)
     }
 }
 

@@ -580,8 +580,7 @@ async fn read_settings<T: StoredRecord + Default>(
     if stored.mod_index == cached.0 {
         return Ok(cached.clone());
     }
-    let settings = strongroom_kit::record::decode(&stored.value);
-    let settings = settings.map_err(|_| StorageError::Malformed(T::FOLDER))?;
+    let settings = stored.to_record(T::FOLDER)?;
     Ok((stored.mod_index, Arc::new(settings)))
 }
 

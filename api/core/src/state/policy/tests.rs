@@ -30,7 +30,7 @@ fn fields(json: Value) -> RequestFields {
 }
 
 #[test]
-fn what_is_wrong_is_said_with_its_line() {
+fn errors_have_line_numbers() {
     for (text, want) in [
         (r#"nonsense = 1"#, r#"invalid key "nonsense" on line 1"#),
         (
@@ -137,7 +137,7 @@ fn somebody(name: &str) -> PolicySubject {
 }
 
 #[test]
-fn paths_say_who_somebody_is() {
+fn templated_paths_use_the_callers_identity() {
     for (selector, want) in [
         ("identity.entity.id", "id"),
         (" identity.entity.name ", "bob"),

@@ -93,8 +93,7 @@ impl RewrapProgress {
         let Some(stored) = storage.get(PATH, Layer::Barrier).await? else {
             return Ok((None, Precondition::Absent));
         };
-        let progress = strongroom_kit::record::decode(&stored.value);
-        let mut progress: Self = progress.map_err(|_| StorageError::Malformed("rewrap"))?;
+        let mut progress: Self = stored.to_record("rewrap")?;
         if progress.kept_terms && !storage.barrier().dr_role().is_secondary() {
             // For example in a restored snapshot of a secondary. Such a rewrap proves nothing about
             // barrier keys.

@@ -495,8 +495,7 @@ pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<StoredTok
         let Some(stored) = storage.get(&entry_path, layer).await? else {
             continue;
         };
-        let entry: TokenEntry = strongroom_kit::record::decode(&stored.value)
-            .map_err(|_| StorageError::Malformed("token"))?;
+        let entry: TokenEntry = stored.to_record("token")?;
         // Otherwise an attacker with the barrier keys and disk access could forge a root token.
         if entry.version != ENTRY_VERSION || entry.is_root() != is_root {
             return Err(StorageError::Malformed("token"));

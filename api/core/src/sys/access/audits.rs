@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn answers_are_vaults() {
+    async fn responses_are_vaults() {
         let table = Endpoints::new("system", "The part about auditing", endpoints());
         let sys = TestMount::new(&table);
         let device = |kind: &str, path: &str| json!({ "description": "", "local": false, "options": { "file_path": "discard" }, "path": path, "type": kind });

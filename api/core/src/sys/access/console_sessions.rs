@@ -17,13 +17,11 @@
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{
-    AuthRequirement, Data, Endpoint, Failure, Feature, random, record, response, write,
-};
+use strongroom_kit::{AuthRequirement, Data, Endpoint, Failure, Feature, random, response, write};
 
 use crate::{
     ports::Precondition,
-    storage::{Batch, Layer, StorageError},
+    storage::{Batch, Layer},
     sys::{Sys, SysContext},
 };
 
@@ -82,8 +80,7 @@ impl ConsoleSessionBucket {
         let (precondition, mut sessions) = match storage.get(&path, Layer::Barrier).await? {
             Some(stored) => (
                 Precondition::ModIndex(stored.mod_index),
-                record::decode::<Vec<ConsoleSessionRecord>>(&stored.value)
-                    .map_err(|_| StorageError::Malformed("console sessions"))?,
+                stored.to_record::<Vec<ConsoleSessionRecord>>("console sessions")?,
             ),
             None => (Precondition::Absent, Vec::new()),
         };

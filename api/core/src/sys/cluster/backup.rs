@@ -222,12 +222,10 @@ async fn get<T: DeserializeOwned>(
     path: &str,
     layer: Layer,
 ) -> Result<Option<T>, StorageError> {
-    let Some(entry) = core.storage().get(path, layer).await? else {
-        return Ok(None);
-    };
-    strongroom_kit::record::decode(&entry.value)
-        .map(Some)
-        .map_err(|_| StorageError::Malformed("continuous backup"))
+    let stored = core.storage().get(path, layer).await?;
+    stored
+        .map(|entry| entry.to_record("continuous backup"))
+        .transpose()
 }
 
 fn encode(record: &impl Serialize) -> Result<Vec<u8>, StorageError> {

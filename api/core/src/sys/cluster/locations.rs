@@ -68,12 +68,8 @@ impl LocationStore {
         id: &str,
     ) -> Result<Option<BucketLocation>, StorageError> {
         let path = format!("{}/{id}", self.locations_folder);
-        let Some(entry) = core.storage().get(&path, Layer::SealWrapped).await? else {
-            return Ok(None);
-        };
-        strongroom_kit::record::decode(&entry.value)
-            .map(Some)
-            .map_err(|_| StorageError::Malformed(RECORD_KIND))
+        let stored = core.storage().get(&path, Layer::SealWrapped).await?;
+        stored.map(|entry| entry.to_record(RECORD_KIND)).transpose()
     }
 
     pub(super) async fn put(

@@ -281,15 +281,12 @@ async fn load_record<T: serde::de::DeserializeOwned>(
     folder: &str,
     name: &str,
 ) -> Result<Option<T>, StorageError> {
-    let Some(entry) = storage
+    let stored = storage
         .get(&format!("{folder}/{name}"), Layer::Barrier)
-        .await?
-    else {
-        return Ok(None);
-    };
-    strongroom_kit::record::decode(&entry.value)
-        .map(Some)
-        .map_err(|_| StorageError::Malformed("snapshot schedule"))
+        .await?;
+    stored
+        .map(|entry| entry.to_record("snapshot schedule"))
+        .transpose()
 }
 
 #[rustfmt::skip]

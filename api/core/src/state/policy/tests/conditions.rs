@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn parameters_are_looked_at() {
+fn parameters_are_checked() {
     let ok = |body| (body, true);
     let no = |body| (body, false);
     for (rule, bodies) in [
@@ -146,7 +146,7 @@ fn parameters_are_looked_at() {
 }
 
 #[test]
-fn answers_are_wrapped_for_as_long_as_rules_want() {
+fn responses_are_wrapped_for_as_long_as_rules_want() {
     let one = r#"path "a" { policy = "read" min_wrapping_ttl = 5 max_wrapping_ttl = "1m" }"#;
     let more = r#"path "a" { policy = "read" max_wrapping_ttl = "10s" }"#;
     let less = r#"path "a" { policy = "read" max_wrapping_ttl = "4s" }"#;

@@ -33,7 +33,7 @@ static RECORDED: LazyLock<Vec<Recorded>> =
     LazyLock::new(|| serde_json::from_str(include_str!("recorded.json")).unwrap());
 
 #[test]
-fn the_real_server_says_the_same() {
+fn decisions_match_vault() {
     for Recorded {
         policies,
         capabilities,
@@ -167,7 +167,7 @@ proptest! {
 }
 
 #[test]
-fn five_hundred_rules_are_told_apart() {
+fn five_hundred_rules_are_distinguished() {
     let policies: Vec<Rules> = (0..10)
         .map(|policy| {
             let rule = |at| match at % 3 {
