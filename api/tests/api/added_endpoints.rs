@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use strongroom_api::ports::LocalNode as _;
 use strongroom_kit::feature::MAX_LEVEL;
 
-use crate::support::lab::{Lab, token_in};
+use crate::support::lab::Lab;
 
 const ALL: &str = "create read update patch delete list sudo";
 
@@ -19,13 +19,6 @@ fn policy(rules: &str) -> String {
         format!("path {path:?} {{ capabilities = {} }}", json!(capabilities))
     });
     rules.collect::<Vec<_>>().join("\n")
-}
-
-async fn token_with(lab: &Lab, namespace: &str, policy: &str) -> String {
-    let path = format!("{namespace}sys/policies/acl/tested");
-    lab.set(&path, json!({ "policy": policy })).await;
-    let path = format!("{namespace}auth/token/create");
-    token_in(&lab.set(&path, json!({ "policies": ["tested"] })).await)
 }
 
 async fn strict_lab() -> Lab {
@@ -130,8 +123,8 @@ const CASES: &[(&str, &str, bool)] = &[
 async fn exceptions_hold_for_added_endpoints_unless_a_rule_names_them() {
     let (lab, mut failures) = (lab().await, Vec::new());
     for (rules, request, is_allowed) in CASES {
-        let token = token_with(&lab, "", &policy(rules)).await;
-        let status = lab.ask(0, request, &token, Value::Null).await.code();
+        let token = lab.token_with("", &policy(rules)).await;
+        let status = lab.call(0, request, &token, Value::Null).await.code();
         let (method, path) = request.split_once(' ').unwrap();
         let (path, capability) = match method {
             "GET" => (path.to_owned(), "read"),
@@ -174,7 +167,7 @@ async fn constraints_of_the_equivalent_path_apply() {
             capabilities = ["read", "list"]
             min_wrapping_ttl = "1s"
         }"#;
-    let token = token_with(&lab, "", constrained).await;
+    let token = lab.token_with("", constrained).await;
     #[rustfmt::skip]
     let cases = [
         ("POST ssh/issuers/import",           json!({ "private_key": "x" }),    false),
@@ -186,7 +179,7 @@ async fn constraints_of_the_equivalent_path_apply() {
         ("LIST secret/detailed-metadata/",    Value::Null,                      false),
     ];
     for (request, body, is_allowed) in cases {
-        let response = lab.ask(0, request, &token, body.clone()).await;
+        let response = lab.call(0, request, &token, body.clone()).await;
         assert_eq!(response.code() != 403, is_allowed, "{request} {body}");
     }
     lab.set("secret/data/a", json!({ "data": { "v": 1 } }))
@@ -203,10 +196,10 @@ async fn exceptions_hold_in_namespaces_and_in_a_mount_with_the_name_of_an_endpoi
         .await;
     for (own, mount) in [("shop/", "ssh/issuer"), ("", "shop/ssh/issuer")] {
         let rules = policy(&format!("{mount}/* all; {mount}/config/* read"));
-        let token = token_with(&lab, own, &rules).await;
+        let token = lab.token_with(own, &rules).await;
         for (method, is_allowed) in [("DELETE", false), ("GET", true)] {
             let request = format!("{method} shop/ssh/issuer/issuer/default");
-            let response = lab.ask(0, &request, &token, Value::Null).await;
+            let response = lab.call(0, &request, &token, Value::Null).await;
             assert_eq!(response.code() != 403, is_allowed, "{own}: {request}");
         }
     }
@@ -216,7 +209,9 @@ async fn exceptions_hold_in_namespaces_and_in_a_mount_with_the_name_of_an_endpoi
 async fn a_wildcard_keeps_its_meaning_until_the_upgrade_is_finalized() {
     let lab = Lab::new(1).await;
     lab.set("sys/mounts/ssh", json!({ "type": "ssh" })).await;
-    let token = token_with(&lab, "", &policy("ssh/* all; ssh/config/* read")).await;
+    let token = lab
+        .token_with("", &policy("ssh/* all; ssh/config/* read"))
+        .await;
     let core = lab.nodes[0].core().unwrap();
     for (level, status) in [(2, 204), (3, 403)] {
         core.storage().raise_feature_level(level);

@@ -1,4 +1,4 @@
-//! Audit devices in the pipeline: what happens is written down before it is answered.
+//! Audit devices in the pipeline: a request is recorded before its response is sent.
 
 use std::sync::atomic::Ordering;
 
@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 
 use crate::support::{
     Cluster,
-    lab::{Lab, token_in},
+    lab::{Lab, issued_token},
     request,
 };
 
 #[tokio::test]
-async fn a_node_writes_what_it_answers_from_the_moment_a_device_is_enabled() {
+async fn a_node_audits_from_the_moment_a_device_is_enabled() {
     let folder = std::env::temp_dir().join(format!("strongroom-audit-{}", std::process::id()));
     std::fs::create_dir_all(&folder).unwrap();
     let file = folder.join("audit.log");
@@ -25,12 +25,10 @@ async fn a_node_writes_what_it_answers_from_the_moment_a_device_is_enabled() {
         ("GET", "kv/a", "", 200),
         ("GET", "kv/none", "", 404),
     ] {
-        let answer = nodes[0].send(request(method, path, &token, body)).await;
-        assert_eq!(answer.code(), code, "{method} {path}: {answer:?}");
+        let response = nodes[0].call(method, path, &token, body).await;
+        assert_eq!(response.code(), code, "{method} {path}: {response:?}");
     }
-    let unauthenticated = nodes[0]
-        .send(request("GET", "kv/a", "hvs.nobodys", ""))
-        .await;
+    let unauthenticated = nodes[0].call("GET", "kv/a", "hvs.nobodys", "").await;
     assert_eq!(unauthenticated.code(), 403);
     let text = std::fs::read_to_string(&file).unwrap();
     let records: Vec<Value> = text
@@ -59,7 +57,7 @@ async fn a_node_writes_what_it_answers_from_the_moment_a_device_is_enabled() {
 }
 
 #[tokio::test]
-async fn a_login_that_ends_in_a_refusal_is_written_down_as_one() {
+async fn a_login_that_ends_in_a_refusal_is_recorded_as_one() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("audit.log");
     let lab = Lab::new(1).await;
@@ -92,7 +90,10 @@ async fn each_record_says_of_its_caller_what_is_true_at_its_time() {
     let device = json!({ "type": "file", "options": { "file_path": file } });
     lab.set("sys/audit/file", device).await;
     let caller = async |token: &str| {
-        assert_eq!(lab.ask(0, "GET kv/a", token, Value::Null).await.code(), 200);
+        assert_eq!(
+            lab.call(0, "GET kv/a", token, Value::Null).await.code(),
+            200
+        );
         let text = std::fs::read_to_string(&file).unwrap();
         let last: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
         last["auth"].clone()
@@ -101,28 +102,28 @@ async fn each_record_says_of_its_caller_what_is_true_at_its_time() {
     assert_eq!(caller(&limited).await["remaining_uses"], 5);
     assert_eq!(caller(&limited).await["remaining_uses"], 4);
 
-    // Batch tokens are not stored: nothing but their names tells them apart.
+    // Batch tokens are not stored, so only their names distinguish them.
     let role = json!({ "token_policies": "kv", "token_type": "batch" });
     lab.role(role).await;
     let one = lab.log_in(0).await.json();
     // The barrier of these tests has no nonces.
-    lab.cluster.pass(1);
+    lab.cluster.advance_secs(1);
     let other = lab.log_in(0).await.json();
-    assert_ne!(token_in(&one), token_in(&other));
-    let before = caller(&token_in(&one)).await;
-    let others = caller(&token_in(&other)).await;
+    assert_ne!(issued_token(&one), issued_token(&other));
+    let before = caller(&issued_token(&one)).await;
+    let others = caller(&issued_token(&other)).await;
     assert_ne!(others["client_token"], before["client_token"]);
 
     let entity = before["entity_id"].as_str().unwrap();
     let more = json!({ "policies": "all" });
     lab.set(&format!("identity/entity/id/{entity}"), more).await;
-    let after = caller(&token_in(&one)).await;
+    let after = caller(&issued_token(&one)).await;
     assert_eq!(before["policies"], json!(["default", "kv"]));
     assert_eq!(after["policies"], json!(["all", "default", "kv"]));
 }
 
 #[tokio::test]
-async fn only_the_headers_that_were_asked_for_are_written() {
+async fn only_the_headers_that_were_requested_are_written() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("audit.log");
     let lab = Lab::new(1).await;
@@ -135,11 +136,13 @@ async fn only_the_headers_that_were_asked_for_are_written() {
     let hashed = lab
         .set("sys/audit-hash/file", json!({ "input": "v" }))
         .await;
-    let mut asked = request("GET", "kv/a", &lab.root, "");
+    let mut http_request = request("GET", "kv/a", &lab.root, "");
     for name in ["x-plain", "x-hashed", "x-other"] {
-        asked.headers_mut().insert(name, "v".parse().unwrap());
+        http_request
+            .headers_mut()
+            .insert(name, "v".parse().unwrap());
     }
-    assert_eq!(lab.nodes[0].send(asked).await.code(), 200);
+    assert_eq!(lab.nodes[0].send(http_request).await.code(), 200);
     let text = std::fs::read_to_string(&file).unwrap();
     let last: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
     assert_eq!(
@@ -158,9 +161,11 @@ async fn the_first_record_of_a_new_device_has_its_headers_on_every_node() {
         lab.set(header, json!({ "hmac": false })).await;
         let device = json!({ "type": "file", "options": { "file_path": file } });
         lab.set("sys/audit/file", device).await;
-        let mut asked = request(method, "kv/a", &lab.root, r#"{"v":2}"#);
-        asked.headers_mut().insert("x-plain", "v".parse().unwrap());
-        assert!(lab.nodes[node].send(asked).await.status.is_success());
+        let mut http_request = request(method, "kv/a", &lab.root, r#"{"v":2}"#);
+        http_request
+            .headers_mut()
+            .insert("x-plain", "v".parse().unwrap());
+        assert!(lab.nodes[node].send(http_request).await.status.is_success());
         let text = std::fs::read_to_string(&file).unwrap();
         let last: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
         let headers = &last["request"]["headers"];
@@ -184,7 +189,7 @@ async fn while_no_device_can_write_nothing_is_shown_and_nothing_is_changed() {
     let lab = Lab::new(1).await;
     let once = lab.set("auth/token/create", json!({ "num_uses": 1 })).await;
     let once = once["auth"]["client_token"].as_str().unwrap();
-    let send = |method, path, token, body| lab.nodes[0].send(request(method, path, token, body));
+    let send = |method, path, token, body| lab.nodes[0].call(method, path, token, body);
     let before = send("GET", "kv/a", &lab.root, "").await.json();
 
     let top = break_the_only_device(&lab).await;
@@ -200,9 +205,9 @@ async fn while_no_device_can_write_nothing_is_shown_and_nothing_is_changed() {
         send("PUT", "kv/a", &lab.root, r#"{"v":"other"}"#).await,
         lab.nodes[0].send(wrapped).await,
     ];
-    for answer in &refused {
-        assert_eq!(answer.code(), 500, "{answer:?}");
-        assert_eq!(answer.json(), refused[0].json());
+    for response in &refused {
+        assert_eq!(response.code(), 500, "{response:?}");
+        assert_eq!(response.json(), refused[0].json());
     }
     assert_eq!(lab.cluster.applied(), applied);
 
@@ -221,7 +226,7 @@ async fn the_hsm_unwraps_no_secret_before_a_device_has_the_request() {
     lab.set("sys/mounts/wrapped", mount).await;
     lab.set("wrapped/a", json!({ "v": 1 })).await;
     let _top = break_the_only_device(&lab).await;
-    let read = |path| lab.ask(1, path, &lab.root, Value::Null);
+    let read = |path| lab.as_root(1, path);
     // The node reads its token and its settings.
     assert_eq!(read("GET kv/a").await.code(), 500);
     let before = lab.cluster.unwraps.load(Ordering::SeqCst);
@@ -230,18 +235,17 @@ async fn the_hsm_unwraps_no_secret_before_a_device_has_the_request() {
 }
 
 #[tokio::test]
-async fn a_look_up_without_a_record_of_its_answer_waits_for_that_of_its_request() {
+async fn a_look_up_without_a_record_of_its_response_waits_for_that_of_its_request() {
     let lab = Lab::new(1).await;
     let mount = json!({ "type": "kv", "options": { "version": "2" } });
     lab.set("sys/mounts/two", mount).await;
     lab.set("two/data/a", json!({ "data": { "v": 1 } })).await;
-    // A version whose data are gone is taken for overtaken, and that is no answer to be written
-    // down.
+    // A version whose data is missing counts as a write conflict, which gets no response record.
     {
         let mut state = lab.cluster.state.lock().unwrap();
         state.map.retain(|key, _| !key.ends_with(b"/versions/a.1"));
     }
-    let read = || lab.ask(0, "GET two/data/a", &lab.root, Value::Null);
+    let read = || lab.as_root(0, "GET two/data/a");
     assert_eq!(read().await.code(), 503);
     let _top = break_the_only_device(&lab).await;
     assert_eq!(read().await.code(), 500);

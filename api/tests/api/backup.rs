@@ -24,11 +24,11 @@ fn deadline() -> Instant {
 #[tokio::test]
 async fn the_configuration_is_gated_validated_and_shown_without_credentials() {
     let lab = Lab::new(1).await;
-    let ask = async |method: &str, body: Value| {
-        lab.ask(0, &format!("{method} {CONFIG}"), &lab.root, body)
+    let send = async |method: &str, body: Value| {
+        lab.call(0, &format!("{method} {CONFIG}"), &lab.root, body)
             .await
     };
-    let early = ask("PUT", bucket()).await;
+    let early = send("PUT", bucket()).await;
     assert!(early.error().contains("needs feature level 2"), "{early:?}");
     let core = lab.nodes[0].core().unwrap();
     core.storage().raise_feature_level(2);
@@ -43,7 +43,7 @@ async fn the_configuration_is_gated_validated_and_shown_without_credentials() {
     ] {
         let mut given = bucket();
         given[name] = value.into();
-        let refused = ask("PUT", given).await;
+        let refused = send("PUT", given).await;
         assert!(
             refused.error().contains(&format!("{name} must be")),
             "{refused:?}"
@@ -52,7 +52,7 @@ async fn the_configuration_is_gated_validated_and_shown_without_credentials() {
     assert_eq!(backup::config_version(&core).await.unwrap(), None);
 
     lab.set(CONFIG, bucket()).await;
-    let read = ask("GET", Value::Null).await.json();
+    let read = send("GET", Value::Null).await.json();
     assert_eq!(read["data"]["interval"], 2);
     assert_eq!(read["data"]["base_interval"], 21_600);
     assert_eq!(read["data"]["retain"], 4);
@@ -69,8 +69,8 @@ async fn the_configuration_is_gated_validated_and_shown_without_credentials() {
     assert!(backup::config_version(&core).await.unwrap() > version);
     let second = backup::config(&core).await.unwrap().unwrap();
     assert_ne!(second.revision, first.revision);
-    assert_eq!(ask("DELETE", Value::Null).await.status, 204);
-    assert_eq!(ask("GET", Value::Null).await.status, 404);
+    assert_eq!(send("DELETE", Value::Null).await.status, 204);
+    assert_eq!(send("GET", Value::Null).await.status, 404);
 }
 
 #[tokio::test]
@@ -78,10 +78,7 @@ async fn the_status_shows_the_restorable_range_and_the_last_error() {
     let lab = Lab::new(1).await;
     let core = lab.nodes[0].core().unwrap();
     core.storage().raise_feature_level(2);
-    let read = async || {
-        lab.ask(0, &format!("GET {BASE}/status"), &lab.root, Value::Null)
-            .await
-    };
+    let read = async || lab.as_root(0, &format!("GET {BASE}/status")).await;
     assert_eq!(read().await.status, 404);
     lab.set(CONFIG, bucket()).await;
     let fresh = read().await.json();
@@ -119,11 +116,8 @@ async fn a_used_destination_counts_until_an_operator_deletes_it() {
     assert!(backup::destinations(&core).await.unwrap().is_empty());
     backup::mark_used(&core, &first, deadline()).await.unwrap();
     let path = format!("{BASE}/location/{}", backup::location_id(&first));
-    let ask = async |method: &str| {
-        lab.ask(0, &format!("{method} {path}"), &lab.root, Value::Null)
-            .await
-    };
-    assert_eq!(ask("DELETE").await.status, 400);
+    let send = async |method: &str| lab.as_root(0, &format!("{method} {path}")).await;
+    assert_eq!(send("DELETE").await.status, 400);
 
     lab.set(
         CONFIG,
@@ -131,10 +125,10 @@ async fn a_used_destination_counts_until_an_operator_deletes_it() {
     )
     .await;
     assert_eq!(backup::destinations(&core).await.unwrap(), [first]);
-    let former = ask("GET").await.json();
+    let former = send("GET").await.json();
     assert_eq!(former["data"]["used"], true);
     assert!(!former.to_string().contains("hidden"), "{former}");
-    assert_eq!(ask("DELETE").await.status, 204);
+    assert_eq!(send("DELETE").await.status, 204);
     assert!(backup::destinations(&core).await.unwrap().is_empty());
     let id = path.rsplit('/').next().unwrap();
     assert!(backup::deleted_at(&core, id).await.unwrap().is_some());
@@ -145,7 +139,7 @@ async fn a_new_chain_needs_level_3_and_a_configuration() {
     let lab = Lab::new(1).await;
     let core = lab.nodes[0].core().unwrap();
     let request = async || {
-        lab.ask(0, &format!("PUT {BASE}/new-chain"), &lab.root, json!({}))
+        lab.call(0, &format!("PUT {BASE}/new-chain"), &lab.root, json!({}))
             .await
     };
     core.storage().raise_feature_level(2);

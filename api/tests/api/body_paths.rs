@@ -1,6 +1,6 @@
 //! A path in a request's body follows the rules for URLs.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::support::lab::Lab;
 
@@ -21,7 +21,7 @@ async fn no_mount_or_quota_gets_a_path_that_requests_cannot_reach() {
             ),
         ] {
             let refused = lab
-                .ask(0, &format!("POST {endpoint}"), &lab.root, body)
+                .call(0, &format!("POST {endpoint}"), &lab.root, body)
                 .await;
             assert_eq!(refused.code(), 400, "{endpoint} {path:?}");
             assert!(refused.error().contains("must not contain"), "{refused:?}");
@@ -29,10 +29,5 @@ async fn no_mount_or_quota_gets_a_path_that_requests_cannot_reach() {
     }
     lab.set("sys/remount", json!({ "from": "kv", "to": "a..b" }))
         .await;
-    assert_eq!(
-        lab.ask(0, "GET a..b/a", &lab.root, Value::Null)
-            .await
-            .code(),
-        200
-    );
+    assert_eq!(lab.as_root(0, "GET a..b/a").await.code(), 200);
 }

@@ -8,7 +8,7 @@ use strongroom_api::{ExpirySweeper, ports::LocalNode as _};
 
 use crate::support::{
     Fault,
-    lab::{Lab, token_in},
+    lab::{Lab, issued_token},
 };
 
 /// A scan from the start for each batch of 100 steps over 7.5 times as many keys.
@@ -34,8 +34,8 @@ async fn log_in(lab: &Lab, count: usize) {
 }
 
 async fn child(lab: &Lab, parent: &str) -> String {
-    let created = lab.ask(0, "POST auth/token/create", parent, json!({}));
-    token_in(&created.await.json())
+    let created = lab.call(0, "POST auth/token/create", parent, json!({}));
+    issued_token(&created.await.json())
 }
 
 fn assert_no_tokens(lab: &Lab) {
@@ -51,7 +51,7 @@ async fn revoking_a_prefix_and_disabling_an_auth_method_are_linear() {
         lab.sweep().await;
         log_in(&lab, MANY).await;
         let keys = scanned(&lab, async {
-            let response = lab.ask(1, request, &lab.root, Value::Null).await;
+            let response = lab.as_root(1, request).await;
             assert_eq!(response.code(), 204);
             assert_eq!(lab.stored("sys/token/id/").len(), 0);
             lab.sweep().await;
@@ -66,7 +66,7 @@ async fn revoking_a_prefix_and_disabling_an_auth_method_are_linear() {
 async fn the_first_sweep_ends_what_has_expired_before_it() {
     let lab = Lab::new(1).await;
     log_in(&lab, 2).await;
-    lab.cluster.pass(120);
+    lab.cluster.advance_secs(120);
     lab.sweep().await;
     lab.sweep().await;
     assert_no_tokens(&lab);
@@ -75,10 +75,10 @@ async fn the_first_sweep_ends_what_has_expired_before_it() {
 #[tokio::test]
 async fn tokens_that_expire_together_cost_nothing_once_they_are_removed() {
     let lab = Lab::new(1).await;
-    let (core, mut broom) = (lab.nodes[0].core().unwrap(), ExpirySweeper::default());
+    let (core, mut sweeper) = (lab.nodes[0].core().unwrap(), ExpirySweeper::default());
     lab.sweep().await;
     log_in(&lab, MANY).await;
-    lab.cluster.pass(120);
+    lab.cluster.advance_secs(120);
     let keys = scanned(&lab, async {
         lab.sweep().await;
         lab.sweep().await;
@@ -87,9 +87,9 @@ async fn tokens_that_expire_together_cost_nothing_once_they_are_removed() {
     assert!(keys < MAX_SCANNED_WITH_SWEEP, "{keys}");
     assert_no_tokens(&lab);
 
-    broom.sweep(&core, lab.cluster.now_ms()).await.unwrap();
+    sweeper.sweep(&core, lab.cluster.now_ms()).await.unwrap();
     let idle = scanned(&lab, async {
-        broom.sweep(&core, lab.cluster.now_ms()).await.unwrap();
+        sweeper.sweep(&core, lab.cluster.now_ms()).await.unwrap();
     });
     assert_eq!(idle.await, 0);
 }
@@ -138,7 +138,7 @@ async fn disabling_a_large_mount_is_linear() {
     let copies = copies.map(|key| (key, (1, value.clone())));
     lab.cluster.state.lock().unwrap().map.extend(copies);
     let keys = scanned(&lab, async {
-        let response = lab.ask(0, "DELETE sys/mounts/kv", &lab.root, Value::Null);
+        let response = lab.as_root(0, "DELETE sys/mounts/kv");
         assert_eq!(response.await.code(), 204);
     });
     let keys = keys.await;
@@ -153,7 +153,7 @@ async fn namespaces_that_are_deleted_together_go_in_one_round() {
     for method in ["POST", "DELETE"] {
         for n in 0..30 {
             let request = format!("{method} sys/namespaces/n{n}");
-            let response = lab.ask(0, &request, &lab.root, Value::Null).await;
+            let response = lab.as_root(0, &request).await;
             assert_eq!(response.code(), 200);
         }
     }
@@ -169,11 +169,11 @@ async fn bulk_work_continues_after_its_client_has_disconnected() {
         let mounts = lab.stored("core/mounts/").len() - mounts_removed;
         lab.cluster.fail_next_commits(&[Fault::None, Fault::Held]);
         tokio::select! {
-            response = lab.ask(0, request, &lab.root, Value::Null) => panic!("{response:?}"),
+            response = lab.as_root(0, request) => panic!("{response:?}"),
             () = lab.cluster.held.notified() => {}
         }
         assert!(lab.stored("sys/token/id/").len() >= 250);
-        lab.cluster.go_on.notify_one();
+        lab.cluster.resume_commit.notify_one();
         let is_done =
             || lab.stored("sys/token/id/").is_empty() && lab.stored("core/mounts/").len() == mounts;
         for _ in 0..1000 {
@@ -201,18 +201,18 @@ async fn orphaning_survives_a_disconnect_and_the_renewal_of_children() {
     let (request, body) = ("POST auth/token/revoke-orphan", json!({ "token": top }));
     lab.cluster.fail_next_commits(&[Fault::Held]);
     tokio::select! {
-        response = lab.ask(0, request, &lab.root, body) => panic!("{response:?}"),
+        response = lab.call(0, request, &lab.root, body) => panic!("{response:?}"),
         () = lab.cluster.held.notified() => {}
     }
     for token in &children {
         lab.set("auth/token/renew", json!({ "token": token })).await;
     }
-    lab.cluster.go_on.notify_one();
+    lab.cluster.resume_commit.notify_one();
     run_tasks().await;
     let lookup = "GET auth/token/lookup-self";
-    assert_eq!(lab.ask(0, lookup, &top, Value::Null).await.code(), 403);
+    assert_eq!(lab.call(0, lookup, &top, Value::Null).await.code(), 403);
     for token in &children {
-        assert_eq!(lab.ask(0, lookup, token, Value::Null).await.code(), 200);
+        assert_eq!(lab.call(0, lookup, token, Value::Null).await.code(), 200);
     }
 }
 
@@ -223,34 +223,34 @@ async fn a_retry_waits_for_the_running_task() {
         log_in(&lab, 350).await;
         lab.cluster.fail_next_commits(&[Fault::None, Fault::Held]);
         tokio::select! {
-            response = lab.ask(0, request, &lab.root, Value::Null) => panic!("{response:?}"),
+            response = lab.as_root(0, request) => panic!("{response:?}"),
             () = lab.cluster.held.notified() => {}
         }
         let tokens = lab.stored("sys/token/id/").len();
         let resume = async {
             run_tasks().await;
             assert_eq!(lab.stored("sys/token/id/").len(), tokens, "{request}");
-            lab.cluster.go_on.notify_one();
+            lab.cluster.resume_commit.notify_one();
         };
-        let (retry, ()) = tokio::join!(lab.ask(0, request, &lab.root, Value::Null), resume);
+        let (retry, ()) = tokio::join!(lab.as_root(0, request), resume);
         assert_eq!(retry.code(), 204);
         assert_eq!(lab.stored("sys/token/id/").len(), 0);
     }
 }
 
-/// Runs `request`, with `meanwhile` before each of its commits. Returns its status.
-async fn interleaved(lab: &Lab, request: &str, meanwhile: impl AsyncFn()) -> u16 {
+/// Runs `request`, with `concurrent_keys` before each of its commits. Returns its status.
+async fn interleaved(lab: &Lab, request: &str, concurrent_keys: impl AsyncFn()) -> u16 {
     lab.cluster.fail_next_commits(&[Fault::Held]);
     let interfere = async {
         loop {
             lab.cluster.held.notified().await;
-            meanwhile().await;
+            concurrent_keys().await;
             lab.cluster.fail_next_commits(&[Fault::Held]);
-            lab.cluster.go_on.notify_one();
+            lab.cluster.resume_commit.notify_one();
         }
     };
     let status = tokio::select! {
-        response = lab.ask(0, request, &lab.root, Value::Null) => response.code(),
+        response = lab.as_root(0, request) => response.code(),
         status = interfere => status,
     };
     lab.cluster.commit_faults.lock().unwrap().clear();
@@ -278,7 +278,7 @@ async fn a_revocation_that_orphans_escape_does_not_succeed() {
     create().await;
     let request = "POST sys/leases/revoke-prefix/auth/token/create-orphan";
     assert_eq!(interleaved(&lab, request, create).await, 500);
-    let response = lab.ask(0, request, &lab.root, Value::Null).await;
+    let response = lab.as_root(0, request).await;
     assert_eq!(response.code(), 204);
     assert_eq!(lab.stored("sys/token/id/").len(), 0);
 }

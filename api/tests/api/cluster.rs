@@ -1,5 +1,4 @@
-//! Leadership, membership and autopilot through the API: who carries it out, what it checks, what
-//! it looks like.
+//! The endpoints for leadership, membership and autopilot: placement, validation and responses.
 
 use serde_json::{Value, json};
 
@@ -8,7 +7,7 @@ use crate::support::{Cluster, request};
 const CONFIG: &str = "sys/storage/raft/autopilot/configuration";
 
 #[tokio::test]
-async fn a_step_down_is_carried_out_by_the_leader_and_once() {
+async fn a_step_down_is_executed_by_the_leader_and_once() {
     let (cluster, nodes, token) = Cluster::start(2).await;
     let step = |to: &str| request("PUT", "sys/step-down", &token, to);
     assert_eq!(nodes[1].send(step("")).await.code(), 204);
@@ -20,9 +19,9 @@ async fn a_step_down_is_carried_out_by_the_leader_and_once() {
     assert_eq!(refused.errors(), ["no node named `x`"]);
     let denied = request("PUT", "sys/step-down", "wrong", "");
     assert_eq!(nodes[0].send(denied).await.code(), 403);
-    // Its answer is lost: it must not be carried out by the next leader too.
+    // The response is lost. The next leader must not step down too.
     cluster
-        .lost_answers
+        .lost_responses
         .store(1, std::sync::atomic::Ordering::SeqCst);
     assert_eq!(nodes[1].send(step("")).await.code(), 500);
     assert_eq!(*cluster.leader.lock().unwrap(), Some(1));
@@ -42,8 +41,8 @@ async fn members_are_changed_by_whoever_leads_then() {
     ] {
         let body = format!(r#"{{"server_id":"{id}"}}"#);
         let path = format!("sys/storage/raft/{what}");
-        let answer = nodes[node].send(request("PUT", &path, &token, &body)).await;
-        assert_eq!(answer.code(), 204, "{what} {id}: {answer:?}");
+        let response = nodes[node].call("PUT", &path, &token, &body).await;
+        assert_eq!(response.code(), 204, "{what} {id}: {response:?}");
     }
     assert_eq!(
         *cluster.changes.lock().unwrap(),
@@ -61,11 +60,11 @@ async fn members_are_changed_by_whoever_leads_then() {
         r#"{"server_id":null}"#,
         r#"{"server_id":[7]}"#,
     ] {
-        let asked = request("PUT", "sys/storage/raft/remove-peer", &token, body);
-        assert_eq!(nodes[0].send(asked).await.code(), 400, "{body}");
+        let http_request = request("PUT", "sys/storage/raft/remove-peer", &token, body);
+        assert_eq!(nodes[0].send(http_request).await.code(), 400, "{body}");
     }
-    let asked = request("GET", "sys/storage/raft/remove-peer", &token, "");
-    assert_eq!(nodes[0].send(asked).await.code(), 405);
+    let http_request = request("GET", "sys/storage/raft/remove-peer", &token, "");
+    assert_eq!(nodes[0].send(http_request).await.code(), 405);
 }
 
 #[tokio::test]
@@ -81,12 +80,12 @@ async fn autopilots_settings_are_kept_and_checked() {
         "server_stabilization_time": "10s",
     });
     let read = async |node: usize| -> Value {
-        let answer = nodes[node].send(request("GET", CONFIG, &token, "")).await;
-        assert_eq!(answer.code(), 200);
-        answer.json()["data"].clone()
+        let response = nodes[node].call("GET", CONFIG, &token, "").await;
+        assert_eq!(response.code(), 200);
+        response.json()["data"].clone()
     };
     assert_eq!(read(1).await, defaults);
-    let write = async |body: &str| nodes[1].send(request("POST", CONFIG, &token, body)).await;
+    let write = async |body: &str| nodes[1].call("POST", CONFIG, &token, body).await;
     let set = r#"{"cleanup_dead_servers":true,"dead_server_last_contact_threshold":"2m0s","min_quorum":3}"#;
     assert_eq!(write(set).await.code(), 204);
     assert_eq!(
@@ -134,9 +133,12 @@ async fn autopilots_settings_are_kept_and_checked() {
             "cleanup_dead_servers must be true or false",
         ),
     ] {
-        let answer = write(body).await;
-        assert_eq!(answer.code(), 400, "{body}");
-        assert!(answer.errors()[0].starts_with(why), "{body}: {answer:?}");
+        let response = write(body).await;
+        assert_eq!(response.code(), 400, "{body}");
+        assert!(
+            response.errors()[0].starts_with(why),
+            "{body}: {response:?}"
+        );
     }
     assert_eq!(read(0).await, want, "what was refused changed nothing");
 }
@@ -150,12 +152,12 @@ async fn without_a_leader_a_node_says_what_it_knows_if_that_is_enough() {
         ("sys/ha-status", 200),
         ("sys/storage/raft/autopilot/state", 503),
     ] {
-        let mut asked = request("GET", path, &token, "");
-        asked.headers_mut().insert(
+        let mut http_request = request("GET", path, &token, "");
+        http_request.headers_mut().insert(
             "x-strongroom-consistency",
             http::HeaderValue::from_static("stale"),
         );
-        assert_eq!(nodes[1].send(asked).await.code(), status, "{path}");
+        assert_eq!(nodes[1].send(http_request).await.code(), status, "{path}");
     }
 }
 
@@ -166,9 +168,9 @@ async fn every_node_gives_the_leaders_view() {
     let path = "sys/storage/raft/autopilot/state";
     let mut seen = Vec::new();
     for node in &nodes {
-        let answer = node.send(request("GET", path, &token, "")).await;
-        assert_eq!(answer.code(), 200, "{answer:?}");
-        seen.push(answer.json()["data"].clone());
+        let response = node.call("GET", path, &token, "").await;
+        assert_eq!(response.code(), 200, "{response:?}");
+        seen.push(response.json()["data"].clone());
     }
     assert_eq!(seen[0], seen[1]);
     let state = &seen[0];

@@ -20,7 +20,7 @@ use strongroom_api::{
 };
 use zeroize::Zeroizing;
 
-use crate::support::{Answer, Cluster, request, settings};
+use crate::support::{Cluster, TestResponse, request, settings};
 
 /// Has only the methods that version 0.2.0 requires.
 struct Outside(Arc<dyn LocalNode>);
@@ -204,7 +204,7 @@ async fn an_implementation_of_the_released_trait_serves_requests() {
     let leader = Service::for_clients(outside(0), settings());
     let follower = Service::for_clients(outside(1), settings());
     let send = async |service, method, path, body| {
-        Answer::of(service, request(method, path, &token, body)).await
+        TestResponse::fetch(service, request(method, path, &token, body)).await
     };
 
     let mount = send(&follower, "POST", "sys/mounts/outside", r#"{"type":"kv"}"#).await;

@@ -5,11 +5,12 @@ use serde_json::{Map, Value, json};
 
 use crate::support::lab::Lab;
 
-const DECLARATIONS: [&str; 6] = [
+const DECLARATIONS: [&str; 7] = [
     include_str!("../../console/src/client/responses/access.rs"),
     include_str!("../../console/src/client/responses/cluster.rs"),
     include_str!("../../console/src/client/responses/engines.rs"),
     include_str!("../../console/src/client/responses/envelope.rs"),
+    include_str!("../../console/src/client/responses/recovery.rs"),
     include_str!("../../console/src/client/responses/seal.rs"),
     include_str!("../../console/src/client/responses/transit.rs"),
 ];
@@ -22,7 +23,7 @@ const WITHOUT_SCHEMA: [&str; 28] = [
     "CertificateListEntry",
     "Decryption",
     "Encryption",
-    "Envelope",
+    "ResponseEnvelope",
     "ImportedCa",
     "IrrevocableLease",
     "IrrevocableLeases",
@@ -60,12 +61,17 @@ fn collect_objects<'v>(schema: &'v Value, objects: &mut Vec<&'v Map<String, Valu
     }
 }
 
-/// The name and the field names of each struct in `source`.
+/// The name and the JSON field names of each struct in `source`.
 fn parse_structs(source: &str) -> impl Iterator<Item = (&str, Vec<&str>)> {
     source.split("pub(crate) struct ").skip(1).map(|rest| {
         let name = rest.split([' ', '<']).next().unwrap();
-        let fields = rest.split("pub(crate) ").skip(1);
-        let fields = fields.map(|field| field.split_once(':').unwrap().0.trim_start_matches("r#"));
+        let parts: Vec<_> = rest.split("pub(crate) ").collect();
+        let fields = parts
+            .windows(2)
+            .map(|pair| match pair[0].split_once("rename = \"") {
+                Some((_, renamed)) => renamed.split_once('"').unwrap().0,
+                None => pair[1].split_once(':').unwrap().0.trim_start_matches("r#"),
+            });
         (name, fields.collect())
     })
 }
@@ -84,7 +90,7 @@ async fn the_fields_of_each_struct_are_in_one_response_schema() {
         lab.set(path, json!({ "type": kind })).await;
     }
     let request = "GET sys/internal/specs/openapi";
-    let document = lab.ask(0, request, &lab.root, Value::Null).await.json();
+    let document = lab.as_root(0, request).await.json();
     let mut objects = Vec::new();
     for path in document["paths"].as_object().unwrap().values() {
         for method in ["get", "post"] {

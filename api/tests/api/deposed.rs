@@ -1,5 +1,5 @@
-//! A leader that has been deposed and does not know it yet: it answers nothing from its old state,
-//! and asks no peer when it need not.
+//! A deposed leader that does not know it yet never responds from its stale state. Leadership is
+//! confirmed only where necessary.
 
 use std::sync::atomic::Ordering;
 
@@ -24,10 +24,10 @@ async fn what_commits_nothing_is_decided_by_the_real_leader() {
             cluster.depose(1, lacks.as_bytes());
             let enable = request("POST", "sys/mounts/new", &token, MOUNT);
             assert_eq!(nodes[1].send(enable).await.code(), 204);
-            let answer = nodes[0].send(request(method, path, &token, body)).await;
-            let what = format!("{method} {path} {lacks}: {answer:?}");
-            assert_eq!(answer.code(), code, "{what}");
-            let mount = nodes[1].send(request("GET", "sys/mounts/new", &token, ""));
+            let response = nodes[0].call(method, path, &token, body).await;
+            let what = format!("{method} {path} {lacks}: {response:?}");
+            assert_eq!(response.code(), code, "{what}");
+            let mount = nodes[1].call("GET", "sys/mounts/new", &token, "");
             let there = if method == "DELETE" { 400 } else { 200 };
             assert_eq!(mount.await.code(), there, "{what}");
         }
@@ -43,7 +43,7 @@ async fn a_restore_is_not_refused_for_a_token_that_came_later() {
 }
 
 #[tokio::test]
-async fn only_what_commits_nothing_costs_a_question() {
+async fn leadership_is_confirmed_only_without_a_commit() {
     let (cluster, nodes, token) = Cluster::start(1).await;
     for (method, path, body, code, asked) in [
         ("POST", "sys/mounts/kv", MOUNT, 204, 0),
@@ -55,8 +55,8 @@ async fn only_what_commits_nothing_costs_a_question() {
         ("POST", "sys/step-down", "{}", 204, 0),
     ] {
         let before = cluster.confirmed.load(Ordering::SeqCst);
-        let answer = nodes[0].send(request(method, path, &token, body)).await;
-        assert_eq!(answer.code(), code, "{method} {path}: {answer:?}");
+        let response = nodes[0].call(method, path, &token, body).await;
+        assert_eq!(response.code(), code, "{method} {path}: {response:?}");
         let after = cluster.confirmed.load(Ordering::SeqCst);
         assert_eq!(after - before, asked, "{method} {path}");
     }

@@ -29,7 +29,7 @@ async fn mount(lab: &Lab, path: &str, mode: &str) {
 
 async fn get(lab: &Lab, path: &str) -> Value {
     let request = format!("GET {path}");
-    lab.ask(0, &request, &lab.root, Value::Null).await.json()["data"].take()
+    lab.as_root(0, &request).await.json()["data"].take()
 }
 
 async fn convert(lab: &Lab, disabled: bool) {
@@ -62,10 +62,10 @@ async fn only_an_uncached_mount_calls_the_hsm_for_every_read() {
         }
         // The root token is unwrapped again after the cache is emptied.
         let root_token = usize::from(mode == "direct-uncached");
-        let made = lab.cluster.unwraps.load(Ordering::SeqCst) - before;
+        let created = lab.cluster.unwraps.load(Ordering::SeqCst) - before;
         assert!(
-            (calls..=calls + root_token).contains(&made),
-            "{mode}: {made}"
+            (calls..=calls + root_token).contains(&created),
+            "{mode}: {created}"
         );
         assert_eq!(
             get(&lab, "sys/mounts/d").await["seal_wrap_state"],
@@ -146,7 +146,7 @@ async fn a_direct_mount_rejects_an_envelope() {
             *value = [b"W", &value[1..]].concat().into();
         }
     }
-    let read = lab.ask(0, "GET d/a", &lab.root, Value::Null).await;
+    let read = lab.as_root(0, "GET d/a").await;
     assert_eq!(read.code(), 500, "{read:?}");
 }
 
@@ -163,7 +163,7 @@ async fn a_change_of_the_mode_does_not_admit_values_without_seal_wrap() {
             *value = value.slice(9..);
         }
     }
-    let read = lab.ask(0, "GET d/a", &lab.root, Value::Null).await;
+    let read = lab.as_root(0, "GET d/a").await;
     assert_eq!(read.code(), 500, "{read:?}");
 }
 
@@ -171,7 +171,7 @@ async fn a_change_of_the_mode_does_not_admit_values_without_seal_wrap() {
 async fn a_mode_that_cannot_apply_is_refused() {
     let lab = Lab::new(1).await;
     let refused = async |path: &str, token: &str, body: Value, why: &str| {
-        let response = lab.ask(0, &format!("POST {path}"), token, body).await;
+        let response = lab.call(0, &format!("POST {path}"), token, body).await;
         assert!(response.error().contains(why), "{path}: {response:?}");
     };
     let mode = |mode: &str| json!({ "type": "transit", "seal_wrap_mode": mode });
@@ -195,8 +195,8 @@ async fn a_mode_that_cannot_apply_is_refused() {
     lab.set("sys/mounts/t", mode("direct-uncached")).await;
     let policy = json!({ "policy": r#"path "sys/mounts/*" { capabilities = ["update"] }"# });
     lab.set("sys/policies/acl/tunes", policy).await;
-    let wanted = json!({ "policies": ["tunes"] });
-    let created = lab.ask(0, "POST auth/token/create", root, wanted).await;
+    let params = json!({ "policies": ["tunes"] });
+    let created = lab.call(0, "POST auth/token/create", root, params).await;
     let created = created.json();
     let token = created["auth"]["client_token"].as_str().unwrap();
     refused("sys/mounts/t/tune", token, mode("default"), "sudo").await;

@@ -1,5 +1,4 @@
-//! Recovery shares make a root token: who may, what tells what, and what a client without a token
-//! can do. And the end of a token.
+//! Root token generation from recovery shares, with and without a token; token revocation.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -10,20 +9,22 @@ use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use serde_json::{Value, json};
 use strongroom_api::{HttpSettings, Service, UnauthenticatedShareAccess};
 
-use crate::support::{Answer, Cluster, NOW_MS, TestNode, request, settings, wait::past_rate_limit};
+use crate::support::{
+    Cluster, NOW_MS, TestNode, TestResponse, request, settings, wait::past_rate_limit,
+};
 
 const PASSWORD: &str = "abcdefghijklmnopqrstuvwxyz01";
 
 /// A caller at one node, through a listener that lets shares suffice or does not.
-struct Caller<'a> {
+struct ShareHolder<'a> {
     node: &'a Arc<TestNode>,
     token: &'a str,
     shares_suffice: bool,
     old: bool,
 }
 
-impl Caller<'_> {
-    async fn ask(&self, method: &str, action: &str, body: Value) -> Answer {
+impl ShareHolder<'_> {
+    async fn call(&self, method: &str, action: &str, body: Value) -> TestResponse {
         let settings = HttpSettings {
             shares_suffice: UnauthenticatedShareAccess {
                 for_root_token: self.shares_suffice,
@@ -39,29 +40,29 @@ impl Caller<'_> {
         } else {
             String::new()
         };
-        Answer::of(&service, request(method, &path, self.token, &body)).await
+        TestResponse::fetch(&service, request(method, &path, self.token, &body)).await
     }
 
-    /// The fields of an answer, wherever they stand in it.
-    async fn done(&self, method: &str, action: &str, body: Value) -> Value {
-        let answer = self.ask(method, action, body).await;
-        assert_eq!(answer.code(), 200, "{answer:?}");
-        let json = answer.json();
+    /// Expects a 200, and returns its `data`, or the whole body on a legacy path.
+    async fn call_ok(&self, method: &str, action: &str, body: Value) -> Value {
+        let response = self.call(method, action, body).await;
+        assert_eq!(response.code(), 200, "{response:?}");
+        let json = response.json();
         assert_eq!(json.get("data").is_none(), self.old, "{json}");
         json.get("data").cloned().unwrap_or(json)
     }
 
     async fn begin(&self) -> String {
         let begun = self
-            .done("PUT", "attempt", json!({ "otp": PASSWORD }))
+            .call_ok("PUT", "attempt", json!({ "otp": PASSWORD }))
             .await;
         assert_eq!(begun["started"], true);
         begun["nonce"].as_str().unwrap().to_owned()
     }
 
-    async fn give(&self, nonce: &str, share: u8) -> Answer {
+    async fn submit(&self, nonce: &str, share: u8) -> TestResponse {
         let key = hex::encode([share; 33]);
-        self.ask("PUT", "update", json!({ "key": key, "nonce": nonce }))
+        self.call("PUT", "update", json!({ "key": key, "nonce": nonce }))
             .await
     }
 }
@@ -73,10 +74,10 @@ fn decoded(field: &Value, password: &str) -> String {
     String::from_utf8(bytes.map(|(a, b)| a ^ b).collect()).unwrap()
 }
 
-async fn may(node: &Arc<TestNode>, token: &str) -> bool {
-    let answer = node.send(request("GET", "sys/mounts", token, "")).await;
-    assert!(matches!(answer.code(), 200 | 403), "{answer:?}");
-    answer.code() == 200
+async fn is_authorized(node: &Arc<TestNode>, token: &str) -> bool {
+    let response = node.call("GET", "sys/mounts", token, "").await;
+    assert!(matches!(response.code(), 200 | 403), "{response:?}");
+    response.code() == 200
 }
 
 #[tokio::test]
@@ -87,7 +88,7 @@ async fn shares_alone_replace_a_lost_root_token() {
     // Through a follower, with the revoked token still in the client's configuration; by both ways
     // that clients know.
     for (old, token) in [(false, lost.as_str()), (false, ""), (true, "")] {
-        let caller = Caller {
+        let caller = ShareHolder {
             node: &nodes[1],
             token,
             shares_suffice: true,
@@ -95,9 +96,9 @@ async fn shares_alone_replace_a_lost_root_token() {
         };
         let nonce = caller.begin().await;
         for (share, progress) in [(1, 1), (4, 2), (1, 2), (4, 2)] {
-            let answer = caller.give(&nonce, share).await;
-            assert_eq!(answer.code(), 200, "{answer:?}");
-            let status = caller.done("GET", "attempt", json!({})).await;
+            let response = caller.submit(&nonce, share).await;
+            assert_eq!(response.code(), 200, "{response:?}");
+            let status = caller.call_ok("GET", "attempt", json!({})).await;
             assert_eq!(status["progress"], progress, "after share {share}");
             assert_eq!(
                 (&status["required"], &status["complete"]),
@@ -107,12 +108,12 @@ async fn shares_alone_replace_a_lost_root_token() {
         }
         let key = STANDARD_NO_PAD.encode([2; 33]);
         let body = json!({ "key": key, "nonce": nonce });
-        let last = caller.done("PUT", "update", body).await;
+        let last = caller.call_ok("PUT", "update", body).await;
         assert_eq!(last["complete"], true);
         let token = decoded(&last["encoded_token"], PASSWORD);
         assert!(token.starts_with("hvs.") && token.len() == 28);
-        assert!(may(&nodes[0], &token).await && may(&nodes[1], &token).await);
-        let status = caller.done("GET", "attempt", json!({})).await;
+        assert!(is_authorized(&nodes[0], &token).await && is_authorized(&nodes[1], &token).await);
+        let status = caller.call_ok("GET", "attempt", json!({})).await;
         assert_eq!(
             (&status["started"], &status["encoded_token"]),
             (&json!(false), &json!(""))
@@ -121,27 +122,27 @@ async fn shares_alone_replace_a_lost_root_token() {
 }
 
 #[tokio::test]
-async fn wrong_shares_are_told_apart_at_the_threshold_only() {
+async fn wrong_shares_are_distinguished_at_the_threshold_only() {
     let (cluster, nodes, root) = Cluster::start(1).await;
-    let caller = Caller {
+    let caller = ShareHolder {
         node: &nodes[0],
         token: &root,
         shares_suffice: false,
         old: false,
     };
-    let chosen = caller.done("PUT", "attempt", json!({})).await;
+    let chosen = caller.call_ok("PUT", "attempt", json!({})).await;
     assert_eq!(
         chosen["otp"].as_str().unwrap().len(),
         28,
         "the server's choice"
     );
     let nonce = chosen["nonce"].as_str().unwrap();
-    let right = caller.give(nonce, 1).await;
-    let wrong = caller.give(nonce, 99).await;
+    let right = caller.submit(nonce, 1).await;
+    let wrong = caller.submit(nonce, 99).await;
     assert_eq!((right.code(), wrong.code()), (200, 200));
     assert_eq!(cluster.key_checks.load(Ordering::SeqCst), 0);
     let guessed = Instant::now();
-    let refused = caller.give(nonce, 2).await;
+    let refused = caller.submit(nonce, 2).await;
     assert_eq!(refused.code(), 400);
     assert!(
         refused
@@ -150,27 +151,27 @@ async fn wrong_shares_are_told_apart_at_the_threshold_only() {
         "{refused:?}"
     );
     assert_eq!(
-        caller.done("GET", "attempt", json!({})).await["progress"],
+        caller.call_ok("GET", "attempt", json!({})).await["progress"],
         0
     );
     // Guessing costs the HSM one call a second.
-    let next = past_rate_limit(async || caller.give(nonce, 1).await).await;
+    let next = past_rate_limit(async || caller.submit(nonce, 1).await).await;
     assert_eq!(next.code(), 200);
     assert!(Instant::now() >= guessed + Duration::from_secs(1));
     assert_eq!(cluster.key_checks.load(Ordering::SeqCst), 1);
-    assert_eq!(caller.give(nonce, 2).await.code(), 200);
-    // While the HSM is away nothing is lost but the last share.
-    cluster.hsm_away.store(true, Ordering::SeqCst);
-    assert_eq!(caller.give(nonce, 3).await.code(), 503);
-    cluster.hsm_away.store(false, Ordering::SeqCst);
-    let last = caller.give(nonce, 3).await;
+    assert_eq!(caller.submit(nonce, 2).await.code(), 200);
+    // While the HSM is unavailable, only the last share must be submitted again.
+    cluster.hsm_unavailable.store(true, Ordering::SeqCst);
+    assert_eq!(caller.submit(nonce, 3).await.code(), 503);
+    cluster.hsm_unavailable.store(false, Ordering::SeqCst);
+    let last = caller.submit(nonce, 3).await;
     assert_eq!(last.json()["data"]["complete"], true, "{last:?}");
 }
 
 #[tokio::test]
 async fn what_cannot_be_used_is_refused_with_a_reason() {
     let (_, nodes, root) = Cluster::start(1).await;
-    let caller = Caller {
+    let caller = ShareHolder {
         node: &nodes[0],
         token: &root,
         shares_suffice: false,
@@ -178,7 +179,7 @@ async fn what_cannot_be_used_is_refused_with_a_reason() {
     };
     let share = hex::encode([1; 33]);
     let none = caller
-        .ask("PUT", "update", json!({ "key": share, "nonce": "x" }))
+        .call("PUT", "update", json!({ "key": share, "nonce": "x" }))
         .await;
     assert!(
         none.error().starts_with("no root generation in progress"),
@@ -188,12 +189,12 @@ async fn what_cannot_be_used_is_refused_with_a_reason() {
         (json!({ "otp": "short" }), "OTP string has incorrect length"),
         (json!({ "pgp_key": "x" }), "error decoding given PGP key"),
     ] {
-        let answer = caller.ask("PUT", "attempt", body).await;
-        assert_eq!(answer.code(), 400);
-        assert!(answer.error().contains(why), "{answer:?}");
+        let response = caller.call("PUT", "attempt", body).await;
+        assert_eq!(response.code(), 400);
+        assert!(response.error().contains(why), "{response:?}");
     }
     let nonce = caller.begin().await;
-    let again = caller.ask("PUT", "attempt", json!({})).await;
+    let again = caller.call("PUT", "attempt", json!({})).await;
     assert_eq!(
         (again.code(), again.error().as_str()),
         (400, "root generation already in progress")
@@ -204,21 +205,27 @@ async fn what_cannot_be_used_is_refused_with_a_reason() {
         ("aaaa", &nonce, "has 33 bytes, not 2"),
         (&share, "x", "incorrect nonce supplied"),
     ] {
-        let answer = caller
-            .ask("PUT", "update", json!({ "key": key, "nonce": nonce }))
+        let response = caller
+            .call("PUT", "update", json!({ "key": key, "nonce": nonce }))
             .await;
-        assert_eq!(answer.code(), 400);
-        assert!(answer.error().contains(why), "{answer:?}");
+        assert_eq!(response.code(), 400);
+        assert!(response.error().contains(why), "{response:?}");
     }
-    assert_eq!(caller.ask("DELETE", "attempt", json!({})).await.code(), 204);
-    assert_eq!(caller.ask("DELETE", "attempt", json!({})).await.code(), 204);
-    assert_eq!(caller.ask("DELETE", "update", json!({})).await.code(), 405);
+    assert_eq!(
+        caller.call("DELETE", "attempt", json!({})).await.code(),
+        204
+    );
+    assert_eq!(
+        caller.call("DELETE", "attempt", json!({})).await.code(),
+        204
+    );
+    assert_eq!(caller.call("DELETE", "update", json!({})).await.code(), 405);
 }
 
 #[tokio::test]
 async fn unauthenticated_clients_have_no_say_in_the_attempt_of_who_has_a_token() {
     let (_, nodes, root) = Cluster::start(2).await;
-    let caller = |token, shares_suffice| Caller {
+    let caller = |token, shares_suffice| ShareHolder {
         node: &nodes[1],
         token,
         shares_suffice,
@@ -238,10 +245,10 @@ async fn unauthenticated_clients_have_no_say_in_the_attempt_of_who_has_a_token()
         ("PUT", "update"),
         ("DELETE", "attempt"),
     ] {
-        let answer = outside.ask(method, action, json!({})).await;
-        assert_eq!(answer.code(), 403);
+        let response = outside.call(method, action, json!({})).await;
+        assert_eq!(response.code(), 403);
         assert!(
-            answer
+            response
                 .error()
                 .contains("disable_unauthed_generate_root_endpoints")
         );
@@ -252,22 +259,22 @@ async fn unauthenticated_clients_have_no_say_in_the_attempt_of_who_has_a_token()
         theirs, ours,
         "the owner's attempt replaces the unauthenticated one"
     );
-    assert_eq!(unauthenticated.give(&ours, 99).await.code(), 403);
+    assert_eq!(unauthenticated.submit(&ours, 99).await.code(), 403);
     assert_eq!(
         unauthenticated
-            .ask("DELETE", "attempt", json!({}))
+            .call("DELETE", "attempt", json!({}))
             .await
             .code(),
         403
     );
     assert_eq!(
         unauthenticated
-            .ask("PUT", "attempt", json!({}))
+            .call("PUT", "attempt", json!({}))
             .await
             .code(),
         400
     );
-    let status = unauthenticated.done("GET", "attempt", json!({})).await;
+    let status = unauthenticated.call_ok("GET", "attempt", json!({})).await;
     assert_eq!(
         (&status["nonce"], &status["progress"]),
         (&json!(ours), &json!(0))
@@ -277,20 +284,20 @@ async fn unauthenticated_clients_have_no_say_in_the_attempt_of_who_has_a_token()
 #[tokio::test]
 async fn an_attempt_ends_when_another_node_leads() {
     let (cluster, nodes, root) = Cluster::start(2).await;
-    let caller = Caller {
+    let caller = ShareHolder {
         node: &nodes[0],
         token: &root,
         shares_suffice: false,
         old: false,
     };
     let nonce = caller.begin().await;
-    assert_eq!(caller.give(&nonce, 1).await.code(), 200);
+    assert_eq!(caller.submit(&nonce, 1).await.code(), 200);
     cluster.set_leader(Some(1));
     assert_eq!(
-        caller.done("GET", "attempt", json!({})).await["started"],
+        caller.call_ok("GET", "attempt", json!({})).await["started"],
         false
     );
-    let lost = caller.give(&nonce, 2).await;
+    let lost = caller.submit(&nonce, 2).await;
     assert!(
         lost.error()
             .contains("the leader has changed; start it again"),
@@ -301,29 +308,29 @@ async fn an_attempt_ends_when_another_node_leads() {
 #[tokio::test]
 async fn tokens_are_looked_up_and_revoked() {
     let (cluster, nodes, root) = Cluster::start(2).await;
-    let caller = Caller {
+    let caller = ShareHolder {
         node: &nodes[0],
         token: &root,
         shares_suffice: false,
         old: false,
     };
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     for _ in 0..3 {
         let nonce = caller.begin().await;
         for share in [1, 2] {
-            caller.give(&nonce, share).await;
+            caller.submit(&nonce, share).await;
         }
-        let last = caller.give(&nonce, 3).await.json();
-        made.push(decoded(&last["data"]["encoded_token"], PASSWORD));
+        let last = caller.submit(&nonce, 3).await.json();
+        created.push(decoded(&last["data"]["encoded_token"], PASSWORD));
     }
-    let ask = async |node: usize, method: &str, what: &str, token: &str, body: Value| {
+    let call = async |node: usize, method: &str, what: &str, token: &str, body: Value| {
         let path = format!("auth/token/{what}");
         nodes[node]
-            .send(request(method, &path, token, &body.to_string()))
+            .call(method, &path, token, &body.to_string())
             .await
     };
     let of = async |token: &str| {
-        let found = ask(0, "POST", "lookup", &root, json!({ "token": token }))
+        let found = call(0, "POST", "lookup", &root, json!({ "token": token }))
             .await
             .json();
         assert_eq!(
@@ -332,10 +339,10 @@ async fn tokens_are_looked_up_and_revoked() {
         );
         found["data"]["accessor"].as_str().unwrap().to_owned()
     };
-    let (first, second) = (of(&made[0]).await, of(&made[1]).await);
-    let listed = ask(1, "LIST", "accessors", &root, json!({})).await.json();
+    let (first, second) = (of(&created[0]).await, of(&created[1]).await);
+    let listed = call(1, "LIST", "accessors", &root, json!({})).await.json();
     assert_eq!(listed["data"]["keys"].as_array().unwrap().len(), 4);
-    let found = ask(
+    let found = call(
         1,
         "POST",
         "lookup-accessor",
@@ -349,38 +356,38 @@ async fn tokens_are_looked_up_and_revoked() {
         (&json!(""), &json!(first))
     );
 
-    // What only that token could read goes with it.
+    // The token's cubbyhole is deleted with it.
     for name in ["a", "b/c"] {
         let put = request(
             "PUT",
             &format!("cubbyhole/{name}"),
-            &made[0],
+            &created[0],
             r#"{"k":"v"}"#,
         );
         assert_eq!(nodes[1].send(put).await.code(), 204);
     }
     let before = cluster.stored().len();
     for (node, what, token, body) in [
-        (0, "revoke", root.as_str(), json!({ "token": made[0] })),
+        (0, "revoke", root.as_str(), json!({ "token": created[0] })),
         (1, "revoke-accessor", &root, json!({ "accessor": second })),
-        (1, "revoke-self", &made[2], json!({})),
+        (1, "revoke-self", &created[2], json!({})),
         // No such token any more: so it shall be.
-        (1, "revoke", &root, json!({ "token": made[0] })),
+        (1, "revoke", &root, json!({ "token": created[0] })),
     ] {
-        let answer = ask(node, "POST", what, token, body).await;
-        assert_eq!(answer.code(), 204, "{what}: {answer:?}");
+        let response = call(node, "POST", what, token, body).await;
+        assert_eq!(response.code(), 204, "{what}: {response:?}");
     }
-    // The leader's broom takes away the rest, and notes how far it is, and which version leads.
+    // The expiry sweep deletes the rest, and records its progress and the leader's version.
     let core = nodes[0].port().core().unwrap();
     strongroom_api::ExpirySweeper::default()
         .sweep(&core, NOW_MS)
         .await
         .unwrap();
     assert_eq!(cluster.stored().len(), before - 2 * 3 - 2 + 2);
-    for token in &made {
-        assert!(!may(&nodes[0], token).await && !may(&nodes[1], token).await);
+    for token in &created {
+        assert!(!is_authorized(&nodes[0], token).await && !is_authorized(&nodes[1], token).await);
     }
-    let unknown = ask(
+    let unknown = call(
         0,
         "POST",
         "revoke-accessor",
@@ -401,51 +408,51 @@ async fn tokens_are_looked_up_and_revoked() {
             400,
             "invalid accessor",
         ),
-        ("lookup", json!({ "token": made[0] }), 403, "bad token"),
+        ("lookup", json!({ "token": created[0] }), 403, "bad token"),
     ] {
-        let answer = ask(0, "POST", what, &root, body).await;
-        assert_eq!(answer.code(), code);
-        assert!(answer.error().contains(why), "{answer:?}");
+        let response = call(0, "POST", what, &root, body).await;
+        assert_eq!(response.code(), code);
+        assert!(response.error().contains(why), "{response:?}");
     }
-    assert!(may(&nodes[1], &root).await);
+    assert!(is_authorized(&nodes[1], &root).await);
 }
 
 #[tokio::test]
 async fn the_new_token_can_be_the_only_one() {
     let (_, nodes, root) = Cluster::start(2).await;
     let create = async |token: &str, body: Value| {
-        let made = request("PUT", "auth/token/create", token, &body.to_string());
-        let made = nodes[0].send(made).await.json();
-        made["auth"]["client_token"].as_str().unwrap().to_owned()
+        let created = request("PUT", "auth/token/create", token, &body.to_string());
+        let created = nodes[0].send(created).await.json();
+        created["auth"]["client_token"].as_str().unwrap().to_owned()
     };
     let orphan = create(&root, json!({ "no_parent": true })).await;
     let below = create(&orphan, json!({ "policies": ["default"] })).await;
     let free = create(&root, json!({ "no_parent": true, "policies": ["default"] })).await;
-    let caller = Caller {
+    let caller = ShareHolder {
         node: &nodes[1],
         token: "",
         shares_suffice: true,
         old: false,
     };
     let body = json!({ "otp": PASSWORD, "revoke_others": true });
-    let begun = caller.done("PUT", "attempt", body).await;
+    let begun = caller.call_ok("PUT", "attempt", body).await;
     assert_eq!(begun["revoke_others"], true);
     let nonce = begun["nonce"].as_str().unwrap();
     for share in [1, 2] {
-        caller.give(nonce, share).await;
+        caller.submit(nonce, share).await;
     }
     assert!(
-        may(&nodes[1], &orphan).await,
+        is_authorized(&nodes[1], &orphan).await,
         "not before there is the new one"
     );
-    let last = caller.give(nonce, 3).await.json();
+    let last = caller.submit(nonce, 3).await.json();
     let token = decoded(&last["data"]["encoded_token"], PASSWORD);
-    assert!(may(&nodes[0], &token).await && may(&nodes[1], &token).await);
+    assert!(is_authorized(&nodes[0], &token).await && is_authorized(&nodes[1], &token).await);
     for node in &nodes {
-        assert!(!may(node, &root).await && !may(node, &orphan).await);
+        assert!(!is_authorized(node, &root).await && !is_authorized(node, &orphan).await);
         for (token, code) in [(&below, 403), (&free, 200)] {
-            let look = request("GET", "auth/token/lookup-self", token, "");
-            assert_eq!(node.send(look).await.code(), code);
+            let inspect = request("GET", "auth/token/lookup-self", token, "");
+            assert_eq!(node.send(inspect).await.code(), code);
         }
     }
 }
@@ -453,7 +460,7 @@ async fn the_new_token_can_be_the_only_one() {
 #[tokio::test]
 async fn the_new_token_can_come_under_a_pgp_key() {
     let (_, nodes, root) = Cluster::start(1).await;
-    let caller = Caller {
+    let caller = ShareHolder {
         node: &nodes[0],
         token: &root,
         shares_suffice: false,
@@ -461,7 +468,7 @@ async fn the_new_token_can_come_under_a_pgp_key() {
     };
     let key = include_str!("../vectors/pgp/curve25519.txt");
     let begun = caller
-        .done("PUT", "attempt", json!({ "pgp_key": key }))
+        .call_ok("PUT", "attempt", json!({ "pgp_key": key }))
         .await;
     let owner = "9683191fcd8b0fa54503a4cb41e449987b79eb9b";
     assert_eq!(
@@ -470,9 +477,9 @@ async fn the_new_token_can_come_under_a_pgp_key() {
     );
     let nonce = begun["nonce"].as_str().unwrap();
     for share in [1, 2] {
-        caller.give(nonce, share).await;
+        caller.submit(nonce, share).await;
     }
-    let last = caller.give(nonce, 3).await.json();
+    let last = caller.submit(nonce, 3).await.json();
     let message = last["encoded_token"].as_str().unwrap();
     // A session key for Curve25519, of version 3.
     assert!(message.starts_with("wV4D") && message.len() > 200, "{last}");
@@ -498,12 +505,10 @@ async fn a_password_is_taken_off_by_the_server_too() {
         ("@", "otp", Err("decoding base64'd token")),
     ] {
         let body = json!({ "encoded_token": encoded, "otp": otp }).to_string();
-        let answer = nodes[0]
-            .send(request("PUT", "sys/decode-token", "", &body))
-            .await;
+        let response = nodes[0].call("PUT", "sys/decode-token", "", &body).await;
         match want {
-            Ok(token) => assert_eq!(answer.json()["data"]["token"], token),
-            Err(why) => assert!(answer.error().contains(why), "{answer:?}"),
+            Ok(token) => assert_eq!(response.json()["data"]["token"], token),
+            Err(why) => assert!(response.error().contains(why), "{response:?}"),
         }
     }
 }

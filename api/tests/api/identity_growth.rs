@@ -1,5 +1,4 @@
-//! What a change makes nodes read again does not grow with the number of groups, policies or
-//! mounts.
+//! The reads that a change causes do not grow with the number of groups, policies or mounts.
 
 use std::sync::atomic::Ordering;
 
@@ -9,21 +8,21 @@ use strongroom_kit::feature::MAX_LEVEL;
 
 use crate::support::{
     Fault,
-    lab::{Lab, may, token_in},
+    lab::{Lab, issued_token, policy_body},
 };
 
 /// Values that node 1 decrypts for a successful read of `kv/a`.
 async fn cost_of_read(lab: &Lab, token: &str) -> usize {
-    let before = lab.cluster.values_opened.load(Ordering::SeqCst);
-    let answer = lab.ask(1, "GET kv/a", token, Value::Null).await;
-    assert_eq!(answer.code(), 200);
-    lab.cluster.values_opened.load(Ordering::SeqCst) - before
+    let before = lab.cluster.values_decrypted.load(Ordering::SeqCst);
+    let response = lab.call(1, "GET kv/a", token, Value::Null).await;
+    assert_eq!(response.code(), 200);
+    lab.cluster.values_decrypted.load(Ordering::SeqCst) - before
 }
 
 async fn delete(lab: &Lab, path: &str) {
-    let what = format!("DELETE {path}");
-    let answer = lab.ask(0, &what, &lab.root, Value::Null).await;
-    assert!(answer.status.is_success(), "{path}: {answer:?}");
+    let request_line = format!("DELETE {path}");
+    let response = lab.as_root(0, &request_line).await;
+    assert!(response.status.is_success(), "{path}: {response:?}");
 }
 
 /// Nests an AppRole's entity in the groups `g0` to `g{depth}`, of which the last has the policy
@@ -39,7 +38,7 @@ async fn nested(lab: &Lab, depth: usize) -> (String, String) {
     }
     let top = format!("identity/group/name/g{depth}");
     lab.set(&top, json!({ "policies": "kv" })).await;
-    (token_in(&login), entity.to_owned())
+    (issued_token(&login), entity.to_owned())
 }
 
 #[tokio::test]
@@ -49,7 +48,7 @@ async fn an_unrelated_change_reloads_no_entity_group_or_policy() {
     assert!(cost_of_read(&lab, &token).await > 20);
     let usual = cost_of_read(&lab, &token).await;
     for (path, body) in [
-        ("sys/policies/acl/other", may("x", &["read"])),
+        ("sys/policies/acl/other", policy_body("x", &["read"])),
         ("identity/group/name/other", json!({})),
         ("identity/entity/name/other", json!({})),
     ] {
@@ -63,15 +62,15 @@ async fn every_related_change_takes_effect_on_every_node() {
     let lab = Lab::new(2).await;
     let (token, entity) = nested(&lab, 3).await;
     let entity = format!("identity/entity/id/{entity}");
-    let inner = lab.ask(0, "GET identity/group/name/g1", &lab.root, Value::Null);
+    let inner = lab.as_root(0, "GET identity/group/name/g1");
     let inner = inner.await.json()["data"]["id"].take();
-    let [allow, deny] = ["read", "deny"].map(|right| may("kv/*", &[right]));
+    let [allow, deny] = ["read", "deny"].map(|right| policy_body("kv/*", &[right]));
     let [subgroups, policies, disabled] = ["member_group_ids", "policies", "disabled"]
         .map(|field| move |value: Value| json!({ field: value }));
     for (path, removal, undo) in [
         ("sys/policies/acl/kv", deny.clone(), allow.clone()),
         // It did not exist when the ACL was compiled.
-        ("sys/policies/acl/later", deny, may("x", &["read"])),
+        ("sys/policies/acl/later", deny, policy_body("x", &["read"])),
         (
             "identity/group/name/g2",
             subgroups(json!([])),
@@ -110,7 +109,7 @@ async fn a_login_in_thousands_of_groups_is_conditional_on_them() {
         lab.cluster.held.notified().await;
         let body = json!({ "policies": [] });
         lab.set("identity/group/name/g1600", body).await;
-        lab.cluster.go_on.notify_one();
+        lab.cluster.resume_commit.notify_one();
     };
     let (login, ()) = tokio::join!(lab.log_in(0), revoke);
     assert_eq!(login.code(), 200);
@@ -121,16 +120,14 @@ async fn a_login_in_thousands_of_groups_is_conditional_on_them() {
 }
 
 #[tokio::test]
-async fn subgroups_of_level_1_keep_their_rights_and_links_at_level_2() {
+async fn subgroups_of_level_1_keep_their_capabilities_and_links_at_level_2() {
     let lab = Lab::new(2).await;
     let set_level = |level| {
-        for node in &lab.nodes {
-            node.core().unwrap().storage().raise_feature_level(level);
-        }
+        lab.raise_level(level);
     };
     let group = async |name: &str| {
-        let what = format!("GET identity/group/name/{name}");
-        lab.ask(1, &what, &lab.root, Value::Null).await.json()["data"].take()
+        let request_line = format!("GET identity/group/name/{name}");
+        lab.as_root(1, &request_line).await.json()["data"].take()
     };
     let rows = || {
         let paths = lab.stored("");
@@ -156,7 +153,7 @@ async fn subgroups_of_level_1_keep_their_rights_and_links_at_level_2() {
     assert_eq!(parent["member_group_ids"], json!(ids));
     assert_eq!(lab.codes("GET kv/a", &token).await, [200; 2]);
     let cycle = json!({ "member_group_ids": [parent["id"]] });
-    let refused = lab.ask(1, "POST identity/group/name/g0", &lab.root, cycle);
+    let refused = lab.call(1, "POST identity/group/name/g0", &lab.root, cycle);
     assert_eq!(refused.await.code(), 400);
 
     delete(&lab, "identity/group/name/g1").await;
@@ -167,9 +164,7 @@ async fn subgroups_of_level_1_keep_their_rights_and_links_at_level_2() {
 /// What node 1 decrypts after it has missed some changes of a table with so many namespaces.
 async fn cost_of_catching_up(namespaces: usize, level: u32) -> usize {
     let lab = Lab::new(2).await;
-    for node in &lab.nodes {
-        node.core().unwrap().storage().raise_feature_level(level);
-    }
+    lab.raise_level(level);
     let kv = json!({ "type": "kv" });
     for n in 0..namespaces {
         lab.set(&format!("sys/namespaces/n{n}"), json!({})).await;

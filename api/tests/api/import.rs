@@ -11,10 +11,10 @@ use strongroom_api::{
 use strongroom_kit::ZeroizingVec;
 
 use crate::{
-    leases::{add_engine, things_and_rounds},
+    leases::{add_engine, credentials_and_periodic_runs},
     support::{
-        Answer, Cluster, Fault,
-        lab::{Lab, may, token_in},
+        Cluster, Fault, TestResponse,
+        lab::{Lab, issued_token, policy_body},
     },
 };
 
@@ -34,32 +34,33 @@ async fn empty(count: usize, level: u32) -> Lab {
 }
 
 /// Through the last node, which is a follower if there are several.
-async fn post(lab: &Lab, action: &str, body: Value) -> Answer {
-    let what = format!("POST sys/import/{action}");
-    lab.ask(lab.nodes.len() - 1, &what, &lab.root, body).await
+async fn post(lab: &Lab, action: &str, body: Value) -> TestResponse {
+    let request_line = format!("POST sys/import/{action}");
+    lab.call(lab.nodes.len() - 1, &request_line, &lab.root, body)
+        .await
 }
 
 async fn get(lab: &Lab, path: &str) -> Value {
-    let what = format!("GET {path}");
-    lab.ask(0, &what, &lab.root, Value::Null).await.json()["data"].clone()
+    let request_line = format!("GET {path}");
+    lab.as_root(0, &request_line).await.json()["data"].clone()
 }
 
-async fn try_begin(lab: &Lab) -> Answer {
+async fn try_begin(lab: &Lab) -> TestResponse {
     let body = json!({ "version": VERSION, "product": "Vault" });
     post(lab, &format!("begin/{SHA256}"), body).await
 }
 
 async fn begin(lab: &Lab) -> String {
-    let answer = try_begin(lab).await;
-    assert_eq!(answer.code(), 200, "{answer:?}");
-    answer.json()["data"]["id"].as_str().unwrap().to_owned()
+    let response = try_begin(lab).await;
+    assert_eq!(response.code(), 200, "{response:?}");
+    response.json()["data"]["id"].as_str().unwrap().to_owned()
 }
 
-async fn send(lab: &Lab, id: &str, sequence: u64, items: &[ImportItem]) -> Answer {
+async fn send(lab: &Lab, id: &str, sequence: u64, items: &[ImportItem]) -> TestResponse {
     post(lab, &format!("batch/{id}/{sequence}"), json!(items)).await
 }
 
-async fn finish(lab: &Lab, id: &str, items: usize) -> Answer {
+async fn finish(lab: &Lab, id: &str, items: usize) -> TestResponse {
     post(lab, &format!("finish/{id}"), json!({ "items": items })).await
 }
 
@@ -89,7 +90,7 @@ fn policy(system: &Mount, name: &str) -> ImportItem {
     row(
         system,
         &format!("policy/{name}"),
-        Some(may("kv/*", &["read"])),
+        Some(policy_body("kv/*", &["read"])),
     )
 }
 
@@ -98,9 +99,9 @@ fn system() -> Mount {
 }
 
 #[track_caller]
-fn assert_refused(answer: &Answer, code: u16, text: &str) {
-    assert_eq!(answer.code(), code, "{answer:?}");
-    assert!(answer.error().contains(text), "{answer:?}");
+fn assert_refused(response: &TestResponse, code: u16, text: &str) {
+    assert_eq!(response.code(), code, "{response:?}");
+    assert!(response.error().contains(text), "{response:?}");
 }
 
 #[tokio::test]
@@ -110,7 +111,7 @@ async fn it_needs_level_2_the_same_version_a_root_token_and_an_empty_cluster() {
     let other = post(&lab, &format!("begin/{SHA256}"), json!({ "version": "0" })).await;
     assert_refused(&other, 400, VERSION);
 
-    let all = may("*", &["create", "read", "update", "sudo"]);
+    let all = policy_body("*", &["create", "read", "update", "sudo"]);
     lab.set("sys/policy/all", all).await;
     lab.set("sys/mounts/kv", json!({ "type": "kv" })).await;
     lab.set("sys/namespaces/team", Value::Null).await;
@@ -118,12 +119,12 @@ async fn it_needs_level_2_the_same_version_a_root_token_and_an_empty_cluster() {
     lab.set("auth/token/roles/r", json!({})).await;
     let sudo = lab.token(json!({ "policies": ["all"] })).await;
     for action in ["begin/a", "batch/a/0", "finish/a", "activate", "discard"] {
-        let what = format!("POST sys/import/{action}");
-        let answer = lab.ask(0, &what, &sudo, Value::Null).await;
-        assert_refused(&answer, 403, "root token");
+        let request_line = format!("POST sys/import/{action}");
+        let response = lab.call(0, &request_line, &sudo, Value::Null).await;
+        assert_refused(&response, 403, "root token");
     }
     assert_eq!(lab.codes("GET sys/import", &sudo).await, [403]);
-    let answer = try_begin(&lab).await;
+    let response = try_begin(&lab).await;
     for text in [
         "(kv/)",
         "(team/)",
@@ -132,7 +133,7 @@ async fn it_needs_level_2_the_same_version_a_root_token_and_an_empty_cluster() {
         "entities",
         "non-root tokens",
     ] {
-        assert_refused(&answer, 400, text);
+        assert_refused(&response, 400, text);
     }
     // Without an import there is nothing to discard.
     assert_eq!(post(&lab, "discard", Value::Null).await.code(), 200);
@@ -145,17 +146,25 @@ async fn an_incomplete_import_serves_only_operators() {
     let id = begin(&lab).await;
     let pki = Mount::new("pki/", "pki", "");
     assert_eq!(send(&lab, &id, 0, &[mount(&pki)]).await.code(), 204);
-    for (what, token) in [
+    for (request_line, token) in [
         ("GET sys/mounts", lab.root.as_str()),
         ("POST auth/token/create", lab.root.as_str()),
         ("GET pki/ca/pem", ""),
         ("POST auth/approle/login", ""),
         (LOOKUP_SELF, "hvs.notloadedyet"),
     ] {
-        assert_eq!(lab.codes(what, token).await, [503; 3], "{what}");
+        assert_eq!(
+            lab.codes(request_line, token).await,
+            [503; 3],
+            "{request_line}"
+        );
     }
-    for what in ["GET sys/import", "GET sys/audit", LOOKUP_SELF] {
-        assert_eq!(lab.codes(what, &lab.root).await, [200; 3], "{what}");
+    for request_line in ["GET sys/import", "GET sys/audit", LOOKUP_SELF] {
+        assert_eq!(
+            lab.codes(request_line, &lab.root).await,
+            [200; 3],
+            "{request_line}"
+        );
     }
     let applied = lab.cluster.applied();
     lab.sweep().await;
@@ -250,15 +259,13 @@ async fn a_discard_returns_to_empty_and_the_same_source_can_be_imported_again() 
     for (token, code) in [(&client, 403), (&later_root, 403), (&child, 200)] {
         assert_eq!(lab.codes(LOOKUP_SELF, token).await, [code; 3]);
     }
-    let accessors = lab
-        .ask(0, "LIST auth/token/accessors", &lab.root, Value::Null)
-        .await;
+    let accessors = lab.as_root(0, "LIST auth/token/accessors").await;
     assert_eq!(
         accessors.json()["data"]["keys"].as_array().unwrap().len(),
         2
     );
 
-    lab.cluster.pass(1);
+    lab.cluster.advance_secs(1);
     import(&lab, &items).await;
     assert_eq!(lab.codes("GET kv/new", &lab.root).await, [404; 3]);
     let fresh = lab.token(batch_token).await;
@@ -276,9 +283,9 @@ async fn a_rehearsal_changes_no_other_system_and_activation_is_final() {
         &[mount(&things), mount(&Mount::new("db/", "database", ""))],
     )
     .await;
-    let made = lab.ask(0, "GET things/thing", &lab.root, Value::Null).await;
-    let lease = json!({ "lease_id": made.json()["lease_id"], "sync": true });
-    for (what, body) in [
+    let created = lab.as_root(0, "GET things/thing").await;
+    let lease = json!({ "lease_id": created.json()["lease_id"], "sync": true });
+    for (request_line, body) in [
         ("GET db/creds/r", Value::Null),
         ("POST db/static-roles/r", Value::Null),
         ("POST db/rotate-role/r", Value::Null),
@@ -287,17 +294,15 @@ async fn a_rehearsal_changes_no_other_system_and_activation_is_final() {
         ("POST sys/leases/revoke", lease),
         ("POST sys/leases/revoke-force/things", Value::Null),
     ] {
-        let answer = lab.ask(0, what, &lab.root, body).await;
-        assert_refused(&answer, 400, "strongroom operator import -activate");
+        let response = lab.call(0, request_line, &lab.root, body).await;
+        assert_refused(&response, 400, "strongroom operator import -activate");
     }
     lab.token(json!({ "policies": ["default"], "ttl": "10s" }))
         .await;
-    lab.cluster.pass(200);
+    lab.cluster.advance_secs(200);
     lab.sweep().await;
-    assert_eq!(things_and_rounds(&things.accessor), (1, 0));
-    let accessors = lab
-        .ask(0, "LIST auth/token/accessors", &lab.root, Value::Null)
-        .await;
+    assert_eq!(credentials_and_periodic_runs(&things.accessor), (1, 0));
+    let accessors = lab.as_root(0, "LIST auth/token/accessors").await;
     assert_eq!(
         accessors.json()["data"]["keys"].as_array().unwrap().len(),
         1
@@ -305,7 +310,7 @@ async fn a_rehearsal_changes_no_other_system_and_activation_is_final() {
 
     assert_eq!(post(&lab, "activate", Value::Null).await.code(), 200);
     lab.sweep().await;
-    assert_eq!(things_and_rounds(&things.accessor), (0, 1));
+    assert_eq!(credentials_and_periodic_runs(&things.accessor), (0, 1));
     assert_eq!(get(&lab, "sys/import").await["state"], "active");
     for action in ["begin/a", "batch/a/0", "finish/a", "activate", "discard"] {
         assert_refused(&post(&lab, action, Value::Null).await, 400, "permanently");
@@ -317,10 +322,10 @@ async fn a_rehearsal_does_not_suggest_a_forced_revocation() {
     add_engine();
     let lab = empty(1, 2).await;
     import(&lab, &[mount(&Mount::new("things/", "things", ""))]).await;
-    let made = lab.ask(0, "GET things/thing", &lab.root, Value::Null).await;
-    assert_eq!(made.code(), 200);
-    let answer = lab.ask(0, "DELETE sys/mounts/things", &lab.root, Value::Null);
-    assert_refused(&answer.await, 400, "repeat the request after");
+    let created = lab.as_root(0, "GET things/thing").await;
+    assert_eq!(created.code(), 200);
+    let response = lab.as_root(0, "DELETE sys/mounts/things");
+    assert_refused(&response.await, 400, "repeat the request after");
 }
 
 #[tokio::test]
@@ -333,14 +338,17 @@ async fn a_rehearsal_rotates_no_key() {
     lab.set("identity/oidc/key/k", signing_key).await;
     lab.set("identity/oidc/role/r", json!({ "key": "k", "ttl": "1h" }))
         .await;
-    lab.set("sys/policy/oidc", may("identity/oidc/token/r", &["read"]))
-        .await;
+    lab.set(
+        "sys/policy/oidc",
+        policy_body("identity/oidc/token/r", &["read"]),
+    )
+    .await;
     lab.role(json!({ "token_policies": "oidc" })).await;
-    let user = token_in(&lab.log_in(0).await.json());
+    let user = issued_token(&lab.log_in(0).await.json());
     let keys_in_use = async || {
         let plaintext = json!({ "plaintext": "YQ==" });
         let encrypted = lab.set("transit/encrypt/k", plaintext).await;
-        let signed = lab.ask(0, "GET identity/oidc/token/r", &user, Value::Null);
+        let signed = lab.call(0, "GET identity/oidc/token/r", &user, Value::Null);
         let signed = signed.await.json();
         let (header, _) = signed["data"]["token"]
             .as_str()
@@ -351,7 +359,7 @@ async fn a_rehearsal_rotates_no_key() {
     };
     let imported = keys_in_use().await;
 
-    lab.cluster.pass(7200);
+    lab.cluster.advance_secs(7200);
     assert_eq!(keys_in_use().await, imported);
     for path in [
         "transit/keys/k/rotate",
@@ -359,9 +367,9 @@ async fn a_rehearsal_rotates_no_key() {
         "transit/derive-key/k",
         "identity/oidc/key/k/rotate",
     ] {
-        let what = format!("POST {path}");
-        let answer = lab.ask(0, &what, &lab.root, Value::Null).await;
-        assert_refused(&answer, 400, "strongroom operator import -activate");
+        let request_line = format!("POST {path}");
+        let response = lab.as_root(0, &request_line).await;
+        assert_refused(&response, 400, "strongroom operator import -activate");
     }
 
     assert_eq!(post(&lab, "activate", Value::Null).await.code(), 200);
@@ -444,9 +452,7 @@ async fn other_nodes_test_audit_devices_and_a_cluster_without_one_says_so() {
     let lab = empty(2, 2).await;
     let id = begin(&lab).await;
     assert_eq!(send(&lab, &id, 0, &[device(json!({}))]).await.code(), 204);
-    let tested = lab
-        .ask(1, "GET sys/import/audit-test", &lab.root, Value::Null)
-        .await;
+    let tested = lab.as_root(1, "GET sys/import/audit-test").await;
     assert_eq!(
         tested.json()["data"]["failures"]["a"],
         "file_path is required"

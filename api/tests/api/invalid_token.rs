@@ -5,21 +5,25 @@ use serde_json::{Value, json};
 
 use crate::support::{
     INVALID_TOKEN,
-    lab::{Lab, token_in},
+    lab::{Lab, issued_token},
 };
 
 async fn assert_refused(lab: &Lab, case: &str, token: &str, want: &str) {
     for node in 0..lab.nodes.len() {
-        for what in [
+        for request_line in [
             "GET sys/mounts",
             "POST sys/mounts/x",
             "POST cubbyhole/a",
             "GET sys/metrics",
             "GET sys/storage/raft/snapshot",
         ] {
-            let response = lab.ask(node, what, token, Value::Null).await;
+            let response = lab.call(node, request_line, token, Value::Null).await;
             let got = (response.code(), response.error());
-            assert_eq!(got, (403, want.to_owned()), "{case}: {what} on node {node}");
+            assert_eq!(
+                got,
+                (403, want.to_owned()),
+                "{case}: {request_line} on node {node}"
+            );
         }
     }
 }
@@ -33,13 +37,13 @@ async fn unknown_expired_and_revoked_tokens_are_invalid() {
         ("revoked", revoked.clone()),
     ];
     for (case, kind) in [("child", "service"), ("batch child", "batch")] {
-        let child = lab.ask(
+        let child = lab.call(
             0,
             "POST auth/token/create",
             &revoked,
             json!({ "type": kind }),
         );
-        tokens.push((case, token_in(&child.await.json())));
+        tokens.push((case, issued_token(&child.await.json())));
     }
     for (case, settings) in [
         ("expired", json!({ "ttl": 60 })),
@@ -59,7 +63,7 @@ async fn unknown_expired_and_revoked_tokens_are_invalid() {
     tokens.push(("used up", used));
     lab.set("auth/token/revoke", json!({ "token": revoked }))
         .await;
-    lab.cluster.pass(61);
+    lab.cluster.advance_secs(61);
     for (case, token) in &tokens {
         assert_refused(&lab, case, token, INVALID_TOKEN).await;
     }
@@ -81,7 +85,7 @@ async fn other_refusals_do_not_call_the_token_invalid() {
         json!({ "token_bound_cidrs": "10.0.0.0/8" }),
     )
     .await;
-    let far = token_in(
+    let far = issued_token(
         &lab.set("auth/token/create/far", json!({ "policies": ["all"] }))
             .await,
     );
@@ -98,7 +102,7 @@ async fn other_refusals_do_not_call_the_token_invalid() {
     assert_refused(
         &lab,
         "disabled entity",
-        &token_in(&login),
+        &issued_token(&login),
         "permission denied",
     )
     .await;

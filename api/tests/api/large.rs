@@ -4,12 +4,17 @@ use serde_json::{Map, Value, json};
 
 use strongroom_api::{HttpSettings, Service};
 
-use crate::support::{Answer, Cluster, TestNode, request};
+use crate::support::{Cluster, TestNode, TestResponse, request};
 
 /// Through a listener with the default limits.
-async fn post(node: &std::sync::Arc<TestNode>, token: &str, path: &str, body: &Value) -> Answer {
+async fn post(
+    node: &std::sync::Arc<TestNode>,
+    token: &str,
+    path: &str,
+    body: &Value,
+) -> TestResponse {
     let service = Service::client_api(node.port(), HttpSettings::default());
-    Answer::of(&service, request("POST", path, token, &body.to_string())).await
+    TestResponse::fetch(&service, request("POST", path, token, &body.to_string())).await
 }
 
 #[tokio::test]
@@ -32,7 +37,7 @@ async fn a_secret_of_5000_keys_and_a_batch_of_5000_items_are_accepted() {
             .code(),
         200
     );
-    let read = nodes[0].send(request("GET", "kv/data/a", &root, "")).await;
+    let read = nodes[0].call("GET", "kv/data/a", &root, "").await;
     assert_eq!(read.json()["data"]["data"], json!(secret(5_000)));
     let refused = post("kv/data/a", json!({"data": secret(10_001)})).await;
     assert!(refused.error().contains(
@@ -64,10 +69,7 @@ async fn a_token_with_900_policies_works() {
         .json();
     let token = created["auth"]["client_token"].as_str().unwrap();
     assert_eq!(
-        nodes[0]
-            .send(request("GET", "sys/mounts", token, ""))
-            .await
-            .code(),
+        nodes[0].call("GET", "sys/mounts", token, "").await.code(),
         200
     );
     let huge = post(
@@ -110,7 +112,7 @@ async fn members_that_exceed_a_raft_entry_join_in_steps() {
     ids.sort();
     let members = async || {
         let group = nodes[0]
-            .send(request("GET", "identity/group/name/all", &root, ""))
+            .call("GET", "identity/group/name/all", &root, "")
             .await;
         group.json()["data"]["member_entity_ids"].take()
     };

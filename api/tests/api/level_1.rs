@@ -57,7 +57,7 @@ async fn fractional_durations_and_indented_pem_need_level_2() {
         lab.set(path, body).await;
     }
     for (path, body) in requests("1.5h", "  ") {
-        let refused = lab.ask(0, &format!("PUT {path}"), &lab.root, body).await;
+        let refused = lab.call(0, &format!("PUT {path}"), &lab.root, body).await;
         assert!(
             refused.error().contains("needs feature level 2"),
             "{path}: {refused:?}"

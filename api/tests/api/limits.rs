@@ -1,4 +1,4 @@
-//! What a node refuses when there is too much of it, and its metrics.
+//! Limits on concurrent requests and their memory, stale reads, and metrics.
 
 use std::{
     sync::{
@@ -15,13 +15,14 @@ use strongroom_api::{
 };
 
 use crate::support::{
-    Answer, CLUSTER_ID, Cluster, Fault, here, request, settings, wait::unfinished_put,
+    CLUSTER_ID, Cluster, Fault, TestResponse, local_connection, request, settings,
+    wait::unfinished_put,
 };
 
 const MOUNT: &str = r#"{"type":"kv"}"#;
 
 #[tokio::test]
-async fn requests_are_bounded_but_health_always_answers() {
+async fn requests_are_bounded_but_health_always_responds() {
     let (_cluster, nodes, token) = Cluster::start(1).await;
     let settings = HttpSettings {
         limits: RequestLimits::new(2, 1 << 20),
@@ -32,7 +33,7 @@ async fn requests_are_bounded_but_health_always_answers() {
     for _ in 0..2 {
         held.push(unfinished_put(&service, "/v1/sys/mounts/kv", &token).await);
     }
-    let refused = Answer::of(&service, request("GET", "sys/mounts", &token, "")).await;
+    let refused = TestResponse::fetch(&service, request("GET", "sys/mounts", &token, "")).await;
     assert_eq!(refused.code(), 503, "{refused:?}");
     assert_eq!(refused.header("retry-after"), Some("1"));
     assert_eq!(
@@ -40,19 +41,18 @@ async fn requests_are_bounded_but_health_always_answers() {
         "too many requests are in flight; try again"
     );
     for path in ["sys/health", "sys/seal-status", "sys/leader", "sys/metrics"] {
-        let answer = Answer::of(&service, request("GET", path, &token, "")).await;
-        assert_eq!(answer.code(), 200, "{path}: {answer:?}");
+        let response = TestResponse::fetch(&service, request("GET", path, &token, "")).await;
+        assert_eq!(response.code(), 200, "{path}: {response:?}");
     }
-    for (sender, answer) in held {
+    for (sender, response) in held {
         drop(sender);
-        answer.await.unwrap();
+        response.await.unwrap();
     }
-    let answer = Answer::of(&service, request("GET", "sys/mounts", &token, "")).await;
-    assert_eq!(answer.code(), 200, "a place is given back");
+    let response = TestResponse::fetch(&service, request("GET", "sys/mounts", &token, "")).await;
+    assert_eq!(response.code(), 200, "a place is given back");
 }
 
-/// A request whose body says when somebody reads it, and never ends. Over HTTP/2, where nobody has
-/// to.
+/// A request with an endless body that reports when it is read. HTTP/2 need not drain it.
 fn endless(method: &str, path: &str, token: &str) -> (Request<BodyStream>, Arc<AtomicUsize>) {
     let read = Arc::new(AtomicUsize::new(0));
     let reads = Arc::clone(&read);
@@ -65,9 +65,9 @@ fn endless(method: &str, path: &str, token: &str) -> (Request<BodyStream>, Arc<A
             Some((Ok::<_, std::convert::Infallible>(Bytes::from("{")), ()))
         }
     });
-    let mut asked = request(method, path, token, "").map(|_| BodyStream::from_stream(body));
-    *asked.version_mut() = Version::HTTP_2;
-    (asked, read)
+    let mut http_request = request(method, path, token, "").map(|_| BodyStream::from_stream(body));
+    *http_request.version_mut() = Version::HTTP_2;
+    (http_request, read)
 }
 
 #[tokio::test]
@@ -90,25 +90,25 @@ async fn without_a_valid_token_no_body_is_read() {
         ] {
             for wrong in ["", "s.wrong"] {
                 let (asked, read) = endless("PUT", path, wrong);
-                let answer = service.handle(asked, &here()).await;
-                assert_eq!(answer.status(), 403, "{who} {path} {wrong:?}");
+                let response = service.handle(asked, &local_connection()).await;
+                assert_eq!(response.status(), 403, "{who} {path} {wrong:?}");
                 assert_eq!(read.load(Ordering::SeqCst), 0, "{who} {path} {wrong:?}");
             }
         }
     }
-    cluster.set_impatient(true);
+    cluster.set_short_timeout(true);
     let service = Service::client_api(nodes[1].port(), cluster.settings());
     let (asked, read) = endless("PUT", "kv/a", &token);
-    let answer = service.handle(asked, &here()).await;
+    let response = service.handle(asked, &local_connection()).await;
     assert_eq!(
-        (answer.status().as_u16(), read.load(Ordering::SeqCst)),
+        (response.status().as_u16(), read.load(Ordering::SeqCst)),
         (500, 2)
     );
     nodes[0].sealed.store(true, Ordering::SeqCst);
     let (asked, read) = endless("PUT", "kv/a", &token);
-    let answer = services[0].1.handle(asked, &here()).await;
+    let response = services[0].1.handle(asked, &local_connection()).await;
     assert_eq!(
-        (answer.status().as_u16(), read.load(Ordering::SeqCst)),
+        (response.status().as_u16(), read.load(Ordering::SeqCst)),
         (503, 0)
     );
 }
@@ -116,9 +116,7 @@ async fn without_a_valid_token_no_body_is_read() {
 #[tokio::test]
 async fn what_a_parsed_body_takes_is_bounded_whatever_is_in_it() {
     let (_cluster, nodes, token) = Cluster::start(1).await;
-    nodes[0]
-        .send(request("POST", "sys/mounts/kv", &token, MOUNT))
-        .await;
+    nodes[0].call("POST", "sys/mounts/kv", &token, MOUNT).await;
     let wide = HttpSettings {
         max_request_size: 32 << 20,
         ..settings()
@@ -149,17 +147,17 @@ async fn what_a_parsed_body_takes_is_bounded_whatever_is_in_it() {
             Service::client_api(nodes[0].port(), wide.clone()),
             Service::follower_api(nodes[0].port(), wide.clone()),
         ] {
-            let answer = Answer::of(&service, request("PUT", path, token, &body)).await;
-            assert_eq!(answer.code(), status, "{what}: {answer:?}");
+            let response = TestResponse::fetch(&service, request("PUT", path, token, &body)).await;
+            assert_eq!(response.code(), status, "{what}: {response:?}");
             if status == 400 {
                 assert!(
-                    answer.error().contains("high complexity"),
-                    "{what}: {answer:?}"
+                    response.error().contains("high complexity"),
+                    "{what}: {response:?}"
                 );
             }
         }
     }
-    // What it takes is counted before it is there, together with all others.
+    // Its memory is reserved before it is allocated, from a shared budget.
     let narrow = HttpSettings {
         limits: RequestLimits::new(100, 1 << 20),
         ..wide
@@ -167,8 +165,8 @@ async fn what_a_parsed_body_takes_is_bounded_whatever_is_in_it() {
     let service = Service::client_api(nodes[0].port(), narrow);
     for (many, status) in [(1_000, 204), (10_000, 503)] {
         let body = array("[0]", many);
-        let answer = Answer::of(&service, request("PUT", "kv/a", token, &body)).await;
-        assert_eq!(answer.code(), status, "{many}: {answer:?}");
+        let response = TestResponse::fetch(&service, request("PUT", "kv/a", token, &body)).await;
+        assert_eq!(response.code(), status, "{many}: {response:?}");
     }
 }
 
@@ -197,9 +195,9 @@ async fn unauthenticated_clients_keep_nobody_out() {
         let (service, from) = (clients.clone(), attacker.clone());
         let taken_away = Arc::clone(&taken_away);
         attacks.spawn(async move {
-            let answer = service.handle(asked, &from).await;
-            assert_eq!(answer.status(), 503);
-            assert_eq!(answer.headers()["retry-after"], "1");
+            let response = service.handle(asked, &from).await;
+            assert_eq!(response.status(), 503);
+            assert_eq!(response.headers()["retry-after"], "1");
             taken_away.fetch_add(1, Ordering::SeqCst);
         });
     }
@@ -214,15 +212,15 @@ async fn unauthenticated_clients_keep_nobody_out() {
             // Other unauthenticated clients find a place too.
             ("PUT", "sys/storage/raft/join", "", 200),
         ] {
-            let answer = Answer::of(service, request(method, path, token, "{}")).await;
-            assert_eq!(answer.code(), status, "{method} {path}: {answer:?}");
+            let response = TestResponse::fetch(service, request(method, path, token, "{}")).await;
+            assert_eq!(response.code(), status, "{method} {path}: {response:?}");
         }
     }
     attacks.shutdown().await;
 }
 
 #[tokio::test]
-async fn nodes_have_places_of_their_own() {
+async fn nodes_have_slots_of_their_own() {
     let (_cluster, nodes, token) = Cluster::start(1).await;
     let settings = HttpSettings {
         limits: RequestLimits::new(1, 1 << 20),
@@ -233,14 +231,15 @@ async fn nodes_have_places_of_their_own() {
     let followers = Service::follower_api(nodes[0].port(), settings);
     for (holds, other) in [(&clients, &followers), (&followers, &clients)] {
         let (asked, read) = endless("PUT", "kv/a", &token);
-        let (service, stop) = (holds.clone(), here());
+        let (service, stop) = (holds.clone(), local_connection());
         let held = tokio::spawn(async move { service.handle(asked, &stop).await });
         while read.load(Ordering::SeqCst) < 2 {
             tokio::task::yield_now().await;
         }
         for (service, status) in [(holds, 503), (other, 200)] {
-            let answer = Answer::of(service, request("GET", "sys/mounts", &token, "")).await;
-            assert_eq!(answer.code(), status, "{answer:?}");
+            let response =
+                TestResponse::fetch(service, request("GET", "sys/mounts", &token, "")).await;
+            assert_eq!(response.code(), status, "{response:?}");
         }
         held.abort();
         let _ = held.await;
@@ -259,43 +258,44 @@ async fn an_index_out_of_reach_is_not_waited_for() {
     for (path, token, seen, status) in [
         ("kv/a", token.as_str(), u64::MAX, 412),
         ("kv/a", &token, 1 << 63, 412),
-        // Whoever is not known does not wait at all.
+        // An unauthenticated request does not wait.
         ("kv/a", "s.wrong", now + 1, 403),
         ("sys/internal/ui/mounts", "", now + 1, 200),
     ] {
-        let mut asked = request("GET", path, token, "");
+        let mut http_request = request("GET", path, token, "");
         for (name, value) in [
             ("x-strongroom-consistency", "stale".to_owned()),
             ("x-vault-index", index(CLUSTER_ID, seen)),
         ] {
-            asked.headers_mut().insert(name, value.parse().unwrap());
+            http_request
+                .headers_mut()
+                .insert(name, value.parse().unwrap());
         }
         // It would be 15 s.
-        let answer = tokio::time::timeout(Duration::from_secs(10), Answer::of(&service, asked));
-        let answer = answer.await.expect("it waits");
-        assert_eq!(answer.code(), status, "{path} {seen}: {answer:?}");
+        let response = tokio::time::timeout(
+            Duration::from_secs(10),
+            TestResponse::fetch(&service, http_request),
+        );
+        let response = response.await.expect("it waits");
+        assert_eq!(response.code(), status, "{path} {seen}: {response:?}");
     }
 }
 
 #[tokio::test]
 async fn a_token_made_elsewhere_is_known_here() {
     let (cluster, nodes, token) = Cluster::start(2).await;
-    // The follower has not applied what made it.
+    // The follower has not applied the token's creation.
     let lags = Arc::new(AtomicBool::new(true));
     *cluster.lags.lock().unwrap() = Some((1, Arc::clone(&lags)));
-    let answer = nodes[1]
-        .send(request("GET", "sys/mounts", &token, ""))
-        .await;
-    assert_eq!(answer.code(), 200, "{answer:?}");
+    let response = nodes[1].call("GET", "sys/mounts", &token, "").await;
+    assert_eq!(response.code(), 200, "{response:?}");
     assert!(!lags.load(Ordering::SeqCst));
 }
 
 #[tokio::test]
-async fn what_passes_says_when_to_try_again() {
+async fn transient_errors_have_retry_after() {
     let (cluster, nodes, token) = Cluster::start(1).await;
-    nodes[0]
-        .send(request("POST", "sys/mounts/kv", &token, MOUNT))
-        .await;
+    nodes[0].call("POST", "sys/mounts/kv", &token, MOUNT).await;
     let put = || request("PUT", "kv/a", &token, r#"{"a":1}"#);
     for (fault, status, retry, text) in [
         (Fault::Busy, 503, Some("1"), "the server is busy; try again"),
@@ -313,10 +313,10 @@ async fn what_passes_says_when_to_try_again() {
         ),
     ] {
         cluster.fail_next_commits(&[fault]);
-        let answer = nodes[0].send(put()).await;
-        assert_eq!(answer.code(), status, "{fault:?}: {answer:?}");
-        assert_eq!(answer.header("retry-after"), retry, "{fault:?}");
-        assert_eq!(answer.error(), text);
+        let response = nodes[0].send(put()).await;
+        assert_eq!(response.code(), status, "{fault:?}: {response:?}");
+        assert_eq!(response.header("retry-after"), retry, "{fault:?}");
+        assert_eq!(response.error(), text);
     }
     assert_eq!(nodes[0].send(put()).await.code(), 204);
 }
@@ -332,14 +332,14 @@ async fn a_listener_can_withhold_the_replication_status() {
         let service = Service::client_api(nodes[0].port(), settings);
         for path in ["status", "dr/status", "performance/status"] {
             let path = format!("sys/replication/{path}");
-            let response = Answer::of(&service, request("GET", &path, &token, "")).await;
+            let response = TestResponse::fetch(&service, request("GET", &path, &token, "")).await;
             assert_eq!(response.code(), status, "{path}");
         }
     }
 }
 
 #[tokio::test]
-async fn metrics_are_for_those_who_may() {
+async fn metrics_require_authorization() {
     let (cluster, nodes, token) = Cluster::start(2).await;
     let on = |access| {
         let settings = HttpSettings {
@@ -348,7 +348,7 @@ async fn metrics_are_for_those_who_may() {
         };
         Service::client_api(nodes[1].port(), settings)
     };
-    let ask =
+    let call =
         |method: &str, token: &str| request(method, "sys/metrics?format=prometheus", token, "");
     for (access, method, token, status) in [
         (MetricsAccess::Token, "GET", token.as_str(), 200),
@@ -358,17 +358,17 @@ async fn metrics_are_for_those_who_may() {
         (MetricsAccess::Everybody, "GET", "", 200),
         (MetricsAccess::Nobody, "GET", token.as_str(), 404),
     ] {
-        let answer = Answer::of(&on(access), ask(method, token)).await;
+        let response = TestResponse::fetch(&on(access), call(method, token)).await;
         assert_eq!(
-            answer.code(),
+            response.code(),
             status,
-            "{access:?} {method} {token}: {answer:?}"
+            "{access:?} {method} {token}: {response:?}"
         );
     }
     // Without a leader they are needed most.
     cluster.set_leader(None);
-    let answer = Answer::of(&on(MetricsAccess::Token), ask("GET", &token)).await;
-    assert_eq!(answer.code(), 200, "{answer:?}");
+    let response = TestResponse::fetch(&on(MetricsAccess::Token), call("GET", &token)).await;
+    assert_eq!(response.code(), 200, "{response:?}");
 }
 
 /// A read with these headers.
@@ -387,14 +387,14 @@ fn index(cluster: &str, value: u64) -> String {
 }
 
 #[tokio::test]
-async fn stale_reads_are_asked_for_and_marked() {
+async fn stale_reads_are_requested_and_marked() {
     let (cluster, nodes, token) = Cluster::start(2).await;
     for (method, path, body) in [
         ("POST", "sys/mounts/kv", MOUNT),
         ("PUT", "kv/a", r#"{"a":1}"#),
     ] {
-        let answer = nodes[0].send(request(method, path, &token, body)).await;
-        assert_eq!(answer.code(), 204);
+        let response = nodes[0].call(method, path, &token, body).await;
+        assert_eq!(response.code(), 204);
     }
     let now = cluster.state.lock().unwrap().index;
     let stale = ("x-strongroom-consistency", "stale".to_owned());
@@ -459,26 +459,30 @@ async fn stale_reads_are_asked_for_and_marked() {
     ] {
         for (leader, want) in [(Some(0), with_leader), (None, without)] {
             cluster.set_leader(leader);
-            cluster.set_impatient(matches!(want, 412 | 503));
-            let answer = nodes[1].send(read(&token, &headers)).await;
-            assert_eq!(answer.code(), want, "{case}, leader {leader:?}: {answer:?}");
-            let is_stale = answer.header("x-strongroom-consistency") == Some("stale");
+            cluster.set_short_timeout(matches!(want, 412 | 503));
+            let response = nodes[1].send(read(&token, &headers)).await;
+            assert_eq!(
+                response.code(),
+                want,
+                "{case}, leader {leader:?}: {response:?}"
+            );
+            let is_stale = response.header("x-strongroom-consistency") == Some("stale");
             let asked = case.starts_with("stale") && !case.ends_with("not stale");
-            assert_eq!(is_stale, asked && want == 200, "{case}: {answer:?}");
+            assert_eq!(is_stale, asked && want == 200, "{case}: {response:?}");
             if is_stale {
-                let applied = answer.header("x-strongroom-applied-index").unwrap();
+                let applied = response.header("x-strongroom-applied-index").unwrap();
                 assert_eq!(applied, now.to_string());
             }
         }
     }
     cluster.set_leader(Some(0));
-    cluster.set_impatient(false);
+    cluster.set_short_timeout(false);
     let mut write = request("PUT", "kv/a", &token, r#"{"a":2}"#);
     write
         .headers_mut()
         .insert("x-strongroom-consistency", "stale".parse().unwrap());
     let refused = nodes[1].send(write).await;
     assert_eq!(refused.code(), 400, "{refused:?}");
-    // Somebody without a token gets nothing stale either.
+    // A stale read requires a token too.
     assert_eq!(nodes[1].send(read("s.wrong", &[stale])).await.code(), 403);
 }

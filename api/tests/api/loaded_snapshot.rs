@@ -1,14 +1,14 @@
-//! Loaded snapshots: reading and recovering single secrets, and who may.
+//! Loaded snapshots: reading and recovering single secrets, and the authorization of both.
 
 use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
-use strongroom_api::ports::{LocalNode as _, replication::DrMode};
+use strongroom_api::ports::replication::DrMode;
 use strongroom_kit::feature::MAX_LEVEL;
 
 use crate::support::{
-    Answer, Fault,
-    lab::{Lab, may, token_in},
+    Fault, TestResponse,
+    lab::{Lab, issued_token, policy_body},
     repeated, request, snapshot_file,
 };
 
@@ -20,10 +20,7 @@ const NOT_LOADED: &str = "no snapshot with this ID is loaded";
 /// Two nodes. `kv/a` is `{"v":1}`, and `v2/` is an empty KV version 2 mount.
 async fn start() -> Lab {
     let lab = Lab::new(2).await;
-    for node in &lab.nodes {
-        let core = node.core().unwrap();
-        core.storage().raise_feature_level(MAX_LEVEL);
-    }
+    lab.raise_level(MAX_LEVEL);
     lab.set("sys/mounts/v2", kv_v2()).await;
     lab
 }
@@ -33,13 +30,13 @@ fn kv_v2() -> Value {
 }
 
 /// Sends a request through the follower.
-async fn send(lab: &Lab, token: &str, what: &str, body: Value) -> Answer {
-    lab.ask(1, what, token, body).await
+async fn send(lab: &Lab, token: &str, request_line: &str, body: Value) -> TestResponse {
+    lab.call(1, request_line, token, body).await
 }
 
-async fn data(lab: &Lab, token: &str, what: &str) -> Value {
-    let response = send(lab, token, what, NONE).await;
-    assert_eq!(response.code(), 200, "{what}: {response:?}");
+async fn data(lab: &Lab, token: &str, request_line: &str) -> Value {
+    let response = send(lab, token, request_line, NONE).await;
+    assert_eq!(response.code(), 200, "{request_line}: {response:?}");
     response.json()["data"].take()
 }
 
@@ -49,7 +46,7 @@ async fn delete(lab: &Lab, path: &str) {
 }
 
 /// Uploads the current state.
-async fn try_load(lab: &Lab, query: &str) -> Answer {
+async fn try_load(lab: &Lab, query: &str) -> TestResponse {
     let file = snapshot_file::save(&lab.cluster);
     let upload = request("POST", &format!("{LOAD}{query}"), &lab.root, &file);
     lab.nodes[1].send(upload).await
@@ -62,14 +59,14 @@ async fn load(lab: &Lab) -> String {
     id.as_str().unwrap().to_owned()
 }
 
-async fn read(lab: &Lab, token: &str, id: &str, path: &str) -> Answer {
-    let what = format!("GET {path}?read_snapshot_id={id}");
-    send(lab, token, &what, NONE).await
+async fn read(lab: &Lab, token: &str, id: &str, path: &str) -> TestResponse {
+    let request_line = format!("GET {path}?read_snapshot_id={id}");
+    send(lab, token, &request_line, NONE).await
 }
 
-async fn recover(lab: &Lab, token: &str, id: &str, path: &str, body: Value) -> Answer {
-    let what = format!("PUT {path}?recover_snapshot_id={id}");
-    send(lab, token, &what, body).await
+async fn recover(lab: &Lab, token: &str, id: &str, path: &str, body: Value) -> TestResponse {
+    let request_line = format!("PUT {path}?recover_snapshot_id={id}");
+    send(lab, token, &request_line, body).await
 }
 
 /// A recovery with the `RECOVER` method and both headers.
@@ -81,7 +78,7 @@ fn copy_request(token: &str, id: &str, from: &str, to: &str) -> http::Request<by
     copy
 }
 
-async fn copy(lab: &Lab, token: &str, id: &str, from: &str, to: &str) -> Answer {
+async fn copy(lab: &Lab, token: &str, id: &str, from: &str, to: &str) -> TestResponse {
     lab.nodes[1].send(copy_request(token, id, from, to)).await
 }
 
@@ -91,7 +88,7 @@ async fn token_with(lab: &Lab, name: &str, policy: Value) -> String {
 }
 
 #[track_caller]
-fn assert_error(response: &Answer, code: u16, text: &str) {
+fn assert_error(response: &TestResponse, code: u16, text: &str) {
     assert_eq!(response.code(), code, "{response:?}");
     assert!(response.error().contains(text), "{response:?}");
 }
@@ -165,15 +162,15 @@ async fn a_snapshot_ends_by_unloading_expiry_or_a_change_of_leader() {
     assert_error(&read(&lab, root, &id, "kv/a").await, 400, NOT_LOADED);
 
     let id = load(&lab).await;
-    lab.cluster.pass(72 * 3600 - 1);
+    lab.cluster.advance_secs(72 * 3600 - 1);
     assert_eq!(read(&lab, root, &id, "kv/a").await.code(), 200);
-    lab.cluster.pass(1);
+    lab.cluster.advance_secs(1);
     assert_error(&read(&lab, root, &id, "kv/a").await, 400, NOT_LOADED);
 
     let id = load(&lab).await;
     lab.cluster.set_leader(Some(1));
-    let what = format!("GET kv/a?read_snapshot_id={id}");
-    assert_eq!(lab.codes(&what, root).await, [400, 400]);
+    let request_line = format!("GET kv/a?read_snapshot_id={id}");
+    assert_eq!(lab.codes(&request_line, root).await, [400, 400]);
     assert_eq!(lab.codes(&format!("LIST {LOAD}"), root).await, [404, 404]);
 }
 
@@ -207,10 +204,10 @@ async fn a_snapshot_parameter_never_reaches_live_data() {
         ("GET kv/a?read_snapshot_id=x",                   NONE,  "must be a UUID"),
         ("GET kv/a?read_snapshot_id=ID&read_snapshot_id=x", NONE, "conflicting"),
     ];
-    for (what, body, text) in cases {
-        let what = what.replace("ID", &id);
+    for (request_line, body, text) in cases {
+        let request_line = request_line.replace("ID", &id);
         for node in 0..2 {
-            let response = lab.ask(node, &what, &lab.root, body.clone()).await;
+            let response = lab.call(node, &request_line, &lab.root, body.clone()).await;
             assert_error(&response, 400, text);
         }
     }
@@ -221,8 +218,8 @@ async fn a_snapshot_parameter_never_reaches_live_data() {
     ] {
         assert_error(&copy(&lab, &lab.root, &id, from, to).await, 400, text);
     }
-    let what = "PUT kv/a?recover_snapshot_id=";
-    let answer = lab.ask(0, what, &lab.root, Value::Null).await;
+    let request_line = "PUT kv/a?recover_snapshot_id=";
+    let answer = lab.as_root(0, request_line).await;
     assert_error(&answer, 400, "the snapshot ID is empty");
     assert_eq!(lab.cluster.applied(), applied);
     let live = data(&lab, &lab.root, "GET kv/a?read_snapshot_id=").await;
@@ -253,9 +250,9 @@ async fn nothing_is_loaded_below_level_3_without_a_cluster_or_on_a_dr_secondary(
 async fn todays_policies_decide() {
     let lab = start().await;
     lab.set("kv/hidden", json!({ "v": 9 })).await;
-    let former = token_with(&lab, "former", may("kv/*", &["read", "recover"])).await;
+    let former = token_with(&lab, "former", policy_body("kv/*", &["read", "recover"])).await;
     let id = load(&lab).await;
-    lab.set("sys/policies/acl/former", may("other/*", &["read"]))
+    lab.set("sys/policies/acl/former", policy_body("other/*", &["read"]))
         .await;
     assert_eq!(read(&lab, &former, &id, "kv/a").await.code(), 403);
     assert_eq!(recover(&lab, &former, &id, "kv/a", NONE).await.code(), 403);
@@ -309,12 +306,12 @@ async fn kv_2_gets_a_new_version_and_a_destroyed_one_needs_sudo() {
     lab.set("v2/data/a", json!({ "data": { "v": 4 } })).await;
     lab.set("v2/destroy/a", json!({ "versions": [2] })).await;
     lab.set("v2/config", json!({ "cas_required": true })).await;
-    let user = token_with(&lab, "user", may("v2/*", &["read", "recover"])).await;
+    let user = token_with(&lab, "user", policy_body("v2/*", &["read", "recover"])).await;
 
     // The live metadata is cached before and after the snapshot's is read.
     for (query, version) in [("", 4), (id.as_str(), 3), ("", 4)] {
-        let what = format!("GET v2/data/a?read_snapshot_id={query}");
-        let secret = data(&lab, &user, &what).await;
+        let request_line = format!("GET v2/data/a?read_snapshot_id={query}");
+        let secret = data(&lab, &user, &request_line).await;
         assert_eq!(secret["metadata"]["version"], version);
         assert_eq!(secret["data"]["v"], version);
     }
@@ -333,8 +330,8 @@ async fn kv_2_gets_a_new_version_and_a_destroyed_one_needs_sudo() {
         assert_error(&response, code, text);
     }
     for endpoint in ["data", "subkeys"] {
-        let what = format!("GET v2/{endpoint}/a?version=2&read_snapshot_id={id}");
-        assert_error(&send(&lab, &user, &what, NONE).await, 403, "sudo");
+        let request_line = format!("GET v2/{endpoint}/a?version=2&read_snapshot_id={id}");
+        assert_error(&send(&lab, &user, &request_line, NONE).await, 403, "sudo");
     }
 
     let recovered = recover(&lab, &user, &id, "v2/data/a", body(0, 4)).await;
@@ -358,7 +355,7 @@ async fn a_mount_is_followed_when_it_moves_and_a_disabled_one_needs_sudo() {
     lab.set("gone/a", json!({ "v": 7 })).await;
     lab.set("v2/data/a", json!({ "data": { "v": 8 } })).await;
     let id = load(&lab).await;
-    let user = token_with(&lab, "user", may("*", &["read", "recover"])).await;
+    let user = token_with(&lab, "user", policy_body("*", &["read", "recover"])).await;
 
     lab.set("sys/remount", json!({ "from": "kv", "to": "moved" }))
         .await;
@@ -389,10 +386,10 @@ async fn a_mount_is_followed_when_it_moves_and_a_disabled_one_needs_sudo() {
 async fn a_namespace_reaches_only_its_own_past() {
     let lab = start().await;
     let administrator = async |name: &str| {
-        let policy = may("*", &["read", "recover", "sudo"]);
+        let policy = policy_body("*", &["read", "recover", "sudo"]);
         lab.set(&format!("{name}/sys/policies/acl/p"), policy).await;
         let create = format!("{name}/auth/token/create");
-        token_in(&lab.set(&create, json!({ "policies": ["p"] })).await)
+        issued_token(&lab.set(&create, json!({ "policies": ["p"] })).await)
     };
     let create = async |name: &str| {
         lab.set(&format!("sys/namespaces/{name}"), NONE).await;
@@ -404,10 +401,10 @@ async fn a_namespace_reaches_only_its_own_past() {
         lab.set(&format!("{name}/kv/a"), json!({ "v": name })).await;
     }
     let kept = administrator("kept").await;
-    let own = may("cubbyhole/*", &["create", "read", "recover"]);
+    let own = policy_body("cubbyhole/*", &["create", "read", "recover"]);
     lab.set("kept/sys/policies/acl/own", own).await;
-    let wanted = json!({ "policies": ["own"] });
-    let owner = token_in(&lab.set("kept/auth/token/create", wanted).await);
+    let params = json!({ "policies": ["own"] });
+    let owner = issued_token(&lab.set("kept/auth/token/create", params).await);
     let written = send(&lab, &owner, "PUT cubbyhole/a", json!({ "v": 1 })).await;
     assert_eq!(written.code(), 204);
     let id = load(&lab).await;
@@ -442,7 +439,7 @@ async fn a_namespace_reaches_only_its_own_past() {
 async fn a_token_reaches_only_its_own_cubbyhole() {
     let lab = start().await;
     let all = ["create", "read", "delete", "recover"];
-    let owner = token_with(&lab, "own", may("cubbyhole/*", &all)).await;
+    let owner = token_with(&lab, "own", policy_body("cubbyhole/*", &all)).await;
     let written = send(&lab, &owner, "PUT cubbyhole/a", json!({ "v": 1 })).await;
     assert_eq!(written.code(), 204);
     let id = load(&lab).await;
@@ -468,15 +465,15 @@ async fn seal_wrapped_secrets_need_the_hsm_for_every_read_and_get_todays_layer()
         let id = load(&lab).await;
         lab.set("w/a", json!({ "v": 2 })).await;
 
-        let what = format!("GET w/a?read_snapshot_id={id}");
-        let wrapping_token = lab.wrapped(1, &what, root).await.unwrap();
+        let request_line = format!("GET w/a?read_snapshot_id={id}");
+        let wrapping_token = lab.wrapped(1, &request_line, root).await.unwrap();
         let unwrapped = data(&lab, &wrapping_token, "POST sys/wrapping/unwrap").await;
         assert_eq!(unwrapped["v"], 1, "{mode}");
         assert_eq!(data(&lab, root, "GET w/a").await["v"], 2, "{mode}");
-        lab.cluster.hsm_away.store(true, Ordering::SeqCst);
-        let without_hsm = lab.ask(0, &what, root, NONE).await;
+        lab.cluster.hsm_unavailable.store(true, Ordering::SeqCst);
+        let without_hsm = lab.call(0, &request_line, root, NONE).await;
         assert_eq!(without_hsm.code(), 503, "{mode}: {without_hsm:?}");
-        lab.cluster.hsm_away.store(false, Ordering::SeqCst);
+        lab.cluster.hsm_unavailable.store(false, Ordering::SeqCst);
 
         assert_eq!(recover(&lab, root, &id, "w/a", NONE).await.code(), 204);
         assert_eq!(data(&lab, root, "GET w/a").await["v"], 1, "{mode}");

@@ -1,4 +1,4 @@
-//! Mounts on a cluster in memory: changes at once, cut off, repeated; and who sees what.
+//! Mounts: concurrent, interrupted and repeated changes, and visibility in listings.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -16,9 +16,7 @@ async fn mounts_enabled_at_once_do_not_overwrite_each_other() {
         let (node, token) = (Arc::clone(&nodes[number % 2]), token.clone());
         async move {
             let path = format!("sys/mounts/team{}/kv", number / 2);
-            node.send(request("POST", &path, &token, MOUNT))
-                .await
-                .code()
+            node.call("POST", &path, &token, MOUNT).await.code()
         }
     });
     let mut codes = futures_util::future::join_all(many).await;
@@ -28,10 +26,7 @@ async fn mounts_enabled_at_once_do_not_overwrite_each_other() {
         [[204; 6], [400; 6]].concat(),
         "one of each pair wins"
     );
-    let mounts = nodes[1]
-        .send(request("GET", "sys/mounts", &token, ""))
-        .await
-        .json();
+    let mounts = nodes[1].call("GET", "sys/mounts", &token, "").await.json();
     for number in 0..6 {
         assert_eq!(mounts["data"][format!("team{number}/kv/")]["type"], "kv");
     }
@@ -42,7 +37,7 @@ async fn mounts_enabled_at_once_do_not_overwrite_each_other() {
 async fn a_listing_is_of_one_moment() {
     let (cluster, nodes, token) = Cluster::start(1).await;
     let node = &nodes[0];
-    let send = |method, path, body| node.send(request(method, path, &token, body));
+    let send = |method, path, body| node.call(method, path, &token, body);
     send("POST", "sys/mounts/kv", MOUNT).await;
     send("PUT", "kv/b", r#"{"a":1}"#).await;
     let stored = cluster.stored();
@@ -53,7 +48,7 @@ async fn a_listing_is_of_one_moment() {
         let many = (0..600).map(|number| (near(&format!("m{number:03}")), (1, Bytes::new())));
         state.map.extend(many);
     }
-    *cluster.meanwhile.lock().unwrap() = vec![near("a"), near("z")];
+    *cluster.concurrent_keys.lock().unwrap() = vec![near("a"), near("z")];
     let listed = send("LIST", "kv", "").await.json();
     let names = listed["data"]["keys"].as_array().unwrap();
     assert_eq!(
@@ -71,37 +66,25 @@ async fn disabling_removes_the_data_and_leaves_the_neighbours() {
     let (cluster, nodes, token) = Cluster::start(1).await;
     let node = &nodes[0];
     for mount in ["kv", "kv2"] {
-        node.send(request(
-            "POST",
-            &format!("sys/mounts/{mount}"),
-            &token,
-            MOUNT,
-        ))
-        .await;
+        node.call("POST", &format!("sys/mounts/{mount}"), &token, MOUNT)
+            .await;
     }
     for number in 0..1200 {
         let path = format!("kv/{}/s{number:04}", number % 3);
         assert_eq!(
-            node.send(request("PUT", &path, &token, r#"{"a":1}"#))
-                .await
-                .code(),
+            node.call("PUT", &path, &token, r#"{"a":1}"#).await.code(),
             204
         );
     }
-    node.send(request("PUT", "kv/0", &token, r#"{"a":1}"#))
-        .await;
-    node.send(request("PUT", "kv2/s", &token, r#"{"a":1}"#))
-        .await;
-    let listed = node.send(request("LIST", "kv", &token, "")).await.json();
+    node.call("PUT", "kv/0", &token, r#"{"a":1}"#).await;
+    node.call("PUT", "kv2/s", &token, r#"{"a":1}"#).await;
+    let listed = node.call("LIST", "kv", &token, "").await.json();
     assert_eq!(listed["data"]["keys"], json!(["0", "0/", "1/", "2/"]));
-    let listed = node
-        .send(request("GET", "kv/1?list=true", &token, ""))
-        .await
-        .json();
+    let listed = node.call("GET", "kv/1?list=true", &token, "").await.json();
     assert_eq!(listed["data"]["keys"].as_array().unwrap().len(), 400);
 
     assert_eq!(
-        node.send(request("DELETE", "sys/mounts/kv", &token, ""))
+        node.call("DELETE", "sys/mounts/kv", &token, "")
             .await
             .code(),
         204
@@ -109,31 +92,19 @@ async fn disabling_removes_the_data_and_leaves_the_neighbours() {
     let left = cluster.stored();
     let data = left.iter().filter(|(key, _)| key.starts_with(b"logical/"));
     assert_eq!(data.count(), 1, "only the neighbour's secret is left");
-    assert_eq!(
-        node.send(request("GET", "kv/0", &token, "")).await.code(),
-        404
-    );
-    assert_eq!(
-        node.send(request("GET", "kv2/s", &token, "")).await.code(),
-        200
-    );
+    assert_eq!(node.call("GET", "kv/0", &token, "").await.code(), 404);
+    assert_eq!(node.call("GET", "kv2/s", &token, "").await.code(), 200);
     // Enabled again, it starts empty.
-    node.send(request("POST", "sys/mounts/kv", &token, MOUNT))
-        .await;
-    assert_eq!(
-        node.send(request("LIST", "kv", &token, "")).await.code(),
-        404
-    );
+    node.call("POST", "sys/mounts/kv", &token, MOUNT).await;
+    assert_eq!(node.call("LIST", "kv", &token, "").await.code(), 404);
 }
 
 #[tokio::test]
 async fn a_disable_that_was_cut_off_can_be_finished() {
     let (cluster, nodes, token) = Cluster::start(1).await;
     let node = &nodes[0];
-    node.send(request("POST", "sys/mounts/kv", &token, MOUNT))
-        .await;
-    node.send(request("PUT", "kv/a", &token, r#"{"a":1}"#))
-        .await;
+    node.call("POST", "sys/mounts/kv", &token, MOUNT).await;
+    node.call("PUT", "kv/a", &token, r#"{"a":1}"#).await;
     let disable = || request("DELETE", "sys/mounts/kv", &token, "");
     // The second commit of a disable removes data, the third the mount.
     for (faults, status) in [
@@ -144,14 +115,8 @@ async fn a_disable_that_was_cut_off_can_be_finished() {
     ] {
         cluster.fail_next_commits(faults);
         assert_eq!(node.send(disable()).await.code(), status, "{faults:?}");
-        assert_eq!(
-            node.send(request("GET", "kv/a", &token, "")).await.code(),
-            404
-        );
-        let mounts = node
-            .send(request("GET", "sys/mounts", &token, ""))
-            .await
-            .json();
+        assert_eq!(node.call("GET", "kv/a", &token, "").await.code(), 404);
+        let mounts = node.call("GET", "sys/mounts", &token, "").await.json();
         assert_eq!(mounts["data"]["kv/"], json!(null));
     }
     let left = cluster.stored();
@@ -159,22 +124,18 @@ async fn a_disable_that_was_cut_off_can_be_finished() {
 }
 
 #[tokio::test]
-async fn what_everybody_may_see_is_what_the_owner_said() {
+async fn unauthenticated_listings_follow_listing_visibility() {
     let (_cluster, nodes, token) = Cluster::start(1).await;
     let node = &nodes[0];
-    node.send(request("POST", "sys/mounts/hidden", &token, MOUNT))
-        .await;
+    node.call("POST", "sys/mounts/hidden", &token, MOUNT).await;
     let seen = r#"{"type":"kv","config":{"listing_visibility":"unauth"}}"#;
-    node.send(request("POST", "sys/mounts/seen", &token, seen))
-        .await;
-    let answer = node
-        .send(request("GET", "sys/internal/ui/mounts", "", ""))
-        .await;
-    let wanted = json!({
+    node.call("POST", "sys/mounts/seen", &token, seen).await;
+    let response = node.call("GET", "sys/internal/ui/mounts", "", "").await;
+    let expected = json!({
         "auth": {},
         "secret": { "seen/": { "description": "", "options": {}, "type": "kv" } },
     });
-    assert_eq!(answer.json()["data"], wanted);
+    assert_eq!(response.json()["data"], expected);
 }
 
 #[tokio::test]
@@ -186,9 +147,9 @@ async fn a_cubbyhole_belongs_to_one_token() {
         async move { node.send(request).await }
     };
     assert_eq!(send("PUT", "cubbyhole/a").await.code(), 204);
-    let answer = send("GET", "cubbyhole/a").await.json();
+    let response = send("GET", "cubbyhole/a").await.json();
     assert_eq!(
-        (&answer["data"]["a"], &answer["lease_duration"]),
+        (&response["data"]["a"], &response["lease_duration"]),
         (&json!(1), &json!(0))
     );
     let accessor = send("GET", "auth/token/lookup-self").await.json();
@@ -206,9 +167,9 @@ async fn a_cubbyhole_belongs_to_one_token() {
 }
 
 #[tokio::test]
-async fn enabling_an_engine_twice_by_loss_of_the_answer_succeeds() {
+async fn enabling_an_engine_twice_by_loss_of_the_response_succeeds() {
     let (cluster, nodes, token) = Cluster::start(2).await;
-    cluster.lost_answers.store(1, Ordering::SeqCst);
+    cluster.lost_responses.store(1, Ordering::SeqCst);
     let enable = || request("POST", "sys/mounts/kv", &token, MOUNT);
     assert_eq!(nodes[1].send(enable()).await.code(), 204);
     // The same from another client is a conflict.
@@ -229,7 +190,7 @@ async fn a_mount_moves_once_and_says_how_it_went() {
     };
     send("POST", "sys/mounts/kv", MOUNT).await;
     send("PUT", "kv/a", r#"{"a":1}"#).await;
-    cluster.lost_answers.store(1, Ordering::SeqCst);
+    cluster.lost_responses.store(1, Ordering::SeqCst);
     let move_it = || send("POST", "sys/remount", r#"{"from":"kv","to":"team/kv"}"#);
     let moved = move_it().await.json();
     let id = moved["data"]["migration_id"].as_str().unwrap();
@@ -264,8 +225,8 @@ async fn a_mount_gets_versions_and_keeps_its_secrets() {
     assert_eq!(back.error(), "cannot downgrade mount from version 2");
 }
 
-/// Of two copies of one request the first is held at its last step. Meanwhile the second finishes
-/// on another leader, and the mount is made anew.
+/// The first attempt of a request is held at its last step. Meanwhile a retry finishes on another
+/// leader, and the mount is enabled again.
 #[tokio::test]
 async fn a_late_copy_of_a_disable_spares_the_mount_that_came_after_it() {
     let (cluster, nodes, token) = Cluster::start(2).await;
@@ -289,7 +250,7 @@ async fn a_late_copy_of_a_disable_spares_the_mount_that_came_after_it() {
     cluster.set_leader(Some(0));
     assert_eq!(send("POST", "sys/mounts/kv", MOUNT).await, 204);
     assert_eq!(send("PUT", "kv/a", r#"{"a":2}"#).await, 204);
-    cluster.go_on.notify_one();
+    cluster.resume_commit.notify_one();
     assert_eq!(first.await.unwrap(), 204);
     assert_eq!(send("GET", "kv/a", "").await, 200);
     // So does one that comes when all is over.
@@ -322,7 +283,7 @@ async fn an_enable_that_others_came_before_is_made_once() {
     cluster.held.notified().await;
     let other = request("POST", "sys/mounts/other", &token, MOUNT);
     assert_eq!(node.send(other).await.code(), 204);
-    cluster.go_on.notify_one();
+    cluster.resume_commit.notify_one();
     assert_eq!(first.await.unwrap(), 204);
     let disable = request("DELETE", "sys/mounts/kv", &token, "");
     assert_eq!(node.send(disable).await.code(), 204);
@@ -332,13 +293,11 @@ async fn an_enable_that_others_came_before_is_made_once() {
 }
 
 #[tokio::test]
-async fn no_mount_gives_things_out_for_longer_than_the_system_allows() {
+async fn no_mount_exceeds_the_system_max_ttl() {
     let (_cluster, nodes, token) = Cluster::start(1).await;
     let body = r#"{"type":"kv","config":{"default_lease_ttl":"90000h"}}"#;
-    let answer = nodes[0]
-        .send(request("POST", "sys/mounts/kv", &token, body))
-        .await;
-    assert_eq!(answer.code(), 400);
+    let response = nodes[0].call("POST", "sys/mounts/kv", &token, body).await;
+    assert_eq!(response.code(), 400);
     let why = "the default lease TTL exceeds the server's maximum of 2764800";
-    assert_eq!(answer.json()["errors"], json!([why]));
+    assert_eq!(response.json()["errors"], json!([why]));
 }

@@ -2,13 +2,12 @@
 //! meaning.
 
 use serde_json::{Value, json};
-use strongroom_api::ports::LocalNode as _;
 use strongroom_kit::{
     Operation::{Delete, List, Read, Write},
     testing::TestMount,
 };
 
-use crate::support::lab::{Lab, may, token_in};
+use crate::support::lab::{Lab, issued_token, policy_body};
 
 /// As typed, in Vault's form, and in the legacy form.
 const NAMES: [[&str; 3]; 3] = [
@@ -19,13 +18,8 @@ const NAMES: [[&str; 3]; 3] = [
 
 async fn lab_at(level: u32) -> Lab {
     let lab = Lab::new(1).await;
-    raise(&lab, level);
+    lab.raise_level(level);
     lab
-}
-
-fn raise(lab: &Lab, level: u32) {
-    let core = lab.nodes[0].core().unwrap();
-    core.storage().raise_feature_level(level);
 }
 
 fn url(folder: &str, name: &str) -> String {
@@ -41,13 +35,13 @@ fn policy(name: &str) -> String {
 }
 
 async fn code(lab: &Lab, method: &str, path: &str, token: &str) -> u16 {
-    let what = format!("{method} {path}");
-    lab.ask(0, &what, token, Value::Null).await.code()
+    let request_line = format!("{method} {path}");
+    lab.call(0, &request_line, token, Value::Null).await.code()
 }
 
 async fn read(lab: &Lab, path: &str) -> Value {
-    let what = format!("GET {path}");
-    lab.ask(0, &what, &lab.root, Value::Null).await.json()["data"].clone()
+    let request_line = format!("GET {path}");
+    lab.as_root(0, &request_line).await.json()["data"].clone()
 }
 
 #[tokio::test]
@@ -55,10 +49,11 @@ async fn policy_names_have_vaults_form_once_no_older_node_can_read_them() {
     for [typed, folded, legacy] in NAMES {
         for (level, want) in [(2, legacy), (3, folded)] {
             let lab = lab_at(level).await;
-            lab.set(&policy(typed), may("kv/a", &["deny"])).await;
+            lab.set(&policy(typed), policy_body("kv/a", &["deny"]))
+                .await;
             assert_eq!(read(&lab, &policy(typed)).await["name"], want);
-            let wanted = json!({ "policies": [typed], "no_default_policy": true });
-            let token = lab.set("auth/token/create", wanted.clone()).await;
+            let params = json!({ "policies": [typed], "no_default_policy": true });
+            let token = lab.set("auth/token/create", params.clone()).await;
             assert_eq!(token["auth"]["policies"], json!([want]));
             lab.set("identity/entity/name/e", json!({ "policies": [typed] }))
                 .await;
@@ -73,18 +68,20 @@ async fn a_deny_holds_whichever_forms_the_policy_and_the_reference_have() {
     for [typed, folded, legacy] in NAMES {
         for stored in [folded, legacy] {
             let lab = lab_at(2).await;
-            lab.set(&policy(stored), may("kv/a", &["deny"])).await;
+            lab.set(&policy(stored), policy_body("kv/a", &["deny"]))
+                .await;
             lab.role(json!({ "policies": ["kv", typed] })).await;
             let mut tokens = Vec::new();
             for level in [2, 3] {
-                raise(&lab, level);
-                tokens.push(token_in(&lab.log_in(0).await.json()));
+                lab.raise_level(level);
+                tokens.push(issued_token(&lab.log_in(0).await.json()));
                 tokens.push(lab.token(json!({ "policies": ["kv", typed] })).await);
             }
             for token in &tokens {
                 assert_eq!(code(&lab, "GET", "kv/a", token).await, 403, "{stored}");
             }
-            lab.set(&policy(typed), may("kv/*", &["deny"])).await;
+            lab.set(&policy(typed), policy_body("kv/*", &["deny"]))
+                .await;
             assert_eq!(read(&lab, &policy(typed)).await["name"], stored);
             assert_eq!(code(&lab, "DELETE", &policy(typed), &lab.root).await, 204);
             for token in &tokens {
@@ -111,20 +108,20 @@ async fn no_form_of_a_name_escapes_a_restriction() {
     for name in ["ADMİN", "admi\u{307}n"] {
         let write = format!("POST {}", policy(name));
         assert_eq!(
-            lab.ask(0, &write, &editor, may("*", &["read"]))
+            lab.call(0, &write, &editor, policy_body("*", &["read"]))
                 .await
                 .code(),
             403
         );
-        let wanted = json!({ "policies": [name] });
+        let params = json!({ "policies": [name] });
         let created = lab
-            .ask(0, "POST auth/token/create/r", &lab.root, wanted)
+            .call(0, "POST auth/token/create/r", &lab.root, params)
             .await;
         assert_eq!(created.code(), 400, "{name}");
     }
     let reserved = json!({ "policies": ["RESPONSE-WRAPPİNG"] });
     let created = lab
-        .ask(0, "POST auth/token/create", &lab.root, reserved)
+        .call(0, "POST auth/token/create", &lab.root, reserved)
         .await;
     assert_eq!(created.code(), 400);
 }
@@ -132,18 +129,18 @@ async fn no_form_of_a_name_escapes_a_restriction() {
 #[tokio::test]
 async fn a_parent_and_a_role_from_a_lower_level_still_allow_their_policy() {
     let lab = lab_at(2).await;
-    lab.set(&policy("İK"), may("auth/token/create", &["update"]))
+    lab.set(&policy("İK"), policy_body("auth/token/create", &["update"]))
         .await;
     lab.set(
         "auth/token/roles/r",
         json!({ "allowed_policies": "i\u{307}k" }),
     )
     .await;
-    let wanted = json!({ "policies": ["İK"] });
-    let parent = lab.token(wanted.clone()).await;
-    raise(&lab, 3);
-    lab.set("auth/token/create/r", wanted.clone()).await;
-    let child = lab.ask(0, "POST auth/token/create", &parent, wanted).await;
+    let params = json!({ "policies": ["İK"] });
+    let parent = lab.token(params.clone()).await;
+    lab.raise_level(3);
+    lab.set("auth/token/create/r", params.clone()).await;
+    let child = lab.call(0, "POST auth/token/create", &parent, params).await;
     assert_eq!(child.code(), 200, "{child:?}");
 }
 

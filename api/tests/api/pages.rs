@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use futures_util::future::join_all;
-use serde_json::{Value, json};
+use serde_json::json;
 use strongroom_api::storage::MAX_LISTED;
 
 use crate::support::{lab::Lab, watch::MAX_CHANGES};
@@ -11,13 +11,13 @@ use crate::support::{lab::Lab, watch::MAX_CHANGES};
 /// More than a folder has that is not indexed at once.
 const NAMES: usize = 80;
 
-async fn list(lab: &Lab, node: usize, what: &str) -> Vec<String> {
-    let what = format!("LIST {what}");
-    let response = lab.ask(node, &what, &lab.root, Value::Null).await;
+async fn list(lab: &Lab, node: usize, request_line: &str) -> Vec<String> {
+    let request_line = format!("LIST {request_line}");
+    let response = lab.as_root(node, &request_line).await;
     if response.code() == 404 {
         return Vec::new();
     }
-    assert_eq!(response.code(), 200, "{what}: {response:?}");
+    assert_eq!(response.code(), 200, "{request_line}: {response:?}");
     serde_json::from_value(response.json()["data"]["keys"].take()).unwrap()
 }
 
@@ -37,8 +37,8 @@ async fn paged(lab: &Lab, node: usize, path: &str, limit: usize) -> Vec<String> 
 }
 
 async fn delete(lab: &Lab, path: &str) {
-    let what = format!("DELETE {path}");
-    assert_eq!(lab.ask(0, &what, &lab.root, Value::Null).await.code(), 204);
+    let request_line = format!("DELETE {path}");
+    assert_eq!(lab.as_root(0, &request_line).await.code(), 204);
 }
 
 /// Folders walked, and values read.
@@ -226,7 +226,7 @@ async fn after_is_compared_with_keys_as_they_are_listed() {
         let keys = list(&lab, 0, &format!("kv/d?{query}")).await;
         assert_eq!(keys.join(" "), want, "{query}");
     }
-    let get = lab.ask(0, "GET kv/d?list=true&limit=1", &lab.root, Value::Null);
+    let get = lab.as_root(0, "GET kv/d?list=true&limit=1");
     assert_eq!(get.await.json()["data"]["keys"], json!(["a"]));
 }
 

@@ -3,15 +3,7 @@
 use serde_json::{Value, json};
 use strongroom_api::ports::LocalNode as _;
 
-use crate::support::lab::{Lab, token_in};
-
-/// A token of `namespace` (empty, or ending with a slash) that has this policy only.
-async fn token_with(lab: &Lab, namespace: &str, policy: &str) -> String {
-    let path = format!("{namespace}sys/policies/acl/tested");
-    lab.set(&path, json!({ "policy": policy })).await;
-    let path = format!("{namespace}auth/token/create");
-    token_in(&lab.set(&path, json!({ "policies": ["tested"] })).await)
-}
+use crate::support::lab::Lab;
 
 #[tokio::test]
 async fn another_spelling_does_not_escape_a_rule_in_any_namespace() {
@@ -29,7 +21,7 @@ async fn another_spelling_does_not_escape_a_rule_in_any_namespace() {
             path "{below}identity/group/name/Admins" {{ policy = "deny" }}
             path "{below}auth/Corp/role/web" {{ policy = "deny" }}"#
         );
-        let token = token_with(&lab, own, &policy).await;
+        let token = lab.token_with(own, &policy).await;
         for (method, path, is_allowed) in [
             ("DELETE", "sys/policies/acl/own/", false),
             ("POST", "sys/policies/acl/OWN", false),
@@ -39,10 +31,10 @@ async fn another_spelling_does_not_escape_a_rule_in_any_namespace() {
             ("POST", "auth/Corp/role/WEB", false),
             ("POST", "auth/Corp/role/OTHER", true),
         ] {
-            let what = format!("{method} {own}{below}{path}");
-            let response = lab.ask(0, &what, &token, body.clone()).await;
-            assert_eq!(response.status.is_success(), is_allowed, "{what}");
-            assert_eq!(response.code() == 403, !is_allowed, "{what}");
+            let request_line = format!("{method} {own}{below}{path}");
+            let response = lab.call(0, &request_line, &token, body.clone()).await;
+            assert_eq!(response.status.is_success(), is_allowed, "{request_line}");
+            assert_eq!(response.code() == 403, !is_allowed, "{request_line}");
         }
     }
 }
@@ -51,14 +43,14 @@ async fn another_spelling_does_not_escape_a_rule_in_any_namespace() {
 async fn a_rule_for_a_folder_of_policies_does_not_reach_the_policy_of_that_name() {
     let lab = Lab::new(1).await;
     let policy = r#"path "sys/policies/acl/kv/*" { policy = "write" }"#;
-    let token = token_with(&lab, "", policy).await;
-    for (what, token, status) in [
+    let token = lab.token_with("", policy).await;
+    for (request_line, token, status) in [
         ("GET sys/policies/acl/kv/", &token, 404),
         ("DELETE sys/policies/acl/kv/", &token, 400),
         ("GET sys/policies/acl/kv", &lab.root, 200),
     ] {
-        let response = lab.ask(0, what, token, Value::Null).await;
-        assert_eq!(response.code(), status, "{what}");
+        let response = lab.call(0, request_line, token, Value::Null).await;
+        assert_eq!(response.code(), status, "{request_line}");
     }
 }
 
@@ -72,7 +64,7 @@ async fn a_list_field_holds_only_what_the_policy_allows() {
         allowed_parameters = { token_policies = ["dev-*"] }
         denied_parameters = { token_policies = ["dev-admin"] }
     }"#;
-    let token = token_with(&lab, "", policy).await;
+    let token = lab.token_with("", policy).await;
     for (policies, is_allowed) in [
         (json!("dev-a, dev-b"), true),
         (json!(["dev-a", "dev-b"]), true),
@@ -81,12 +73,10 @@ async fn a_list_field_holds_only_what_the_policy_allows() {
         (json!("dev-ADMIN"), false),
     ] {
         let body = json!({ "token_policies": policies });
-        let response = lab.ask(0, "POST auth/approle/role/r", &token, body).await;
+        let response = lab.call(0, "POST auth/approle/role/r", &token, body).await;
         assert_eq!(response.status.is_success(), is_allowed, "{policies}");
     }
-    let role = lab
-        .ask(0, "GET auth/approle/role/r", &lab.root, Value::Null)
-        .await;
+    let role = lab.as_root(0, "GET auth/approle/role/r").await;
     assert_eq!(
         role.json()["data"]["token_policies"],
         json!(["dev-a", "dev-b"])
@@ -96,8 +86,13 @@ async fn a_list_field_holds_only_what_the_policy_allows() {
 #[tokio::test]
 async fn a_listing_is_explained_as_it_is_decided() {
     let lab = Lab::new(1).await;
-    let token = token_with(&lab, "", r#"path "kv/*" { capabilities = ["list"] }"#).await;
-    assert_eq!(lab.ask(0, "LIST kv", &token, Value::Null).await.code(), 200);
+    let token = lab
+        .token_with("", r#"path "kv/*" { capabilities = ["list"] }"#)
+        .await;
+    assert_eq!(
+        lab.call(0, "LIST kv", &token, Value::Null).await.code(),
+        200
+    );
     let question = json!({ "paths": ["kv"], "operation": "list", "token": token });
     let explained = lab.set("sys/capabilities/explain", question).await;
     assert_eq!(explained["data"]["paths"]["kv"]["allowed"], true);
@@ -115,12 +110,12 @@ async fn merging_entities_requires_sudo_from_feature_level_3() {
     ] {
         core.storage().raise_feature_level(level);
         let policy = format!(r#"path "identity/entity/*" {{ capabilities = [{capabilities}] }}"#);
-        let token = token_with(&lab, "", &policy).await;
+        let token = lab.token_with("", &policy).await;
         let from = lab.set("identity/entity", json!({})).await;
         let to = lab.set("identity/entity", json!({})).await;
         let ids =
             json!({ "from_entity_ids": [from["data"]["id"]], "to_entity_id": to["data"]["id"] });
-        let response = lab.ask(0, "POST identity/entity/merge", &token, ids).await;
+        let response = lab.call(0, "POST identity/entity/merge", &token, ids).await;
         assert_eq!(response.code(), status, "level {level}: {capabilities}");
     }
 }

@@ -11,7 +11,7 @@ use strongroom_api::{
 };
 
 use crate::{
-    leases::{add_engine, things_and_rounds},
+    leases::{add_engine, credentials_and_periodic_runs},
     support::{NOW_MS, TestBarrier, TestWrap, lab::Lab},
 };
 
@@ -66,9 +66,9 @@ async fn compare(lab: &Lab, saved: &Rows) -> Value {
     compare_with(lab, saved, stream_of(&save(lab), &[Vec::new()]), TIMEOUT).await
 }
 
-async fn call(lab: &Lab, what: &str) -> Value {
-    let response = lab.ask(0, what, &lab.root, Value::Null).await;
-    assert!(response.code() < 300, "{what}: {response:?}");
+async fn call(lab: &Lab, request_line: &str) -> Value {
+    let response = lab.as_root(0, request_line).await;
+    assert!(response.code() < 300, "{request_line}: {response:?}");
     match response.code() {
         204 => Value::Null,
         _ => response.json(),
@@ -229,26 +229,29 @@ async fn a_paused_restore_changes_no_other_system_and_cannot_be_discarded() {
     );
     assert_eq!(compare(&lab, &unpaused).await["pause_ended"][0], 1);
 
-    for what in [
+    for request_line in [
         "POST transit/keys/k/rotate",
         "POST sys/import/discard",
         "POST sys/import/begin/a",
         "POST sys/storage/raft/backup/new-chain",
     ] {
-        let refused = lab.ask(0, what, &lab.root, Value::Null).await;
-        assert_eq!(refused.code(), 400, "{what}: {refused:?}");
-        assert!(refused.error().contains("paused"), "{what}: {refused:?}");
+        let refused = lab.as_root(0, request_line).await;
+        assert_eq!(refused.code(), 400, "{request_line}: {refused:?}");
+        assert!(
+            refused.error().contains("paused"),
+            "{request_line}: {refused:?}"
+        );
     }
-    lab.cluster.pass(200);
+    lab.cluster.advance_secs(200);
     lab.sweep().await;
-    assert_eq!(things_and_rounds(accessor), (1, 0));
+    assert_eq!(credentials_and_periodic_runs(accessor), (1, 0));
 
     let other = json!({ "id": "other" });
-    let refused = lab.ask(0, "POST sys/import/activate", &lab.root, other);
+    let refused = lab.call(0, "POST sys/import/activate", &lab.root, other);
     assert_eq!(refused.await.code(), 400);
     call(&lab, "POST sys/import/activate").await;
     lab.sweep().await;
-    assert_eq!(things_and_rounds(accessor), (0, 1));
+    assert_eq!(credentials_and_periodic_runs(accessor), (0, 1));
     assert!(!restore_plan::is_paused(&core).await.unwrap());
     // Without an import, a discard deletes nothing.
     call(&lab, "POST sys/import/discard").await;

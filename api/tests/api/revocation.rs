@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use strongroom_api::{ports::LocalNode as _, request_id::RequestId, storage::Batch};
 
-use crate::support::lab::{Lab, token_in};
+use crate::support::lab::{Lab, issued_token};
 
 const LOOKUP_SELF: &str = "GET auth/token/lookup-self";
 const BY_PREFIX: [&str; 4] = [
@@ -20,14 +20,14 @@ async fn token(lab: &Lab, namespace: &str, role: &str, body: Value) -> String {
     let path = format!("{namespace}auth/token/roles/{role}");
     lab.set(&path, json!({})).await;
     let path = format!("{namespace}auth/token/create/{role}");
-    token_in(&lab.set(&path, body).await)
+    issued_token(&lab.set(&path, body).await)
 }
 
 /// The ID of the only lease of `role`.
 async fn lease(lab: &Lab, namespace: &str, role: &str) -> String {
     let folder = format!("auth/token/create/{role}");
     let request = format!("LIST {namespace}sys/leases/lookup/{folder}");
-    let listed = lab.ask(0, &request, &lab.root, Value::Null).await.json();
+    let listed = lab.as_root(0, &request).await.json();
     let names = listed["data"]["keys"].as_array().expect("no lease");
     assert_eq!(names.len(), 1);
     format!("{folder}/{}", names[0].as_str().unwrap())
@@ -69,7 +69,7 @@ async fn a_lease_of_a_child_namespace_is_never_ignored() {
         ("revoke".to_owned(), json!({ "url_lease_id": id })),
     ] {
         let request = format!("POST sys/leases/{path}");
-        let response = lab.ask(0, &request, &lab.root, body).await;
+        let response = lab.call(0, &request, &lab.root, body).await;
         assert_eq!(response.code(), 400, "{path}");
         assert!(response.errors()[0].contains("team/"), "{response:?}");
     }
@@ -83,7 +83,7 @@ async fn two_different_lease_ids_are_refused() {
     for (in_path, status) in [("other/lease", 400), (id.as_str(), 204)] {
         let request = format!("POST sys/leases/revoke/{in_path}");
         let body = json!({ "lease_id": id });
-        assert_eq!(lab.ask(0, &request, &lab.root, body).await.code(), status);
+        assert_eq!(lab.call(0, &request, &lab.root, body).await.code(), status);
         assert_eq!(is_valid(&lab, &token).await, status == 400);
     }
 }
@@ -111,8 +111,8 @@ async fn a_prefix_covers_tokens_without_a_ttl() {
             let lab = Lab::new(1).await;
             let revoked = token(&lab, "", "r", json!({})).await;
             let other = token(&lab, "", "r2", json!({})).await;
-            let child = lab.ask(0, "POST auth/token/create/r2", &revoked, json!({}));
-            let child = token_in(&child.await.json());
+            let child = lab.call(0, "POST auth/token/create/r2", &revoked, json!({}));
+            let child = issued_token(&child.await.json());
             assert!(is_valid(&lab, &child).await);
             if is_from_older_version {
                 remove_leases(&lab).await;
@@ -147,19 +147,19 @@ async fn revoke_orphan_does_not_revive_the_children_of_an_invalid_token() {
         let lab = Lab::new(1).await;
         let top = lab.token(json!({ "policies": ["all"] })).await;
         let create = async |parent: &str, ttl: &str| {
-            let child = lab.ask(0, "POST auth/token/create", parent, json!({ "ttl": ttl }));
-            token_in(&child.await.json())
+            let child = lab.call(0, "POST auth/token/create", parent, json!({ "ttl": ttl }));
+            issued_token(&child.await.json())
         };
         let middle = create(&top, "1m").await;
         let bottom = create(&middle, "1h").await;
         if expires {
-            lab.cluster.pass(60);
+            lab.cluster.advance_secs(60);
         } else {
             lab.set("auth/token/revoke", json!({ "token": top })).await;
         }
         assert!(!is_valid(&lab, &bottom).await);
         let body = json!({ "token": middle });
-        let response = lab.ask(0, "POST auth/token/revoke-orphan", &lab.root, body);
+        let response = lab.call(0, "POST auth/token/revoke-orphan", &lab.root, body);
         assert_eq!(response.await.errors(), ["token to revoke not found"]);
         assert!(!is_valid(&lab, &bottom).await);
     }

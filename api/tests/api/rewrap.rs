@@ -1,5 +1,4 @@
-//! What old keys protect is encrypted anew while everybody goes on: nothing is lost, nothing is
-//! left.
+//! A rewrap re-encrypts all values under old keys, and loses no concurrent write.
 
 use std::{
     sync::atomic::Ordering,
@@ -38,17 +37,13 @@ async fn step(lab: &Lab, node: usize) -> Result<bool, StorageError> {
 }
 
 async fn read(lab: &Lab, path: &str) -> Value {
-    let answer = lab
-        .ask(0, &format!("GET {path}"), &lab.root, Value::Null)
-        .await;
-    answer.json()["data"]["v"].clone()
+    let response = lab.as_root(0, &format!("GET {path}")).await;
+    response.json()["data"]["v"].clone()
 }
 
 async fn status(lab: &Lab) -> Value {
-    let answer = lab
-        .ask(0, "GET sys/sealwrap/rewrap", &lab.root, Value::Null)
-        .await;
-    answer.json()["data"].clone()
+    let response = lab.as_root(0, "GET sys/sealwrap/rewrap").await;
+    response.json()["data"].clone()
 }
 
 /// Terms and versions that stored values name.
@@ -72,7 +67,7 @@ fn named(lab: &Lab) -> (Vec<u8>, Vec<u8>) {
 }
 
 #[tokio::test]
-async fn everything_is_encrypted_anew_in_the_same_layers() {
+async fn everything_is_reencrypted_in_the_same_layers() {
     let lab = filled(1).await;
     assert_eq!(step(&lab, 0).await, Ok(false), "there is one key only");
     assert_eq!(status(&lab).await["fully_wrapped"], true);
@@ -112,12 +107,8 @@ async fn everything_is_encrypted_anew_in_the_same_layers() {
     assert_eq!(shown["seal_keys"][1]["values"], VALUES + 1);
     assert_eq!(shown["barrier_keys"][2]["active"], true);
 
-    // Once more, because somebody wants to be sure.
-    let begin = async || {
-        lab.ask(0, "POST sys/sealwrap/rewrap", &lab.root, Value::Null)
-            .await
-            .code()
-    };
+    // An operator requests another rewrap.
+    let begin = async || lab.as_root(0, "POST sys/sealwrap/rewrap").await.code();
     assert_eq!((begin().await, begin().await), (204, 200));
     while step(&lab, 0).await.unwrap() {}
     assert_eq!(status(&lab).await["entries"]["succeeded"], 0);
@@ -148,18 +139,18 @@ async fn a_step_that_a_rotation_overtakes_writes_nothing_under_the_key_before() 
 async fn nothing_new_is_stored_under_an_older_seal_key() {
     let lab = filled(1).await;
     lab.cluster.new_keys(2, 2);
-    // As while a restore looks at an old snapshot.
+    // As while a restore checks an old snapshot.
     lab.cluster.seal_key.store(1, Ordering::SeqCst);
-    let answer = lab
-        .ask(0, "PUT wrapped/0", &lab.root, json!({ "v": "new" }))
+    let response = lab
+        .call(0, "PUT wrapped/0", &lab.root, json!({ "v": "new" }))
         .await;
-    assert_eq!(answer.code(), 503);
+    assert_eq!(response.code(), 503);
     while step(&lab, 0).await == Ok(true) {}
     assert_eq!(status(&lab).await["fully_wrapped"], false);
 }
 
 #[tokio::test]
-async fn another_leader_goes_on_where_the_last_one_was() {
+async fn another_leader_continues_where_the_last_one_was() {
     let lab = filled(2).await;
     lab.cluster.new_keys(2, 2);
     assert_eq!(step(&lab, 0).await, Ok(true));
@@ -201,7 +192,7 @@ async fn nobodys_write_is_lost() {
                 lab.set(&format!("kv/{at}"), json!({ "v": format!("{round}") }))
                     .await;
             }
-            lab.cluster.go_on.notify_one();
+            lab.cluster.resume_commit.notify_one();
         };
         let (stepped, ()) = tokio::join!(step(&lab, 0), write);
         stepped.unwrap();
@@ -214,7 +205,7 @@ async fn nobodys_write_is_lost() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_read_is_told_and_stays() {
+async fn what_cannot_be_read_is_reported_and_stays() {
     let lab = filled(1).await;
     let damaged = b"a/damaged/entry".to_vec();
     let value = bytes::Bytes::from_static(b"B\x01 no ciphertext");
@@ -229,7 +220,7 @@ async fn what_cannot_be_read_is_told_and_stays() {
     put();
     lab.cluster.new_keys(2, 2);
     // Without the HSM it waits, and nothing is taken for damaged.
-    lab.cluster.hsm_away.store(true, Ordering::SeqCst);
+    lab.cluster.hsm_unavailable.store(true, Ordering::SeqCst);
     let mut outcome = step(&lab, 0).await;
     while outcome == Ok(true) {
         outcome = step(&lab, 0).await;
@@ -238,7 +229,7 @@ async fn what_cannot_be_read_is_told_and_stays() {
         matches!(outcome, Err(StorageError::Barrier(_))),
         "{outcome:?}"
     );
-    lab.cluster.hsm_away.store(false, Ordering::SeqCst);
+    lab.cluster.hsm_unavailable.store(false, Ordering::SeqCst);
     while step(&lab, 0).await.unwrap() {}
     let shown = status(&lab).await;
     assert_eq!(shown["entries"]["failed"], 1);
@@ -272,9 +263,7 @@ async fn stored_values_follow_the_seal_wrap_of_their_mount() {
         for (mount, at) in (0..VALUES).flat_map(|at| [("kv", at), ("wrapped", at)]) {
             assert_eq!(read(&lab, &format!("{mount}/{at}")).await, at);
         }
-        let shown = lab
-            .ask(0, "GET sys/mounts/kv", &lab.root, Value::Null)
-            .await;
+        let shown = lab.as_root(0, "GET sys/mounts/kv").await;
         (wrapped(), shown.json()["data"]["seal_wrap_state"].take())
     };
     lab.set("sys/mounts/kv/tune", json!({ "seal_wrap": true }))
@@ -285,8 +274,8 @@ async fn stored_values_follow_the_seal_wrap_of_their_mount() {
     let (tune, off) = ("sys/mounts/wrapped/tune", json!({ "seal_wrap": false }));
     let policy = json!({ "policy": r#"path "sys/mounts/*" { capabilities = ["update"] }"# });
     lab.set("sys/policies/acl/tunes", policy).await;
-    let made = lab
-        .ask(
+    let created = lab
+        .call(
             0,
             "POST auth/token/create",
             &lab.root,
@@ -294,9 +283,9 @@ async fn stored_values_follow_the_seal_wrap_of_their_mount() {
         )
         .await
         .json();
-    let token = made["auth"]["client_token"].as_str().unwrap();
+    let token = created["auth"]["client_token"].as_str().unwrap();
     let refused = lab
-        .ask(0, &format!("POST {tune}"), token, off.clone())
+        .call(0, &format!("POST {tune}"), token, off.clone())
         .await;
     assert!(refused.error().contains("sudo"), "{refused:?}");
     lab.set(tune, off).await;
@@ -314,7 +303,7 @@ async fn a_cached_batch_token_stops_working_when_its_key_is_retired() {
     let parameters = json!({ "type": "batch", "policies": "default" });
     let token = lab.token(parameters).await;
     let lookup_status = async || {
-        let response = lab.ask(0, "GET auth/token/lookup-self", &token, Value::Null);
+        let response = lab.call(0, "GET auth/token/lookup-self", &token, Value::Null);
         response.await.code()
     };
 

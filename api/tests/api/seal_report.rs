@@ -8,13 +8,13 @@ use std::{
 use serde_json::{Value, json};
 use strongroom_api::{ports::LocalNode as _, seal_wrap::SealWrapConverter};
 
-use crate::support::lab::{Lab, may};
+use crate::support::lab::{Lab, policy_body};
 
 const GET: &str = "GET sys/sealwrap/report";
 
 async fn page(lab: &Lab, node: usize, query: &str) -> Value {
-    let what = format!("{GET}?{query}");
-    let response = lab.ask(node, &what, &lab.root, Value::Null).await;
+    let request_line = format!("{GET}?{query}");
+    let response = lab.as_root(node, &request_line).await;
     assert_eq!(response.code(), 200, "{response:?}");
     response.json()["data"].take()
 }
@@ -64,7 +64,7 @@ fn tamper(lab: &Lab, part: &str, change: impl Fn(&mut Vec<u8>)) {
 #[tokio::test]
 async fn values_are_counted_without_the_hsm_and_without_their_names() {
     let lab = filled(1, 300).await;
-    lab.cluster.hsm_away.store(true, Ordering::SeqCst);
+    lab.cluster.hsm_unavailable.store(true, Ordering::SeqCst);
     let report = page(&lab, 0, "").await;
     assert_eq!(report["complete"], true);
     assert_eq!(report["findings"], json!([]));
@@ -111,8 +111,8 @@ async fn bad_requests_are_refused() {
     let first = page(&lab, 0, "limit=1").await;
     let cursor = first["next_cursor"].as_str().unwrap();
     let refused = async |query: &str, why: &str| {
-        let what = format!("{GET}?{query}");
-        let response = lab.ask(0, &what, &lab.root, Value::Null).await;
+        let request_line = format!("{GET}?{query}");
+        let response = lab.as_root(0, &request_line).await;
         assert_eq!(response.code(), 400, "{query}");
         assert!(response.error().contains(why), "{response:?}");
     };
@@ -123,7 +123,7 @@ async fn bad_requests_are_refused() {
     lab.cluster.keys_in_use.lock().unwrap().restores += 1;
     refused(&format!("cursor={cursor}"), "restored").await;
 
-    lab.set("sys/policies/acl/reader", may("*", &["read"]))
+    lab.set("sys/policies/acl/reader", policy_body("*", &["read"]))
         .await;
     let reader = lab.token(json!({ "policies": ["reader"] })).await;
     assert_eq!(lab.codes(GET, &reader).await, [403]);

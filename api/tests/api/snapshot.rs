@@ -1,8 +1,8 @@
-//! Snapshots over HTTP: who gives them, who restores them, what is bounded and what is not.
+//! Saving and restoring snapshots over HTTP: placement, authorization and size limits.
 
 use std::sync::atomic::Ordering;
 
-use crate::support::{Cluster, request};
+use crate::support::Cluster;
 
 const SAVE: &str = "sys/storage/raft/snapshot";
 const FORCE: &str = "sys/storage/raft/snapshot-force";
@@ -11,10 +11,10 @@ const FORCE: &str = "sys/storage/raft/snapshot-force";
 async fn every_node_gives_a_snapshot_of_its_own_state() {
     let (_cluster, nodes, token) = Cluster::start(3).await;
     for (id, node) in nodes.iter().enumerate() {
-        let answer = node.send(request("GET", SAVE, &token, "")).await;
-        assert_eq!(answer.code(), 200);
-        assert_eq!(answer.headers["content-type"], "application/gzip");
-        assert_eq!(answer.body, format!("the state of node {id}"));
+        let response = node.call("GET", SAVE, &token, "").await;
+        assert_eq!(response.code(), 200);
+        assert_eq!(response.headers["content-type"], "application/gzip");
+        assert_eq!(response.body, format!("the state of node {id}"));
     }
 }
 
@@ -24,8 +24,8 @@ async fn a_restore_through_any_node_is_the_leaders_and_of_any_size() {
     // Far more than a request's body may be.
     let file = "x".repeat(1 << 20);
     for (node, method, path) in [(0, "POST", SAVE), (2, "PUT", SAVE), (1, "POST", FORCE)] {
-        let answer = nodes[node].send(request(method, path, &token, &file)).await;
-        assert_eq!(answer.code(), 204, "{answer:?}");
+        let response = nodes[node].call(method, path, &token, &file).await;
+        assert_eq!(response.code(), 204, "{response:?}");
     }
     assert_eq!(*cluster.restored.lock().unwrap(), vec![(0, 1 << 20); 3]);
 }
@@ -37,7 +37,7 @@ async fn a_request_for_a_pause_never_becomes_an_ordinary_restore() {
     for suffix in ["-paused", "-force-paused", "?paused=true"] {
         for node in &nodes {
             let path = format!("{SAVE}{suffix}");
-            let response = node.send(request("POST", &path, &token, "file")).await;
+            let response = node.call("POST", &path, &token, "file").await;
             assert_eq!(response.code(), 400, "{path}");
             assert!(response.error().contains("paused"), "{response:?}");
         }
@@ -50,15 +50,15 @@ async fn nothing_is_given_or_taken_without_a_root_token() {
     let (cluster, nodes, _token) = Cluster::start(2).await;
     for node in &nodes {
         for (method, path) in [("GET", SAVE), ("POST", SAVE), ("POST", FORCE)] {
-            let answer = node.send(request(method, path, "hvs.wrong", "file")).await;
-            assert_eq!(answer.code(), 403, "{method} {path}");
+            let response = node.call(method, path, "hvs.wrong", "file").await;
+            assert_eq!(response.code(), 403, "{method} {path}");
         }
     }
     assert!(cluster.restored.lock().unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn refusals_have_their_own_answers() {
+async fn refusals_have_their_own_responses() {
     let (cluster, nodes, token) = Cluster::start(2).await;
     for (method, path, file, code, text) in [
         ("POST", SAVE, "", 400, "it is empty"),
@@ -86,19 +86,19 @@ async fn refusals_have_their_own_answers() {
         ),
     ] {
         for node in &nodes {
-            let answer = node.send(request(method, path, &token, file)).await;
-            assert_eq!(answer.code(), code, "{method} {path}");
+            let response = node.call(method, path, &token, file).await;
+            assert_eq!(response.code(), code, "{method} {path}");
             if !text.is_empty() {
-                assert_eq!(answer.error(), text);
+                assert_eq!(response.error(), text);
             }
         }
     }
     cluster.set_leader(None);
-    cluster.set_impatient(true);
+    cluster.set_short_timeout(true);
     for node in &nodes {
-        let answer = node.send(request("POST", SAVE, &token, "file")).await;
-        assert_eq!(answer.code(), 503);
-        assert_eq!(answer.headers["retry-after"], "1");
+        let response = node.call("POST", SAVE, &token, "file").await;
+        assert_eq!(response.code(), 503);
+        assert_eq!(response.headers["retry-after"], "1");
     }
 }
 
@@ -107,16 +107,16 @@ async fn a_sealed_node_has_nothing_to_give_and_an_uninitialized_one_takes_a_snap
     let (cluster, nodes, token) = Cluster::start(1).await;
     nodes[0].sealed.store(true, Ordering::SeqCst);
     for method in ["GET", "POST"] {
-        let answer = nodes[0].send(request(method, SAVE, &token, "file")).await;
+        let response = nodes[0].call(method, SAVE, &token, "file").await;
         assert_eq!(
-            (answer.code(), answer.error()),
+            (response.code(), response.error()),
             (503, "Vault is sealed".to_owned())
         );
     }
     nodes[0].initialized.store(false, Ordering::SeqCst);
-    let answer = nodes[0].send(request("POST", SAVE, "", "file")).await;
-    assert_eq!(answer.code(), 204);
+    let response = nodes[0].call("POST", SAVE, "", "file").await;
+    assert_eq!(response.code(), 204);
     assert_eq!(*cluster.restored.lock().unwrap(), [(0, 4)]);
-    let answer = nodes[0].send(request("GET", SAVE, "", "")).await;
-    assert_eq!(answer.code(), 503);
+    let response = nodes[0].call("GET", SAVE, "", "").await;
+    assert_eq!(response.code(), 503);
 }

@@ -11,20 +11,14 @@ use strongroom_api::{
     seal_wrap::{SealWrapConverter, direct_wrap_blocker},
 };
 
-use crate::support::{Answer, Fault, lab::Lab, repeated, request};
+use crate::support::{Fault, TestResponse, lab::Lab, repeated, request};
 
 const UNWRAP: &str = "POST sys/wrapping/unwrap";
-
-fn raise(lab: &Lab, level: u32) {
-    for node in &lab.nodes {
-        node.core().unwrap().storage().raise_feature_level(level);
-    }
-}
 
 /// `d/a` is `{"v":1}`, in a mount with this mode.
 async fn lab(level: u32, mode: &str) -> Lab {
     let lab = Lab::new(2).await;
-    raise(&lab, level);
+    lab.raise_level(level);
     let mount = json!({ "type": "kv", "seal_wrap": true, "seal_wrap_mode": mode });
     lab.set("sys/mounts/d", mount).await;
     lab.set("d/a", json!({ "v": 1 })).await;
@@ -32,12 +26,14 @@ async fn lab(level: u32, mode: &str) -> Lab {
 }
 
 async fn wrap(lab: &Lab, path: &str) -> String {
-    let what = format!("GET {path}");
-    lab.wrapped(0, &what, &lab.root).await.unwrap()
+    let request_line = format!("GET {path}");
+    lab.wrapped(0, &request_line, &lab.root).await.unwrap()
 }
 
-fn set_hsm_away(lab: &Lab, is_away: bool) {
-    lab.cluster.hsm_away.store(is_away, Ordering::SeqCst);
+fn set_hsm_unavailable(lab: &Lab, is_unavailable: bool) {
+    lab.cluster
+        .hsm_unavailable
+        .store(is_unavailable, Ordering::SeqCst);
 }
 
 /// The first byte of each stored wrapped response: `B`arrier, `W`rapped in an envelope, or
@@ -55,11 +51,11 @@ async fn convert(lab: &Lab, converter: &mut SealWrapConverter) {
 }
 
 async fn report(lab: &Lab) -> Value {
-    let report = lab.ask(0, "GET sys/sealwrap/report", &lab.root, Value::Null);
+    let report = lab.as_root(0, "GET sys/sealwrap/report");
     report.await.json()["data"].take()
 }
 
-async fn post_once(lab: &Lab, node: usize, path: &str, token: &str, body: &str) -> Answer {
+async fn post_once(lab: &Lab, node: usize, path: &str, token: &str, body: &str) -> TestResponse {
     let request = repeated(request("POST", path, token, body), 7);
     lab.nodes[node].send(request).await
 }
@@ -74,7 +70,7 @@ async fn a_wrapped_response_keeps_its_layer_through_a_rewrap() {
         let again = again.await;
         assert_eq!(forms(&lab), form);
         let token = again["wrap_info"]["token"].as_str().unwrap();
-        let unwrapped = lab.ask(1, UNWRAP, token, Value::Null).await;
+        let unwrapped = lab.call(1, UNWRAP, token, Value::Null).await;
         assert_eq!(unwrapped.json()["data"]["v"], 1);
     }
 }
@@ -82,18 +78,21 @@ async fn a_wrapped_response_keeps_its_layer_through_a_rewrap() {
 #[tokio::test]
 async fn without_the_hsm_an_uncached_secret_is_not_unwrapped_and_its_token_stays_valid() {
     for (level, form) in [(2, "B"), (3, "D")] {
-        for what in [UNWRAP, "GET cubbyhole/response"] {
+        for request_line in [UNWRAP, "GET cubbyhole/response"] {
             let lab = lab(level, "direct-uncached").await;
             let token = wrap(&lab, "d/a").await;
             assert_eq!(forms(&lab), form);
-            set_hsm_away(&lab, true);
-            let refused = lab.ask(0, what, &token, Value::Null).await;
-            assert_eq!(refused.code(), 503, "{level} {what}: {refused:?}");
+            set_hsm_unavailable(&lab, true);
+            let refused = lab.call(0, request_line, &token, Value::Null).await;
+            assert_eq!(refused.code(), 503, "{level} {request_line}: {refused:?}");
             let lookup = json!({ "token": token });
-            let lookup = lab.ask(0, "POST sys/wrapping/lookup", "", lookup).await;
+            let lookup = lab.call(0, "POST sys/wrapping/lookup", "", lookup).await;
             assert_eq!(lookup.code(), 200);
-            set_hsm_away(&lab, false);
-            assert_eq!(lab.ask(0, what, &token, Value::Null).await.code(), 200);
+            set_hsm_unavailable(&lab, false);
+            assert_eq!(
+                lab.call(0, request_line, &token, Value::Null).await.code(),
+                200
+            );
         }
     }
 }
@@ -102,9 +101,12 @@ async fn without_the_hsm_an_uncached_secret_is_not_unwrapped_and_its_token_stays
 async fn a_mount_without_seal_wrap_needs_no_hsm() {
     let lab = lab(3, "direct-uncached").await;
     let token = lab.token(json!({ "policies": ["kv"] })).await;
-    set_hsm_away(&lab, true);
+    set_hsm_unavailable(&lab, true);
     let wrapping = lab.wrapped(0, "GET kv/a", &token).await.unwrap();
-    assert_eq!(lab.ask(0, UNWRAP, &wrapping, Value::Null).await.code(), 200);
+    assert_eq!(
+        lab.call(0, UNWRAP, &wrapping, Value::Null).await.code(),
+        200
+    );
 }
 
 #[tokio::test]
@@ -112,16 +114,16 @@ async fn a_replay_needs_the_layer_of_its_mount() {
     let generate = r#"{"generate":true,"issuer":"a","account_name":"b"}"#;
     for (level, mode) in [(1, ""), (2, "direct"), (3, "direct-uncached")] {
         let lab = Lab::new(2).await;
-        raise(&lab, level);
+        lab.raise_level(level);
         let mount = json!({ "type": "totp", "seal_wrap_mode": mode });
         lab.set("sys/mounts/totp", mount).await;
         let token = lab.token(json!({ "policies": ["all"] })).await;
         let send = async |node| post_once(&lab, node, "totp/keys/k", &token, generate).await;
         let first = send(0).await.json();
         assert!(first["data"]["url"].is_string(), "{first}");
-        set_hsm_away(&lab, true);
+        set_hsm_unavailable(&lab, true);
         assert_eq!(send(0).await.code(), 503, "{mode}");
-        set_hsm_away(&lab, false);
+        set_hsm_unavailable(&lab, false);
         for node in [0, 1] {
             assert_eq!(send(node).await.json(), first);
         }
@@ -133,10 +135,10 @@ async fn a_new_root_token_is_not_stored_under_the_barrier_alone() {
     let lab = lab(3, "envelope").await;
     let create = "auth/token/create";
     assert_eq!(post_once(&lab, 0, create, &lab.root, "").await.code(), 200);
-    let what = format!("POST {create}");
-    lab.wrapped(0, &what, &lab.root).await.unwrap();
+    let request_line = format!("POST {create}");
+    lab.wrapped(0, &request_line, &lab.root).await.unwrap();
     assert_eq!(forms(&lab), "W");
-    set_hsm_away(&lab, true);
+    set_hsm_unavailable(&lab, true);
     assert_eq!(post_once(&lab, 0, create, &lab.root, "").await.code(), 503);
 }
 
@@ -146,7 +148,7 @@ async fn the_retry_of_an_unwrap_gets_its_response_from_the_hsm() {
     let token = wrap(&lab, "d/a").await;
     let before = lab.cluster.unwraps.load(Ordering::SeqCst);
     lab.cluster.fail_next_commits(&[Fault::AppliedButUnknown]);
-    let unwrapped = lab.ask(0, UNWRAP, &token, Value::Null).await;
+    let unwrapped = lab.call(0, UNWRAP, &token, Value::Null).await;
     assert_eq!(unwrapped.json()["data"]["v"], 1);
     assert_eq!(lab.cluster.unwraps.load(Ordering::SeqCst), before + 1);
 }
@@ -155,10 +157,10 @@ async fn the_retry_of_an_unwrap_gets_its_response_from_the_hsm() {
 async fn a_response_that_cannot_be_wrapped_is_returned_but_not_stored() {
     let lab = Lab::new(1).await;
     let token = lab.token(json!({ "policies": ["all"] })).await;
-    set_hsm_away(&lab, true);
+    set_hsm_unavailable(&lab, true);
     let create = async || post_once(&lab, 0, "identity/entity", &token, "{}").await;
     assert_eq!(create().await.code(), 200);
-    set_hsm_away(&lab, false);
+    set_hsm_unavailable(&lab, false);
     let applied = lab.cluster.applied();
     assert!(create().await.status.is_server_error());
     assert_eq!(lab.cluster.applied(), applied);
@@ -185,7 +187,7 @@ async fn earlier_wrapped_responses_are_reported_and_then_converted() {
     });
     assert_eq!(report(&lab).await["findings"], json!([finding]));
 
-    raise(&lab, 3);
+    lab.raise_level(3);
     convert(&lab, &mut converter).await;
     let report = report(&lab).await;
     assert_eq!(report["findings"], json!([]));
@@ -198,7 +200,7 @@ async fn earlier_wrapped_responses_are_reported_and_then_converted() {
         .await;
     convert(&lab, &mut converter).await;
     assert_eq!(forms(&lab), "W");
-    let unwrapped = lab.ask(0, UNWRAP, &token, Value::Null).await;
+    let unwrapped = lab.call(0, UNWRAP, &token, Value::Null).await;
     assert_eq!(unwrapped.json()["data"]["v"], 1);
 }
 

@@ -10,8 +10,8 @@ use strongroom_api::{
 };
 
 use crate::support::{
-    Answer,
-    lab::{Lab, may, token_in},
+    TestResponse,
+    lab::{Lab, issued_token, policy_body},
 };
 
 const READ: &str = "GET kv/a";
@@ -19,7 +19,7 @@ const READ: &str = "GET kv/a";
 /// A cluster with the policy `creator`, which may create tokens and has no `sudo`.
 async fn lab() -> Lab {
     let lab = Lab::new(1).await;
-    let creator = may("auth/token/create*", &["update"]);
+    let creator = policy_body("auth/token/create*", &["update"]);
     lab.set("sys/policies/acl/creator", creator).await;
     lab
 }
@@ -28,9 +28,9 @@ async fn creator(lab: &Lab) -> String {
     lab.token(json!({ "policies": ["creator", "kv"] })).await
 }
 
-async fn post(lab: &Lab, path: &str, token: &str, body: Value) -> Answer {
+async fn post(lab: &Lab, path: &str, token: &str, body: Value) -> TestResponse {
     let request = format!("POST auth/token/{path}");
-    lab.ask(0, &request, token, body).await
+    lab.call(0, &request, token, body).await
 }
 
 async fn lookup(lab: &Lab, token: &str) -> Value {
@@ -65,16 +65,16 @@ async fn only_the_role_decides_whether_its_tokens_are_orphans() {
     lab.set("auth/token/roles/r", json!({ "orphan": false }))
         .await;
     let login = lab.log_in(0).await.json();
-    let parent = token_in(&login);
+    let parent = issued_token(&login);
     let child = post(&lab, "create/r", &parent, json!({ "no_parent": true })).await;
     let child = child.json();
     assert_eq!(child["auth"]["orphan"], false);
     assert_eq!(child["auth"]["entity_id"], login["auth"]["entity_id"]);
     assert!(child["warnings"][0].as_str().unwrap().contains("no_parent"));
-    assert_eq!(lab.codes(READ, &token_in(&child)).await, [200]);
+    assert_eq!(lab.codes(READ, &issued_token(&child)).await, [200]);
     lab.set("auth/token/revoke", json!({ "token": parent }))
         .await;
-    assert_eq!(lab.codes(READ, &token_in(&child)).await, [403]);
+    assert_eq!(lab.codes(READ, &issued_token(&child)).await, [403]);
 }
 
 #[tokio::test]
@@ -84,7 +84,7 @@ async fn a_child_inherits_bound_cidrs() {
     lab.role(json!({ "token_policies": "all", "token_bound_cidrs": "127.0.0.1/32" }))
         .await;
     lab.set("auth/token/roles/r", json!({})).await;
-    let parent = token_in(&lab.log_in(0).await.json());
+    let parent = issued_token(&lab.log_in(0).await.json());
     let bound = json!(["127.0.0.1"]);
     for (path, body, expected) in [
         ("auth/token/create", json!({}), &bound),
@@ -94,8 +94,8 @@ async fn a_child_inherits_bound_cidrs() {
         ("auth/token/create-orphan", json!({}), &Value::Null),
         ("auth/token/create/r", json!({}), &Value::Null),
     ] {
-        let child = lab.ask(0, &format!("POST {path}"), &parent, body).await;
-        let child = lookup(&lab, &token_in(&child.json())).await;
+        let child = lab.call(0, &format!("POST {path}"), &parent, body).await;
+        let child = lookup(&lab, &issued_token(&child.json())).await;
         assert_eq!(child["bound_cidrs"], *expected, "{path}");
     }
 }
@@ -147,7 +147,7 @@ async fn a_stored_role_that_would_now_be_refused_keeps_working() {
     store_role(&lab, &role).await;
     lab.set("auth/token/roles/r", role.clone()).await;
     let body = json!({ "policies": ["kv"] });
-    let token = token_in(&lab.set("auth/token/create/r", body).await);
+    let token = issued_token(&lab.set("auth/token/create/r", body).await);
     assert_eq!(lookup(&lab, &token).await["path"], "auth/token/create/r/v1");
     assert_eq!(post(&lab, "roles/new", &lab.root, role).await.code(), 400);
 }
@@ -219,7 +219,7 @@ async fn renewal_follows_a_tightened_role() {
         let lab = lab().await;
         lab.set("auth/token/roles/r", before).await;
         let body = json!({ "policies": ["kv"], "ttl": 30 });
-        let token = token_in(&lab.set("auth/token/create/r", body).await);
+        let token = issued_token(&lab.set("auth/token/create/r", body).await);
         lab.set("auth/token/roles/r", after.clone()).await;
         assert_eq!(renew(&lab, &token).await, ttl, "{after}");
         let is_periodic = after["period"] == 60;
@@ -260,10 +260,10 @@ async fn a_wrapping_token_cannot_rewrap_itself() {
     let lab = lab().await;
     let rewrap = "POST sys/wrapping/rewrap";
     let token = lab.wrapped(0, READ, &lab.root).await.unwrap();
-    assert_eq!(lab.ask(0, rewrap, &token, json!({})).await.code(), 403);
+    assert_eq!(lab.call(0, rewrap, &token, json!({})).await.code(), 403);
     let token = lab.wrapped(0, READ, &lab.root).await.unwrap();
     let body = json!({ "token": token });
-    assert_eq!(lab.ask(0, rewrap, &lab.root, body).await.code(), 200);
+    assert_eq!(lab.call(0, rewrap, &lab.root, body).await.code(), 200);
 }
 
 #[tokio::test]
@@ -278,7 +278,7 @@ async fn unwrapping_obeys_the_conditions_of_the_callers_policy() {
         let body = json!({ "policies": ["p"], "no_default_policy": true });
         let caller = lab.token(body).await;
         let body = json!({ "token": lab.wrapped(0, READ, &lab.root).await.unwrap() });
-        let response = lab.ask(0, &format!("POST {path}"), &caller, body).await;
+        let response = lab.call(0, &format!("POST {path}"), &caller, body).await;
         assert_eq!(response.code(), 403, "{action}: {response:?}");
     }
 }

@@ -1,11 +1,10 @@
-//! What tokens may do and for how long: the same on every node, from the moment at which a change
-//! has been answered.
+//! Capabilities and lifetimes of tokens. A change applies on every node once it is acknowledged.
 
 use serde_json::{Value, json};
 
 use crate::support::{
     Fault,
-    lab::{Lab, may, token_in},
+    lab::{Lab, issued_token, policy_body},
 };
 
 const READ: &str = "GET kv/a";
@@ -13,18 +12,18 @@ const READ: &str = "GET kv/a";
 #[tokio::test]
 async fn who_may_make_tokens_may_not_choose_a_role_in_the_body() {
     let lab = Lab::new(1).await;
-    let maker = may("auth/token/create", &["update"]);
+    let maker = policy_body("auth/token/create", &["update"]);
     lab.set("sys/policies/acl/maker", maker).await;
     let strong = json!({ "allowed_policies": "all" });
     lab.set("auth/token/roles/strong", strong).await;
     let maker = lab.token(json!({ "policies": "maker" })).await;
     for (path, code) in [("create", 200), ("create/strong", 403)] {
-        let what = format!("POST auth/token/{path}");
+        let request_line = format!("POST auth/token/{path}");
         let asked = json!({ "role_name": "strong" });
-        let made = lab.ask(0, &what, &maker, asked).await;
-        assert_eq!(made.code(), code, "{path}: {made:?}");
+        let created = lab.call(0, &request_line, &maker, asked).await;
+        assert_eq!(created.code(), code, "{path}: {created:?}");
         if code == 200 {
-            let policies = &made.json()["auth"]["policies"];
+            let policies = &created.json()["auth"]["policies"];
             assert_eq!(*policies, json!(["default", "maker"]));
         }
     }
@@ -33,24 +32,24 @@ async fn who_may_make_tokens_may_not_choose_a_role_in_the_body() {
 #[tokio::test]
 async fn who_may_change_some_names_may_not_choose_others_by_their_id() {
     let lab = Lab::new(1).await;
-    let some = may("identity/+/name/dev-*", &["create", "update"]);
+    let some = policy_body("identity/+/name/dev-*", &["create", "update"]);
     lab.set("sys/policies/acl/some", some).await;
     let token = lab.token(json!({ "policies": "some" })).await;
     for kind in ["entity", "group"] {
-        let wanted = json!({ "name": "admins", "policies": "all" });
-        let made = lab.set(&format!("identity/{kind}"), wanted).await;
-        let id = &made["data"]["id"];
-        let what = format!("POST identity/{kind}/name/dev-1");
+        let params = json!({ "name": "admins", "policies": "all" });
+        let created = lab.set(&format!("identity/{kind}"), params).await;
+        let id = &created["data"]["id"];
+        let request_line = format!("POST identity/{kind}/name/dev-1");
         let mine = json!({ "id": id, "policies": "kv" });
-        assert_eq!(lab.ask(0, &what, &token, mine).await.code(), 200);
-        let what = format!("GET identity/{kind}/name/admins");
-        let admins = lab.ask(0, &what, &lab.root, Value::Null).await;
+        assert_eq!(lab.call(0, &request_line, &token, mine).await.code(), 200);
+        let request_line = format!("GET identity/{kind}/name/admins");
+        let admins = lab.as_root(0, &request_line).await;
         assert_eq!(admins.json()["data"]["policies"], json!(["all"]), "{kind}");
     }
 }
 
-/// Whatever ends, or changes, a token or something above it is seen by every node that has let it
-/// in a moment ago.
+/// A revocation or change of a token, or of what it depends on, applies on nodes that have cached
+/// it.
 #[tokio::test]
 async fn what_ends_a_token_ends_it_everywhere_at_once() {
     for (end, body) in [
@@ -70,10 +69,10 @@ async fn what_ends_a_token_ends_it_everywhere_at_once() {
             let parent = json!({ "policies": policies, "ttl": "1h" });
             let parent = lab.set("auth/token/create", parent).await;
             let accessor = &parent["auth"]["accessor"];
-            let parent = token_in(&parent);
-            let wanted = json!({ "policies": ["kv", "deny"], "type": kind });
-            let child = lab.ask(0, "POST auth/token/create", &parent, wanted).await;
-            let child = token_in(&child.json());
+            let parent = issued_token(&parent);
+            let params = json!({ "policies": ["kv", "deny"], "type": kind });
+            let child = lab.call(0, "POST auth/token/create", &parent, params).await;
+            let child = issued_token(&child.json());
             assert_eq!(lab.codes(READ, &child).await, [200; 3]);
             for follower in [1, 2] {
                 lab.cluster.fall_behind(follower);
@@ -83,22 +82,22 @@ async fn what_ends_a_token_ends_it_everywhere_at_once() {
                 "child" if kind == "service" => json!({ "token": child }),
                 "child" => continue,
                 "accessor" => json!({ "accessor": accessor }),
-                "policy" => may("kv/b", &["read"]),
-                "deny" => may("kv/*", &["deny"]),
+                "policy" => policy_body("kv/b", &["read"]),
+                "deny" => policy_body("kv/*", &["deny"]),
                 _ => Value::Null,
             };
             match end {
-                "time" => lab.cluster.pass(3600),
+                "time" => lab.cluster.advance_secs(3600),
                 "renewal" => {
                     let short = json!({ "increment": "1m" });
-                    let what = "POST auth/token/renew-self";
-                    let renewed = lab.ask(1, what, &parent, short).await;
+                    let request_line = "POST auth/token/renew-self";
+                    let renewed = lab.call(1, request_line, &parent, short).await;
                     assert_eq!(renewed.code(), 200, "{renewed:?}");
                     assert_eq!(lab.codes(READ, &child).await, [200; 3]);
-                    lab.cluster.pass(60);
+                    lab.cluster.advance_secs(60);
                 }
                 end => {
-                    let ended = lab.ask(1, end, &lab.root, body).await;
+                    let ended = lab.call(1, end, &lab.root, body).await;
                     assert!(ended.status.is_success(), "{end}: {ended:?}");
                 }
             }
@@ -110,11 +109,11 @@ async fn what_ends_a_token_ends_it_everywhere_at_once() {
 }
 
 #[tokio::test]
-async fn tokens_of_who_is_disabled_do_nothing_and_can_be_ended() {
+async fn tokens_of_a_disabled_entity_are_denied_and_can_be_revoked() {
     let lab = Lab::new(2).await;
     lab.role(json!({ "token_policies": "kv" })).await;
     let login = lab.log_in(1).await.json();
-    let token = token_in(&login);
+    let token = issued_token(&login);
     assert_eq!(lab.codes(READ, &token).await, [200; 2]);
     let entity = login["auth"]["entity_id"].as_str().unwrap();
     let entity = format!("identity/entity/id/{entity}");
@@ -125,10 +124,10 @@ async fn tokens_of_who_is_disabled_do_nothing_and_can_be_ended() {
     lab.set("auth/token/revoke-accessor", accessor).await;
     lab.set(&entity, json!({ "disabled": false })).await;
     assert_eq!(lab.codes(READ, &token).await, [403; 2]);
-    // Who is removed is nobody any more.
-    let token = token_in(&lab.log_in(0).await.json());
-    let what = format!("DELETE {entity}");
-    assert_eq!(lab.ask(1, &what, &lab.root, Value::Null).await.code(), 204);
+    // A deleted entity is no longer resolved.
+    let token = issued_token(&lab.log_in(0).await.json());
+    let request_line = format!("DELETE {entity}");
+    assert_eq!(lab.as_root(1, &request_line).await.code(), 204);
     assert_eq!(lab.codes(READ, &token).await, [403; 2]);
 }
 
@@ -144,7 +143,7 @@ async fn a_group_that_an_entity_leaves_by_a_token_role_counts_for_none_of_its_to
     lab.set("auth/jwt/config", config).await;
     let role = json!({ "role_type": "jwt", "user_claim": "sub", "groups_claim": "groups", "bound_audiences": "a" });
     lab.set("auth/jwt/role/r", role).await;
-    let methods = lab.ask(0, "GET sys/auth", &lab.root, Value::Null).await;
+    let methods = lab.as_root(0, "GET sys/auth").await;
     let alias = |name: &str, method: &str, of: &Value| {
         let accessor = &methods.json()["data"][method]["accessor"];
         json!({ "name": name, "mount_accessor": accessor, "canonical_id": of })
@@ -161,14 +160,14 @@ async fn a_group_that_an_entity_leaves_by_a_token_role_counts_for_none_of_its_to
     lab.set("auth/token/roles/r", role).await;
     let id = named["data"]["id"].as_str().unwrap();
     let unnamed = format!("DELETE identity/group-alias/id/{id}");
-    let unnamed = lab.ask(0, &unnamed, &lab.root, Value::Null).await;
+    let unnamed = lab.as_root(0, &unnamed).await;
     assert_eq!(unnamed.code(), 204);
 
     // Members stay until their next login.
-    assert_eq!(lab.codes("GET kv/a", &token_in(&login)).await, [200; 2]);
-    let wanted = json!({ "entity_alias": "other", "policies": "default" });
-    lab.set("auth/token/create/r", wanted).await;
-    assert_eq!(lab.codes("GET kv/a", &token_in(&login)).await, [403; 2]);
+    assert_eq!(lab.codes("GET kv/a", &issued_token(&login)).await, [200; 2]);
+    let params = json!({ "entity_alias": "other", "policies": "default" });
+    lab.set("auth/token/create/r", params).await;
+    assert_eq!(lab.codes("GET kv/a", &issued_token(&login)).await, [403; 2]);
 }
 
 #[tokio::test]
@@ -181,16 +180,16 @@ async fn a_login_that_is_in_flight_does_not_outlive_its_method() {
             .fail_next_commits(&[Fault::Held, Fault::None, Fault::Held]);
         let login = async {
             let login = lab.log_in(node).await;
-            lab.cluster.go_on.notify_one();
+            lab.cluster.resume_commit.notify_one();
             login
         };
         let disable = async {
             lab.cluster.held.notified().await;
             let held = async {
                 lab.cluster.held.notified().await;
-                lab.cluster.go_on.notify_one();
+                lab.cluster.resume_commit.notify_one();
             };
-            let disabled = lab.ask(0, "DELETE sys/auth/approle", &lab.root, Value::Null);
+            let disabled = lab.as_root(0, "DELETE sys/auth/approle");
             let (disabled, ()) = tokio::join!(disabled, held);
             assert_eq!(disabled.code(), 204);
         };
@@ -200,11 +199,11 @@ async fn a_login_that_is_in_flight_does_not_outlive_its_method() {
     }
 }
 
-/// What is asked for when it ends with the token is answered as if it did not.
+/// The request that takes the token's last use gets its usual response.
 #[tokio::test]
 async fn a_token_for_some_uses_is_good_for_so_many_requests_of_any_kind() {
     for node in [0, 1] {
-        for (what, body, code) in [
+        for (request_line, body, code) in [
             (READ, Value::Null, 200),
             ("GET kv/none", Value::Null, 404),
             ("GET nowhere/a", Value::Null, 404),
@@ -225,17 +224,25 @@ async fn a_token_for_some_uses_is_good_for_so_many_requests_of_any_kind() {
             ("GET secret/denied", Value::Null, 403),
         ] {
             let lab = Lab::new(2).await;
-            let deny = may("secret/*", &["deny"]);
+            let deny = policy_body("secret/*", &["deny"]);
             lab.set("sys/policies/acl/deny", deny).await;
-            let wanted = json!({ "policies": ["all", "deny"], "num_uses": 1, "ttl": "1h" });
-            let token = lab.token(wanted).await;
+            let params = json!({ "policies": ["all", "deny"], "num_uses": 1, "ttl": "1h" });
+            let token = lab.token(params).await;
             let mut body = body.clone();
             if body["token"] == "wrapping" {
                 body["token"] = lab.wrapped(0, READ, &lab.root).await.unwrap().into();
             }
-            let answer = lab.ask(node, what, &token, body).await;
-            assert_eq!(answer.code(), code, "{what} at {node}: {answer:?}");
-            assert_eq!(lab.codes(READ, &token).await, [403; 2], "{what} at {node}");
+            let response = lab.call(node, request_line, &token, body).await;
+            assert_eq!(
+                response.code(),
+                code,
+                "{request_line} at {node}: {response:?}"
+            );
+            assert_eq!(
+                lab.codes(READ, &token).await,
+                [403; 2],
+                "{request_line} at {node}"
+            );
         }
     }
 }
@@ -243,15 +250,15 @@ async fn a_token_for_some_uses_is_good_for_so_many_requests_of_any_kind() {
 #[tokio::test]
 async fn a_renewal_neither_gives_nor_takes_uses() {
     let lab = Lab::new(2).await;
-    let wanted = json!({ "policies": "all", "num_uses": 4, "ttl": "1m" });
-    let token = lab.token(wanted).await;
+    let params = json!({ "policies": "all", "num_uses": 4, "ttl": "1m" });
+    let token = lab.token(params).await;
     let longer = json!({ "increment": "1h" });
     for node in [0, 1] {
-        let what = "POST auth/token/renew-self";
-        let renewed = lab.ask(node, what, &token, longer.clone()).await;
+        let request_line = "POST auth/token/renew-self";
+        let renewed = lab.call(node, request_line, &token, longer.clone()).await;
         assert_eq!(renewed.code(), 200, "{renewed:?}");
     }
-    lab.cluster.pass(100);
+    lab.cluster.advance_secs(100);
     let codes = [lab.codes(READ, &token).await, lab.codes(READ, &token).await];
     assert_eq!(codes, [[200; 2], [403; 2]]);
 }
@@ -261,11 +268,11 @@ async fn batch_tokens_have_no_uses_to_count() {
     let lab = Lab::new(1).await;
     let few = json!({ "token_num_uses": 3, "orphan": true });
     lab.set("auth/token/roles/few", few).await;
-    let wanted = json!({ "type": "batch", "policies": "kv" });
-    let made = lab
-        .ask(0, "POST auth/token/create/few", &lab.root, wanted)
+    let params = json!({ "type": "batch", "policies": "kv" });
+    let created = lab
+        .call(0, "POST auth/token/create/few", &lab.root, params)
         .await;
-    assert_eq!(made.code(), 400, "{made:?}");
+    assert_eq!(created.code(), 400, "{created:?}");
 }
 
 #[tokio::test]
@@ -277,10 +284,10 @@ async fn what_tokens_cannot_be() {
         json!({ "type": "batch", "policies": "response-wrapping" }),
         json!({ "type": "batch", "policies": "kv", "meta": { "a": long } }),
     ] {
-        let made = lab
-            .ask(0, "POST auth/token/create", &lab.root, wanted)
+        let created = lab
+            .call(0, "POST auth/token/create", &lab.root, wanted)
             .await;
-        assert_eq!(made.code(), 400, "{made:?}");
+        assert_eq!(created.code(), 400, "{created:?}");
     }
     lab.role(json!({ "token_policies": "response-wrapping" }))
         .await;
@@ -292,25 +299,25 @@ async fn what_tokens_cannot_be() {
             lab.set("auth/token/revoke", json!({ "token": "mine" }))
                 .await;
         }
-        // What it leaves belongs to nobody else.
-        let again = lab.ask(0, "POST auth/token/create", &lab.root, mine.clone());
+        // No other token inherits its data.
+        let again = lab.call(0, "POST auth/token/create", &lab.root, mine.clone());
         assert_eq!(again.await.code(), 400);
     }
     lab.sweep().await;
     assert_eq!(lab.token(mine).await, "mine");
 }
 
-/// Nothing of a body is read for whoever shows what was a token once.
+/// The body of a request with a token that is no longer valid is not read.
 #[tokio::test]
 async fn a_batch_token_counts_as_unauthenticated_when_its_time_is_over() {
     let lab = Lab::new(1).await;
-    let wanted = json!({ "policies": "kv", "type": "batch", "ttl": "1m" });
-    let token = lab.token(wanted).await;
+    let params = json!({ "policies": "kv", "type": "batch", "ttl": "1m" });
+    let token = lab.token(params).await;
     let large = || json!({ "v": "x".repeat(70_000) });
     for (passes, code) in [(0, 413), (60, 403)] {
-        lab.cluster.pass(passes);
-        let answer = lab.ask(0, "PUT kv/b", &token, large()).await;
-        assert_eq!(answer.code(), code, "{answer:?}");
+        lab.cluster.advance_secs(passes);
+        let response = lab.call(0, "PUT kv/b", &token, large()).await;
+        assert_eq!(response.code(), code, "{response:?}");
     }
 }
 
@@ -320,16 +327,16 @@ async fn only_living_tokens_leave_traces() {
     let policies = json!({ "policies": "all", "ttl": "1h" });
     let parent = lab.token(policies.clone()).await;
     for kind in ["service", "batch", "service"] {
-        let wanted = json!({ "type": kind, "policies": "all" });
-        let child = lab.ask(1, "POST auth/token/create", &parent, wanted).await;
-        let child = token_in(&child.json());
+        let params = json!({ "type": kind, "policies": "all" });
+        let child = lab.call(1, "POST auth/token/create", &parent, params).await;
+        let child = issued_token(&child.json());
         let secret = json!({ "v": 1 });
-        lab.ask(0, "PUT cubbyhole/a", &child, secret).await;
+        lab.call(0, "PUT cubbyhole/a", &child, secret).await;
     }
     // Each time into another bucket.
     for _ in 0..5 {
-        lab.cluster.pass(60);
-        let renewed = lab.ask(0, "POST auth/token/renew-self", &parent, json!({}));
+        lab.cluster.advance_secs(60);
+        let renewed = lab.call(0, "POST auth/token/renew-self", &parent, json!({}));
         assert_eq!(renewed.await.code(), 200);
     }
     assert_eq!(lab.stored("sys/expiry/").len(), 3);
@@ -347,15 +354,14 @@ async fn only_living_tokens_leave_traces() {
     assert_eq!(secrets.filter(|name| name.ends_with("/a")).count(), 1);
 }
 
-/// One write ends a token and all below it; what it leaves is cleared away in steps, whoever leads
-/// then.
+/// One write revokes a token and its descendants. Any leader then deletes their data in steps.
 #[tokio::test]
 async fn a_revocation_that_is_cut_off_is_finished_by_the_next_leader() {
     let lab = Lab::new(2).await;
     let parent = lab.token(json!({ "policies": "all" })).await;
     let make = async |above: &str| {
-        let made = lab.ask(0, "POST auth/token/create", above, json!({}));
-        token_in(&made.await.json())
+        let created = lab.call(0, "POST auth/token/create", above, json!({}));
+        issued_token(&created.await.json())
     };
     let mut below = Vec::new();
     for _ in 0..120 {
@@ -373,9 +379,9 @@ async fn a_revocation_that_is_cut_off_is_finished_by_the_next_leader() {
     lab.cluster
         .fail_next_commits(&[Fault::None, Fault::None, Fault::NotLeader]);
     let core = strongroom_api::ports::LocalNode::core(&*lab.nodes[0]).unwrap();
-    let mut broom = strongroom_api::ExpirySweeper::default();
-    let cut_off = broom.sweep(&core, lab.cluster.now_ms()).await;
-    assert!(cut_off.is_err());
+    let mut sweeper = strongroom_api::ExpirySweeper::default();
+    let is_partitioned = sweeper.sweep(&core, lab.cluster.now_ms()).await;
+    assert!(is_partitioned.is_err());
     assert!(!lab.stored("sys/token/id/").is_empty());
     lab.cluster.set_leader(Some(1));
     lab.sweep().await;
@@ -385,7 +391,7 @@ async fn a_revocation_that_is_cut_off_is_finished_by_the_next_leader() {
 }
 
 #[tokio::test]
-async fn a_new_leader_goes_on_where_the_last_one_was() {
+async fn a_new_leader_continues_where_the_last_one_was() {
     let lab = Lab::new(2).await;
     for ttl in [10, 100, 1000, 3_000_000] {
         lab.token(json!({ "policies": "kv", "ttl": ttl })).await;
@@ -394,22 +400,22 @@ async fn a_new_leader_goes_on_where_the_last_one_was() {
     lab.sweep().await;
     assert_eq!(living(), 4);
     for (passes, leader, left) in [(50, 0, 3), (100, 1, 2), (1000, 0, 1)] {
-        lab.cluster.pass(passes);
+        lab.cluster.advance_secs(passes);
         lab.cluster.set_leader(Some(leader));
         lab.sweep().await;
         assert_eq!(living(), left);
     }
-    // A clock that was wrong for a while keeps nothing from being cleared away later.
-    lab.cluster.pass(10_000);
+    // A temporarily wrong clock does not prevent later cleanup.
+    lab.cluster.advance_secs(10_000);
     lab.sweep().await;
     let core = strongroom_api::ports::LocalNode::core(&*lab.nodes[0]).unwrap();
     let wrong = lab.cluster.now_ms() + 10_000_000;
-    let mut broom = strongroom_api::ExpirySweeper::default();
-    broom.sweep(&core, wrong).await.unwrap();
-    let wanted = json!({ "policies": "kv", "ttl": 10 });
-    lab.token(wanted).await;
-    lab.cluster.pass(20);
-    broom.sweep(&core, lab.cluster.now_ms()).await.unwrap();
+    let mut sweeper = strongroom_api::ExpirySweeper::default();
+    sweeper.sweep(&core, wrong).await.unwrap();
+    let params = json!({ "policies": "kv", "ttl": 10 });
+    lab.token(params).await;
+    lab.cluster.advance_secs(20);
+    sweeper.sweep(&core, lab.cluster.now_ms()).await.unwrap();
     assert_eq!(living(), 1);
 }
 
@@ -418,10 +424,10 @@ async fn a_new_leader_goes_on_where_the_last_one_was() {
 async fn a_new_leader_does_not_look_at_every_moment_since_the_first() {
     let lab = Lab::new(2).await;
     let core = strongroom_api::ports::LocalNode::core(&*lab.nodes[0]).unwrap();
-    let mut broom = strongroom_api::ExpirySweeper::default();
+    let mut sweeper = strongroom_api::ExpirySweeper::default();
     for _ in 0..100 {
-        broom.sweep(&core, lab.cluster.now_ms()).await.unwrap();
-        lab.cluster.pass(600);
+        sweeper.sweep(&core, lab.cluster.now_ms()).await.unwrap();
+        lab.cluster.advance_secs(600);
     }
     let walks = || lab.cluster.walks.load(std::sync::atomic::Ordering::SeqCst);
     let before = walks();
@@ -436,8 +442,8 @@ async fn a_token_that_is_bound_to_addresses_works_from_no_other() {
         let role = json!({ "token_bound_cidrs": network, "allowed_policies": "kv" });
         lab.set("auth/token/roles/bound", role).await;
         for kind in ["service", "batch"] {
-            let wanted = json!({ "policies": "kv", "type": kind });
-            let token = token_in(&lab.set("auth/token/create/bound", wanted).await);
+            let params = json!({ "policies": "kv", "type": kind });
+            let token = issued_token(&lab.set("auth/token/create/bound", params).await);
             assert_eq!(lab.codes(READ, &token).await, [code; 3], "{network} {kind}");
         }
     }

@@ -10,7 +10,7 @@ use strongroom_api::{
     storage::{Batch, Layer},
 };
 
-use crate::support::lab::{Lab, may, token_in};
+use crate::support::lab::{Lab, issued_token, policy_body};
 
 async fn read(lab: &Lab, path: &str) -> Value {
     let core = lab.nodes[0].core().unwrap();
@@ -62,12 +62,12 @@ fn only_path(lab: &Lab, part: &str) -> String {
 }
 
 async fn status(lab: &Lab, request: &str, body: Value) -> u16 {
-    lab.ask(0, request, &lab.root, body).await.code()
+    lab.call(0, request, &lab.root, body).await.code()
 }
 
 async fn advance(lab: &Lab, seconds: u64) {
-    lab.cluster.pass(seconds);
-    // What expires in one round is revoked in it, or in the next.
+    lab.cluster.advance_secs(seconds);
+    // A lease that expires in one sweep is revoked in that one or the next.
     for _ in 0..2 {
         lab.sweep().await;
     }
@@ -109,7 +109,7 @@ async fn a_token_is_refused_and_others_still_expire() {
 async fn a_token_is_not_renewed_with_unknown_login_data() {
     let lab = Lab::new(1).await;
     lab.role(json!({ "token_ttl": 60 })).await;
-    let token = token_in(&lab.log_in(0).await.json());
+    let token = issued_token(&lab.log_in(0).await.json());
     let edited = Edited::new(&lab, only_path(&lab, "sys/token/id/"), "/internal").await;
     assert_eq!(lab.codes("POST auth/token/renew-self", &token).await, [500]);
     edited.restore(&lab).await;
@@ -122,7 +122,7 @@ async fn a_policy_grants_nothing() {
     let token = lab.token(json!({ "policies": "kv" })).await;
     let edited = Edited::new(&lab, "sys/policy/kv".to_owned(), "").await;
     // Invalidates compiled ACLs, as every policy write through the API does.
-    lab.set("sys/policies/acl/other", may("other", &["read"]))
+    lab.set("sys/policies/acl/other", policy_body("other", &["read"]))
         .await;
     assert_eq!(lab.codes("GET kv/a", &token).await, [500]);
     assert_eq!(lab.codes("GET sys/policy/kv", &lab.root).await, [500]);
@@ -147,7 +147,7 @@ async fn pki() -> Lab {
 /// Issues a certificate and returns its lease ID.
 async fn issue(lab: &Lab, token: &str) -> String {
     let request = json!({ "common_name": "a.example.com" });
-    let response = lab.ask(0, "POST pki/issue/r", token, request).await;
+    let response = lab.call(0, "POST pki/issue/r", token, request).await;
     response.json()["lease_id"].as_str().unwrap().to_owned()
 }
 
@@ -172,7 +172,7 @@ async fn a_lease_is_revoked_once_it_can_be_read_and_others_meanwhile() {
 }
 
 #[tokio::test]
-async fn a_pending_revocation_is_kept_and_its_queue_goes_on() {
+async fn a_pending_revocation_is_kept_and_its_queue_continues() {
     let lab = pki().await;
     let lease = issue(&lab, &lab.root).await;
     // The engine's own data: the lease ends, but the engine does not act on it.

@@ -10,7 +10,7 @@ use strongroom_api::{
     storage::{Batch, Layer},
 };
 
-use crate::support::lab::{Lab, token_in};
+use crate::support::lab::{Lab, issued_token};
 
 /// Fields of a mount entry as a newer version might write them.
 fn newer_entries() -> [(&'static str, Value); 3] {
@@ -64,7 +64,7 @@ async fn requests_get_503_and_the_entry_is_never_changed() {
             ("POST sys/mounts/kv", json!({ "type": "kv" })),
             ("DELETE sys/mounts/kv", Value::Null),
         ] {
-            let response = lab.ask(0, request, &lab.root, body).await;
+            let response = lab.call(0, request, &lab.root, body).await;
             assert_eq!(response.code(), 400, "{field}: {request}: {response:?}");
         }
         lab.sweep().await;
@@ -90,16 +90,18 @@ async fn a_lease_stays_pending_until_its_engine_can_revoke_it() {
     store(&lab, &stored, &newer).await;
 
     let revoke = json!({ "lease_id": issued["lease_id"], "sync": true });
-    let response = lab.ask(0, "PUT sys/leases/revoke", &lab.root, revoke).await;
+    let response = lab
+        .call(0, "PUT sys/leases/revoke", &lab.root, revoke)
+        .await;
     assert!(!response.status.is_success(), "{response:?}");
     lab.sweep().await;
     assert_eq!(lab.stored("sys/debt/").len(), 1);
 
     store(&lab, &stored, &known).await;
-    lab.cluster.pass(700);
+    lab.cluster.advance_secs(700);
     lab.sweep().await;
     assert_eq!(lab.stored("sys/debt/"), [""; 0]);
-    let revoked = lab.ask(0, "LIST pki/certs/revoked", &lab.root, Value::Null);
+    let revoked = lab.as_root(0, "LIST pki/certs/revoked");
     let serial = &issued["data"]["serial_number"];
     assert_eq!(revoked.await.json()["data"]["keys"], json!([serial]));
 }
@@ -108,7 +110,7 @@ async fn a_lease_stays_pending_until_its_engine_can_revoke_it() {
 async fn a_token_of_an_unknown_auth_method_is_not_renewed() {
     let lab = Lab::new(1).await;
     lab.role(json!({ "token_ttl": 60 })).await;
-    let token = token_in(&lab.log_in(0).await.json());
+    let token = issued_token(&lab.log_in(0).await.json());
     let (stored, mut newer) = entry(&lab, "auth/approle/").await;
     newer["type"] = "future".into();
     store(&lab, &stored, &newer).await;

@@ -1,4 +1,4 @@
-//! Replays recorded exchanges with the real server: one JSON file each in `tests/vectors/`.
+//! Replays recorded exchanges with Vault: one JSON file each in `tests/vectors/`.
 //!
 //! A file holds where its answer comes from, the node that is asked (`leader`, `standby`, `sealed`,
 //! `uninitialized`), what is sent before, the request and the answer. `"*"` stands for any value
@@ -18,7 +18,7 @@ use serde_json::Value;
 use crate::support::{Cluster, request};
 
 #[tokio::test]
-async fn answers_are_those_of_the_real_server() {
+async fn responses_match_vault() {
     let folder =
         Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap()).join("../tests/vectors");
     let mut failures = Vec::new();
@@ -43,11 +43,11 @@ async fn replay(vector: &Value) -> Result<(), String> {
     let (_cluster, nodes, token) = Cluster::start(2).await;
     for step in vector["setup"].as_array().unwrap() {
         let (method, path) = (step[0].as_str().unwrap(), step[1].as_str().unwrap());
-        let answer = nodes[0]
-            .send(request(method, path, &token, &step[2].to_string()))
+        let response = nodes[0]
+            .call(method, path, &token, &step[2].to_string())
             .await;
-        if answer.code() != 204 {
-            return Err(format!("setup {method} {path}: {answer:?}"));
+        if response.code() != 204 {
+            return Err(format!("setup {method} {path}: {response:?}"));
         }
     }
     let node = Arc::clone(match vector["node"].as_str().unwrap() {
@@ -81,15 +81,19 @@ async fn replay(vector: &Value) -> Result<(), String> {
         sent.headers_mut()
             .insert(name, value.as_str().unwrap().parse().unwrap());
     }
-    let answer = node.send(sent).await;
+    let response = node.send(sent).await;
     let wanted = &vector["response"];
-    if u64::from(answer.code()) != wanted["status"] {
-        return Err(format!("status {}, body {}", answer.code(), answer.json()));
+    if u64::from(response.code()) != wanted["status"] {
+        return Err(format!(
+            "status {}, body {}",
+            response.code(),
+            response.json()
+        ));
     }
     if method == "HEAD" {
         return Ok(());
     }
-    same(&wanted["body"], &answer.json(), "body")
+    same(&wanted["body"], &response.json(), "body")
 }
 
 /// Where `got` is not what was recorded.

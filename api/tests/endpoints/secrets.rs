@@ -12,7 +12,7 @@ use crate::{
     call::{Call, NUMBER, SECRET, endpoints},
     fixture::Fixture,
     server::{Outcome, Server},
-    support::Answer,
+    support::TestResponse,
 };
 
 /// The share of endpoints whose valid request must succeed, in per cent: one that fails returns no
@@ -102,7 +102,7 @@ fn strings<'v>(value: &'v Value, skipped: &[&str], found: &mut Vec<&'v str>) {
 
 /// Everything in a successful response that could be a secret; of a text with several lines, each
 /// line.
-fn returned(response: &Answer) -> Vec<String> {
+fn returned(response: &TestResponse) -> Vec<String> {
     let raw = || String::from_utf8_lossy(&response.body).into();
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_else(|_| raw());
     let mut found = Vec::new();
@@ -200,7 +200,7 @@ async fn no_secret_reaches_an_audit_record_or_the_log() {
                 .any(|(path, field)| call.path.starts_with(path) && *field == case);
             let leak = leak(&sent, &outcome, is_shown);
             failures.extend(leak.map(|leak| format!("{endpoint}, {case}: {leak}")));
-            let Answer { status, body, .. } = &outcome.response;
+            let TestResponse { status, body, .. } = &outcome.response;
             if case == "valid" && !status.is_success() {
                 unsuccessful.push(format!("{endpoint}: {status} {body:?}"));
             }

@@ -14,7 +14,7 @@ use tempfile::NamedTempFile;
 use crate::{
     call::Call,
     fixture::Fixture,
-    support::{Answer, Cluster, TestNode, here},
+    support::{Cluster, TestNode, TestResponse, local_connection},
 };
 
 /// Sends a request over a connection whose client has shown `certificates`.
@@ -23,12 +23,12 @@ pub(crate) async fn send(
     node: &Arc<TestNode>,
     call: &Call,
     certificates: &Certificates,
-) -> Answer {
+) -> TestResponse {
     let service = Service::client_api(node.port(), cluster.settings());
-    let connection = here().with_certificates(Arc::clone(certificates));
+    let connection = local_connection().with_certificates(Arc::clone(certificates));
     let response = Box::pin(service.handle(call.encode().map(Full::new), &connection)).await;
     let (head, body) = response.into_parts();
-    Answer {
+    TestResponse {
         status: head.status,
         headers: head.headers,
         body: body.collect().await.unwrap().to_bytes(),
@@ -47,7 +47,7 @@ pub(crate) struct Server {
 
 /// A response, and the audit records that were written before it was sent.
 pub(crate) struct Outcome {
-    pub(crate) response: Answer,
+    pub(crate) response: TestResponse,
     pub(crate) records: Vec<Value>,
 }
 

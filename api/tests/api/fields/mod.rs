@@ -1,12 +1,12 @@
-//! A request field that takes something away or restricts it has that effect, or is refused.
+//! A request field that removes or restricts something has that effect, or is refused.
 
 use serde_json::{Value, json};
 
-use crate::support::lab::{Lab, may, token_in};
+use crate::support::lab::{Lab, issued_token, policy_body};
 
 async fn read(lab: &Lab, path: &str) -> Value {
-    let what = format!("GET {path}");
-    lab.ask(0, &what, &lab.root, Value::Null).await.json()["data"].clone()
+    let request_line = format!("GET {path}");
+    lab.as_root(0, &request_line).await.json()["data"].clone()
 }
 
 #[tokio::test]
@@ -78,7 +78,7 @@ async fn an_mfa_enforcement_takes_only_types_of_auth_methods() {
     {
         let body =
             json!({ "mfa_method_ids": method["data"]["method_id"], "auth_method_types": [kind] });
-        let response = lab.ask(0, "POST identity/mfa/login-enforcement/e", &lab.root, body);
+        let response = lab.call(0, "POST identity/mfa/login-enforcement/e", &lab.root, body);
         assert_eq!(response.await.code(), code, "{kind}");
     }
 }
@@ -97,10 +97,13 @@ async fn alias_metadata_reaches_policy_templates() {
         accessor.as_str().unwrap(),
         ".custom_metadata.own}}",
     ];
-    lab.set("sys/policies/acl/not-own", may(&own.concat(), &["deny"]))
-        .await;
+    lab.set(
+        "sys/policies/acl/not-own",
+        policy_body(&own.concat(), &["deny"]),
+    )
+    .await;
     lab.set("kv/b", json!({ "v": 2 })).await;
-    let token = token_in(&lab.log_in(0).await.json());
+    let token = issued_token(&lab.log_in(0).await.json());
     assert_eq!(lab.codes("GET kv/a", &token).await, [403]);
     assert_eq!(lab.codes("GET kv/b", &token).await, [200]);
 }
@@ -112,7 +115,7 @@ async fn an_alias_keeps_its_external_id_from_feature_level_2() {
     let alias =
         json!({ "name": "a", "mount_accessor": accessor, "external_id": "x", "issuer": "i" });
     let early = lab
-        .ask(0, "PUT identity/entity-alias", &lab.root, alias.clone())
+        .call(0, "PUT identity/entity-alias", &lab.root, alias.clone())
         .await;
     assert!(early.error().contains("needs feature level 2"), "{early:?}");
     strongroom_api::ports::LocalNode::core(&*lab.nodes[0])

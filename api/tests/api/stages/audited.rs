@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{Device, with_header};
 use crate::support::{
-    lab::{Lab, may},
+    lab::{Lab, policy_body},
     request,
 };
 
@@ -23,8 +23,8 @@ async fn snapshots_are_audited_on_every_node_whether_allowed_or_not() {
             let denied = lab.token(json!({ "policies": "kv" })).await;
             let mut device = Device::enable(&lab).await;
             for (token, code) in [(&lab.root, code), (&denied, 403)] {
-                let answer = lab.nodes[node].send(request(method, path, token, "file"));
-                assert_eq!(answer.await.code(), code, "{method} {path}");
+                let response = lab.nodes[node].call(method, path, token, "file");
+                assert_eq!(response.await.code(), code, "{method} {path}");
                 let [asked, answered] = device.pair(path);
                 assert_eq!(asked["request"]["operation"], operation);
                 assert_eq!(asked["auth"]["policy_results"]["allowed"], code != 403);
@@ -51,8 +51,8 @@ async fn without_a_working_audit_device_there_are_metrics_but_no_snapshots() {
     std::fs::remove_dir_all(folder).unwrap();
     std::fs::write(folder, "in the way").unwrap();
     for (method, path, _, _) in TRANSFERS {
-        let answer = lab.nodes[0].send(request(method, path, &lab.root, "file"));
-        assert_eq!(answer.await.code(), 500, "{method} {path}");
+        let response = lab.nodes[0].call(method, path, &lab.root, "file");
+        assert_eq!(response.await.code(), 500, "{method} {path}");
     }
     assert!(lab.cluster.restored.lock().unwrap().is_empty());
     assert_eq!(lab.codes("GET sys/metrics", &lab.root).await, [200]);
@@ -86,16 +86,24 @@ async fn snapshots_metrics_and_invalid_tokens_count_against_rate_quotas() {
     // Every node has read the quota.
     lab.codes("GET sys/quotas/config", &lab.root).await;
     let save = format!("GET {SNAPSHOT}");
-    for (what, token, code) in [
+    for (request_line, token, code) in [
         (save.as_str(), lab.root.as_str(), 200),
         ("GET sys/metrics", &lab.root, 200),
         ("GET kv/a", "hvs.invalid", 403),
         ("PUT kv/a", "", 403),
         (&save, "hvs.invalid", 403),
     ] {
-        lab.cluster.pass(2);
-        assert_eq!(lab.codes(what, token).await, [code; 2], "{what}");
-        assert_eq!(lab.codes(what, token).await, [429; 2], "{what}");
+        lab.cluster.advance_secs(2);
+        assert_eq!(
+            lab.codes(request_line, token).await,
+            [code; 2],
+            "{request_line}"
+        );
+        assert_eq!(
+            lab.codes(request_line, token).await,
+            [429; 2],
+            "{request_line}"
+        );
     }
 }
 
@@ -116,14 +124,14 @@ async fn records_say_what_was_decided() {
     let lab = Lab::new(1).await;
     let two = json!({ "type": "kv", "options": { "version": "2" } });
     lab.set("sys/mounts/two", two).await;
-    let no_sudo = may("*", &["create", "read", "update"]);
+    let no_sudo = policy_body("*", &["create", "read", "update"]);
     lab.set("sys/policies/acl/no-sudo", no_sudo).await;
-    lab.set("sys/policies/acl/create", may("*", &["create"]))
+    lab.set("sys/policies/acl/create", policy_body("*", &["create"]))
         .await;
     let no_sudo = lab.token(json!({ "policies": "no-sudo" })).await;
     let create = lab.token(json!({ "policies": "create" })).await;
     let mut device = Device::enable(&lab).await;
-    for (what, token, operation, allowed) in [
+    for (request_line, token, operation, allowed) in [
         ("GET sys/audit", &no_sudo, "read", false),
         ("PUT kv/b", &no_sudo, "create", true),
         ("PUT kv/b", &no_sudo, "update", true),
@@ -134,13 +142,19 @@ async fn records_say_what_was_decided() {
         ("PUT sys/tools/random", &create, "update", false),
         ("GET nowhere/b", &no_sudo, "read", true),
     ] {
-        let answer = lab.ask(0, what, token, json!({ "data": { "v": 1 } })).await;
-        assert_eq!(answer.code() != 403, allowed, "{what}: {answer:?}");
-        for record in device.pair(what.split_once(' ').unwrap().1) {
-            assert_eq!(record["request"]["operation"], operation, "{what}");
+        let response = lab
+            .call(0, request_line, token, json!({ "data": { "v": 1 } }))
+            .await;
+        assert_eq!(
+            response.code() != 403,
+            allowed,
+            "{request_line}: {response:?}"
+        );
+        for record in device.pair(request_line.split_once(' ').unwrap().1) {
+            assert_eq!(record["request"]["operation"], operation, "{request_line}");
             assert_eq!(
                 record["auth"]["policy_results"]["allowed"], allowed,
-                "{what}"
+                "{request_line}"
             );
         }
     }
@@ -153,10 +167,10 @@ async fn requests_without_a_valid_token_are_audited_without_their_bodies() {
     for token in ["hvs.invalid", ""] {
         for path in ["kv/a", "nowhere/a", "sys/mounts/x", SNAPSHOT] {
             let body = json!({ "v": "secret" });
-            let answer = lab.ask(0, &format!("PUT {path}"), token, body).await;
-            assert_eq!(answer.code(), 403);
+            let response = lab.call(0, &format!("PUT {path}"), token, body).await;
+            assert_eq!(response.code(), 403);
             for record in device.pair(path) {
-                assert_eq!(record["error"], crate::support::refusal_of(token));
+                assert_eq!(record["error"], crate::support::token_error_message(token));
                 assert_eq!(record["request"]["data"], Value::Null);
                 assert_eq!(record["auth"]["policy_results"], Value::Null);
                 assert!(!record.to_string().contains("hvs.invalid"));
@@ -182,14 +196,14 @@ async fn invalid_tokens_cannot_fill_the_audit_device() {
     let long = format!("PUT kv/{}", "a".repeat(8000));
     for token in ["hvs.invalid", far].into_iter().cycle().take(1000) {
         let body = json!({ "k".repeat(10_000): 1 });
-        assert_eq!(lab.ask(0, &long, token, body).await.code(), 403);
+        assert_eq!(lab.call(0, &long, token, body).await.code(), 403);
     }
     assert_eq!(device.records(&long[4..1028]).len(), 2 * 300);
     assert!(device.read < 2 * 300 * 2048, "{} bytes", device.read);
 
     assert_eq!(lab.codes("GET kv/a", &lab.root).await, [200]);
     device.pair("kv/a");
-    lab.cluster.pass(5);
+    lab.cluster.advance_secs(5);
     assert_eq!(lab.codes("GET kv/a", "hvs.invalid").await, [403]);
     let [asked, _] = device.pair("kv/a");
     let error = asked["error"].as_str().unwrap();
@@ -220,7 +234,7 @@ async fn records_of_endpoints_for_anybody_are_short() {
         ("sys/decode-token", ""),
     ] {
         let before = device.read;
-        lab.ask(0, &format!("PUT {path}{query}"), "", body.clone())
+        lab.call(0, &format!("PUT {path}{query}"), "", body.clone())
             .await;
         device.pair(path);
         assert!(device.read - before < 10_000, "{path}");
@@ -245,15 +259,15 @@ async fn an_unwrap_that_no_policy_allows_is_recorded_as_denied() {
         .token(json!({ "policies": "kv", "no_default_policy": true }))
         .await;
     let mut device = Device::enable(&lab).await;
-    let answer = lab
-        .ask(
+    let response = lab
+        .call(
             0,
             "PUT sys/wrapping/unwrap",
             &token,
             json!({ "token": wrapping }),
         )
         .await;
-    assert_eq!(answer.code(), 403);
+    assert_eq!(response.code(), 403);
     for record in device.pair("sys/wrapping/unwrap") {
         assert_eq!(record["auth"]["policy_results"]["allowed"], false);
     }

@@ -35,12 +35,12 @@ async fn a_login_in_flight_does_not_overtake_a_new_mfa_enforcement() {
         lab.role(json!({})).await;
         let method = mfa_method(&lab).await;
         lab.cluster.fail_next_commits(&[Fault::Held]);
-        let meanwhile = async {
+        let concurrent_keys = async {
             lab.cluster.held.notified().await;
             enforce(&lab, "", &method).await;
-            lab.cluster.go_on.notify_one();
+            lab.cluster.resume_commit.notify_one();
         };
-        let (login, ()) = tokio::join!(lab.log_in(node), meanwhile);
+        let (login, ()) = tokio::join!(lab.log_in(node), concurrent_keys);
         assert_eq!(login.json()["auth"]["client_token"], "", "node {node}");
     }
 }
@@ -53,7 +53,7 @@ async fn any_other_write_that_lists_is_left_to_the_leader() {
     lab.codes("GET identity/oidc/key/k", &lab.root).await;
     lab.cluster.fall_behind(1);
     lab.set("identity/oidc/role/r", json!({ "key": "k" })).await;
-    let delete = lab.ask(1, "DELETE identity/oidc/key/k", &lab.root, json!({}));
+    let delete = lab.call(1, "DELETE identity/oidc/key/k", &lab.root, json!({}));
     assert_eq!(delete.await.code(), 400, "a role uses the key");
 }
 
@@ -71,7 +71,7 @@ async fn a_read_outside_the_transaction_is_a_condition_too() {
         "DELETE identity/mfa/method/totp/{}",
         method.as_str().unwrap()
     );
-    assert_eq!(lab.ask(0, &delete, &lab.root, json!({})).await.code(), 204);
+    assert_eq!(lab.call(0, &delete, &lab.root, json!({})).await.code(), 204);
     let generate = "POST team/identity/mfa/method/totp/admin-generate";
-    assert_eq!(lab.ask(1, generate, &lab.root, whose).await.code(), 400);
+    assert_eq!(lab.call(1, generate, &lab.root, whose).await.code(), 400);
 }

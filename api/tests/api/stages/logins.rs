@@ -5,36 +5,34 @@ use serde_json::{Value, json};
 
 use super::{enforce, mfa_method};
 use crate::support::{
-    Answer,
-    lab::{Lab, token_in},
+    TestResponse,
+    lab::{Lab, issued_token},
 };
 
 /// Sets up `method` for the entity that is behind `login`, and returns its current code.
-async fn enroll(lab: &Lab, namespace: &str, method: &Value, login: &Answer) -> Value {
+async fn enroll(lab: &Lab, namespace: &str, method: &Value, login: &TestResponse) -> Value {
     let whose = json!({ "method_id": method, "entity_id": login.json()["auth"]["entity_id"] });
     let generate = format!("{namespace}identity/mfa/method/totp/admin-generate");
     let app = lab.set(&generate, whose).await;
     lab.set("sys/mounts/totp", json!({ "type": "totp" })).await;
     lab.set("totp/keys/app", json!({ "url": app["data"]["url"] }))
         .await;
-    let code = lab
-        .ask(0, "GET totp/code/app", &lab.root, Value::Null)
-        .await;
+    let code = lab.as_root(0, "GET totp/code/app").await;
     code.json()["data"]["code"].clone()
 }
 
 async fn validate(
     lab: &Lab,
     namespace: &str,
-    login: &Answer,
+    login: &TestResponse,
     method: &Value,
     code: &Value,
-) -> Answer {
+) -> TestResponse {
     let body = json!({
         "mfa_request_id": login.json()["auth"]["mfa_requirement"]["mfa_request_id"],
         "mfa_payload": { method.as_str().unwrap(): [code] },
     });
-    lab.ask(0, &format!("POST {namespace}sys/mfa/validate"), "", body)
+    lab.call(0, &format!("POST {namespace}sys/mfa/validate"), "", body)
         .await
 }
 
@@ -50,7 +48,7 @@ async fn an_mfa_enforcement_reaches_every_namespace_below() {
         json!({ "role_id": "r", "bind_secret_id": false, "secret_id_bound_cidrs": "127.0.0.1" });
     lab.set("team/app/auth/approle/role/r", role).await;
     let log_in = || {
-        lab.ask(
+        lab.call(
             0,
             "POST team/app/auth/approle/login",
             "",
@@ -70,7 +68,7 @@ async fn an_mfa_enforcement_reaches_every_namespace_below() {
     );
     let code = enroll(&lab, INNER, &method, &first).await;
     assert_ne!(
-        token_in(&validate(&lab, INNER, &waiting, &method, &code).await.json()),
+        issued_token(&validate(&lab, INNER, &waiting, &method, &code).await.json()),
         ""
     );
 
@@ -113,24 +111,14 @@ async fn a_waiting_login_gets_no_token_when_its_enforcement_is_deleted() {
     enroll(&lab, "", &method, &lab.log_in(0).await).await;
     enforce(&lab, "", &method).await;
     let waiting = lab.log_in(0).await;
-    let names = lab
-        .ask(
-            0,
-            "LIST identity/mfa/login-enforcement",
-            &lab.root,
-            Value::Null,
-        )
-        .await;
+    let names = lab.as_root(0, "LIST identity/mfa/login-enforcement").await;
     let delete = format!(
         "DELETE identity/mfa/login-enforcement/{}",
         names.json()["data"]["keys"][0].as_str().unwrap()
     );
-    assert_eq!(
-        lab.ask(0, &delete, &lab.root, Value::Null).await.code(),
-        204
-    );
-    let answer = validate(&lab, "", &waiting, &method, &json!("000000")).await;
-    assert!(answer.error().contains("log in again"), "{answer:?}");
+    assert_eq!(lab.as_root(0, &delete).await.code(), 204);
+    let response = validate(&lab, "", &waiting, &method, &json!("000000")).await;
+    assert!(response.error().contains("log in again"), "{response:?}");
 }
 
 #[tokio::test]
@@ -143,10 +131,10 @@ async fn commas_alone_do_not_clear_bound_cidrs() {
         ("auth/token/roles/bound", "token_bound_cidrs"),
     ] {
         lab.set(path, json!({ field: "10.0.0.0/8" })).await;
-        let answer = lab
-            .ask(0, &format!("PUT {path}"), &lab.root, json!({ field: "," }))
+        let response = lab
+            .call(0, &format!("PUT {path}"), &lab.root, json!({ field: "," }))
             .await;
-        assert_eq!(answer.code(), 400, "{path} {field}");
+        assert_eq!(response.code(), 400, "{path} {field}");
     }
 }
 
@@ -166,7 +154,7 @@ async fn a_renewal_drops_external_groups_whose_alias_is_gone_or_renamed() {
         lab.set("auth/jwt/config", config).await;
         let role = json!({ "role_type": "jwt", "bound_audiences": "a", "user_claim": "sub", "groups_claim": "groups" });
         lab.set("auth/jwt/role/r", role).await;
-        let mount = lab.ask(0, "GET sys/auth/jwt", &lab.root, Value::Null).await;
+        let mount = lab.as_root(0, "GET sys/auth/jwt").await;
         let accessor = &mount.json()["data"]["accessor"];
         let mut aliases = Vec::new();
         for (name, policy) in [("ops", "kv"), ("dev", "other")] {
@@ -180,31 +168,31 @@ async fn a_renewal_drops_external_groups_whose_alias_is_gone_or_renamed() {
             aliases.push(lab.set("identity/group-alias", alias).await["data"]["id"].clone());
         }
         let login = lab
-            .ask(
+            .call(
                 0,
                 "POST auth/jwt/login",
                 "",
                 json!({ "role": "r", "jwt": JWT }),
             )
             .await;
-        let token = token_in(&login.json());
+        let token = issued_token(&login.json());
         let renew = async || {
             let renewed = lab
-                .ask(0, "POST auth/token/renew-self", &token, json!({}))
+                .call(0, "POST auth/token/renew-self", &token, json!({}))
                 .await;
             renewed.json()["auth"]["identity_policies"].clone()
         };
-        lab.cluster.pass(1);
+        lab.cluster.advance_secs(1);
         assert_eq!(renew().await, json!(["kv", "other"]));
         assert_eq!(lab.codes("GET kv/a", &token).await, [200]);
 
-        let what = format!(
+        let request_line = format!(
             "{method} identity/group-alias/id/{}",
             aliases[0].as_str().unwrap()
         );
         let renamed = json!({ "name": "admins", "mount_accessor": accessor });
         assert!(
-            lab.ask(0, &what, &lab.root, renamed)
+            lab.call(0, &request_line, &lab.root, renamed)
                 .await
                 .status
                 .is_success()

@@ -13,7 +13,6 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use http::{HeaderName, Request};
 use serde_json::{Value, json};
-use strongroom_api::ports::LocalNode as _;
 use strongroom_kit::feature::MAX_LEVEL;
 use tempfile::TempDir;
 
@@ -68,12 +67,7 @@ fn with_header(mut request: Request<Bytes>, name: &'static str, value: &str) -> 
 
 /// Brings every node to the highest feature level.
 fn finalize(lab: &Lab) {
-    for node in &lab.nodes {
-        node.core()
-            .unwrap()
-            .storage()
-            .raise_feature_level(MAX_LEVEL);
-    }
+    lab.raise_level(MAX_LEVEL);
 }
 
 /// Creates a TOTP method, and returns its ID.

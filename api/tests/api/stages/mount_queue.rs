@@ -13,11 +13,11 @@ async fn ten_at_a_time(lab: &Lab, requests: impl Iterator<Item = (String, Value)
         state.index - state.applied as u64
     };
     let before = wasted();
-    let send = async |(turn, (what, body)): (usize, (String, Value))| {
-        let answer = lab
-            .ask(turn % lab.nodes.len(), &what, &lab.root, body)
+    let send = async |(turn, (request_line, body)): (usize, (String, Value))| {
+        let response = lab
+            .call(turn % lab.nodes.len(), &request_line, &lab.root, body)
             .await;
-        assert!(answer.status.is_success(), "{what}: {answer:?}");
+        assert!(response.status.is_success(), "{request_line}: {response:?}");
     };
     stream::iter(requests.enumerate())
         .for_each_concurrent(10, send)

@@ -11,7 +11,7 @@ use strongroom_api::{ApiConnection, Service};
 use super::{Device, finalize, with_header};
 use crate::support::{
     Fault,
-    lab::{Lab, may, token_in},
+    lab::{Lab, issued_token, policy_body},
     repeated, request, settings,
 };
 
@@ -67,7 +67,7 @@ async fn a_login_is_replayed_only_to_the_same_credentials() {
         let lab = with_role(2).await;
         let first = connection(1, &[b"certificate"]);
         let body = send_over(&lab, 1 - node, with(&credentials), &first).await;
-        let token = token_in(&serde_json::from_str(&body).unwrap());
+        let token = issued_token(&serde_json::from_str(&body).unwrap());
         let wrapped = with_header(with(&credentials), "x-vault-wrap-ttl", "60");
         for (what, request, connection) in [
             (
@@ -102,9 +102,9 @@ async fn a_replay_is_refused_once_the_caller_may_no_longer() {
             let lab = with_role(2).await;
             let parent = lab.token(json!({ "policies": "all" })).await;
             let child = lab
-                .ask(0, "POST auth/token/create", &parent, json!({}))
+                .call(0, "POST auth/token/create", &parent, json!({}))
                 .await;
-            let token = token_in(&child.json());
+            let token = issued_token(&child.json());
             assert_eq!(lab.codes("GET kv/a", &token).await, [200; 2]);
             if lags {
                 lab.cluster.fall_behind(1);
@@ -122,7 +122,7 @@ async fn a_replay_is_refused_once_the_caller_may_no_longer() {
                         .await
                 }
                 _ => {
-                    lab.set("sys/policies/acl/all", may("kv/*", &["read"]))
+                    lab.set("sys/policies/acl/all", policy_body("kv/*", &["read"]))
                         .await
                 }
             };
@@ -135,7 +135,7 @@ async fn a_replay_is_refused_once_the_caller_may_no_longer() {
 #[tokio::test]
 async fn a_login_is_not_replayed_after_its_token_was_revoked() {
     let lab = with_role(2).await;
-    let token = token_in(&lab.nodes[0].send(login()).await.json());
+    let token = issued_token(&lab.nodes[0].send(login()).await.json());
     lab.set("auth/token/revoke", json!({ "token": token }))
         .await;
     for node in &lab.nodes {
@@ -160,8 +160,12 @@ async fn a_client_cannot_unwrap_twice_but_a_failover_retry_gets_the_secret() {
             let first = lab.nodes[node].send(unwrap()).await;
             assert_eq!(first.json()["data"], json!({ "v": 1 }), "{node} {fault:?}");
             for again in [1, 0, 1] {
-                let answer = lab.nodes[again].send(unwrap()).await;
-                assert_eq!(answer.code(), 400, "{node} {fault:?} {again}: {answer:?}");
+                let response = lab.nodes[again].send(unwrap()).await;
+                assert_eq!(
+                    response.code(),
+                    400,
+                    "{node} {fault:?} {again}: {response:?}"
+                );
             }
         }
     }
@@ -202,10 +206,10 @@ async fn a_response_expires_and_the_request_is_still_not_executed_again() {
         assert_eq!(lab.nodes[node].send(write()).await.code(), 204);
         let first = lab.nodes[node].send(secret_id(&lab.root)).await;
         let applied = lab.cluster.applied();
-        lab.cluster.pass(600);
+        lab.cluster.advance_secs(600);
         let again = lab.nodes[node].send(secret_id(&lab.root)).await;
         assert_eq!((&again.body, &again.headers), (&first.body, &first.headers));
-        lab.cluster.pass(1);
+        lab.cluster.advance_secs(1);
         let late = lab.nodes[node].send(secret_id(&lab.root)).await;
         assert!(
             late.error().contains("its response has expired"),

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use crate::support::{Answer, Fault, lab::Lab, repeated, request};
+use crate::support::{Fault, TestResponse, lab::Lab, repeated, request};
 
 async fn limited(lab: &Lab, uses: usize) -> String {
     lab.token(json!({ "policies": "all", "num_uses": uses }))
@@ -14,17 +14,15 @@ async fn limited(lab: &Lab, uses: usize) -> String {
 
 async fn mounted(lab: &Lab) -> usize {
     let leader = lab.cluster.leader.lock().unwrap().unwrap();
-    let all = lab
-        .ask(leader, "GET sys/mounts", &lab.root, Value::Null)
-        .await
-        .json();
+    let all = lab.as_root(leader, "GET sys/mounts").await.json();
     let paths = all["data"].as_object().unwrap().keys();
     paths.filter(|path| path.starts_with('m')).count()
 }
 
-async fn mount(lab: &Lab, node: usize, number: usize, token: &str) -> Answer {
-    let what = format!("POST sys/mounts/m{number}");
-    lab.ask(node, &what, token, json!({ "type": "kv" })).await
+async fn mount(lab: &Lab, node: usize, number: usize, token: &str) -> TestResponse {
+    let request_line = format!("POST sys/mounts/m{number}");
+    lab.call(node, &request_line, token, json!({ "type": "kv" }))
+        .await
 }
 
 #[tokio::test]
@@ -32,8 +30,9 @@ async fn concurrent_requests_have_as_many_effects_as_the_token_has_uses() {
     for uses in [1, 3] {
         let lab = Lab::new(2).await;
         let token = limited(&lab, uses).await;
-        let answers = join_all((0..8).map(|number| mount(&lab, number % 2, number, &token))).await;
-        let mut codes: Vec<_> = answers.iter().map(Answer::code).collect();
+        let responses =
+            join_all((0..8).map(|number| mount(&lab, number % 2, number, &token))).await;
+        let mut codes: Vec<_> = responses.iter().map(TestResponse::code).collect();
         codes.sort_unstable();
         assert_eq!(codes, [vec![204; uses], vec![403; 8 - uses]].concat());
         assert_eq!(mounted(&lab).await, uses);
@@ -47,8 +46,8 @@ async fn one_use_restores_one_snapshot_and_saves_one() {
         let lab = Lab::new(2).await;
         let token = limited(&lab, 1).await;
         let asked = || request(method, "sys/storage/raft/snapshot", &token, "file");
-        let answers = join_all([1, 0, 1, 0].map(|node| lab.nodes[node].send(asked()))).await;
-        let mut codes: Vec<_> = answers.iter().map(Answer::code).collect();
+        let responses = join_all([1, 0, 1, 0].map(|node| lab.nodes[node].send(asked()))).await;
+        let mut codes: Vec<_> = responses.iter().map(TestResponse::code).collect();
         codes.sort_unstable();
         assert_eq!(codes, [code, 403, 403, 403]);
     }
@@ -61,10 +60,10 @@ async fn a_node_is_not_changed_if_the_use_cannot_be_committed() {
     lab.cluster.fail_next_commits(&[Fault::NoRoom]);
     let level = json!({ "level": "error" });
     assert_eq!(
-        lab.ask(0, "POST sys/loggers", &token, level).await.code(),
+        lab.call(0, "POST sys/loggers", &token, level).await.code(),
         503
     );
-    let levels = lab.ask(0, "GET sys/loggers", &lab.root, Value::Null).await;
+    let levels = lab.as_root(0, "GET sys/loggers").await;
     assert_eq!(levels.json()["data"]["api"], "info");
 }
 
@@ -91,18 +90,22 @@ async fn a_failover_at_any_step_costs_one_use_and_gets_its_response() {
                 Some((step, fault)) => lab
                     .cluster
                     .fail_next_commits(&[vec![Fault::None; step], vec![fault]].concat()),
-                None => lab.cluster.lost_answers.store(node, Ordering::SeqCst),
+                None => lab.cluster.lost_responses.store(node, Ordering::SeqCst),
             }
-            let mut asked = request("POST", "sys/mounts/m", &token, r#"{"type":"kv"}"#);
+            let mut http_request = request("POST", "sys/mounts/m", &token, r#"{"type":"kv"}"#);
             if has_own_id {
-                asked = repeated(asked, 7);
+                http_request = repeated(http_request, 7);
             }
             let case = format!("{fault:?} on node {node}, {uses} uses, own ID: {has_own_id}");
-            assert_eq!(lab.nodes[node].send(asked).await.code(), 204, "{case}");
+            assert_eq!(
+                lab.nodes[node].send(http_request).await.code(),
+                204,
+                "{case}"
+            );
             lab.cluster.commit_faults.lock().unwrap().clear();
             assert_eq!(mounted(&lab).await, 1, "{case}");
             let mut left = 0;
-            while lab.ask(0, "GET kv/a", &token, Value::Null).await.code() == 200 {
+            while lab.call(0, "GET kv/a", &token, Value::Null).await.code() == 200 {
                 left += 1;
             }
             assert_eq!(left, uses - 1, "{case}");
@@ -131,7 +134,7 @@ async fn a_token_whose_last_request_never_finishes_is_invalid_and_is_swept() {
     assert_eq!(mount(&lab, 0, 0, &token).await.code(), 503);
     assert_eq!(mount(&lab, 0, 0, &token).await.code(), 403);
     assert_eq!(lab.stored("sys/token/id/").len(), 1);
-    lab.cluster.pass(320);
+    lab.cluster.advance_secs(320);
     lab.sweep().await;
     for folder in [
         "sys/token/id/",
@@ -144,7 +147,7 @@ async fn a_token_whose_last_request_never_finishes_is_invalid_and_is_swept() {
 
 #[tokio::test]
 async fn a_request_survives_the_deposition_of_the_leader_that_received_it() {
-    for (what, faults, code) in [
+    for (request_line, faults, code) in [
         (
             "POST sys/wrapping/unwrap",
             &[Fault::AppliedButUnknown][..],
@@ -165,9 +168,13 @@ async fn a_request_survives_the_deposition_of_the_leader_that_received_it() {
             }
             lab.cluster.set_leader(Some(1));
         };
-        let asked = lab.ask(0, what, &token, json!({ "type": "kv" }));
-        let (answer, ()) = tokio::join!(asked, depose);
-        assert_eq!(answer.code(), code, "{what} {faults:?}: {answer:?}");
+        let asked = lab.call(0, request_line, &token, json!({ "type": "kv" }));
+        let (response, ()) = tokio::join!(asked, depose);
+        assert_eq!(
+            response.code(),
+            code,
+            "{request_line} {faults:?}: {response:?}"
+        );
     }
 }
 
@@ -175,15 +182,15 @@ async fn a_request_survives_the_deposition_of_the_leader_that_received_it() {
 async fn a_follower_counts_a_refused_snapshot() {
     let lab = Lab::new(2).await;
     let token = lab.token(json!({ "policies": "kv", "num_uses": 2 })).await;
-    for what in [
+    for request_line in [
         "GET sys/storage/raft/snapshot",
         "GET sys/metrics",
         "GET kv/a",
     ] {
         assert_eq!(
-            lab.ask(1, what, &token, Value::Null).await.code(),
+            lab.call(1, request_line, &token, Value::Null).await.code(),
             403,
-            "{what}"
+            "{request_line}"
         );
     }
 }

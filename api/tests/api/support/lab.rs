@@ -1,4 +1,4 @@
-//! A cluster with a mount, policies and tokens, for tests of who may do what.
+//! A cluster with a mount, policies and tokens, for authorization tests.
 
 use std::sync::Arc;
 
@@ -6,17 +6,17 @@ use http::HeaderValue;
 use serde_json::{Value, json};
 use strongroom_api::{ExpirySweeper, ports::LocalNode as _};
 
-use super::{Answer, Cluster, TestNode, request};
+use super::{Cluster, TestNode, TestResponse, request};
 
-/// See the module's description. The first node leads; `kv/a` is `{"v":1}`.
+/// The first node leads, and `kv/a` is `{"v":1}`. `root` is the root token.
 pub(crate) struct Lab {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) nodes: Vec<Arc<TestNode>>,
     pub(crate) root: String,
 }
 
-/// A policy that allows all of this under `path`.
-pub(crate) fn may(path: &str, capabilities: &[&str]) -> Value {
+/// The request body for a policy that grants `capabilities` on `path`.
+pub(crate) fn policy_body(path: &str, capabilities: &[&str]) -> Value {
     json!({ "policy": format!("path {path:?} {{ capabilities = {} }}", json!(capabilities)) })
 }
 
@@ -31,58 +31,86 @@ impl Lab {
         lab.set("sys/mounts/kv", json!({ "type": "kv" })).await;
         lab.set("kv/a", json!({ "v": 1 })).await;
         let all = ["create", "read", "update", "delete", "list", "sudo"];
-        lab.set("sys/policies/acl/all", may("*", &all)).await;
-        lab.set("sys/policies/acl/kv", may("kv/*", &all)).await;
+        lab.set("sys/policies/acl/all", policy_body("*", &all))
+            .await;
+        lab.set("sys/policies/acl/kv", policy_body("kv/*", &all))
+            .await;
         lab
     }
 
-    /// Asks node `node`.
-    pub(crate) async fn ask(&self, node: usize, what: &str, token: &str, body: Value) -> Answer {
-        let (method, path) = what.split_once(' ').unwrap();
+    /// Sends `request_line`, such as `GET kv/a`, to the node with index `node`.
+    pub(crate) async fn call(
+        &self,
+        node: usize,
+        request_line: &str,
+        token: &str,
+        body: Value,
+    ) -> TestResponse {
+        let (method, path) = request_line.split_once(' ').unwrap();
         let body = if body.is_null() {
             String::new()
         } else {
             body.to_string()
         };
-        let asked = request(method, path, token, &body);
-        self.nodes[node].send(asked).await
+        let http_request = request(method, path, token, &body);
+        self.nodes[node].send(http_request).await
     }
 
-    /// The same, with the answer wrapped; the wrapping token, or the whole answer if there is none.
-    pub(crate) async fn wrapped(
-        &self,
-        node: usize,
-        what: &str,
-        token: &str,
-    ) -> Result<String, Answer> {
-        let (method, path) = what.split_once(' ').unwrap();
-        let mut asked = request(method, path, token, "");
-        let ttl = HeaderValue::from_static("60");
-        asked.headers_mut().insert("x-vault-wrap-ttl", ttl);
-        let answer = self.nodes[node].send(asked).await;
-        match answer.json()["wrap_info"]["token"].as_str() {
-            Some(token) => Ok(token.to_owned()),
-            None => Err(answer),
+    /// Sends a request without a body, with the root token.
+    pub(crate) async fn as_root(&self, node: usize, request_line: &str) -> TestResponse {
+        self.call(node, request_line, &self.root, Value::Null).await
+    }
+
+    /// Raises the feature level on every node.
+    pub(crate) fn raise_level(&self, level: u32) {
+        for node in &self.nodes {
+            node.core().unwrap().storage().raise_feature_level(level);
         }
     }
 
-    /// Has root write something, through the leader.
+    /// Stores `policy` in `namespace`, and creates a token with it there.
+    pub(crate) async fn token_with(&self, namespace: &str, policy: &str) -> String {
+        let path = format!("{namespace}sys/policies/acl/tested");
+        self.set(&path, json!({ "policy": policy })).await;
+        let path = format!("{namespace}auth/token/create");
+        issued_token(&self.set(&path, json!({ "policies": ["tested"] })).await)
+    }
+
+    /// Requests response wrapping. Returns the wrapping token, or the response if it has none.
+    pub(crate) async fn wrapped(
+        &self,
+        node: usize,
+        request_line: &str,
+        token: &str,
+    ) -> Result<String, TestResponse> {
+        let (method, path) = request_line.split_once(' ').unwrap();
+        let mut http_request = request(method, path, token, "");
+        let ttl = HeaderValue::from_static("60");
+        http_request.headers_mut().insert("x-vault-wrap-ttl", ttl);
+        let response = self.nodes[node].send(http_request).await;
+        match response.json()["wrap_info"]["token"].as_str() {
+            Some(token) => Ok(token.to_owned()),
+            None => Err(response),
+        }
+    }
+
+    /// Sends a POST with the root token to the leader, and expects success.
     pub(crate) async fn set(&self, path: &str, body: Value) -> Value {
         let leader = self.cluster.leader.lock().unwrap().unwrap();
-        let what = format!("POST {path}");
-        let answer = self.ask(leader, &what, &self.root, body).await;
-        assert!(answer.status.is_success(), "{path}: {answer:?}");
-        answer.json()
+        let request_line = format!("POST {path}");
+        let response = self.call(leader, &request_line, &self.root, body).await;
+        assert!(response.status.is_success(), "{path}: {response:?}");
+        response.json()
     }
 
-    /// A token that root makes.
-    pub(crate) async fn token(&self, wanted: Value) -> String {
-        token_in(&self.set("auth/token/create", wanted).await)
+    /// Creates a child of the root token.
+    pub(crate) async fn token(&self, params: Value) -> String {
+        issued_token(&self.set("auth/token/create", params).await)
     }
 
-    /// Makes a role whose programs need nothing but its name to log in.
+    /// Creates the AppRole role `r`, which needs no secret ID.
     pub(crate) async fn role(&self, mut settings: Value) {
-        let methods = self.ask(0, "GET sys/auth", &self.root, Value::Null).await;
+        let methods = self.call(0, "GET sys/auth", &self.root, Value::Null).await;
         if methods.json()["data"]["approle/"].is_null() {
             let kind = json!({ "type": "approle" });
             self.set("sys/auth/approle", kind).await;
@@ -93,31 +121,35 @@ impl Lab {
         self.set("auth/approle/role/r", settings).await;
     }
 
-    /// Logs in as that role.
-    pub(crate) async fn log_in(&self, node: usize) -> Answer {
+    /// Logs in with the role `r`.
+    pub(crate) async fn log_in(&self, node: usize) -> TestResponse {
         let who = json!({ "role_id": "r" });
-        self.ask(node, "POST auth/approle/login", "", who).await
+        self.call(node, "POST auth/approle/login", "", who).await
     }
 
-    /// What every node answers to the same question.
-    pub(crate) async fn codes(&self, what: &str, token: &str) -> Vec<u16> {
+    /// Sends the request to every node, and returns the status codes.
+    pub(crate) async fn codes(&self, request_line: &str, token: &str) -> Vec<u16> {
         let mut codes = Vec::new();
         for node in 0..self.nodes.len() {
-            codes.push(self.ask(node, what, token, Value::Null).await.code());
+            codes.push(
+                self.call(node, request_line, token, Value::Null)
+                    .await
+                    .code(),
+            );
         }
         codes
     }
 
-    /// Has a leader that has just been elected clear away what is to be cleared away.
+    /// Runs one expiry sweep, as a newly elected leader does.
     pub(crate) async fn sweep(&self) {
         let leader = self.cluster.leader.lock().unwrap().unwrap();
         let core = self.nodes[leader].core().unwrap();
-        let mut broom = ExpirySweeper::default();
-        broom.sweep(&core, self.cluster.now_ms()).await.unwrap();
-        broom.finish().await;
+        let mut sweeper = ExpirySweeper::default();
+        sweeper.sweep(&core, self.cluster.now_ms()).await.unwrap();
+        sweeper.finish().await;
     }
 
-    /// Names of what is stored in a folder and below.
+    /// The stored paths below `folder`, relative to it.
     pub(crate) fn stored(&self, folder: &str) -> Vec<String> {
         let state = self.cluster.state.lock().unwrap();
         let keys = state.map.keys().map(|key| String::from_utf8_lossy(key));
@@ -126,10 +158,10 @@ impl Lab {
     }
 }
 
-/// The token that an answer gives out.
-pub(crate) fn token_in(answer: &Value) -> String {
-    let token = answer["auth"]["client_token"].as_str();
+/// The token that a response issues.
+pub(crate) fn issued_token(response: &Value) -> String {
+    let token = response["auth"]["client_token"].as_str();
     token
-        .unwrap_or_else(|| panic!("no token: {answer}"))
+        .unwrap_or_else(|| panic!("no token: {response}"))
         .to_owned()
 }

@@ -1,4 +1,4 @@
-//! A cluster in memory: the ports of the API on maps, with faults that tests order.
+//! An in-memory cluster: the ports of the API, implemented on maps, with fault injection.
 //!
 //! The ciphers here hide nothing; they bind a value to its path, which is what the API relies on.
 
@@ -53,28 +53,25 @@ use zeroize::Zeroizing;
 pub(crate) const CLUSTER_ID: &str = "5c1e7c0a-0000-4000-8000-000000000001";
 pub(crate) const NOW_MS: u64 = 1_795_455_635_000;
 
-/// What goes wrong with the next call of a kind.
+/// A fault that is injected into one commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// Nothing, this time.
+    /// The commit succeeds.
     None,
     /// The write is applied, its outcome is lost.
     AppliedButUnknown,
     /// The write is not applied, its outcome is lost.
     LostAndUnknown,
-    /// The node finds that it leads no more; nothing is written.
+    /// The node has lost leadership; nothing is written.
     NotLeader,
-    /// No quorum answers; nothing is written.
+    /// There is no quorum; nothing is written.
     NoQuorum,
-    /// As the store says.
     Busy,
-    /// As the store says.
     NoRoom,
-    /// As the store says.
     TooLarge,
     /// The call panics.
     Panic,
-    /// The write waits until the test says so; see [`Cluster::held`].
+    /// The commit waits for [`Cluster::resume_commit`].
     Held,
 }
 
@@ -115,74 +112,71 @@ pub(crate) struct Cluster {
     pub(crate) leader: Mutex<Option<usize>>,
     /// A node that still takes itself for the leader, and its state.
     deposed: Mutex<Option<(usize, State)>>,
-    /// Nodes whose state is old until they ask for the newest.
+    /// Nodes whose state is stale until they request a read index.
     behind: Mutex<HashMap<usize, State>>,
     /// Milliseconds since the Unix epoch, on all nodes.
     pub(crate) clock: AtomicU64,
-    /// Looks for keys by prefix.
+    /// The number of prefix scans.
     pub(crate) walks: AtomicUsize,
-    /// How often a leader has asked whether it still is one.
+    /// Calls of [`Store::confirm_leader`].
     pub(crate) confirmed: AtomicUsize,
     pub(crate) commit_faults: Mutex<VecDeque<Fault>>,
-    /// When each write that came was first seen, by its own word.
-    pub(crate) seen: Mutex<Vec<u64>>,
-    /// A write that is to wait does so; and may go on.
+    /// The first-seen index of each batch that has reached the leader.
+    pub(crate) first_seen_indexes: Mutex<Vec<u64>>,
+    /// Notified when a commit with [`Fault::Held`] starts to wait.
     pub(crate) held: Notify,
-    pub(crate) go_on: Notify,
-    /// The next forwarded requests are carried out, and their answers get lost.
-    pub(crate) lost_answers: AtomicUsize,
-    /// What the barrier encrypts by, and the HSM wraps by; and what all nodes take to be so.
+    pub(crate) resume_commit: Notify,
+    /// This many forwarded requests will be executed, and their responses lost.
+    pub(crate) lost_responses: AtomicUsize,
+    /// The active barrier key term.
     pub(crate) term: AtomicU32,
     pub(crate) seal_key: AtomicU32,
     pub(crate) keys_in_use: Mutex<KeysInUse>,
-    /// Terms that open nothing any more.
+    /// Key terms that no longer decrypt.
     pub(crate) retired: Mutex<Vec<u32>>,
     /// Values that the barrier has decrypted, on all nodes.
-    pub(crate) values_opened: AtomicUsize,
-    pub(crate) hsm_away: AtomicBool,
+    pub(crate) values_decrypted: AtomicUsize,
+    pub(crate) hsm_unavailable: AtomicBool,
     pub(crate) unwraps: AtomicUsize,
     /// The next unwrapping waits for this.
     pub(crate) slow_unwrap: Mutex<Option<Arc<Notify>>>,
     pub(crate) wraps: AtomicUsize,
-    /// Sets of recovery shares that the HSM was asked about.
+    /// Calls of [`NodeShares::is_recovery_key`].
     pub(crate) key_checks: AtomicUsize,
-    /// Before the next commit that a follower asks for, this stored key is written by somebody
-    /// else.
-    pub(crate) overtake: Mutex<Option<Vec<u8>>>,
-    /// Reading the value under this stored key writes something, as that of a token with limited
-    /// uses will.
-    pub(crate) counted: Mutex<Option<Vec<u8>>>,
+    /// This stored key is rewritten just before a follower's next commit.
+    pub(crate) conflicting_key: Mutex<Option<Vec<u8>>>,
+    /// Reading this stored key fails as a commit would, like a read that consumes a token use.
+    pub(crate) key_read_as_write: Mutex<Option<Vec<u8>>>,
     /// Keys that a node has released, in order.
     pub(crate) released: Mutex<Vec<Vec<u8>>>,
-    /// Stored without a value, one after the other, as soon as a key has been looked for by prefix.
-    pub(crate) meanwhile: Mutex<Vec<Vec<u8>>>,
-    /// This node sees nothing that is stored until it has asked for the newest state.
+    /// Keys that are stored with empty values right after the next prefix scan.
+    pub(crate) concurrent_keys: Mutex<Vec<Vec<u8>>>,
+    /// This node finds no stored value until it has requested a read index.
     pub(crate) lags: Mutex<Option<(usize, Arc<AtomicBool>)>>,
     /// Whole requests that followers have sent to the leader.
     pub(crate) forwards: AtomicUsize,
-    /// What nodes were told to do with members, in order.
+    /// The membership changes and key rotations that nodes have executed, in order.
     pub(crate) changes: Mutex<Vec<String>>,
-    /// Restores: which node carried it out, and how long the file was.
+    /// The executing node and the file size of each restore.
     pub(crate) restored: Mutex<Vec<(usize, usize)>>,
-    /// Sets of recovery shares made besides the first.
+    /// The number of share sets generated after initialization.
     sets: AtomicUsize,
     /// Calls of [`Store::get`].
     pub(crate) value_reads: AtomicUsize,
     /// Unlimited unless a test sets it.
     pub(crate) max_entry_size: AtomicUsize,
     pub(crate) dr: dr::TestDr,
-    /// See [`Cluster::set_impatient`].
-    impatient: AtomicBool,
+    /// See [`Cluster::set_short_timeout`].
+    short_timeout: AtomicBool,
     nodes: Mutex<Vec<Weak<TestNode>>>,
 }
 
-/// Where a set of recovery shares is recorded that has taken the place of the first: its number,
-/// its size, how many are needed.
+/// The stored key of the current share set after a rekey: its number, size and threshold.
 const RECOVERY_KEY: &[u8] = b"core/recovery-key";
 
 impl Cluster {
-    /// As after an init with none.
-    pub(crate) fn have_no_shares(&self) {
+    /// Simulates an initialization without recovery shares.
+    pub(crate) fn clear_recovery_shares(&self) {
         let none = Bytes::from_static(&[0, 0, 0]);
         let mut state = self.state.lock().unwrap();
         state.map.insert(RECOVERY_KEY.to_vec(), (0, none));
@@ -207,10 +201,10 @@ impl Cluster {
             walks: AtomicUsize::new(0),
             confirmed: AtomicUsize::new(0),
             commit_faults: Mutex::default(),
-            seen: Mutex::default(),
+            first_seen_indexes: Mutex::default(),
             held: Notify::new(),
-            go_on: Notify::new(),
-            lost_answers: AtomicUsize::new(0),
+            resume_commit: Notify::new(),
+            lost_responses: AtomicUsize::new(0),
             term: AtomicU32::new(1),
             seal_key: AtomicU32::new(1),
             keys_in_use: Mutex::new(KeysInUse {
@@ -220,16 +214,16 @@ impl Cluster {
                 restores: 0,
             }),
             retired: Mutex::default(),
-            values_opened: AtomicUsize::new(0),
-            hsm_away: AtomicBool::new(false),
+            values_decrypted: AtomicUsize::new(0),
+            hsm_unavailable: AtomicBool::new(false),
             unwraps: AtomicUsize::new(0),
             slow_unwrap: Mutex::default(),
             wraps: AtomicUsize::new(0),
             key_checks: AtomicUsize::new(0),
-            overtake: Mutex::default(),
-            counted: Mutex::default(),
+            conflicting_key: Mutex::default(),
+            key_read_as_write: Mutex::default(),
             released: Mutex::default(),
-            meanwhile: Mutex::default(),
+            concurrent_keys: Mutex::default(),
             lags: Mutex::default(),
             forwards: AtomicUsize::new(0),
             changes: Mutex::default(),
@@ -238,7 +232,7 @@ impl Cluster {
             value_reads: AtomicUsize::new(0),
             max_entry_size: AtomicUsize::new(usize::MAX),
             dr: dr::TestDr::default(),
-            impatient: AtomicBool::new(false),
+            short_timeout: AtomicBool::new(false),
             nodes: Mutex::default(),
         });
         let wrap = TestWrap(Arc::clone(&cluster));
@@ -252,31 +246,31 @@ impl Cluster {
         (cluster, nodes, token.to_string())
     }
 
-    /// Has requests end after a second. Only for those that are to run out of time: any other may,
-    /// too, on a busy machine.
-    pub(crate) fn set_impatient(&self, impatient: bool) {
-        self.impatient.store(impatient, Ordering::SeqCst);
+    /// Makes requests time out after a second. Only for requests that must time out: on a busy
+    /// machine, any other may too.
+    pub(crate) fn set_short_timeout(&self, short_timeout: bool) {
+        self.short_timeout.store(short_timeout, Ordering::SeqCst);
     }
 
-    /// What its nodes answer by now.
+    /// The current listener settings of all nodes.
     pub(crate) fn settings(&self) -> HttpSettings {
         let mut settings = settings();
-        if self.impatient.load(Ordering::SeqCst) {
+        if self.short_timeout.load(Ordering::SeqCst) {
             settings.max_request_duration = Duration::from_secs(1);
         }
         settings
     }
 
     pub(crate) fn set_leader(&self, leader: Option<usize>) {
-        // Who lacks something is not elected.
+        // A leader never lags.
         if let Some(leader) = leader {
             self.behind.lock().unwrap().remove(&leader);
         }
         *self.leader.lock().unwrap() = leader;
     }
 
-    /// Has node `next` lead. The leader notices when it needs the others; until then its state is
-    /// today's without what `lacks` says.
+    /// Elects node `next`. The old leader notices when it needs a quorum. Until then it has the
+    /// current state without the keys that start with `lacks`.
     pub(crate) fn depose(&self, next: usize, lacks: &[u8]) {
         self.behind.lock().unwrap().remove(&next);
         let mut leader = self.leader.lock().unwrap();
@@ -285,13 +279,13 @@ impl Cluster {
         *self.deposed.lock().unwrap() = leader.replace(next).map(|old| (old, state));
     }
 
-    /// What is applied from now on reaches node `id` only when it asks for the newest state.
+    /// Later commands reach node `id` only when it requests a read index.
     pub(crate) fn fall_behind(&self, id: usize) {
         let state = self.state.lock().unwrap().clone();
         self.behind.lock().unwrap().insert(id, state);
     }
 
-    /// Replaces both keys, or one of them; the log says since when.
+    /// Sets the barrier key term and the seal key version, at a new log index.
     pub(crate) fn new_keys(&self, term: u32, seal_key: u32) {
         let mut state = self.state.lock().unwrap();
         state.index += 1;
@@ -309,8 +303,8 @@ impl Cluster {
         self.clock.load(Ordering::SeqCst)
     }
 
-    /// Lets time go by.
-    pub(crate) fn pass(&self, seconds: u64) {
+    /// Advances the clock of all nodes.
+    pub(crate) fn advance_secs(&self, seconds: u64) {
         self.clock.fetch_add(seconds * 1000, Ordering::SeqCst);
     }
 
@@ -320,22 +314,22 @@ impl Cluster {
         deposed.as_ref().is_some_and(|(old, _)| *old == id)
     }
 
-    /// Node `id` hears from the others: whether they have told it that it leads no more.
-    fn notices(&self, id: usize) -> bool {
+    /// Lets node `id` learn of a newer leader. Returns whether it was deposed.
+    fn learn_of_new_leader(&self, id: usize) -> bool {
         let mut deposed = self.deposed.lock().unwrap();
         deposed.take_if(|(old, _)| *old == id).is_some()
     }
 
-    /// What `look` finds in the state of node `id`.
-    fn seen_by<T>(&self, id: usize, look: impl FnOnce(&State) -> T) -> T {
+    /// Calls `inspect` with the state of node `id`.
+    fn with_state_of<T>(&self, id: usize, inspect: impl FnOnce(&State) -> T) -> T {
         if let Some((old, state)) = &*self.deposed.lock().unwrap()
             && *old == id
         {
-            return look(state);
+            return inspect(state);
         }
         match self.behind.lock().unwrap().get(&id) {
-            Some(state) => look(state),
-            None => look(&self.state.lock().unwrap()),
+            Some(state) => inspect(state),
+            None => inspect(&self.state.lock().unwrap()),
         }
     }
 
@@ -356,8 +350,8 @@ impl Cluster {
             .collect()
     }
 
-    fn write_meanwhile(&self, state: &mut State) {
-        for key in self.meanwhile.lock().unwrap().drain(..) {
+    fn write_concurrent_keys(&self, state: &mut State) {
+        for key in self.concurrent_keys.lock().unwrap().drain(..) {
             state.map.insert(key, (state.index, Bytes::new()));
         }
     }
@@ -409,7 +403,7 @@ impl Cluster {
     }
 }
 
-/// Stands for the row that new keys are written to.
+/// The stored key of the keyring.
 const KEYRING: &[u8] = b"core/keyring";
 
 /// The store of node `id`. `store/contract.rs` keeps it in line with the one on Raft.
@@ -430,7 +424,7 @@ impl Store for TestStore {
     }
 
     async fn linearize(&self, deadline: Instant) -> Result<(), StoreError> {
-        self.cluster.notices(self.id);
+        self.cluster.learn_of_new_leader(self.id);
         self.cluster.behind.lock().unwrap().remove(&self.id);
         while self.cluster.leader.lock().unwrap().is_none() {
             if Instant::now() >= deadline {
@@ -462,7 +456,7 @@ impl Store for TestStore {
         {
             return Ok(None);
         }
-        let counted = self.cluster.counted.lock().unwrap().as_deref() == Some(key);
+        let counted = self.cluster.key_read_as_write.lock().unwrap().as_deref() == Some(key);
         if counted {
             if *self.cluster.leader.lock().unwrap() != Some(self.id) {
                 return Err(StoreError::NotLeader);
@@ -479,7 +473,7 @@ impl Store for TestStore {
             value: value.clone(),
         };
         let cluster = &self.cluster;
-        Ok(cluster.seen_by(self.id, |state| state.map.get(key).map(versioned)))
+        Ok(cluster.with_state_of(self.id, |state| state.map.get(key).map(versioned)))
     }
 
     async fn keys(
@@ -491,7 +485,7 @@ impl Store for TestStore {
         self.cluster.walks.fetch_add(1, Ordering::SeqCst);
         let after = after.filter(|after| *after >= prefix);
         let from = after.map_or_else(|| prefix.to_vec(), |after| [after, &[0]].concat());
-        let found = self.cluster.seen_by(self.id, |state| {
+        let found = self.cluster.with_state_of(self.id, |state| {
             let keys = state.map.range(from.clone()..).map(|(key, _)| key);
             let keys = keys.take_while(|key| key.starts_with(prefix)).take(limit);
             let keys: Vec<_> = keys.map(|key| Bytes::copy_from_slice(key)).collect();
@@ -500,13 +494,13 @@ impl Store for TestStore {
             keys
         });
         self.cluster
-            .write_meanwhile(&mut self.cluster.state.lock().unwrap());
+            .write_concurrent_keys(&mut self.cluster.state.lock().unwrap());
         Ok(found)
     }
 
     async fn walk(&self, prefix: &[u8], mut visit: KeyVisitor) -> Result<(), StoreError> {
         self.cluster.walks.fetch_add(1, Ordering::SeqCst);
-        self.cluster.seen_by(self.id, |state| {
+        self.cluster.with_state_of(self.id, |state| {
             let (mut past, mut visited) = (Vec::new(), 0);
             let from = state.map.range(prefix.to_vec()..).map(|(key, _)| key);
             for key in from.take_while(|key| key.starts_with(prefix)) {
@@ -524,13 +518,13 @@ impl Store for TestStore {
             state.count_scan(prefix, prefix, None, visited);
         });
         self.cluster
-            .write_meanwhile(&mut self.cluster.state.lock().unwrap());
+            .write_concurrent_keys(&mut self.cluster.state.lock().unwrap());
         Ok(())
     }
 
     async fn outcome(&self, request_id: [u8; 16]) -> Result<Option<IdempotencyRecord>, StoreError> {
         let found = |state: &State| state.outcomes.get(&request_id).cloned();
-        Ok(self.cluster.seen_by(self.id, found))
+        Ok(self.cluster.with_state_of(self.id, found))
     }
 
     async fn responses_after(
@@ -538,7 +532,7 @@ impl Store for TestStore {
         index: u64,
         limit: usize,
     ) -> Result<Vec<(u64, Bytes)>, StoreError> {
-        Ok(self.cluster.seen_by(self.id, |state| {
+        Ok(self.cluster.with_state_of(self.id, |state| {
             let found = state.responses.range(index.saturating_add(1)..).take(limit);
             found
                 .map(|(index, response)| (*index, response.clone()))
@@ -570,13 +564,17 @@ impl Store for TestStore {
         batch: StoredBatch,
         _deadline: Instant,
     ) -> Result<Committed, StoreError> {
-        // Replication takes time, in which others go on.
+        // Other tasks run during replication.
         tokio::task::yield_now().await;
-        let deposed = self.cluster.notices(self.id);
+        let deposed = self.cluster.learn_of_new_leader(self.id);
         if deposed || *self.cluster.leader.lock().unwrap() != Some(self.id) {
             return Err(StoreError::NotLeader);
         }
-        self.cluster.seen.lock().unwrap().push(batch.seen_at);
+        self.cluster
+            .first_seen_indexes
+            .lock()
+            .unwrap()
+            .push(batch.seen_at);
         let fault = self.cluster.commit_faults.lock().unwrap().pop_front();
         match fault {
             None | Some(Fault::None) => self.cluster.apply(batch),
@@ -593,7 +591,7 @@ impl Store for TestStore {
             Some(Fault::Panic) => panic!("ordered by the test"),
             Some(Fault::Held) => {
                 self.cluster.held.notify_one();
-                self.cluster.go_on.notified().await;
+                self.cluster.resume_commit.notified().await;
                 self.cluster.apply(batch)
             }
         }
@@ -607,7 +605,7 @@ impl Store for TestStore {
         let Some(leader) = *self.cluster.leader.lock().unwrap() else {
             return Err(StoreError::NoQuorum);
         };
-        if let Some(key) = self.cluster.overtake.lock().unwrap().take() {
+        if let Some(key) = self.cluster.conflicting_key.lock().unwrap().take() {
             let mut state = self.cluster.state.lock().unwrap();
             state.index += 1;
             let index = state.index;
@@ -621,7 +619,7 @@ impl Store for TestStore {
     }
 
     fn applied(&self) -> u64 {
-        self.cluster.seen_by(self.id, |state| state.index)
+        self.cluster.with_state_of(self.id, |state| state.index)
     }
 
     fn committed(&self) -> u64 {
@@ -635,7 +633,7 @@ impl Store for TestStore {
 
     async fn confirm_leader(&self, term: u64, _deadline: Instant) -> Result<(), StoreError> {
         self.cluster.confirmed.fetch_add(1, Ordering::SeqCst);
-        let deposed = self.cluster.notices(self.id);
+        let deposed = self.cluster.learn_of_new_leader(self.id);
         if deposed || self.leading_term() != Some(term) {
             return Err(StoreError::NotLeader);
         }
@@ -643,7 +641,7 @@ impl Store for TestStore {
     }
 }
 
-/// Encrypts by the newest term of the cluster's.
+/// Encrypts with the cluster's active key term.
 pub(crate) struct TestBarrier(pub(crate) Arc<Cluster>);
 
 #[async_trait]
@@ -701,7 +699,7 @@ impl Barrier for TestBarrier {
         {
             return Err(BarrierError::UnknownTerm(term));
         }
-        self.0.values_opened.fetch_add(1, Ordering::SeqCst);
+        self.0.values_decrypted.fetch_add(1, Ordering::SeqCst);
         let hidden = stored
             .strip_prefix(b"B")
             .and_then(|rest| rest.get(1..))
@@ -767,7 +765,7 @@ pub(crate) struct TestWrap(pub(crate) Arc<Cluster>);
 
 impl TestWrap {
     fn hsm(&self) -> Result<(), BarrierError> {
-        if self.0.hsm_away.load(Ordering::SeqCst) {
+        if self.0.hsm_unavailable.load(Ordering::SeqCst) {
             return Err(BarrierError::HsmUnavailable(
                 "no token in the slot".to_owned(),
             ));
@@ -845,7 +843,7 @@ impl SealWrap for TestWrap {
     }
 }
 
-/// One node. Sealed or not initialized by order of the test.
+/// One node. Tests set its status through the flags.
 pub(crate) struct TestNode {
     cluster: Arc<Cluster>,
     id: usize,
@@ -853,7 +851,7 @@ pub(crate) struct TestNode {
     pub(crate) sealed: AtomicBool,
     pub(crate) initialized: AtomicBool,
     pub(crate) leaving: AtomicBool,
-    pub(crate) cut_off: AtomicBool,
+    pub(crate) is_partitioned: AtomicBool,
     /// It reports itself as the only member.
     pub(crate) alone: AtomicBool,
     /// Lets a test write to the next `sys/monitor` stream, which otherwise ends after one line.
@@ -883,7 +881,7 @@ impl TestNode {
             sealed: AtomicBool::new(false),
             initialized: AtomicBool::new(true),
             leaving: AtomicBool::new(false),
-            cut_off: AtomicBool::new(false),
+            is_partitioned: AtomicBool::new(false),
             alone: AtomicBool::new(false),
             log: Mutex::default(),
             levels: Mutex::new([("api", Level::INFO), ("raft", Level::INFO)]),
@@ -891,9 +889,20 @@ impl TestNode {
     }
 
     /// Sends one request to the node's client port.
-    pub(crate) async fn send(self: &Arc<Self>, request: Request<Bytes>) -> Answer {
+    pub(crate) async fn send(self: &Arc<Self>, request: Request<Bytes>) -> TestResponse {
         let service = Service::client_api(self.port(), self.cluster.settings());
-        Answer::of(&service, request).await
+        TestResponse::fetch(&service, request).await
+    }
+
+    /// Builds a [`request`] and sends it. The future does not borrow the strings.
+    pub(crate) fn call<'a>(
+        self: &'a Arc<Self>,
+        method: &str,
+        path: &str,
+        token: &str,
+        body: &str,
+    ) -> impl Future<Output = TestResponse> + use<'a> {
+        self.send(request(method, path, token, body))
     }
 
     pub(crate) fn port(self: &Arc<Self>) -> Arc<dyn LocalNode> {
@@ -901,7 +910,7 @@ impl TestNode {
     }
 }
 
-/// Small bodies, and time enough however slow the machine is.
+/// A small body limit, and a timeout that suffices on a slow machine.
 pub(crate) fn settings() -> HttpSettings {
     HttpSettings {
         max_request_size: 64 << 10,
@@ -981,13 +990,13 @@ impl LocalNode for TestNode {
             .upgrade()
             .unwrap();
         let service = Service::follower_api(node, self.cluster.settings());
-        let answer = Answer::of(&service, request).await;
-        let lost = &self.cluster.lost_answers;
+        let response = TestResponse::fetch(&service, request).await;
+        let lost = &self.cluster.lost_responses;
         if lost.load(Ordering::SeqCst) > 0 {
             lost.fetch_sub(1, Ordering::SeqCst);
             return Err(ForwardError::Unknown("connection reset".to_owned()));
         }
-        Ok(answer.into_http())
+        Ok(response.into_http())
     }
 
     async fn core_soon(&self, _until: Instant) -> Option<Arc<Core>> {
@@ -1043,7 +1052,7 @@ impl NodeCluster for TestNode {
         let node = nodes.find(|node| format!("n{}", node.id) == name);
         let node = node.ok_or_else(|| ForwardError::NotSent(format!("{name} is not running")))?;
         let service = Service::follower_api(node, self.cluster.settings());
-        Ok(Answer::of(&service, request).await.into_http())
+        Ok(TestResponse::fetch(&service, request).await.into_http())
     }
 
     async fn step_down(&self, to: Option<String>, _deadline: Instant) -> Result<(), ClusterError> {
@@ -1057,7 +1066,7 @@ impl NodeCluster for TestNode {
         Ok(())
     }
 
-    /// Like the real one, a leader that is meant itself makes another one first.
+    /// As in the server, a leader transfers leadership before it is removed or demoted.
     async fn change_peer(
         &self,
         change: PeerChange,
@@ -1123,7 +1132,7 @@ impl NodeCluster for TestNode {
 
 #[async_trait]
 impl NodeShares for TestNode {
-    /// Those that `init` gives out are right, until there are others.
+    /// The shares from `init` are valid until a rekey.
     async fn is_recovery_key(&self, shares: &[Zeroizing<Vec<u8>>]) -> Result<bool, StorageError> {
         TestWrap(Arc::clone(&self.cluster)).hsm()?;
         self.cluster.key_checks.fetch_add(1, Ordering::SeqCst);
@@ -1349,9 +1358,9 @@ impl NodeHealth for TestNode {
     }
 
     fn unseal_trial(&self) -> Option<UnsealCheck> {
-        let is_away = self.cluster.hsm_away.load(Ordering::SeqCst);
+        let is_unavailable = self.cluster.hsm_unavailable.load(Ordering::SeqCst);
         Some(UnsealCheck {
-            why: is_away.then(|| "the HSM is away".to_owned()),
+            why: is_unavailable.then(|| "the HSM is away".to_owned()),
             since_ms: NOW_MS,
             tried_ms: NOW_MS + 1000,
             seals: Vec::new(),
@@ -1363,7 +1372,7 @@ impl NodeHealth for TestNode {
     }
 
     fn has_leader(&self) -> bool {
-        !self.cut_off.load(Ordering::SeqCst)
+        !self.is_partitioned.load(Ordering::SeqCst)
     }
 }
 
@@ -1413,7 +1422,7 @@ pub(crate) const INVALID_TOKEN: &str =
     "2 errors occurred:\n\t* permission denied\n\t* invalid token\n\n";
 
 /// Vault's error for a request whose `token` is empty or invalid.
-pub(crate) fn refusal_of(token: &str) -> &'static str {
+pub(crate) fn token_error_message(token: &str) -> &'static str {
     if token.is_empty() {
         "permission denied"
     } else {
@@ -1422,21 +1431,23 @@ pub(crate) fn refusal_of(token: &str) -> &'static str {
 }
 
 /// A connection from this machine.
-pub(crate) fn here() -> ApiConnection {
+pub(crate) fn local_connection() -> ApiConnection {
     ApiConnection::new([127, 0, 0, 1].into(), None)
 }
 
-/// A whole answer.
+/// A response with its whole body.
 #[derive(Clone, Debug)]
-pub(crate) struct Answer {
+pub(crate) struct TestResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: http::HeaderMap,
     pub(crate) body: Bytes,
 }
 
-impl Answer {
-    pub(crate) async fn of(service: &Service, request: Request<Bytes>) -> Self {
-        let answer = service.handle(request.map(Full::new), &here()).await;
+impl TestResponse {
+    pub(crate) async fn fetch(service: &Service, request: Request<Bytes>) -> Self {
+        let answer = service
+            .handle(request.map(Full::new), &local_connection())
+            .await;
         let (head, body) = answer.into_parts();
         Self {
             status: head.status,
@@ -1460,7 +1471,7 @@ impl Answer {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// The body as JSON, `null` if there is none.
+    /// The `errors` of the body.
     pub(crate) fn errors(&self) -> Vec<String> {
         serde_json::from_value(self.json()["errors"].clone()).unwrap()
     }
@@ -1481,7 +1492,7 @@ impl Answer {
     }
 }
 
-/// A request as a client sends it that wants to send it again: each time with the same `id`.
+/// Adds a client-chosen request ID, so that the request can be retried.
 pub(crate) fn repeated(mut request: Request<Bytes>, id: u128) -> Request<Bytes> {
     let id = uuid::Uuid::from_u128(id).to_string().parse().unwrap();
     request.headers_mut().insert("x-strongroom-request-id", id);

@@ -10,17 +10,20 @@ use http::StatusCode;
 use strongroom_api::{Service, ports::BodyStream};
 use tokio::{sync::mpsc, task::JoinHandle};
 
-use super::{Answer, here};
+use super::{TestResponse, local_connection};
 
 /// Repeats a request until the response is not 429.
-pub(crate) async fn past_rate_limit(send: impl AsyncFn() -> Answer) -> Answer {
+pub(crate) async fn past_rate_limit(send: impl AsyncFn() -> TestResponse) -> TestResponse {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        let answer = send().await;
-        if answer.code() != 429 {
-            return answer;
+        let response = send().await;
+        if response.code() != 429 {
+            return response;
         }
-        assert!(Instant::now() < deadline, "still rate limited: {answer:?}");
+        assert!(
+            Instant::now() < deadline,
+            "still rate limited: {response:?}"
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -43,7 +46,8 @@ pub(crate) async fn unfinished_put(
         .body(BodyStream::from_stream(body))
         .unwrap();
     let service = service.clone();
-    let status = tokio::spawn(async move { service.handle(request, &here()).await.status() });
+    let status =
+        tokio::spawn(async move { service.handle(request, &local_connection()).await.status() });
     drop(sender.reserve().await.expect("the body is read"));
     (sender, status)
 }

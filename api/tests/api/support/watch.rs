@@ -37,7 +37,7 @@ impl TestWatch {
     }
 
     fn rows(&self) -> Rows {
-        self.cluster.seen_by(self.id, |state| {
+        self.cluster.with_state_of(self.id, |state| {
             let is_watched = |key: &[u8]| key.starts_with(&self.prefix);
             let deleted = state.tombstones.range(self.prefix.clone()..);
             let deleted = deleted.take_while(|(key, _)| is_watched(key));

@@ -1,11 +1,11 @@
-//! What browsers get: pages, and the headers that let pages of other sites ask.
+//! Console pages and CORS headers.
 
 use bytes::Bytes;
 use http::Request;
 use serde_json::{Value, json};
 
 use super::check;
-use crate::support::{Answer, Cluster, request};
+use crate::support::{Cluster, TestResponse, request};
 
 fn from_page(method: &str, path: &str, headers: &[(&str, &str)]) -> Request<Bytes> {
     let mut asked = Request::builder().method(method).uri(path);
@@ -16,20 +16,20 @@ fn from_page(method: &str, path: &str, headers: &[(&str, &str)]) -> Request<Byte
 }
 
 #[tokio::test]
-async fn pages_of_other_sites_may_ask_if_somebody_says_so() {
+async fn cors_allows_configured_origins() {
     let (_cluster, nodes, token) = Cluster::start(2).await;
     let none = || Value::Null;
     let page = ("origin", "https://a.example");
-    let ask = |method: &'static str, headers: Vec<(&'static str, &'static str)>| {
+    let call = |method: &'static str, headers: Vec<(&'static str, &'static str)>| {
         nodes[1].send(from_page(method, "/v1/sys/mounts", &headers))
     };
-    let allowed = |answer: &Answer| {
-        answer
+    let allowed = |response: &TestResponse| {
+        response
             .header("access-control-allow-origin")
             .map(str::to_owned)
     };
-    let answer = ask("OPTIONS", vec![page]).await;
-    assert_eq!((answer.code(), allowed(&answer)), (400, None));
+    let response = call("OPTIONS", vec![page]).await;
+    assert_eq!((response.code(), allowed(&response)), (400, None));
     #[rustfmt::skip]
     check(&nodes[0], &token, &[
         ("GET", "sys/config/cors", none(), 200, json!({ "enabled": false, "data": { "enabled": false } })),
@@ -58,15 +58,17 @@ async fn pages_of_other_sites_may_ask_if_somebody_says_so() {
         ("GET", vec![page], 403, true),
         ("GET", vec![], 403, false),
     ] {
-        let answer = ask(method, headers.clone()).await;
-        assert_eq!(answer.code(), status, "{method} {headers:?}");
-        assert_eq!(allowed(&answer).is_some(), allows, "{method} {headers:?}");
+        let response = call(method, headers.clone()).await;
+        assert_eq!(response.code(), status, "{method} {headers:?}");
+        assert_eq!(allowed(&response).is_some(), allows, "{method} {headers:?}");
         assert_eq!(
-            answer.header("access-control-allow-credentials").is_some(),
+            response
+                .header("access-control-allow-credentials")
+                .is_some(),
             allows
         );
         if status == 200 {
-            let headers = answer.header("access-control-allow-headers").unwrap();
+            let headers = response.header("access-control-allow-headers").unwrap();
             assert!(headers.starts_with("Content-Type,") && headers.ends_with(",X-Custom"));
         }
     }
@@ -76,7 +78,7 @@ async fn pages_of_other_sites_may_ask_if_somebody_says_so() {
         &[("DELETE", "sys/config/cors", none(), 204, none())],
     )
     .await;
-    assert_eq!(allowed(&ask("GET", vec![page]).await), None);
+    assert_eq!(allowed(&call("GET", vec![page]).await), None);
 }
 
 #[tokio::test]
@@ -99,19 +101,19 @@ async fn the_console_stands_beside_the_api() {
         ("GET", "/ui/login", 200, "Log in to test"),
         ("GET", "/ui/vault/secrets", 307, ""),
         ("GET", "/ui/none", 404, "There is no such page"),
-        // Nobody says which page it comes from.
+        // The request has no `Origin` header.
         ("POST", "/ui/login", 403, "not sent by this console"),
         ("GET", "/uix", 404, "errors"),
     ] {
-        let answer = nodes[1].send(from_page(method, path, &[])).await;
-        let text = String::from_utf8(answer.body.to_vec()).unwrap();
-        assert_eq!(answer.code(), status, "{path}");
+        let response = nodes[1].send(from_page(method, path, &[])).await;
+        let text = String::from_utf8(response.body.to_vec()).unwrap();
+        assert_eq!(response.code(), status, "{path}");
         assert!(text.contains(holds), "{path}: {text}");
         if status == 200 {
-            let header = |name| answer.header(name).unwrap();
+            let header = |name| response.header(name).unwrap();
             assert_eq!(header("content-type"), "text/html; charset=utf-8");
             assert!(header("content-security-policy").starts_with("default-src 'none'"));
-            assert_eq!(answer.headers.get_all("x-custom").iter().count(), 2);
+            assert_eq!(response.headers.get_all("x-custom").iter().count(), 2);
         }
     }
     check(
@@ -132,24 +134,18 @@ async fn the_console_stands_beside_the_api() {
     let sealed = nodes[0].send(from_page("GET", "/ui/login", &[])).await;
     assert!(String::from_utf8_lossy(&sealed.body).contains("This node is sealed"));
     // The API is as it was.
-    assert_eq!(
-        nodes[1]
-            .send(request("GET", "nosuch", &token, ""))
-            .await
-            .code(),
-        404
-    );
+    assert_eq!(nodes[1].call("GET", "nosuch", &token, "").await.code(), 404);
 }
 
-/// The cookie that a login gives, as a browser sends it back.
+/// The session cookie of a login, as a browser sends it back.
 async fn session(node: &std::sync::Arc<crate::support::TestNode>, token: &str) -> String {
     let login = Request::post("/ui/login")
         .header("sec-fetch-site", "same-origin")
         .body(Bytes::from(format!("way=token&token={token}")))
         .unwrap();
-    let answer = node.send(login).await;
-    assert_eq!(answer.code(), 303, "{:?}", answer.body);
-    let cookie = answer.header("set-cookie").unwrap();
+    let response = node.send(login).await;
+    assert_eq!(response.code(), 303, "{:?}", response.body);
+    let cookie = response.header("set-cookie").unwrap();
     cookie.split(';').next().unwrap().to_owned()
 }
 
@@ -172,7 +168,7 @@ async fn any_node_knows_who_is_logged_in() {
 }
 
 #[tokio::test]
-async fn every_node_says_how_it_is() {
+async fn every_node_reports_its_health() {
     let (cluster, nodes, token) = Cluster::start(2).await;
     #[rustfmt::skip]
     check(&nodes[1], &token, &[
@@ -180,18 +176,16 @@ async fn every_node_says_how_it_is() {
         ("GET", "sys/nodes/n0", Value::Null, 200, json!({ "data": { "name": "n0" } })),
         ("GET", "sys/nodes/n9", Value::Null, 404, Value::Null),
     ]).await;
-    // Each decides itself who may know.
-    let answer = nodes[1]
-        .send(request("GET", "sys/nodes/n0", "hvs.none", ""))
-        .await;
-    assert_eq!(answer.code(), 403);
+    // Each node authorizes the request itself.
+    let response = nodes[1].call("GET", "sys/nodes/n0", "hvs.none", "").await;
+    assert_eq!(response.code(), 403);
     cluster.set_leader(None);
-    let mut asked = request("GET", "sys/nodes", &token, "");
+    let mut http_request = request("GET", "sys/nodes", &token, "");
     let stale = http::HeaderValue::from_static("stale");
-    asked
+    http_request
         .headers_mut()
         .insert("x-strongroom-consistency", stale);
-    assert_eq!(nodes[1].send(asked).await.code(), 200);
+    assert_eq!(nodes[1].send(http_request).await.code(), 200);
 }
 
 #[tokio::test]

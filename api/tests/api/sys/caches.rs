@@ -1,21 +1,20 @@
-//! What a node keeps parsed in memory is never used after it has changed, whichever node has
-//! changed it.
+//! No node uses a cached value after any node has changed it.
 
 use serde_json::{Value, json};
 
 use crate::support::lab::Lab;
 
 /// Status and the value at `pointer`, the same on both nodes.
-async fn on_both(lab: &Lab, what: &str, body: &Value, pointer: &str) -> (u16, Value) {
+async fn on_both(lab: &Lab, request_line: &str, body: &Value, pointer: &str) -> (u16, Value) {
     let mut seen = Vec::new();
     // The second time it comes from memory.
     for node in [0, 1, 0, 1] {
-        let answer = lab.ask(node, what, &lab.root, body.clone()).await;
-        let value = answer.json().pointer(pointer).cloned();
-        seen.push((answer.code(), value.unwrap_or_default()));
+        let response = lab.call(node, request_line, &lab.root, body.clone()).await;
+        let value = response.json().pointer(pointer).cloned();
+        seen.push((response.code(), value.unwrap_or_default()));
     }
     seen.dedup();
-    assert_eq!(seen.len(), 1, "{what}: {seen:?}");
+    assert_eq!(seen.len(), 1, "{request_line}: {seen:?}");
     seen.remove(0)
 }
 
@@ -36,7 +35,7 @@ async fn every_change_of_a_versioned_secret_is_read_at_once() {
         ("DELETE v2/metadata/a", Value::Null, 404, Value::Null),
         ("POST v2/data/a", data(3), 200, json!(3)),
     ] {
-        let changed = lab.ask(1, change, &lab.root, body).await;
+        let changed = lab.call(1, change, &lab.root, body).await;
         assert!(changed.status.is_success(), "{change}: {changed:?}");
         let read = on_both(&lab, "GET v2/data/a", &Value::Null, "/data/data/v").await;
         assert_eq!(read, (code, want), "after {change}");
@@ -82,7 +81,7 @@ async fn every_change_of_a_transit_key_holds_at_once() {
         ("POST t/keys/k/rotate", Value::Null, json!(2), 200),
         ("POST t/keys/k/config", newer_only, json!(2), 400),
     ] {
-        let changed = lab.ask(0, change, &lab.root, body).await;
+        let changed = lab.call(0, change, &lab.root, body).await;
         assert!(changed.status.is_success(), "{change}: {changed:?}");
         let (_, used) = on_both(&lab, "POST t/encrypt/k", &plain, "/data/key_version").await;
         let (code, _) = on_both(&lab, "POST t/decrypt/k", &sealed, "/data/plaintext").await;
@@ -92,7 +91,7 @@ async fn every_change_of_a_transit_key_holds_at_once() {
 
 /// Versions of these keys stay in memory for a moment.
 #[tokio::test]
-async fn an_ecdsa_key_that_is_made_anew_under_its_name_holds_at_once() {
+async fn an_ecdsa_key_that_is_recreated_under_its_name_holds_at_once() {
     let lab = Lab::new(2).await;
     lab.set("sys/mounts/t", json!({ "type": "transit" })).await;
     lab.set("t/keys/k", json!({ "type": "ecdsa-p256" })).await;
@@ -109,7 +108,7 @@ async fn an_ecdsa_key_that_is_made_anew_under_its_name_holds_at_once() {
     assert_eq!(verdict(&old).await, true);
     let allowed = json!({ "deletion_allowed": true });
     lab.set("t/keys/k/config", allowed).await;
-    let deleted = lab.ask(0, "DELETE t/keys/k", &lab.root, Value::Null).await;
+    let deleted = lab.as_root(0, "DELETE t/keys/k").await;
     assert!(deleted.status.is_success(), "{deleted:?}");
     lab.set("t/keys/k", json!({ "type": "ecdsa-p256" })).await;
     let new = sign().await;
@@ -118,10 +117,10 @@ async fn an_ecdsa_key_that_is_made_anew_under_its_name_holds_at_once() {
 }
 
 #[tokio::test]
-async fn the_index_in_an_answer_follows_writes() {
+async fn the_index_in_a_response_follows_writes() {
     let lab = Lab::new(1).await;
     let index = async || {
-        let read = lab.ask(0, "GET kv/a", &lab.root, Value::Null).await;
+        let read = lab.as_root(0, "GET kv/a").await;
         read.header("x-vault-index").unwrap().to_owned()
     };
     let before = index().await;

@@ -5,8 +5,8 @@ use http::Request;
 use serde_json::{Value, json};
 
 use crate::support::{
-    Answer,
-    lab::{Lab, token_in},
+    TestResponse,
+    lab::{Lab, issued_token},
 };
 
 const FOLDER: &str = "sys/console-sessions/";
@@ -14,21 +14,14 @@ const OPEN: [u16; 2] = [200; 2];
 const CLOSED: [u16; 2] = [303; 2];
 const BY_ROLE: &str = "way=approle&path=approle&role_id=r";
 
-fn finalize(lab: &Lab) {
-    for node in &lab.nodes {
-        let core = node.port().core().unwrap();
-        core.storage().raise_feature_level(2);
-    }
-}
-
 async fn lab() -> Lab {
     let lab = Lab::new(2).await;
-    finalize(&lab);
+    lab.raise_level(2);
     lab
 }
 
 /// Submits a form to the follower.
-async fn submit(lab: &Lab, path: &str, cookie: &str, form: &str) -> Answer {
+async fn submit(lab: &Lab, path: &str, cookie: &str, form: &str) -> TestResponse {
     let request = Request::post(path)
         .header("sec-fetch-site", "same-origin")
         .header("cookie", cookie)
@@ -36,21 +29,21 @@ async fn submit(lab: &Lab, path: &str, cookie: &str, form: &str) -> Answer {
     lab.nodes[1].send(request.unwrap()).await
 }
 
-async fn get(lab: &Lab, node: usize, path: &str, cookie: &str) -> Answer {
+async fn get(lab: &Lab, node: usize, path: &str, cookie: &str) -> TestResponse {
     let request = Request::get(path).header("cookie", cookie);
     let request = request.body(Bytes::new()).unwrap();
     lab.nodes[node].send(request).await
 }
 
-fn text(answer: &Answer) -> String {
-    String::from_utf8_lossy(&answer.body).into_owned()
+fn text(response: &TestResponse) -> String {
+    String::from_utf8_lossy(&response.body).into_owned()
 }
 
 /// The session cookie, as a browser sends it back.
 async fn log_in(lab: &Lab, cookie: &str, form: &str) -> String {
-    let answer = submit(lab, "/ui/login", cookie, form).await;
-    assert_eq!(answer.code(), 303, "{}", text(&answer));
-    let cookie = answer.header("set-cookie").unwrap();
+    let response = submit(lab, "/ui/login", cookie, form).await;
+    assert_eq!(response.code(), 303, "{}", text(&response));
+    let cookie = response.header("set-cookie").unwrap();
     cookie.split(';').next().unwrap().to_owned()
 }
 
@@ -59,8 +52,8 @@ async fn by_token(lab: &Lab, token: &str) -> String {
 }
 
 async fn log_out(lab: &Lab, cookie: &str) {
-    let answer = submit(lab, "/ui/logout", cookie, "").await;
-    assert_eq!(answer.code(), 303, "{}", text(&answer));
+    let response = submit(lab, "/ui/logout", cookie, "").await;
+    assert_eq!(response.code(), 303, "{}", text(&response));
 }
 
 async fn statuses(lab: &Lab, cookie: &str) -> [u16; 2] {
@@ -71,8 +64,8 @@ async fn statuses(lab: &Lab, cookie: &str) -> [u16; 2] {
 }
 
 async fn batch_token(lab: &Lab) -> String {
-    let wanted = json!({ "policies": ["kv"], "type": "batch" });
-    lab.token(wanted).await
+    let params = json!({ "policies": ["kv"], "type": "batch" });
+    lab.token(params).await
 }
 
 #[tokio::test]
@@ -120,7 +113,7 @@ async fn a_logout_while_the_token_is_refused_lasts() {
     let entity = format!("identity/entity/id/{entity}");
     for cookie in [
         log_in(&lab, "", BY_ROLE).await,
-        by_token(&lab, &token_in(&login)).await,
+        by_token(&lab, &issued_token(&login)).await,
     ] {
         assert_eq!(statuses(&lab, &cookie).await, OPEN);
         lab.set(&entity, json!({ "disabled": true })).await;
@@ -134,8 +127,8 @@ async fn a_logout_while_the_token_is_refused_lasts() {
 async fn a_session_in_a_locked_namespace_can_be_closed() {
     let lab = lab().await;
     lab.set("sys/namespaces/a", Value::Null).await;
-    let wanted = json!({ "type": "batch", "policies": ["default"] });
-    let token = token_in(&lab.set("a/auth/token/create", wanted).await);
+    let params = json!({ "type": "batch", "policies": ["default"] });
+    let token = issued_token(&lab.set("a/auth/token/create", params).await);
     let namespace = "__Host-strongroom-namespace=a";
     let form = format!("way=token&token={token}&shown-in-namespace=a");
     let cookie = format!("{namespace}; {}", log_in(&lab, namespace, &form).await);
@@ -197,7 +190,7 @@ async fn a_lagging_follower_refuses_a_closed_session() {
 async fn level_1_stores_no_session_and_finalizing_closes_those_that_logout_could_not() {
     let lab = Lab::new(2).await;
     let create = "POST sys/internal/ui/session/create";
-    let refused = lab.ask(0, create, &lab.root, Value::Null).await;
+    let refused = lab.as_root(0, create).await;
     assert!(refused.error().contains("needs feature level 2"));
     let marked = by_token(&lab, &lab.root).await;
     let batch = by_token(&lab, &batch_token(&lab).await).await;
@@ -205,7 +198,7 @@ async fn level_1_stores_no_session_and_finalizing_closes_those_that_logout_could
     let warning = submit(&lab, "/ui/logout", &batch, "").await;
     assert!(text(&warning).contains("works for up to an hour"));
     assert_eq!(statuses(&lab, &batch).await, OPEN);
-    finalize(&lab);
+    lab.raise_level(2);
     assert_eq!(statuses(&lab, &batch).await, CLOSED);
     assert_eq!(statuses(&lab, &marked).await, OPEN);
     log_out(&lab, &marked).await;
@@ -216,8 +209,8 @@ async fn level_1_stores_no_session_and_finalizing_closes_those_that_logout_could
 async fn stored_sessions_are_bounded_in_number_and_time() {
     let lab = lab().await;
     let call = async |action: &str, body: Value| {
-        let what = format!("POST sys/internal/ui/session/{action}");
-        lab.ask(1, &what, &lab.root, body).await
+        let request_line = format!("POST sys/internal/ui/session/{action}");
+        lab.call(1, &request_line, &lab.root, body).await
     };
     let mut ids = Vec::new();
     for _ in 0..65 {
@@ -233,7 +226,7 @@ async fn stored_sessions_are_bounded_in_number_and_time() {
         assert_eq!(refused.error(), "id is not a console session ID", "{id}");
     }
     assert_eq!(lab.cluster.applied(), applied);
-    lab.cluster.pass(12 * 3_600);
+    lab.cluster.advance_secs(12 * 3_600);
     assert_eq!(call("lookup", ids[64].clone()).await.code(), 404);
 }
 

@@ -1,7 +1,7 @@
 //! Keys, tokens and base64 that were read from a file are accepted with their line ends.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::support::lab::Lab;
 
@@ -44,9 +44,7 @@ async fn base64_may_have_line_breaks() {
     let encoded = in_lines(&BASE64_STANDARD.encode(policy));
     lab.set("sys/policies/acl/p", json!({ "policy": encoded }))
         .await;
-    let read = lab
-        .ask(0, "GET sys/policies/acl/p", &lab.root, Value::Null)
-        .await;
+    let read = lab.as_root(0, "GET sys/policies/acl/p").await;
     assert_eq!(read.json()["data"]["policy"], policy);
 
     let encoded = json!({ "encoded_token": "AQI\n", "otp": "``\n" });

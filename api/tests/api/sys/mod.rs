@@ -1,17 +1,16 @@
-//! The small endpoints under `sys/`: what they answer, in the words of the real server where
-//! programs look for them.
+//! The small endpoints under `sys/`. Messages that clients match on are Vault's.
 
+mod authorization;
 mod browsers;
 mod caches;
 mod console_sessions;
 mod line_ends;
+mod mfa;
 mod monitor;
 mod namespaces;
 mod quotas;
 mod reference;
 mod replication;
-mod rights;
-mod second_factor;
 mod vault_clients;
 mod vault_settings;
 
@@ -20,7 +19,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use strongroom_api::ExpirySweeper;
 
-use crate::support::{Answer, Cluster, Fault, NOW_MS, TestNode, request};
+use crate::support::{Cluster, Fault, NOW_MS, TestNode, TestResponse, request};
 
 /// Whether all that `wanted` says is in `found`.
 fn holds(found: &Value, wanted: &Value) -> bool {
@@ -33,14 +32,20 @@ fn holds(found: &Value, wanted: &Value) -> bool {
 }
 
 /// With time for passwords, which take long where nothing is optimised.
-async fn send(node: &Arc<TestNode>, method: &str, path: &str, token: &str, body: &str) -> Answer {
+async fn send(
+    node: &Arc<TestNode>,
+    method: &str,
+    path: &str,
+    token: &str,
+    body: &str,
+) -> TestResponse {
     let settings = strongroom_api::HttpSettings::default();
     let service = strongroom_api::Service::client_api(node.port(), settings);
-    Answer::of(&service, request(method, path, token, body)).await
+    TestResponse::fetch(&service, request(method, path, token, body)).await
 }
 
-/// Requests, one after the other: method, path, body, status, and what the answer holds (of an
-/// error: its text).
+/// Sends requests in order. A case is: method, path, body, expected status, and part of the
+/// expected response or error message.
 async fn check(node: &Arc<TestNode>, token: &str, cases: &[(&str, &str, Value, u16, Value)]) {
     for (method, path, body, status, wanted) in cases {
         let body = if body.is_null() {
@@ -48,11 +53,15 @@ async fn check(node: &Arc<TestNode>, token: &str, cases: &[(&str, &str, Value, u
         } else {
             body.to_string()
         };
-        let answer = send(node, method, path, token, &body).await;
-        assert_eq!(answer.code(), *status, "{method} {path} {body}: {answer:?}");
-        let found = answer.json();
+        let response = send(node, method, path, token, &body).await;
+        assert_eq!(
+            response.code(),
+            *status,
+            "{method} {path} {body}: {response:?}"
+        );
+        let found = response.json();
         let is_right = match wanted.as_str() {
-            Some(text) => answer.error() == text,
+            Some(text) => response.error() == text,
             None => wanted.is_null() || holds(&found, wanted),
         };
         assert!(is_right, "{method} {path} {body}: {found}\nwanted {wanted}");
@@ -60,7 +69,7 @@ async fn check(node: &Arc<TestNode>, token: &str, cases: &[(&str, &str, Value, u
 }
 
 #[tokio::test]
-async fn tools_do_what_the_real_servers_do() {
+async fn tools_match_vault() {
     let (_cluster, nodes, token) = Cluster::start(2).await;
     let hello = "aGVsbG8=";
     let sum = |sum: &str| json!({ "data": { "sum": sum } });
@@ -87,8 +96,8 @@ async fn tools_do_what_the_real_servers_do() {
         ("sys/tools/random/all/8", json!({ "format": "hex" }), 16),
         ("sys/tools/random/seal", json!({ "bytes": "4" }), 8),
     ] {
-        let ask = || nodes[0].send(request("POST", path, &token, &body.to_string()));
-        let [one, other] = [ask().await, ask().await].map(|answer| answer.json());
+        let call = || nodes[0].call("POST", path, &token, &body.to_string());
+        let [one, other] = [call().await, call().await].map(|response| response.json());
         let bytes = one["data"]["random_bytes"].as_str().unwrap();
         assert_eq!(bytes.len(), len, "{path}");
         assert_ne!(one["data"], other["data"], "{path}");
@@ -121,7 +130,7 @@ async fn a_node_tells_of_itself() {
         ("GET", "sys/mounts", none(), 503, json!("Vault is sealed")),
         ("GET", "sys/seal-status", none(), 200, json!({ "sealed": true, "version": strongroom_api::VERSION })),
     ]).await;
-    // Only the node that was asked.
+    // Only the node that received the request is affected.
     check(
         &nodes[0],
         &token,
@@ -130,7 +139,7 @@ async fn a_node_tells_of_itself() {
     .await;
 }
 
-/// Texts and values are the real server's, but for `retire_after`.
+/// Messages and values are Vault's, except for `retire_after`.
 #[tokio::test]
 async fn the_barrier_key_is_replaced_on_request_and_when_the_operator_wants() {
     let (cluster, nodes, token) = Cluster::start(2).await;
@@ -176,21 +185,14 @@ async fn what_a_node_waits_for_is_shown() {
     let (cluster, nodes, token) = Cluster::start(1).await;
     cluster.fail_next_commits(&[Fault::Held]);
     // The list covers the whole process, so no other test may use this path.
-    let write = nodes[0].send(request(
-        "PUT",
-        "cubbyhole/in-flight?x=1",
-        &token,
-        r#"{"a":1}"#,
-    ));
-    let look = async {
+    let write = nodes[0].call("PUT", "cubbyhole/in-flight?x=1", &token, r#"{"a":1}"#);
+    let inspect = async {
         cluster.held.notified().await;
-        let answer = nodes[0]
-            .send(request("GET", "sys/in-flight-req", &token, ""))
-            .await;
-        cluster.go_on.notify_one();
-        answer.json()
+        let response = nodes[0].call("GET", "sys/in-flight-req", &token, "").await;
+        cluster.resume_commit.notify_one();
+        response.json()
     };
-    let (written, shown) = tokio::join!(write, look);
+    let (written, shown) = tokio::join!(write, inspect);
     assert_eq!(written.code(), 204);
     let waits = json!({
         "start_time": "2026-11-23T17:40:35Z",
@@ -216,10 +218,10 @@ async fn what_a_node_waits_for_is_shown() {
 async fn the_catalog_has_what_can_be_enabled() {
     let (_cluster, nodes, token) = Cluster::start(1).await;
     let none = || Value::Null;
-    let answer = nodes[0]
-        .send(request("GET", "sys/plugins/catalog", &token, ""))
+    let response = nodes[0]
+        .call("GET", "sys/plugins/catalog", &token, "")
         .await;
-    let data = &answer.json()["data"];
+    let data = &response.json()["data"];
     for (kind, folder) in [("auth", "auth"), ("secret", "mounts")] {
         for name in data[kind].as_array().unwrap() {
             let name = name.as_str().unwrap();
@@ -267,7 +269,7 @@ async fn the_catalog_has_what_can_be_enabled() {
 }
 
 #[tokio::test]
-async fn who_is_locked_out_is_shown_and_let_in_again() {
+async fn locked_users_are_listed_and_unlocked() {
     let (_cluster, nodes, token) = Cluster::start(1).await;
     let none = || Value::Null;
     check(&nodes[0], &token, &[
@@ -276,9 +278,9 @@ async fn who_is_locked_out_is_shown_and_let_in_again() {
         ("GET", "sys/locked-users", none(), 200, json!({ "data": { "total": 0, "by_namespace": [{ "namespace_id": "root", "namespace_path": "", "counts": 0, "mount_accessors": [] }] } })),
     ]).await;
     let wrong = r#"{"password":"no"}"#;
-    let answer = send(&nodes[0], "POST", "auth/up/login/bob", "", wrong).await;
-    assert_eq!(answer.code(), 400);
-    let mounts = nodes[0].send(request("GET", "sys/auth", &token, "")).await;
+    let response = send(&nodes[0], "POST", "auth/up/login/bob", "", wrong).await;
+    assert_eq!(response.code(), 400);
+    let mounts = nodes[0].call("GET", "sys/auth", &token, "").await;
     let accessor = mounts.json()["data"]["up/"]["accessor"]
         .as_str()
         .unwrap()
@@ -328,14 +330,14 @@ async fn who_is_locked_out_is_shown_and_let_in_again() {
 }
 
 #[tokio::test]
-async fn versions_are_written_down_when_they_lead() {
+async fn versions_are_recorded_when_they_lead() {
     let (cluster, nodes, token) = Cluster::start(1).await;
-    let list = || nodes[0].send(request("LIST", "sys/version-history", &token, ""));
+    let list = || nodes[0].call("LIST", "sys/version-history", &token, "");
     assert_eq!(list().await.json()["data"]["keys"], json!([]));
     let core = strongroom_api::ports::LocalNode::core(&*nodes[0]).unwrap();
-    let mut broom = ExpirySweeper::default();
+    let mut sweeper = ExpirySweeper::default();
     for _ in 0..2 {
-        broom.sweep(&core, NOW_MS).await.unwrap();
+        sweeper.sweep(&core, NOW_MS).await.unwrap();
     }
     let applied = cluster.applied();
     // The next leader of the same version.
@@ -364,19 +366,13 @@ async fn openapi_has_the_mounts_that_the_caller_sees() {
             r#"{"policy":"path \"team/kv/data/a\" { capabilities = [\"read\"] }"}"#,
         ),
     ] {
-        assert_eq!(
-            nodes[0]
-                .send(request("POST", path, &token, body))
-                .await
-                .code(),
-            204
-        );
+        assert_eq!(nodes[0].call("POST", path, &token, body).await.code(), 204);
     }
-    let made = r#"{"policies":["p"],"no_default_policy":true}"#;
-    let made = nodes[0]
-        .send(request("POST", "auth/token/create", &token, made))
+    let created = r#"{"policies":["p"],"no_default_policy":true}"#;
+    let created = nodes[0]
+        .call("POST", "auth/token/create", &token, created)
         .await;
-    let some = made.json()["auth"]["client_token"]
+    let some = created.json()["auth"]["client_token"]
         .as_str()
         .unwrap()
         .to_owned();
@@ -394,11 +390,11 @@ async fn openapi_has_the_mounts_that_the_caller_sees() {
         ("", "", "/team/kv/data/{path}", false),
     ] {
         let path_of = format!("sys/internal/specs/openapi{query}");
-        let mut asked = request("GET", &path_of, token, "");
+        let mut http_request = request("GET", &path_of, token, "");
         if token.is_empty() {
-            asked.headers_mut().remove("x-vault-token");
+            http_request.headers_mut().remove("x-vault-token");
         }
-        let document = nodes[0].send(asked).await.json();
+        let document = nodes[0].send(http_request).await.json();
         assert_eq!(document["openapi"], "3.0.2", "{document}");
         assert_eq!(document["paths"].get(path).is_some(), has, "{path} {query}");
     }

@@ -8,9 +8,9 @@ use strongroom_api::{Service, ports::replication::DrMode};
 use tokio::sync::mpsc;
 
 use crate::support::{
-    Answer, here,
-    lab::{Lab, may},
-    request,
+    TestResponse,
+    lab::{Lab, policy_body},
+    local_connection, request,
 };
 
 #[tokio::test]
@@ -33,7 +33,7 @@ async fn each_node_streams_its_own_log_at_the_requested_level() {
         ),
     ] {
         let response = lab
-            .ask(node, &format!("GET sys/monitor{query}"), token, Value::Null)
+            .call(node, &format!("GET sys/monitor{query}"), token, Value::Null)
             .await;
         assert_eq!((response.code(), &*response.body), (200, want.as_bytes()));
     }
@@ -42,14 +42,7 @@ async fn each_node_streams_its_own_log_at_the_requested_level() {
         ("log_level=x", "unknown log level"),
         ("log_format=x", "unknown log format"),
     ] {
-        let response = lab
-            .ask(
-                1,
-                &format!("GET sys/monitor?{query}"),
-                &lab.root,
-                Value::Null,
-            )
-            .await;
+        let response = lab.as_root(1, &format!("GET sys/monitor?{query}")).await;
         assert_eq!((response.code(), response.error().as_str()), (400, want));
     }
 }
@@ -58,7 +51,8 @@ async fn each_node_streams_its_own_log_at_the_requested_level() {
 async fn a_forwarded_request_gets_no_stream() {
     let lab = Lab::new(1).await;
     let service = Service::follower_api(lab.nodes[0].port(), lab.cluster.settings());
-    let response = Answer::of(&service, request("GET", "sys/monitor", &lab.root, "")).await;
+    let response =
+        TestResponse::fetch(&service, request("GET", "sys/monitor", &lab.root, "")).await;
     assert!(
         response.error().contains("cannot be forwarded"),
         "{response:?}"
@@ -71,14 +65,19 @@ async fn assert_ends_after(change: impl AsyncFnOnce(&Lab, &str)) {
     // On the paused clock. Deadlines of later requests are that much nearer.
     const SOME_CHECKS: Duration = Duration::from_secs(3);
     let lab = Lab::new(1).await;
-    lab.set("sys/policies/acl/log", may("sys/monitor", &["read"]))
-        .await;
+    lab.set(
+        "sys/policies/acl/log",
+        policy_body("sys/monitor", &["read"]),
+    )
+    .await;
     let token = lab.token(json!({ "policies": ["log"] })).await;
     let (log, lines) = mpsc::channel(1);
     *lab.nodes[0].log.lock().unwrap() = Some(lines);
     let service = Service::client_api(lab.nodes[0].port(), lab.cluster.settings());
     let request = request("GET", "sys/monitor", &token, "").map(Full::new);
-    let mut body = Box::pin(service.handle(request, &here())).await.into_body();
+    let mut body = Box::pin(service.handle(request, &local_connection()))
+        .await
+        .into_body();
 
     tokio::time::pause();
     assert!(
@@ -109,7 +108,7 @@ async fn a_stream_ends_when_its_token_is_revoked() {
 #[tokio::test]
 async fn a_stream_ends_when_its_token_loses_the_capability() {
     assert_ends_after(async |lab, _| {
-        lab.set("sys/policies/acl/log", may("kv/*", &["read"]))
+        lab.set("sys/policies/acl/log", policy_body("kv/*", &["read"]))
             .await;
     })
     .await;

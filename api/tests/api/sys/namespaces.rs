@@ -10,13 +10,13 @@ use strongroom_api::{
 use strongroom_kit::{AuthRequirement, Operation, Placement};
 
 use super::{
+    authorization::{all, is_refusal, request_for},
     holds,
     reference::example,
-    rights::{all, is_refusal, request_for},
 };
 use crate::support::{
-    Answer, Fault, TestNode,
-    lab::{Lab, may, token_in},
+    Fault, TestNode, TestResponse,
+    lab::{Lab, issued_token, policy_body},
     repeated, request,
 };
 
@@ -43,33 +43,36 @@ async fn make(lab: &Lab, parent: &str, name: &str) {
     lab.set(&format!("{at}/sys/mounts/kv"), json!({ "type": "kv" }))
         .await;
     lab.set(&format!("{at}/kv/a"), json!({ "v": at })).await;
-    lab.set(&format!("{at}/sys/policy/all"), may("*", &EVERYTHING))
-        .await;
+    lab.set(
+        &format!("{at}/sys/policy/all"),
+        policy_body("*", &EVERYTHING),
+    )
+    .await;
 }
 
 /// A token of a namespace whose policy allows everything.
 async fn admin(lab: &Lab, namespace: &str) -> String {
-    let wanted = json!({ "policies": ["all"], "no_default_policy": true });
-    token_in(
-        &lab.set(&format!("{namespace}/auth/token/create"), wanted)
+    let params = json!({ "policies": ["all"], "no_default_policy": true });
+    issued_token(
+        &lab.set(&format!("{namespace}/auth/token/create"), params)
             .await,
     )
 }
 
 /// With all the time that a busy machine needs.
-async fn send(node: &Arc<TestNode>, asked: http::Request<bytes::Bytes>) -> Answer {
-    Answer::of(
+async fn send(node: &Arc<TestNode>, http_request: http::Request<bytes::Bytes>) -> TestResponse {
+    TestResponse::fetch(
         &Service::client_api(node.port(), HttpSettings::default()),
-        asked,
+        http_request,
     )
     .await
 }
 
-/// Asks the second node, which follows: `METHOD path`, or `METHOD path header`.
-async fn ask(lab: &Lab, what: &str, token: &str, body: &Value) -> Answer {
-    let words: Vec<_> = what.split(' ').collect();
-    let mut asked = request(words[0], words[1], token, &body.to_string());
-    let headers = asked.headers_mut();
+/// Sends `METHOD path` or `METHOD path namespace` to the second node, a follower.
+async fn call(lab: &Lab, request_line: &str, token: &str, body: &Value) -> TestResponse {
+    let words: Vec<_> = request_line.split(' ').collect();
+    let mut http_request = request(words[0], words[1], token, &body.to_string());
+    let headers = http_request.headers_mut();
     if let Some(namespace) = words.get(2) {
         headers.insert("x-vault-namespace", namespace.parse().unwrap());
     }
@@ -79,19 +82,23 @@ async fn ask(lab: &Lab, what: &str, token: &str, body: &Value) -> Answer {
             HeaderValue::from_static("application/merge-patch+json"),
         );
     }
-    send(&lab.nodes[1], asked).await
+    send(&lab.nodes[1], http_request).await
 }
 
 /// Request, body, status, and what `data` holds; or a part of the error's text.
 async fn check(lab: &Lab, token: &str, cases: &[(&str, Value, u16, Value)]) {
-    for (what, body, status, wanted) in cases {
-        let answer = ask(lab, what, token, body).await;
-        assert_eq!(answer.code(), *status, "{what} {body}: {answer:?}");
+    for (request_line, body, status, wanted) in cases {
+        let response = call(lab, request_line, token, body).await;
+        assert_eq!(
+            response.code(),
+            *status,
+            "{request_line} {body}: {response:?}"
+        );
         let fits = match wanted.as_str() {
-            Some(text) => answer.error().contains(text),
-            None => wanted.is_null() || holds(&answer.json()["data"], wanted),
+            Some(text) => response.error().contains(text),
+            None => wanted.is_null() || holds(&response.json()["data"], wanted),
         };
-        assert!(fits, "{what} {body}: {answer:?}");
+        assert!(fits, "{request_line} {body}: {response:?}");
     }
 }
 
@@ -132,8 +139,8 @@ async fn they_are_made_changed_and_found_by_header_and_by_path() {
         ("GET sys/seal-status a", NONE, 200, NONE),
         ("GET sys/internal/ui/mounts/b/kv/a a", NONE, 200, json!({ "path": "b/kv/" })),
     ]).await;
-    for what in ["GET sys/mounts", "GET sys/mounts a"] {
-        let mounts = ask(&lab, what, &lab.root, &NONE).await.json();
+    for request_line in ["GET sys/mounts", "GET sys/mounts a"] {
+        let mounts = call(&lab, request_line, &lab.root, &NONE).await.json();
         let mut paths: Vec<_> = mounts["data"].as_object().unwrap().keys().collect();
         paths.sort();
         assert_eq!(paths, ["cubbyhole/", "identity/", "kv/", "sys/"]);
@@ -170,11 +177,11 @@ async fn full_lab(namespaces: &[&str]) -> Lab {
 
 /// The same request to a namespace, by header and by path.
 fn both_ways(
-    asked: &http::Request<bytes::Bytes>,
+    http_request: &http::Request<bytes::Bytes>,
     namespace: &str,
     token: &str,
 ) -> [http::Request<bytes::Bytes>; 2] {
-    let mut by_path = asked.clone();
+    let mut by_path = http_request.clone();
     by_path
         .headers_mut()
         .insert("x-vault-token", token.parse().unwrap());
@@ -182,7 +189,7 @@ fn both_ways(
     by_header
         .headers_mut()
         .insert("x-vault-namespace", namespace.parse().unwrap());
-    let path = asked
+    let path = http_request
         .uri()
         .path()
         .replacen("/v1/", &format!("/v1/{namespace}"), 1);
@@ -195,7 +202,7 @@ async fn no_endpoint_lets_a_token_out_of_its_namespace() {
     let lab = full_lab(&["", "a/", "ab/"]).await;
     let (a, b) = (admin(&lab, "a").await, admin(&lab, "a/b").await);
     for (part, row) in all().filter(|(_, row)| row.auth != AuthRequirement::None) {
-        // These are about the token itself, and are carried out in its own namespace.
+        // These are about the token itself, and are executed in its own namespace.
         let goes_home = match part.path.as_str() {
             "cubbyhole/" => true,
             "auth/token/" => {
@@ -211,9 +218,9 @@ async fn no_endpoint_lets_a_token_out_of_its_namespace() {
             for asked in both_ways(&request_for(&part, row), namespace, token) {
                 for node in &lab.nodes {
                     let applied = lab.cluster.applied();
-                    let answer = send(node, asked.clone()).await;
+                    let response = send(node, asked.clone()).await;
                     let what = format!("{} {} in {namespace:?}", asked.method(), asked.uri());
-                    assert_eq!(answer.code(), 403, "{what}: {answer:?}");
+                    assert_eq!(response.code(), 403, "{what}: {response:?}");
                     assert_eq!(lab.cluster.applied(), applied, "{what}");
                 }
             }
@@ -223,13 +230,12 @@ async fn no_endpoint_lets_a_token_out_of_its_namespace() {
 
 #[tokio::test]
 async fn every_endpoint_is_either_a_namespaces_own_or_only_in_the_root() {
-    // Of `sys`, by how they begin. Who adds one here says that it touches nothing of another
-    // namespace.
+    // Path prefixes below `sys`. An endpoint that is added here must not affect another namespace.
     const OWN: &str = "auth capabilities experiments internal/counters/entities internal/counters/tokens internal/specs internal/ui/mounts \
         internal/ui/namespaces internal/ui/resultant-acl internal/ui/session leases locked-users mfa mounts namespaces plugins polic remount renew revoke tools wrapping";
     let lab = full_lab(&["a/"]).await;
     let a = admin(&lab, "a").await;
-    let id = ask(&lab, "GET sys/namespaces/a", &lab.root, &NONE)
+    let id = call(&lab, "GET sys/namespaces/a", &lab.root, &NONE)
         .await
         .json()["data"]["id"]
         .take();
@@ -257,19 +263,19 @@ async fn every_endpoint_is_either_a_namespaces_own_or_only_in_the_root() {
             continue;
         }
         let token = if is_own { &a } else { &lab.root };
-        // With a header a node answers for itself.
+        // Node-local endpoints ignore the namespace header.
         let ways = both_ways(&request_for(&part, row), "a/", token).into_iter();
         for asked in ways.skip(usize::from(row.placement == Placement::ThisNode)) {
-            let answer = send(&lab.nodes[1], asked).await;
+            let response = send(&lab.nodes[1], asked).await;
             let what = format!(
-                "{:?} {}{}: {answer:?}",
+                "{:?} {}{}: {response:?}",
                 row.operation,
                 part.path,
                 example(row.pattern)
             );
-            let is_kept_out = String::from_utf8_lossy(&answer.body).contains(ONLY_IN_ROOT);
+            let is_kept_out = String::from_utf8_lossy(&response.body).contains(ONLY_IN_ROOT);
             assert_eq!(is_kept_out, !is_own, "{what}");
-            assert!(!is_refusal(&answer), "{what}");
+            assert!(!is_refusal(&response), "{what}");
         }
     }
     let after = lab.cluster.stored();
@@ -300,9 +306,9 @@ async fn what_a_request_names_is_looked_for_in_its_own_namespace() {
     let lab = lab().await;
     let a = admin(&lab, "a").await;
     for other in ["", "ab/"] {
-        let made = lab.set(&format!("{other}auth/token/create"), json!({ "policies": ["all"] })).await;
-        let (token, accessor) = (json!({ "token": token_in(&made) }), json!({ "accessor": made["auth"]["accessor"], "path": "kv/a" }));
-        let read = async |what: String| ask(&lab, &what, &lab.root, &NONE).await.json()["data"].take();
+        let created = lab.set(&format!("{other}auth/token/create"), json!({ "policies": ["all"] })).await;
+        let (token, accessor) = (json!({ "token": issued_token(&created) }), json!({ "accessor": created["auth"]["accessor"], "path": "kv/a" }));
+        let read = async |request_line: String| call(&lab, &request_line, &lab.root, &NONE).await.json()["data"].take();
         let leases = read(format!("LIST {other}sys/leases/lookup/auth/token/create")).await;
         let lease = json!({ "lease_id": format!("auth/token/create/{}", leases["keys"][0].as_str().unwrap()) });
         let method = read(format!("GET {other}sys/auth/token")).await;
@@ -321,7 +327,7 @@ async fn what_a_request_names_is_looked_for_in_its_own_namespace() {
             ("POST a/sys/wrapping/unwrap", wrapped.clone(), 403, NONE),
             ("POST a/identity/entity-alias", json!({ "name": "x", "mount_accessor": method["accessor"] }), 400, json!("accessor")),
         ]).await;
-        // All is still there; and who may finds it without saying where.
+        // Everything still exists, and an authorized caller finds it without naming the namespace.
         check(&lab, &lab.root, &[
             ("POST sys/leases/lookup", lease, 200, json!({ "path": "auth/token/create" })),
             ("POST sys/wrapping/lookup", wrapped.clone(), 200, json!({ "creation_path": format!("{other}kv/a") })),
@@ -330,9 +336,9 @@ async fn what_a_request_names_is_looked_for_in_its_own_namespace() {
             ("POST sys/wrapping/unwrap", wrapped, 200, NONE),
         ]).await;
     }
-    // Who has the say in the root's `sys` and `auth` has none below.
-    lab.set("sys/policy/sys", may("sys/*", &EVERYTHING)).await;
-    lab.set("sys/policy/auth", may("auth/*", &EVERYTHING)).await;
+    // Capabilities on the root namespace's `sys` and `auth` grant nothing in its children.
+    lab.set("sys/policy/sys", policy_body("sys/*", &EVERYTHING)).await;
+    lab.set("sys/policy/auth", policy_body("auth/*", &EVERYTHING)).await;
     let operator = lab.token(json!({ "policies": ["sys", "auth"], "no_default_policy": true })).await;
     let other = || json!("is a namespace");
     check(&lab, &operator, &[
@@ -363,10 +369,10 @@ async fn what_a_request_names_is_looked_for_in_its_own_namespace() {
 #[rustfmt::skip]
 async fn a_parents_token_reaches_as_far_as_its_policies_say() {
     let lab = lab().await;
-    lab.set("sys/policy/in-a", may("a/*", &["read", "update"])).await;
-    lab.set("sys/policy/but", may("a/sys/policy/all", &["deny"])).await;
+    lab.set("sys/policy/in-a", policy_body("a/*", &["read", "update"])).await;
+    lab.set("sys/policy/but", policy_body("a/sys/policy/all", &["deny"])).await;
     // A policy of the same name down there is another one.
-    lab.set("ab/sys/policy/kv", may("*", &EVERYTHING)).await;
+    lab.set("ab/sys/policy/kv", policy_body("*", &EVERYTHING)).await;
     let parent = lab.token(json!({ "policies": ["in-a", "but", "kv"] })).await;
     check(&lab, &parent, &[
         ("GET kv/a a", NONE, 200, NONE),
@@ -389,7 +395,7 @@ async fn a_parents_token_reaches_as_far_as_its_policies_say() {
             ("POST a/auth/token/create", json!({ "id": "mine" }), 400, json!("chosen only in the root namespace")),
         ]).await;
     }
-    let below = token_in(&ask(&lab, "POST a/b/auth/token/create", &a, &NONE).await.json());
+    let below = issued_token(&call(&lab, "POST a/b/auth/token/create", &a, &NONE).await.json());
     let own = json!({ "namespace_path": "a/b/", "path": "auth/token/create", "policies": ["default"] });
     check(&lab, &below, &[
         ("GET auth/token/lookup-self", NONE, 200, own),
@@ -413,12 +419,12 @@ async fn a_login_has_the_policies_and_identity_of_its_namespace() {
     lab.set("a/sys/auth/approle", json!({ "type": "approle" })).await;
     let role = json!({ "role_id": "r", "bind_secret_id": false, "secret_id_bound_cidrs": "127.0.0.1", "token_policies": "kv" });
     lab.set("a/auth/approle/role/r", role).await;
-    let login = ask(&lab, "POST auth/approle/login a", "", &json!({ "role_id": "r" })).await.json();
-    let (token, entity) = (token_in(&login), format!("identity/entity/id/{}", login["auth"]["entity_id"].as_str().unwrap()));
+    let login = call(&lab, "POST auth/approle/login a", "", &json!({ "role_id": "r" })).await.json();
+    let (token, entity) = (issued_token(&login), format!("identity/entity/id/{}", login["auth"]["entity_id"].as_str().unwrap()));
     // Only the root has a policy `kv`.
     assert_eq!(lab.codes("GET a/kv/a", &token).await, [403; 2]);
     lab.set(&format!("a/{entity}"), json!({ "policies": "all" })).await;
-    let id = ask(&lab, "GET sys/namespaces/a", &lab.root, &NONE).await.json()["data"]["id"].take();
+    let id = call(&lab, "GET sys/namespaces/a", &lab.root, &NONE).await.json()["data"]["id"].take();
     check(&lab, &token, &[
         ("GET a/kv/a", NONE, 200, NONE),
         (&format!("GET a/{entity}"), NONE, 200, json!({ "namespace_id": id })),
@@ -447,7 +453,7 @@ async fn a_deletion_leaves_nothing_wherever_its_leader_is_lost() {
         let batch = json!({ "policies": ["all"], "type": "batch" });
         let tokens = [
             admin(&lab, "a").await,
-            token_in(&lab.set("a/auth/token/create", batch).await),
+            issued_token(&lab.set("a/auth/token/create", batch).await),
         ];
         lab.wrapped(0, "GET a/kv/a", &lab.root).await.unwrap();
         let all_get = async |status: u16| {
@@ -469,9 +475,9 @@ async fn a_deletion_leaves_nothing_wherever_its_leader_is_lost() {
         let mut faults = vec![Fault::None; steps];
         faults.push(Fault::NotLeader);
         lab.cluster.fail_next_commits(&faults);
-        let (mut broom, core) = (ExpirySweeper::default(), lab.nodes[0].core().unwrap());
-        broom.sweep(&core, lab.cluster.now_ms()).await.unwrap();
-        broom.finish().await;
+        let (mut sweeper, core) = (ExpirySweeper::default(), lab.nodes[0].core().unwrap());
+        sweeper.sweep(&core, lab.cluster.now_ms()).await.unwrap();
+        sweeper.finish().await;
         let unused = std::mem::take(&mut *lab.cluster.commit_faults.lock().unwrap());
         let codes = lab.codes("GET sys/namespaces/a", &lab.root).await;
         // The fault may also hit another job of the sweep.
@@ -505,9 +511,9 @@ async fn a_write_that_a_deletion_overtakes_is_not_applied() {
     );
     let deletion = async {
         lab.cluster.held.notified().await;
-        lab.ask(0, "DELETE sys/namespaces/a", &lab.root, NONE).await;
+        lab.as_root(0, "DELETE sys/namespaces/a").await;
         lab.sweep().await;
-        lab.cluster.go_on.notify_one();
+        lab.cluster.resume_commit.notify_one();
     };
     assert_eq!(tokio::join!(late, deletion).0.code(), 404);
     assert_eq!(lab.stored("namespaces/"), [""; 0]);
@@ -556,10 +562,10 @@ async fn quotas_count_in_a_namespace_and_below_if_they_are_inheritable() {
             [200; 2]
         );
         for (namespace, limited) in ["root", "a", "a/b", "ab"].into_iter().zip(limited) {
-            let what = format!("GET kv/a {namespace}");
-            ask(&lab, &what, &lab.root, &NONE).await;
-            let second = ask(&lab, &what, &lab.root, &NONE).await;
-            assert_eq!(second.code() == 429, limited, "{path:?}: {what}");
+            let request_line = format!("GET kv/a {namespace}");
+            call(&lab, &request_line, &lab.root, &NONE).await;
+            let second = call(&lab, &request_line, &lab.root, &NONE).await;
+            assert_eq!(second.code() == 429, limited, "{path:?}: {request_line}");
         }
     }
     #[rustfmt::skip]
@@ -588,14 +594,14 @@ async fn audit_records_name_the_namespaces_of_request_and_token() {
     assert_eq!(lab.codes("POST a/b/auth/token/create", &a).await, [200]);
     let text = std::fs::read_to_string(&file).unwrap();
     let record: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
-    let wanted = json!({
+    let params = json!({
         "auth": { "namespace_path": "a/" },
         "request": {
             "namespace": { "id": id, "path": "a/b/" }, "path": "auth/token/create", "mount_point": "a/b/auth/token/", "mount_class": "auth",
         },
         "response": { "auth": { "namespace_path": "a/b/" } },
     });
-    assert!(holds(&record, &wanted), "{record}");
+    assert!(holds(&record, &params), "{record}");
 }
 
 #[tokio::test]
@@ -613,8 +619,11 @@ async fn writes_go_on_during_and_after_rewrapping() {
         .unwrap()
     {
         for number in 0..40 {
-            lab.set(&format!("n{number}/sys/policy/p"), may("x", &["read"]))
-                .await;
+            lab.set(
+                &format!("n{number}/sys/policy/p"),
+                policy_body("x", &["read"]),
+            )
+            .await;
         }
     }
 }
@@ -651,7 +660,7 @@ async fn the_machines_files_sockets_and_credentials_are_the_roots() {
 async fn a_locked_one_is_cleaned_up_from_above() {
     let lab = lab().await;
     let (a, powerless) = (admin(&lab, "a").await, lab.token(json!({ "policies": ["kv"] })).await);
-    let key = ask(&lab, "POST a/sys/namespaces/api-lock/lock", &a, &NONE).await.json()["data"].take();
+    let key = call(&lab, "POST a/sys/namespaces/api-lock/lock", &a, &NONE).await.json()["data"].take();
     lab.set("sys/namespaces/api-lock/lock/a", NONE).await;
     check(&lab, &a, &[
         ("POST a/sys/namespaces/api-lock/unlock", key, 400, json!("incorrect unlock key")),

@@ -1,9 +1,9 @@
-//! Quotas, in the words of the real server.
+//! Quotas, with Vault's messages.
 
 use serde_json::{Value, json};
 
 use super::check;
-use crate::support::{Cluster, request};
+use crate::support::Cluster;
 
 #[tokio::test]
 async fn quotas_are_kept_with_their_mounts() {
@@ -79,8 +79,7 @@ async fn too_many_requests_are_refused_on_every_node() {
     let refused = "request path \"kv/a\": rate limit quota exceeded";
     for node in &nodes {
         // From the next request on every node knows.
-        node.send(request("GET", "sys/quotas/config", &token, ""))
-            .await;
+        node.call("GET", "sys/quotas/config", &token, "").await;
         for (method, status, left) in [
             ("GET", 200, "1"),
             ("PUT", 204, "0"),
@@ -88,15 +87,13 @@ async fn too_many_requests_are_refused_on_every_node() {
             ("GET", 429, "0"),
         ] {
             let applied = cluster.applied();
-            let answer = node
-                .send(request(method, "kv/a", &token, r#"{"a":2}"#))
-                .await;
-            assert_eq!(answer.code(), status, "{method}: {answer:?}");
-            assert_eq!(answer.header("x-ratelimit-remaining"), Some(left));
-            assert_eq!(answer.header("x-ratelimit-limit"), Some("2"));
+            let response = node.call(method, "kv/a", &token, r#"{"a":2}"#).await;
+            assert_eq!(response.code(), status, "{method}: {response:?}");
+            assert_eq!(response.header("x-ratelimit-remaining"), Some(left));
+            assert_eq!(response.header("x-ratelimit-limit"), Some("2"));
             if status == 429 {
                 assert_eq!(
-                    (answer.error().as_str(), answer.header("retry-after")),
+                    (response.error().as_str(), response.header("retry-after")),
                     (refused, Some("3600"))
                 );
                 assert_eq!(cluster.applied(), applied);
@@ -134,7 +131,7 @@ async fn a_quota_can_be_for_the_logins_of_one_role() {
 }
 
 #[tokio::test]
-async fn a_mount_gives_out_as_many_tokens_as_it_may() {
+async fn a_mount_issues_as_many_tokens_as_it_may() {
     let (_cluster, nodes, token) = Cluster::start(1).await;
     let none = || Value::Null;
     let login = || json!({ "role_id": "r" });
@@ -150,7 +147,7 @@ async fn a_mount_gives_out_as_many_tokens_as_it_may() {
         ("POST", "auth/ar/login", login(), 429, json!(refused)),
         ("POST", "auth/token/create", json!({}), 200, none()),
         ("POST", "sys/leases/revoke-prefix/auth/ar", json!({}), 204, none()),
-        // Counted anew when a quota has changed, or some time later.
+        // Leases are counted again when a quota has changed, or after some time.
         ("POST", "sys/quotas/lease-count/l", json!({ "path": "auth/ar", "max_leases": 1 }), 204, none()),
         ("POST", "auth/ar/login", login(), 200, none()),
         ("POST", "auth/ar/login", login(), 429, json!(refused)),

@@ -2,7 +2,7 @@
 
 use strongroom_api::reference::{ApiSection, parts};
 
-use crate::support::{Cluster, TestNode, request};
+use crate::support::{Cluster, TestNode};
 
 mod manual;
 
@@ -28,8 +28,8 @@ pub(crate) async fn enable(node: &std::sync::Arc<TestNode>, token: &str, part: &
     };
     let body = format!(r#"{{"type":"{kind}"}}"#);
     let path = path.trim_end_matches('/');
-    let answer = node.send(request("POST", path, token, &body)).await;
-    assert_eq!(answer.code(), 204, "{path}: {answer:?}");
+    let response = node.call("POST", path, token, &body).await;
+    assert_eq!(response.code(), 204, "{path}: {response:?}");
 }
 
 #[tokio::test]
@@ -40,13 +40,13 @@ async fn every_endpoint_has_help() {
         let applied = cluster.applied();
         for row in &part.rows {
             let path = format!("{}{}?help=1", part.path, example(row.pattern));
-            let answer = nodes[0].send(request("GET", &path, &token, "")).await;
-            let help = answer.json()["help"]
+            let response = nodes[0].call("GET", &path, &token, "").await;
+            let help = response.json()["help"]
                 .as_str()
                 .unwrap_or_default()
                 .to_owned();
             let wanted = format!("{:?}: {}", row.operation, row.help);
-            assert!(help.contains(&wanted), "{path}: {answer:?}");
+            assert!(help.contains(&wanted), "{path}: {response:?}");
         }
         assert_eq!(
             cluster.applied(),

@@ -11,13 +11,13 @@ use strongroom_api::{
 };
 
 use super::{
+    authorization::{all, request_for},
     check,
-    rights::{all, request_for},
 };
 use crate::support::{
-    Answer,
+    TestResponse,
     dr::{ACCESSOR, ACTIVATION_TOKEN},
-    lab::{Lab, may},
+    lab::{Lab, policy_body},
     repeated, request, settings,
 };
 
@@ -44,12 +44,12 @@ const SERVED: &str = "
     GET storage/raft/snapshot-auto/*, LIST storage/raft/snapshot-auto/*, POST storage/raft/snapshot-auto/*, DELETE storage/raft/snapshot-auto/*,
     GET storage/raft/backup/*, LIST storage/raft/backup/*, POST storage/raft/backup/*, DELETE storage/raft/backup/*";
 
-fn is_disabled(answer: &Answer) -> bool {
-    answer.code() == 400 && !answer.body.is_empty() && answer.error() == DISABLED_ON_SECONDARY
+fn is_disabled(response: &TestResponse) -> bool {
+    response.code() == 400 && !response.body.is_empty() && response.error() == DISABLED_ON_SECONDARY
 }
 
 /// A step of an operation token generation, without a token, through the follower.
-async fn generate(lab: &Lab, method: &str, step: &str, body: &str) -> Answer {
+async fn generate(lab: &Lab, method: &str, step: &str, body: &str) -> TestResponse {
     let settings = HttpSettings {
         shares_suffice: UnauthenticatedShareAccess {
             for_root_token: true,
@@ -59,7 +59,7 @@ async fn generate(lab: &Lab, method: &str, step: &str, body: &str) -> Answer {
     };
     let service = Service::client_api(lab.nodes[1].port(), settings);
     let path = format!("sys/replication/dr/secondary/generate-operation-token/{step}");
-    Answer::of(&service, request(method, &path, "", body)).await
+    TestResponse::fetch(&service, request(method, &path, "", body)).await
 }
 
 /// Makes the cluster a secondary, and returns an operation token from recovery shares.
@@ -96,14 +96,14 @@ async fn every_node_reports_the_status_and_health() {
     ] {
         lab.cluster.dr.set_mode(mode);
         assert_eq!(lab.codes("GET sys/health", "").await, codes);
-        let health = lab.ask(1, "GET sys/health", "", Value::Null).await.json();
+        let health = lab.call(1, "GET sys/health", "", Value::Null).await.json();
         assert_eq!(health["replication_dr_mode"], name);
-        let dr = lab.ask(1, "GET sys/replication/dr/status", "", Value::Null);
+        let dr = lab.call(1, "GET sys/replication/dr/status", "", Value::Null);
         let dr = dr.await.json()["data"].clone();
         assert_eq!(dr["mode"], name);
         assert_eq!(dr["last_dr_wal"] == 7, mode != DrMode::Disabled);
         assert_eq!(dr == disabled, mode == DrMode::Disabled, "{dr}");
-        let both = lab.ask(1, "GET sys/replication/status", "", Value::Null);
+        let both = lab.call(1, "GET sys/replication/status", "", Value::Null);
         let both = both.await.json()["data"].clone();
         assert_eq!((&both["dr"], &both["performance"]), (&dr, &disabled));
         assert_eq!(both["mode"] == "disabled", mode == DrMode::Disabled);
@@ -113,11 +113,11 @@ async fn every_node_reports_the_status_and_health() {
     let own_code = "GET sys/health?drsecondarycode=200";
     assert_eq!(lab.codes(own_code, "").await, [200, 200]);
     lab.nodes[0].leaving.store(true, Ordering::SeqCst);
-    lab.nodes[1].cut_off.store(true, Ordering::SeqCst);
+    lab.nodes[1].is_partitioned.store(true, Ordering::SeqCst);
     assert_eq!(lab.codes(own_code, "").await, [503, 474]);
     lab.nodes[1].sealed.store(true, Ordering::SeqCst);
     assert_eq!(lab.codes(own_code, "").await, [503, 503]);
-    let sealed = lab.ask(1, "GET sys/replication/dr/status", "", Value::Null);
+    let sealed = lab.call(1, "GET sys/replication/dr/status", "", Value::Null);
     assert_eq!(sealed.await.json()["data"], json!({ "mode": "unknown" }));
 }
 
@@ -177,8 +177,8 @@ async fn a_secondary_serves_only_the_listed_endpoints() {
     let applied = lab.cluster.applied();
     let mut unused: BTreeSet<_> = SERVED.split(',').map(str::trim).collect();
     for (at, (part, row)) in all().enumerate() {
-        let mut asked = request_for(&part, row);
-        let name = format!("{} {}", asked.method(), row.pattern);
+        let mut http_request = request_for(&part, row);
+        let name = format!("{} {}", http_request.method(), row.pattern);
         let entry = SERVED.split(',').map(str::trim).find(|entry| {
             let prefix = entry.strip_suffix('*');
             part.path == "sys/" && prefix.map_or(*entry == name, |it| name.starts_with(it))
@@ -187,15 +187,15 @@ async fn a_secondary_serves_only_the_listed_endpoints() {
         if let Some(entry) = entry {
             unused.remove(entry);
             // Without a token, so that nothing is sealed or rotated.
-            let answer = lab.nodes[at % 2].send(asked).await;
-            assert!(!is_disabled(&answer), "{what}: {answer:?}");
+            let response = lab.nodes[at % 2].send(http_request).await;
+            assert!(!is_disabled(&response), "{what}: {response:?}");
             continue;
         }
         for shown in ["", lab.root.as_str(), token.as_str()] {
             let shown = HeaderValue::from_str(shown).unwrap();
-            asked.headers_mut().insert("x-vault-token", shown);
-            let answer = lab.nodes[at % 2].send(asked.clone()).await;
-            assert!(is_disabled(&answer), "{what}: {answer:?}");
+            http_request.headers_mut().insert("x-vault-token", shown);
+            let response = lab.nodes[at % 2].send(http_request.clone()).await;
+            assert!(is_disabled(&response), "{what}: {response:?}");
         }
     }
     assert!(unused.is_empty(), "no such endpoints: {unused:?}");
@@ -217,7 +217,7 @@ async fn a_secondary_serves_only_the_listed_endpoints() {
 #[tokio::test]
 async fn only_operation_tokens_and_permitted_batch_tokens_are_accepted() {
     let lab = Lab::new(2).await;
-    let policy = may("sys/replication/dr/secondary/*", &["update"]);
+    let policy = policy_body("sys/replication/dr/secondary/*", &["update"]);
     lab.set("sys/policies/acl/dr", policy).await;
     let batch = lab
         .token(json!({ "type": "batch", "policies": ["dr"] }))
@@ -235,14 +235,22 @@ async fn only_operation_tokens_and_permitted_batch_tokens_are_accepted() {
         (lab.root.as_str(), 403),
         ("", 403),
     ] {
-        for what in [
+        for request_line in [
             PROMOTE,
             "POST sys/replication/dr/secondary/generate-public-key",
         ] {
-            assert_eq!(lab.codes(what, shown).await, [code; 2], "{what} {shown}");
+            assert_eq!(
+                lab.codes(request_line, shown).await,
+                [code; 2],
+                "{request_line} {shown}"
+            );
             let field = json!({ "dr_operation_token": shown });
-            let answer = lab.ask(1, what, &lab.root, field).await;
-            assert_eq!(answer.code(), code, "{what} {shown}: {answer:?}");
+            let response = lab.call(1, request_line, &lab.root, field).await;
+            assert_eq!(
+                response.code(),
+                code,
+                "{request_line} {shown}: {response:?}"
+            );
         }
     }
     for path in [
@@ -253,16 +261,20 @@ async fn only_operation_tokens_and_permitted_batch_tokens_are_accepted() {
         "monitor",
         "in-flight-req",
     ] {
-        let what = format!("GET sys/{path}");
-        assert_eq!(lab.codes(&what, &token).await, [200; 2], "{path}");
-        assert_eq!(lab.codes(&what, &batch).await, [403; 2], "{path}");
-        assert_eq!(lab.codes(&what, &lab.root).await, [403; 2], "{path}");
+        let request_line = format!("GET sys/{path}");
+        assert_eq!(lab.codes(&request_line, &token).await, [200; 2], "{path}");
+        assert_eq!(lab.codes(&request_line, &batch).await, [403; 2], "{path}");
+        assert_eq!(
+            lab.codes(&request_line, &lab.root).await,
+            [403; 2],
+            "{path}"
+        );
     }
 
     let delete = "POST sys/replication/dr/secondary/operation-token/delete";
-    assert_eq!(lab.ask(1, delete, &batch, Value::Null).await.code(), 400);
-    assert_eq!(lab.ask(1, delete, &token, Value::Null).await.code(), 204);
-    let deleted = lab.ask(1, "GET sys/loggers", &token, Value::Null).await;
+    assert_eq!(lab.call(1, delete, &batch, Value::Null).await.code(), 400);
+    assert_eq!(lab.call(1, delete, &token, Value::Null).await.code(), 204);
+    let deleted = lab.call(1, "GET sys/loggers", &token, Value::Null).await;
     assert_eq!(deleted.code(), 403);
 }
 
@@ -277,7 +289,7 @@ async fn operation_tokens_are_listed_revoked_and_audited_by_their_accessor() {
     let token = become_secondary(&lab).await;
 
     let list = "LIST sys/replication/dr/secondary/operation-token/accessors";
-    let listed = lab.ask(1, list, &token, Value::Null).await.json();
+    let listed = lab.call(1, list, &token, Value::Null).await.json();
     assert_eq!(listed["data"]["keys"], json!([ACCESSOR]));
     let expiry = listed["data"]["key_info"][ACCESSOR]["expire_time"].as_str();
     assert!(expiry.unwrap().starts_with("1970-01-01T00:00:01"));
@@ -312,8 +324,8 @@ async fn merkle_check_reports_the_worst_result_and_fails_without_one() {
     ] {
         let results = vec![("b".to_owned(), other), ("c".to_owned(), Equal)];
         *lab.cluster.dr.verifications.lock().unwrap() = results;
-        let what = "POST sys/replication/merkle-check";
-        let response = lab.ask(0, what, &lab.root, Value::Null).await;
+        let request_line = "POST sys/replication/merkle-check";
+        let response = lab.as_root(0, request_line).await;
         assert_eq!(response.code(), code, "{response:?}");
         assert_eq!(response.json()["data"]["result"], result);
     }
@@ -326,24 +338,24 @@ async fn a_follower_follows_a_change_of_mode_that_it_has_not_applied() {
     let create = || repeated(request("POST", "auth/token/create", &lab.root, "{}"), 7);
     assert_eq!(lab.nodes[1].send(create()).await.code(), 200);
     lab.cluster.dr.commit_mode(DrMode::Secondary);
-    let read = lab.ask(1, "GET kv/a", &lab.root, Value::Null).await;
+    let read = lab.as_root(1, "GET kv/a").await;
     assert!(is_disabled(&read), "{read:?}");
     assert!(is_disabled(&lab.nodes[1].send(create()).await));
 
     lab.cluster.set_leader(None);
-    let read = lab.ask(1, "GET kv/a", &lab.root, Value::Null).await;
+    let read = lab.as_root(1, "GET kv/a").await;
     assert!(is_disabled(&read), "{read:?}");
     lab.cluster.set_leader(Some(0));
 
     let token = become_secondary(&lab).await;
     assert_eq!(lab.codes("GET sys/loggers", &token).await, [200; 2]);
     lab.cluster.dr.commit_mode(DrMode::Primary);
-    let loggers = lab.ask(1, "GET sys/loggers", &token, Value::Null).await;
+    let loggers = lab.call(1, "GET sys/loggers", &token, Value::Null).await;
     assert_eq!(loggers.code(), 403);
 
     lab.cluster.dr.set_mode(DrMode::Secondary);
     lab.cluster.dr.commit_mode(DrMode::Primary);
-    let read = lab.ask(1, "GET kv/a", &lab.root, Value::Null).await;
+    let read = lab.as_root(1, "GET kv/a").await;
     assert_eq!(read.code(), 200, "{read:?}");
 }
 
@@ -354,7 +366,7 @@ async fn an_operation_token_generation_needs_a_secondary_and_ends_with_it() {
     assert!(refused.error().contains("only on a DR secondary"));
     lab.cluster.dr.set_mode(DrMode::Secondary);
     let attempt = "PUT sys/replication/dr/secondary/generate-operation-token/attempt";
-    let on_closed_listener = lab.ask(1, attempt, &lab.root, json!({})).await;
+    let on_closed_listener = lab.call(1, attempt, &lab.root, json!({})).await;
     assert_eq!(on_closed_listener.code(), 403);
 
     let begun = generate(&lab, "PUT", "attempt", "{}").await.json();
@@ -384,11 +396,13 @@ async fn an_activation_token_has_a_bounded_ttl_and_no_blank_fields() {
     ]).await;
     assert!(lab.cluster.dr.take_calls().is_empty());
     for (wrap_ttl, ttl) in [("60", 60), ("1h", 1800)] {
-        let mut asked = request("POST", SECONDARY_TOKEN, &lab.root, r#"{"id":"a"}"#);
+        let mut http_request = request("POST", SECONDARY_TOKEN, &lab.root, r#"{"id":"a"}"#);
         let wrap_ttl = HeaderValue::from_static(wrap_ttl);
-        asked.headers_mut().insert("x-vault-wrap-ttl", wrap_ttl);
-        let answer = lab.nodes[0].send(asked).await;
-        assert_eq!(answer.json()["wrap_info"]["ttl"], ttl);
+        http_request
+            .headers_mut()
+            .insert("x-vault-wrap-ttl", wrap_ttl);
+        let response = lab.nodes[0].send(http_request).await;
+        assert_eq!(response.json()["wrap_info"]["ttl"], ttl);
         let call = format!("secondary_token a {ttl} \"\" false");
         assert_eq!(lab.cluster.dr.take_calls(), [call]);
     }
@@ -405,11 +419,11 @@ async fn refused_clients_are_audited_and_leave_the_quota_to_the_operator() {
     lab.set("sys/quotas/rate-limit/all", quota).await;
     lab.cluster.dr.set_mode(DrMode::Secondary);
     for _ in 0..3 {
-        let read = lab.ask(0, "GET kv/a", &lab.root, Value::Null).await;
+        let read = lab.as_root(0, "GET kv/a").await;
         assert!(is_disabled(&read), "{read:?}");
     }
-    assert_eq!(lab.ask(0, PROMOTE, &token, Value::Null).await.code(), 200);
-    assert_eq!(lab.ask(0, PROMOTE, &token, Value::Null).await.code(), 429);
+    assert_eq!(lab.call(0, PROMOTE, &token, Value::Null).await.code(), 200);
+    assert_eq!(lab.call(0, PROMOTE, &token, Value::Null).await.code(), 429);
     let text = fs::read_to_string(file).unwrap();
     assert!(text.contains(DISABLED_ON_SECONDARY), "{text}");
 }
@@ -425,7 +439,7 @@ async fn a_promotion_needs_an_audit_device_and_the_error_says_so() {
     fs::remove_dir_all(&logs).unwrap();
     fs::write(&logs, "").unwrap();
     for node in 0..2 {
-        let refused = lab.ask(node, PROMOTE, &token, Value::Null).await;
+        let refused = lab.call(node, PROMOTE, &token, Value::Null).await;
         assert_eq!(refused.code(), 500);
         assert!(
             refused.error().starts_with("no audit device"),
@@ -436,7 +450,7 @@ async fn a_promotion_needs_an_audit_device_and_the_error_says_so() {
 
     fs::remove_file(&logs).unwrap();
     fs::create_dir(&logs).unwrap();
-    assert_eq!(lab.ask(1, PROMOTE, &token, Value::Null).await.code(), 200);
+    assert_eq!(lab.call(1, PROMOTE, &token, Value::Null).await.code(), 200);
     let text = fs::read_to_string(logs.join("audit.log")).unwrap();
     assert!(text.contains("secondary/promote"), "{text}");
 }
@@ -450,11 +464,11 @@ async fn enabling_a_primary_warns_if_every_audit_device_is_remote() {
     let device = json!({ "type": "socket", "options": options });
     lab.set("sys/audit/socket", device).await;
     let enable = "POST sys/replication/dr/primary/enable";
-    let warned = lab.ask(0, enable, &lab.root, Value::Null).await.json();
+    let warned = lab.as_root(0, enable).await.json();
     let warning = warned["warnings"][0].as_str().unwrap();
     assert!(warning.contains("cannot be promoted"), "{warning}");
     enable_audit(&lab, &folder.path().join("audit.log")).await;
-    assert_eq!(lab.ask(0, enable, &lab.root, Value::Null).await.code(), 204);
+    assert_eq!(lab.as_root(0, enable).await.code(), 204);
 }
 
 #[tokio::test]
@@ -467,9 +481,7 @@ async fn a_fenced_primary_audits_the_requests_that_it_refuses() {
     let applied = lab.cluster.applied();
     for (node, method) in [(0, "GET"), (0, "DELETE"), (1, "GET"), (1, "DELETE")] {
         let path = format!("cubbyhole/{method}-{node}");
-        let refused = lab.nodes[node]
-            .send(request(method, &path, &lab.root, ""))
-            .await;
+        let refused = lab.nodes[node].call(method, &path, &lab.root, "").await;
         assert_eq!(refused.code(), 503, "{path}");
         let log = fs::read_to_string(&file).unwrap();
         let is_refusal = |line: &str| line.contains(&path) && line.contains("fenced");

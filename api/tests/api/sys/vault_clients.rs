@@ -30,7 +30,7 @@ async fn debug_and_usage_get_what_they_read() {
         ("GET", "sys/pprof/profile?seconds=5", none(), 400, none()),
     ]).await;
     let usage = lab
-        .ask(0, "GET sys/internal/counters/activity", &lab.root, none())
+        .call(0, "GET sys/internal/counters/activity", &lab.root, none())
         .await;
     assert!(
         usage.json()["warnings"][0]
@@ -84,14 +84,14 @@ async fn the_placeholder_for_a_missing_unlock_key_needs_sudo() {
     lab.set("sys/namespaces/api-lock/lock/n", json!({})).await;
     lab.set(
         "sys/policies/acl/u",
-        crate::support::lab::may("sys/*", &["update"]),
+        crate::support::lab::policy_body("sys/*", &["update"]),
     )
     .await;
     let without_sudo = lab.token(json!({ "policies": ["u"] })).await;
     for (token, want) in [(&without_sudo, 400), (&lab.root, 200)] {
         let body = json!({ "unlock_key": "(not set)" });
         let response = lab
-            .ask(0, "PUT sys/namespaces/api-lock/unlock/n", token, body)
+            .call(0, "PUT sys/namespaces/api-lock/unlock/n", token, body)
             .await;
         assert_eq!(response.code(), want, "{response:?}");
     }
@@ -128,7 +128,7 @@ async fn a_wrapped_secret_id_shows_its_accessor() {
 #[tokio::test]
 async fn a_policy_name_is_converted_with_a_warning() {
     let lab = Lab::new(1).await;
-    let policy = crate::support::lab::may("kv/*", &["read"]);
+    let policy = crate::support::lab::policy_body("kv/*", &["read"]);
     let warned = json!({ "warnings": ["policy name was converted to web"] });
     #[rustfmt::skip]
     check(&lab.nodes[0], &lab.root, &[
@@ -147,7 +147,7 @@ async fn only_a_gcp_mount_is_tuned_by_the_path_of_its_configuration() {
             .await;
         let tune = format!("POST sys/mounts/auth/{kind}/config/tune");
         let tuned = lab
-            .ask(0, &tune, &lab.root, json!({ "description": "a" }))
+            .call(0, &tune, &lab.root, json!({ "description": "a" }))
             .await;
         assert_eq!(tuned.code(), status, "{kind}");
     }

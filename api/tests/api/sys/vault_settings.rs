@@ -1,25 +1,12 @@
 //! Settings of mounts, quotas and password policies that are stored from feature level 2 on.
 
 use serde_json::{Value, json};
-use strongroom_api::ports::LocalNode as _;
 
 use super::check;
-use crate::support::lab::{Lab, may};
-
-fn finalize(lab: &Lab) {
-    for node in &lab.nodes {
-        node.core()
-            .unwrap()
-            .storage()
-            .raise_feature_level(strongroom_kit::feature::MAX_LEVEL);
-    }
-}
+use crate::support::lab::{Lab, policy_body};
 
 async fn read(lab: &Lab, path: &str) -> Value {
-    lab.ask(0, &format!("GET {path}"), &lab.root, Value::Null)
-        .await
-        .json()["data"]
-        .clone()
+    lab.as_root(0, &format!("GET {path}")).await.json()["data"].clone()
 }
 
 #[tokio::test]
@@ -36,7 +23,7 @@ async fn mount_settings_are_dropped_with_a_warning_until_they_can_be_stored() {
         assert_eq!(response["warnings"].as_array().unwrap().len(), 3, "{path}");
         assert_eq!(read(&lab, "sys/mounts/old").await["config"], plain);
     }
-    finalize(&lab);
+    lab.raise_level(strongroom_kit::feature::MAX_LEVEL);
     let stored = json!({ "data": { "config": config } });
     #[rustfmt::skip]
     check(&lab.nodes[0], &lab.root, &[
@@ -67,13 +54,13 @@ async fn options_may_be_pairs_and_a_plugin_version_must_be_built_in() {
 #[tokio::test]
 async fn policies_see_the_path_without_its_trailing_slash() {
     let lab = Lab::new(2).await;
-    finalize(&lab);
+    lab.raise_level(strongroom_kit::feature::MAX_LEVEL);
     lab.role(json!({})).await;
-    lab.set("sys/policies/acl/not-a", may("kv/a", &["deny"]))
+    lab.set("sys/policies/acl/not-a", policy_body("kv/a", &["deny"]))
         .await;
     let token = lab.token(json!({ "policies": ["kv", "not-a"] })).await;
     let write = async |node: usize, path: &str| {
-        lab.ask(node, &format!("PUT {path}"), &token, json!({ "v": 2 }))
+        lab.call(node, &format!("PUT {path}"), &token, json!({ "v": 2 }))
             .await
             .code()
     };
@@ -87,7 +74,7 @@ async fn policies_see_the_path_without_its_trailing_slash() {
             [204, 403]
         );
         let login = lab
-            .ask(
+            .call(
                 node,
                 "POST auth/approle/login/",
                 "",
@@ -98,7 +85,7 @@ async fn policies_see_the_path_without_its_trailing_slash() {
     }
     assert_eq!(read(&lab, "kv/b").await["v"], 2);
     assert_eq!(
-        lab.ask(0, "POST sys/mounts/sys/tune", &lab.root, trim)
+        lab.call(0, "POST sys/mounts/sys/tune", &lab.root, trim)
             .await
             .code(),
         400
@@ -110,7 +97,7 @@ async fn absolute_paths_are_exempt_from_rate_limits() {
     let lab = Lab::new(1).await;
     let field = "absolute_rate_limit_exempt_paths";
     assert_eq!(read(&lab, "sys/quotas/config").await[field], json!([]));
-    finalize(&lab);
+    lab.raise_level(strongroom_kit::feature::MAX_LEVEL);
     lab.set("sys/quotas/config", json!({ field: ["kv/a"] }))
         .await;
     assert_eq!(
@@ -137,11 +124,11 @@ async fn a_password_policy_keeps_its_entropy_source() {
     let body = |source: &str| json!({ "policy": r#"length = 10 rule "charset" { charset = "a" }"#, "entropy_source": source });
     assert!(lab.set(path, body("platform")).await["warnings"].is_array());
     assert_eq!(read(&lab, path).await["entropy_source"], Value::Null);
-    finalize(&lab);
+    lab.raise_level(strongroom_kit::feature::MAX_LEVEL);
     assert_eq!(lab.set(path, body("platform")).await, Value::Null);
     assert_eq!(read(&lab, path).await["entropy_source"], "platform");
     assert_eq!(
-        lab.ask(0, &format!("PUT {path}"), &lab.root, body("x"))
+        lab.call(0, &format!("PUT {path}"), &lab.root, body("x"))
             .await
             .code(),
         400

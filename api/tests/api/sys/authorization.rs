@@ -1,4 +1,4 @@
-//! Denied is denied: every endpoint there is, for everybody from who has no token to root.
+//! Authorization of every endpoint, for callers from unauthenticated to root.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -9,7 +9,7 @@ use strongroom_api::reference::{ApiSection, parts};
 use strongroom_kit::{AuthRequirement, Operation, Row};
 
 use super::reference::{enable, example};
-use crate::support::{Answer, Cluster, TestNode, request};
+use crate::support::{Cluster, TestNode, TestResponse, request};
 
 /// All capabilities but `sudo`.
 const ALL: [&str; 6] = ["create", "read", "update", "delete", "list", "patch"];
@@ -25,19 +25,18 @@ fn needed(operation: Operation) -> &'static [&'static str] {
     }
 }
 
-/// Whether the pipeline has refused it. Some endpoints say by themselves, and more clearly, who
-/// may.
-pub(crate) fn is_refusal(answer: &Answer) -> bool {
+/// Whether the pipeline has refused the request. Some handlers have their own messages.
+pub(crate) fn is_refusal(response: &TestResponse) -> bool {
     let texts = [
         "permission denied",
         crate::support::INVALID_TOKEN,
         "1 error occurred:\n\t* permission denied\n\n",
     ];
-    answer.code() == 403 && texts.contains(&answer.error().as_str())
+    response.code() == 403 && texts.contains(&response.error().as_str())
 }
 
 /// A cluster with everything enabled, and tokens.
-struct World {
+struct AuthorizationFixture {
     cluster: Arc<Cluster>,
     nodes: Vec<Arc<TestNode>>,
     root: String,
@@ -47,7 +46,7 @@ struct World {
     tokens: HashMap<String, String>,
 }
 
-impl World {
+impl AuthorizationFixture {
     async fn new() -> Self {
         let (cluster, nodes, root) = Cluster::start(2).await;
         for part in parts() {
@@ -69,10 +68,8 @@ impl World {
         world
     }
 
-    async fn as_root(&self, path: &str, body: &str) -> Answer {
-        self.nodes[0]
-            .send(request("POST", path, &self.root, body))
-            .await
+    async fn as_root(&self, path: &str, body: &str) -> TestResponse {
+        self.nodes[0].call("POST", path, &self.root, body).await
     }
 
     /// A token that may do so much, everywhere.
@@ -87,9 +84,9 @@ impl World {
             .as_root(&format!("sys/policies/acl/{name}"), &rules)
             .await;
         assert_eq!(written.code(), 204);
-        let made = json!({ "policies": [name], "no_default_policy": true }).to_string();
-        let made = self.as_root("auth/token/create", &made).await.json();
-        let token = made["auth"]["client_token"].as_str().unwrap().to_owned();
+        let created = json!({ "policies": [name], "no_default_policy": true }).to_string();
+        let created = self.as_root("auth/token/create", &created).await.json();
+        let token = created["auth"]["client_token"].as_str().unwrap().to_owned();
         self.tokens.insert(name, token.clone());
         token
     }
@@ -97,47 +94,57 @@ impl World {
     /// Whether the last request has left everything in place: some end what they are sent with, or
     /// the node.
     async fn is_whole(&self, token: &str) -> bool {
-        let look = json!({ "token": token }).to_string();
+        let inspect = json!({ "token": token }).to_string();
         let mut is_whole = true;
         for node in &self.nodes {
-            let look = request("POST", "auth/token/lookup", &self.root, &look);
-            is_whole &= node.send(look).await.code() == 200;
+            let inspect = request("POST", "auth/token/lookup", &self.root, &inspect);
+            is_whole &= node.send(inspect).await.code() == 200;
         }
         is_whole
     }
 
-    /// What node `at` answers, and whether the request has changed something.
-    async fn ask(&self, at: usize, asked: &Request<Bytes>, token: Option<&str>) -> (Answer, bool) {
-        let mut asked = asked.clone();
+    /// The response of node `at`, and whether the request has changed something.
+    async fn call(
+        &self,
+        at: usize,
+        http_request: &Request<Bytes>,
+        token: Option<&str>,
+    ) -> (TestResponse, bool) {
+        let mut http_request = http_request.clone();
         match token {
-            Some(token) => asked
+            Some(token) => http_request
                 .headers_mut()
                 .insert("x-vault-token", token.parse().unwrap()),
-            None => asked.headers_mut().remove("x-vault-token"),
+            None => http_request.headers_mut().remove("x-vault-token"),
         };
         let applied = self.cluster.applied();
-        let answer = self.nodes[at].send(asked).await;
-        (answer, self.cluster.applied() != applied)
+        let response = self.nodes[at].send(http_request).await;
+        (response, self.cluster.applied() != applied)
     }
 
     /// By both nodes, whichever leads.
-    async fn is_denied(&self, asked: &Request<Bytes>, token: Option<&str>, whose: &str) {
+    async fn is_denied(&self, http_request: &Request<Bytes>, token: Option<&str>, whose: &str) {
         for at in [0, 1] {
-            let (answer, has_changed) = self.ask(at, asked, token).await;
-            let what = format!("{} {}: {whose}", asked.method(), asked.uri());
-            // A wrapping token that is dead was used by somebody else, and its holder must hear
-            // that.
-            let is_used_up = answer.error() == "wrapping token is not valid or does not exist"
+            let (response, has_changed) = self.call(at, http_request, token).await;
+            let what = format!("{} {}: {whose}", http_request.method(), http_request.uri());
+            // An invalid wrapping token may have been intercepted, so it has its own error.
+            let is_used_up = response.error() == "wrapping token is not valid or does not exist"
                 && token.is_some();
-            assert!(is_refusal(&answer) || is_used_up, "{what}: {answer:?}");
+            assert!(is_refusal(&response) || is_used_up, "{what}: {response:?}");
             assert!(!has_changed, "{what} has changed something");
         }
     }
 
-    async fn is_let_in(&self, at: usize, asked: &Request<Bytes>, token: Option<&str>, whose: &str) {
-        let (answer, _) = self.ask(at, asked, token).await;
-        let what = format!("{} {}: {whose}", asked.method(), asked.uri());
-        assert!(!is_refusal(&answer), "{what}: {answer:?}");
+    async fn is_allowed(
+        &self,
+        at: usize,
+        http_request: &Request<Bytes>,
+        token: Option<&str>,
+        whose: &str,
+    ) {
+        let (response, _) = self.call(at, http_request, token).await;
+        let what = format!("{} {}: {whose}", http_request.method(), http_request.uri());
+        assert!(!is_refusal(&response), "{what}: {response:?}");
     }
 }
 
@@ -151,17 +158,17 @@ pub(crate) fn request_for(part: &ApiSection, row: &Row) -> Request<Bytes> {
     };
     let body = if row.operation.has_body() { "{}" } else { "" };
     let path = format!("{}{}", part.path, example(row.pattern));
-    let mut asked = request(method, path.trim_end_matches('/'), "", body);
+    let mut http_request = request(method, path.trim_end_matches('/'), "", body);
     if row.operation == Operation::Patch {
         let patch = HeaderValue::from_static("application/merge-patch+json");
-        asked.headers_mut().insert("content-type", patch);
+        http_request.headers_mut().insert("content-type", patch);
     }
-    asked
+    http_request
 }
 
 #[tokio::test]
 async fn denied_is_denied() {
-    let mut world = World::new().await;
+    let mut world = AuthorizationFixture::new().await;
     for (at, (part, row)) in all().enumerate() {
         let (asked, needs, at) = (request_for(&part, row), needed(row.operation), at % 2);
         let needs_token = !matches!(
@@ -199,18 +206,18 @@ async fn denied_is_denied() {
         }
         let some = world.token(&enough).await;
         world
-            .is_let_in(at, &asked, Some(&some), "with the capability")
+            .is_allowed(at, &asked, Some(&some), "with the capability")
             .await;
         if row.operation.is_write() && !world.is_whole(&some).await {
-            world = World::new().await;
+            world = AuthorizationFixture::new().await;
         }
         if !needs_token {
-            world.is_let_in(at, &asked, None, "without a token").await;
+            world.is_allowed(at, &asked, None, "without a token").await;
         }
         let root = world.root.clone();
-        world.is_let_in(at, &asked, Some(&root), "root").await;
+        world.is_allowed(at, &asked, Some(&root), "root").await;
         if row.operation.is_write() && !world.is_whole(&root).await {
-            world = World::new().await;
+            world = AuthorizationFixture::new().await;
         }
     }
 }

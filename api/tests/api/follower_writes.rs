@@ -1,5 +1,4 @@
-//! Writes that a follower carries out itself: when it does, when it leaves it to the leader, and
-//! that each is applied once and answered once.
+//! Which writes a follower executes and which it forwards. Each is applied at most once.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -25,8 +24,8 @@ async fn with_mount() -> (Arc<Cluster>, Vec<Arc<TestNode>>, String) {
         ("sys/mounts/kv", r#"{"type":"kv"}"#),
         ("sys/mounts/wrapped", r#"{"type":"kv","seal_wrap":true}"#),
     ] {
-        let made = nodes[0].send(request("POST", path, &token, body)).await;
-        assert_eq!(made.code(), 204);
+        let created = nodes[0].call("POST", path, &token, body).await;
+        assert_eq!(created.code(), 204);
     }
     (cluster, nodes, token)
 }
@@ -39,17 +38,17 @@ fn forwards(cluster: &Cluster) -> usize {
 async fn plain_writes_are_finished_by_the_follower_and_all_others_sent_on() {
     let (cluster, nodes, token) = with_mount().await;
     let long = format!("kv/{}", "a".repeat(5000));
-    for (method, path, token, body, code, sent_on) in [
+    for (method, path, token, body, code, is_forwarded) in [
         ("PUT", "kv/a", token.as_str(), r#"{"v":1}"#, 204, false),
         ("POST", "wrapped/a", &token, r#"{"v":2}"#, 204, false),
         ("PUT", "cubbyhole/a", &token, r#"{"v":3}"#, 204, false),
         ("DELETE", "kv/b", &token, "", 204, false),
         ("DELETE", "kv", &token, "", 204, true),
         ("DELETE", "kv/folder/", &token, "", 204, true),
-        // Whoever is not known after a check of the newest state gets no further.
+        // A token that is still unknown after a read index is refused without forwarding.
         ("PUT", "kv/a", "hvs.nobodys", r#"{"v":1}"#, 403, false),
         ("PUT", "kv/a", "", r#"{"v":1}"#, 403, false),
-        // What else is wrong, or may be, is the leader's to say.
+        // The leader decides on every other error.
         ("PUT", "kv/a", &token, "{}", 400, true),
         ("PUT", "kv/a/", &token, r#"{"v":1}"#, 400, true),
         ("PUT", &long, &token, r#"{"v":1}"#, 400, true),
@@ -64,12 +63,12 @@ async fn plain_writes_are_finished_by_the_follower_and_all_others_sent_on() {
         ),
     ] {
         let before = forwards(&cluster);
-        let answer = nodes[1].send(request(method, path, token, body)).await;
-        assert_eq!(answer.code(), code, "{method} {path}: {answer:?}");
-        assert_eq!(forwards(&cluster) > before, sent_on, "{method} {path}");
+        let response = nodes[1].call(method, path, token, body).await;
+        assert_eq!(response.code(), code, "{method} {path}: {response:?}");
+        assert_eq!(forwards(&cluster) > before, is_forwarded, "{method} {path}");
     }
     for (path, want) in [("kv/a", 1), ("wrapped/a", 2), ("cubbyhole/a", 3)] {
-        let read = nodes[0].send(request("GET", path, &token, "")).await;
+        let read = nodes[0].call("GET", path, &token, "").await;
         let read: Value = serde_json::from_slice(&read.body).unwrap();
         assert_eq!(read["data"], json!({ "v": want }), "{path}");
     }
@@ -88,12 +87,12 @@ async fn a_follower_that_was_overtaken_leaves_the_request_to_the_leader() {
     let mounts = TestBarrier(Arc::clone(&cluster))
         .key("core/mounts-version")
         .unwrap();
-    *cluster.overtake.lock().unwrap() = Some(mounts);
+    *cluster.conflicting_key.lock().unwrap() = Some(mounts);
     let (applied, sent) = (cluster.applied(), forwards(&cluster));
     assert_eq!(nodes[1].send(put()).await.code(), 204);
     assert_eq!(cluster.applied(), applied + 1);
     assert_eq!(forwards(&cluster), sent + 1);
-    // The client did not get the answer and asks again, whichever node: nothing more is applied.
+    // The client retries at any node after a lost response. Nothing more is applied.
     for node in [&nodes[1], &nodes[0], &nodes[1]] {
         assert_eq!(node.send(put()).await.code(), 204);
         assert_eq!(cluster.applied(), applied + 1);
@@ -101,12 +100,12 @@ async fn a_follower_that_was_overtaken_leaves_the_request_to_the_leader() {
 }
 
 #[tokio::test]
-async fn a_failed_condition_whose_answer_is_lost_is_carried_out_once() {
+async fn a_failed_condition_whose_response_is_lost_is_executed_once() {
     let (cluster, nodes, token) = with_mount().await;
     let mounts = TestBarrier(Arc::clone(&cluster))
         .key("core/mounts-version")
         .unwrap();
-    *cluster.overtake.lock().unwrap() = Some(mounts);
+    *cluster.conflicting_key.lock().unwrap() = Some(mounts);
     cluster.fail_next_commits(&[Fault::AppliedButUnknown]);
     let applied = cluster.applied();
     let put = request("PUT", "kv/a", &token, r#"{"v":1}"#);
@@ -115,7 +114,7 @@ async fn a_failed_condition_whose_answer_is_lost_is_carried_out_once() {
 }
 
 #[tokio::test]
-async fn a_lost_outcome_is_asked_for_again_under_the_same_id() {
+async fn a_lost_outcome_is_requested_again_under_the_same_id() {
     for fault in [Fault::AppliedButUnknown, Fault::LostAndUnknown] {
         let (cluster, nodes, token) = with_mount().await;
         let applied = cluster.applied();
@@ -133,9 +132,9 @@ async fn a_refusal_of_the_second_copy_says_nothing_about_the_first() {
             let (cluster, nodes, token) = with_mount().await;
             let put = || request("PUT", "kv/a", &token, r#"{"v":1}"#);
             cluster.fail_next_commits(&[first, Fault::TooLarge]);
-            let answer = nodes[node].send(put()).await;
-            assert_eq!(answer.code(), 500, "{node} {first:?}");
-            assert!(answer.error().contains("outcome"), "{}", answer.error());
+            let response = nodes[node].send(put()).await;
+            assert_eq!(response.code(), 500, "{node} {first:?}");
+            assert!(response.error().contains("outcome"), "{}", response.error());
             // A refusal of the only copy is one of the request. A follower's own attempt is refused
             // too.
             let faults = vec![Fault::TooLarge; node + 1];
@@ -167,12 +166,12 @@ async fn a_client_is_not_sent_elsewhere_with_what_may_be_applied() {
 }
 
 #[tokio::test]
-async fn the_index_in_the_answer_covers_the_write() {
+async fn the_index_in_the_response_covers_the_write() {
     use base64::Engine as _;
     let (cluster, nodes, token) = with_mount().await;
     let put = request("PUT", "kv/a", &token, r#"{"v":1}"#);
-    let answer = nodes[1].send(put).await;
-    let header = answer.headers["x-vault-index"].as_bytes();
+    let response = nodes[1].send(put).await;
+    let header = response.headers["x-vault-index"].as_bytes();
     let json = base64::engine::general_purpose::STANDARD
         .decode(header)
         .unwrap();
@@ -182,7 +181,7 @@ async fn the_index_in_the_answer_covers_the_write() {
 }
 
 #[tokio::test]
-async fn what_is_generated_for_a_request_is_given_out_once_on_any_node() {
+async fn what_is_generated_for_a_request_is_issued_once_on_any_node() {
     let (cluster, nodes, _) = Cluster::start(2).await;
     let deadline = Instant::now() + Duration::from_secs(10);
     let [leader, follower] = [0, 1].map(|node| nodes[node].core().unwrap().storage().clone());
@@ -227,7 +226,7 @@ async fn a_non_idempotent_write_is_not_sent_again_after_an_unknown_outcome() {
         for cached_table in ["outdated", "current"] {
             let before = forwards(&cluster);
             cluster.fail_next_commits(&[Fault::LostAndUnknown]);
-            let response = nodes[1].send(request("POST", path, &token, "{}")).await;
+            let response = nodes[1].call("POST", path, &token, "{}").await;
             assert_eq!(response.code(), 500, "{path}, {cached_table}: {response:?}");
             assert!(response.error().contains("is unknown"), "{response:?}");
             assert_eq!(forwards(&cluster) - before, expected_forwards, "{path}");
