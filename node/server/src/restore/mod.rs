@@ -183,13 +183,13 @@ async fn commit(
     let raft = &context.cluster.raft;
     let term = raft.role().term;
     for _ in 0..MAX_COMMIT_ATTEMPTS {
-        // A `FeatureLevelAgreement` already holds the admission lock, which keeps nodes from
+        // A `FeatureLevelAgreement` already holds the join lock, which keeps nodes from
         // joining.
         let agreement = require_feature_level_support(&context.cluster, candidate).await?;
         let _admission_guard = match &agreement {
             Some(_) => None,
             None => Some(
-                tokio::time::timeout(ADMISSION_TIMEOUT, context.cluster.admission_lock.write())
+                tokio::time::timeout(ADMISSION_TIMEOUT, context.cluster.join_lock.write())
                     .await
                     .map_err(|_| retryable_error("a join is in progress"))?,
             ),

@@ -37,9 +37,9 @@ pub(super) fn is_current(outcome: &SnapshotScheduleStatus, timeline: &ScheduleTi
     outcome.timeline == timeline.as_str() || (outcome.timeline.is_empty() && timeline.is_first())
 }
 
-/// For [`ScheduleHistory::Unrecorded`]: whether the data may have been set back behind the schedule's
-/// files. `last_saved` and `listed` are the times in the names of the last recorded snapshot and of
-/// the files, in nanoseconds.
+/// For [`ScheduleHistory::Unrecorded`]: whether the data may have been set back behind the
+/// schedule's files. `last_saved` and `listed` are the times in the names of the last recorded
+/// snapshot and of the files, in nanoseconds.
 pub(super) fn was_set_back(
     timeline: &ScheduleTimeline,
     last_saved: Option<u64>,

@@ -1,7 +1,6 @@
 //! Snapshots on a schedule: the leader writes them to a directory of its machine, or to a bucket.
 //!
-//! In: schedules and outcomes kept behind the barrier, the clock. Out: a [`ScheduleJob`] for each schedule
-//! that is due.
+//! Starts a [`ScheduleJob`] for each schedule that is due.
 //!
 //! Invariants
 //! - A failed snapshot is retried sooner than the schedule says. If only its retention failed, only
