@@ -16,7 +16,7 @@ pub(crate) async fn fetch_health(
     id: u64,
     timeout: Duration,
 ) -> Option<ReportedHealth> {
-    let link = cluster.links.as_ref()?.control(id);
+    let link = cluster.links.as_ref()?.control_link(id);
     match link.call(PeerCall::Health(true), timeout).await {
         Ok(PeerReply::Health(health)) => Some(health.into()),
         Ok(_) | Err(_) => None,

@@ -297,7 +297,7 @@ impl IntegrityMonitor {
 
     async fn call_member(&self, id: u64, call: PeerCall) -> Result<PeerReply, MemberCallError> {
         let links = self.cluster.links.as_ref();
-        let link = links.ok_or(MemberCallError::NoNetwork)?.control(id);
+        let link = links.ok_or(MemberCallError::NoNetwork)?.control_link(id);
         let reply = link.call(call, self.election_timeouts(2)).await;
         reply.map_err(MemberCallError::Unreachable)
     }

@@ -131,7 +131,7 @@ async fn probe_membership(members: &MembershipManager) {
     });
     let timeout = members.cluster.timing.election_max;
     let probes = others.into_iter().map(|id| {
-        let link = links.control(id);
+        let link = links.control_link(id);
         async move { link.call(PeerCall::CurrentVote(true), timeout).await }
     });
     // The responses do not matter: a leader that knows this node will contact it anyway.

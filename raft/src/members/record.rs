@@ -29,7 +29,7 @@ impl MembershipManager {
         };
         let call = PeerCall::Announce(info.into());
         match links
-            .control(id)
+            .control_link(id)
             .call(call, self.cluster.timing.election_max)
             .await
         {
@@ -55,7 +55,11 @@ impl MembershipManager {
             return Err(MembershipError::NotLeader { leader });
         };
         let timeout = self.cluster.timing.election_max * 5;
-        match links.control(id).call(PeerCall::Leave(true), timeout).await {
+        match links
+            .control_link(id)
+            .call(PeerCall::Leave(true), timeout)
+            .await
+        {
             Ok(PeerReply::Done(_)) => Ok(()),
             Ok(PeerReply::Failed(reason)) => Err(MembershipError::Refused(reason)),
             Ok(_) => Err(MembershipError::NotLeader { leader }),

@@ -102,7 +102,7 @@ async fn notify_chosen_leader(members: &MembershipManager, view: &AutopilotView,
     }
     let call = PeerCall::ChosenByOperator(true);
     let result = links
-        .control(target)
+        .control_link(target)
         .call(call, members.cluster.timing.heartbeat)
         .await;
     if let Err(error) = result {

@@ -114,12 +114,12 @@ impl PeerLinks {
     }
 
     /// The link for heartbeats, votes and other small calls to member `id`.
-    pub(crate) fn control(&self, id: u64) -> Arc<ControlLink> {
+    pub(crate) fn control_link(&self, id: u64) -> Arc<ControlLink> {
         self.link(&self.control, id, ConnectionPurpose::Control)
     }
 
     /// The link for forwarding commands to member `id`, the leader.
-    pub(crate) fn propose(&self, id: u64) -> Arc<ControlLink> {
+    pub(crate) fn forwarding_link(&self, id: u64) -> Arc<ControlLink> {
         self.link(&self.propose, id, ConnectionPurpose::Propose)
     }
 

@@ -8,8 +8,8 @@
 mod append;
 pub(crate) mod cluster;
 mod control;
+mod epoch_check;
 mod error;
-mod fence;
 mod frame;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;

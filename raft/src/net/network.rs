@@ -95,7 +95,7 @@ impl RaftPeerClient {
     ) -> Result<PeerReply, RpcError> {
         let links = self.links.as_ref().ok_or_else(no_network_error)?;
         let rpc_timeout = option.hard_ttl();
-        let link = links.control(self.peer_id);
+        let link = links.control_link(self.peer_id);
         match link.call(call, rpc_timeout).await {
             Ok(PeerReply::Failed(reason)) => Err(network_error(&reason)),
             Ok(reply) => Ok(reply),

@@ -16,7 +16,7 @@
 //!   knows the membership for certain, and it refuses non-members. Connections of other protocols
 //!   are accepted from known members only.
 //! - After a quorum recovery, every recovered node refuses the members that were left out
-//!   (`fence.rs`). They can still fetch its recovery report (`recovery.rs`).
+//!   (`epoch_check.rs`). They can still fetch its recovery report (`recovery.rs`).
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -39,7 +39,7 @@ use tokio::{
 use tokio_util::{codec::Framed, sync::CancellationToken};
 
 use super::{
-    fence,
+    epoch_check,
     frame::{FLAG_SESSION_START, Frame, FrameCodec, FrameKind},
     guest::{self, SharedGuestProtocol},
     handshakes::{HandshakeLimiter, HandshakePermit},
@@ -333,13 +333,13 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
             .vote()
             .is_some_and(|vote| vote.leader_id.node_id == from);
         let is_known = self.is_member(from) || is_voted_for;
-        if fence::accepts_peer_epoch(log.epoch(), hello.epoch.map(Epoch), is_known) {
+        if epoch_check::accepts_peer_epoch(log.epoch(), hello.epoch.map(Epoch), is_known) {
             return None;
         }
         let is_removed =
             !is_known && !log.awaits_recovered_membership() && self.cluster.leader().is_some();
         Some(Rejection {
-            reason: fence::rejection_message(from, is_removed),
+            reason: epoch_check::rejection_message(from, is_removed),
             is_removed,
         })
     }

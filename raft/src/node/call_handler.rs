@@ -38,12 +38,10 @@ impl ClusterPortHandler for PeerCallHandler {
         } = &*self.node;
         match call {
             PeerCall::ReadIndex(vote) => read_index.handle_read_index(from, vote.into()).await,
-            // A query of this node's current vote.
             PeerCall::CurrentVote(_) => read_index.handle_vote_query(),
             PeerCall::Health(_) => PeerReply::Health(members.vitals.health().into()),
             PeerCall::Announce(info) => members.handle_announce(from, info).await,
             PeerCall::Leave(_) => members.handle_leave(from).await,
-            // An operator has named this node as the next leader.
             PeerCall::ChosenByOperator(_) => {
                 members.tracker.mark_chosen_by_operator();
                 PeerReply::Done(true)

@@ -224,7 +224,7 @@ impl LeadershipConfirmer {
         let Some(links) = &self.0.links else {
             return (id, false);
         };
-        let link = links.control(id);
+        let link = links.control_link(id);
         let response = link
             .call(PeerCall::CurrentVote(true), self.0.probe_timeout)
             .await;

@@ -164,7 +164,7 @@ async fn fetch_from_leader(
         return Err(ReadIndexError::NoLeader);
     };
     let call = PeerCall::ReadIndex(confirmer.vote().unwrap_or_default());
-    match links.control(leader).call(call, probe_timeout).await {
+    match links.control_link(leader).call(call, probe_timeout).await {
         Ok(PeerReply::ReadIndex(index)) => Ok(index),
         Ok(_) => Err(ReadIndexError::NoLeader),
         Err(_) => Err(ReadIndexError::NoQuorum),

@@ -3,7 +3,7 @@
 //!
 //! Invariants
 //! - A Raft ID is never reused within the history of one log, so a plain `u64` serves as openraft's
-//!   node ID. `net/fence.rs` separates the histories that a quorum recovery creates.
+//!   node ID. `net/epoch_check.rs` separates the histories that a quorum recovery creates.
 //! - The `Debug` and `Display` of application data print a length only: openraft logs entries at
 //!   debug level.
 

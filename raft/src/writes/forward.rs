@@ -59,7 +59,7 @@ impl CommandProposer {
             wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
         });
         let started_at = Instant::now();
-        let response = links.propose(leader).call(call, wait).await;
+        let response = links.forwarding_link(leader).call(call, wait).await;
         match &response {
             Ok(PeerReply::Proposed(_)) => instruments()
                 .forwarded_command

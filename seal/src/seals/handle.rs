@@ -51,7 +51,7 @@ pub(super) struct SealHandleState {
     /// Seals whose HSM has shown a snapshot's key only to a new process. Their modules are
     /// reinitialized when the restore opens its keys.
     pub(super) seals_to_reinitialize: std::sync::Mutex<Vec<String>>,
-    /// See [`Hsm::set_failed_trial`].
+    /// See [`Hsm::set_failed_unseal_trial`].
     pub(super) failed_unseal_trial: std::sync::Mutex<Option<FailedUnsealTrial>>,
     /// See [`Hsm::set_snapshot_unseal_key`].
     pub(super) snapshot_unseal_key:

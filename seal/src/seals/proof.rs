@@ -42,7 +42,7 @@ impl Hsm {
     ///
     /// Until it is cleared, no new data key and no value under direct seal wrap is wrapped.
     /// [`Hsm::wrap_core`] and its variants still work, so that the seal key can be rotated.
-    pub fn set_failed_trial(&self, config: &SealConfig, reason: Option<String>) {
+    pub fn set_failed_unseal_trial(&self, config: &SealConfig, reason: Option<String>) {
         *lock(&self.0.failed_unseal_trial) =
             config
                 .active()

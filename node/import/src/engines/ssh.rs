@@ -29,7 +29,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     // An OTP is stored only under its salted hash, and revoking its lease in Strongroom could not
     // remove it. So OTPs are not imported.
     let mut unused_otps = 0_usize;
-    for name in job.source.names("otp/") {
+    for name in job.source.relative_paths("otp/") {
         job.source
             .mark(&format!("otp/{name}"), ConversionStatus::Reported);
         unused_otps += 1;

@@ -32,7 +32,7 @@ type SourceTransitKeyVersions = BTreeMap<u32, Map<String, Value>>;
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let mut all_imported = true;
-    for name in job.source.names("policy/") {
+    for name in job.source.relative_paths("policy/") {
         let path = format!("policy/{name}");
         let imported = job.convert_record(&path, |stored| convert_key(job, name, stored))?;
         all_imported &= imported.is_some() || name == WRAPPING_KEY_NAME;

@@ -37,7 +37,7 @@ pub(super) fn for_each_item(
     kind: &IdentityBucketKind,
     mut convert_item: impl FnMut(String, Vec<u8>) -> Result<(), ConversionError>,
 ) -> Result<(), ImportError> {
-    for name in job.source.names(kind.folder) {
+    for name in job.source.relative_paths(kind.folder) {
         let path = [kind.folder, name].concat();
         convert_or_abort_import(job, &path, || {
             let stored = job.consume_record(&path)?.unwrap_or_default();

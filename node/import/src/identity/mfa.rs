@@ -87,7 +87,7 @@ impl MfaConverter<'_, '_> {
         for namespace in &ancestors {
             let folder = job.context.source.folder(&namespace.folder);
             let methods = folder.subfolder(METHODS_PREFIX);
-            for name in methods.names("") {
+            for name in methods.relative_paths("") {
                 let stored = methods.get(name)?.unwrap_or_default();
                 let method = MfaMethodProto::decode(stored.as_slice()).unwrap_or_default();
                 let owner = namespace_id_or_root(&method.namespace_id);
@@ -98,7 +98,7 @@ impl MfaConverter<'_, '_> {
             }
 
             let enforcements = folder.subfolder(ENFORCEMENTS_PREFIX);
-            for name in enforcements.names("") {
+            for name in enforcements.relative_paths("") {
                 let stored = enforcements.get(name)?.unwrap_or_default();
                 let enforcement =
                     MfaEnforcementProto::decode(stored.as_slice()).unwrap_or_default();
@@ -122,7 +122,7 @@ impl MfaConverter<'_, '_> {
 
     fn convert_methods(&mut self, folder: &SourceFolder<'_>) -> Result<(), ImportError> {
         let job = self.job;
-        for name in folder.names("") {
+        for name in folder.relative_paths("") {
             let stored = folder.get(name)?.unwrap_or_default();
             let method = MfaMethodProto::decode(stored.as_slice());
             let owner = method
@@ -150,7 +150,7 @@ impl MfaConverter<'_, '_> {
         names: &mut HashSet<String>,
     ) -> Result<(), ImportError> {
         let job = self.job;
-        for name in folder.names("") {
+        for name in folder.relative_paths("") {
             let stored = folder.get(name)?.unwrap_or_default();
             convert_or_abort_import(job, &[folder.prefix(), name].concat(), || {
                 let mut enforcement = MfaEnforcementProto::decode(stored.as_slice())?;

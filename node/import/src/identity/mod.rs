@@ -63,7 +63,7 @@ impl RestrictivePolicies {
         let folder = job.context.source.folder(&job.namespace.folder);
         let folder = folder.subfolder("sys/policy/");
         let mut restrictive = Self::default();
-        for name in folder.names("") {
+        for name in folder.relative_paths("") {
             let stored = folder.get(name)?.unwrap_or_default();
             let text = String::from_utf8_lossy(&stored);
             let keywords = ["deny", "_parameters", "_wrapping_ttl"];

@@ -28,7 +28,7 @@ const SECONDS_PER_DAY: u64 = 86_400;
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let has_issuer = job.convert_record(CONFIG_PATH, |stored| convert_config(job, stored))?;
-    if has_issuer != Some(true) && job.source.names(ROLES_PREFIX).next().is_some() {
+    if has_issuer != Some(true) && job.source.relative_paths(ROLES_PREFIX).next().is_some() {
         let reason = "without an issuer, the source put its api_addr into the iss claim; set \
                       issuer to that address";
         job.add_finding(FindingEffect::Changed, "oidc/config", reason);
@@ -264,7 +264,7 @@ fn convert_provider(
     let mut record = JsonRecord::parse(stored)?;
     // Always sent, because the `default` provider allows all clients unless this field is set.
     let clients: Vec<String> = record.take("allowed_client_ids")?;
-    let is_used = !clients.is_empty() && job.source.names(CLIENTS_PREFIX).next().is_some();
+    let is_used = !clients.is_empty() && job.source.relative_paths(CLIENTS_PREFIX).next().is_some();
     record.set("allowed_client_ids", clients);
     record.copy_nonzero(&["issuer", "scopes_supported"]);
     let fields = record.into_request()?;

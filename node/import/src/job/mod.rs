@@ -199,7 +199,7 @@ impl<'j, 'a> MountJob<'j, 'a> {
         mut work: impl FnMut(&str, &[u8]) -> Result<(), ConversionError>,
     ) -> Result<bool, ImportError> {
         let mut all_converted = true;
-        for name in self.source.names(prefix) {
+        for name in self.source.relative_paths(prefix) {
             let converted =
                 self.convert_record(&[prefix, name].concat(), |value| work(name, value))?;
             all_converted &= converted.is_some();
@@ -270,7 +270,7 @@ impl<'j, 'a> MountJob<'j, 'a> {
         effect: FindingEffect,
         reason: &str,
     ) {
-        for name in self.source.names(prefix) {
+        for name in self.source.relative_paths(prefix) {
             let path = [prefix, name].concat();
             if self.source.status(&path) == Some(ConversionStatus::Pending) {
                 self.source.mark(&path, ConversionStatus::Reported);

@@ -28,7 +28,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let salt = job.source.get("salt")?;
     let mut role_ids = HashSet::new();
     let mut all_roles_imported = true;
-    for name in job.source.names("role/") {
+    for name in job.source.relative_paths("role/") {
         let original_name = original_names.get(name).map_or(name, String::as_str);
         let imported = job.convert_record(&format!("role/{name}"), |json| {
             convert_role(job, name, original_name, json, &mut role_ids)
@@ -68,7 +68,7 @@ fn read_original_role_names(
 ) -> Result<HashMap<String, String>, ImportError> {
     let index = job.source.subfolder("role_id/");
     let mut original_names = HashMap::new();
-    for path in index.names("") {
+    for path in index.relative_paths("") {
         let entry = index
             .get(path)?
             .and_then(|json| JsonRecord::parse(&json).ok());
@@ -138,7 +138,11 @@ fn convert_role(
         "{prefix}{}/",
         hex::encode(hmac::sign(&role_hmac_key, hashed_name.as_bytes()))
     );
-    let has_secret_ids = job.source.names(&secret_id_prefix).next().is_some();
+    let has_secret_ids = job
+        .source
+        .relative_paths(&secret_id_prefix)
+        .next()
+        .is_some();
 
     let fields = role.into_request()?;
     let target = job.run_in_engine_uncached(async |cx: Cx<'_>| {
@@ -178,7 +182,7 @@ fn convert_secret_ids(
             && is_indexed(&candidate.accessor)
     };
 
-    for name in job.source.names(&role.secret_id_prefix) {
+    for name in job.source.relative_paths(&role.secret_id_prefix) {
         let path = format!("{}{name}", role.secret_id_prefix);
         let Some(json) = job.source.get(&path)? else {
             continue;

@@ -64,7 +64,7 @@ const ROOT_KEY: [u8; 32] = [8; 32];
 fn is_accepted(file: &[u8]) -> bool {
     let Ok(source) = open(file) else { return false };
     let folder = source.folder("");
-    for path in folder.names("") {
+    for path in folder.relative_paths("") {
         assert!(folder.get(path).unwrap().is_some());
     }
     true

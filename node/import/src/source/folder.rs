@@ -51,7 +51,7 @@ impl<'s> SourceFolder<'s> {
     }
 
     /// Returns the rest of each path that starts with `prefix`, at any depth and in sorted order.
-    pub(crate) fn names(&self, prefix: &str) -> impl Iterator<Item = &'s str> + use<'s> {
+    pub(crate) fn relative_paths(&self, prefix: &str) -> impl Iterator<Item = &'s str> + use<'s> {
         let prefix = self.full_path(prefix);
         let records = self.source.records(&prefix).iter();
         records.filter_map(move |record| record.path.get(prefix.len()..))

@@ -30,7 +30,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         let method_job = MountJob::new(context, namespace, mount);
         for folder in &folders {
             let prefix = format!("{folder}{}/", mount.target.accessor);
-            for name in records.names(&prefix) {
+            for name in records.relative_paths(&prefix) {
                 let path = [prefix.as_str(), name].concat();
                 // The name is not used as the finding's subject: it may be a role ID, or a password
                 // typed into the wrong field.

@@ -122,7 +122,7 @@ fn read_entries(
     let mut mount_entries = Vec::new();
     for MountTable { path, is_auth } in MOUNT_TABLES {
         let table = [folder, path].concat();
-        for uuid in records.names(&format!("{table}/")) {
+        for uuid in records.relative_paths(&format!("{table}/")) {
             let path = format!("{table}/{uuid}");
             let value = records.get(&path)?.unwrap_or_default();
             let entry = decompress(&value)

@@ -104,7 +104,7 @@ fn read_entries(
         .source
         .folder(&[folder, NAMESPACE_ENTRIES_PREFIX].concat());
     let mut entries = Vec::new();
-    for name in table.names("") {
+    for name in table.relative_paths("") {
         let record_path = [table.prefix(), name].concat();
         let value = table.get(name)?.unwrap_or_default();
         let mut remaining_fields =

@@ -47,7 +47,7 @@ pub(super) fn reject_sentinel_endpoint_policies(
     namespace: &SourceNamespace,
 ) -> Result<(), ImportError> {
     let records = context.source.folder(&namespace.folder);
-    match records.names("sys/policy-egp/").next() {
+    match records.relative_paths("sys/policy-egp/").next() {
         Some(name) => Err(ImportError::Unsupported(format!(
             "the snapshot has Sentinel endpoint governing policies, such as {name:?}, which \
              Strongroom cannot enforce; replace them with ACL policies in the source, and take \
@@ -62,7 +62,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     job.source
         .mark_unneeded(&["policy/response-wrapping", "policy/root"]);
     for folder in ["policy/", "policy-rgp/"] {
-        for name in job.source.names(folder) {
+        for name in job.source.relative_paths(folder) {
             let path = [folder, name].concat();
             if job.source.status(&path) == Some(ConversionStatus::Pending) {
                 convert_policy(job, &path, name)?;

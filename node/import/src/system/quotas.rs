@@ -19,7 +19,7 @@ pub(super) fn convert(
     job: &MountJob<'_, '_>,
     namespaces: &[SourceNamespace],
 ) -> Result<(), ImportError> {
-    if job.source.names("quotas/").next().is_none() {
+    if job.source.relative_paths("quotas/").next().is_none() {
         return Ok(());
     }
     // This record says only that `quotas/config` was written.

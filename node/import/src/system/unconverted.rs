@@ -51,7 +51,7 @@ pub(super) fn mark_and_report(job: &MountJob<'_, '_>) {
     let records = job.context.source.folder(&job.namespace.folder);
     records.mark_unneeded(UNNEEDED_PATHS);
     for catalog in PLUGIN_CATALOG_PREFIXES {
-        for name in records.names(catalog) {
+        for name in records.relative_paths(catalog) {
             let path = [catalog, name].concat();
             records.mark(&path, ConversionStatus::Reported);
             job.add_finding(

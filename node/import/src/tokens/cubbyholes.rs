@@ -36,7 +36,7 @@ pub(super) fn convert(
         let records = converter.context.source.folder(&mount.folder);
         // Computed only if a folder is not a `cubbyhole_id`.
         let mut token_index_by_hashed_folder = None;
-        for name in records.names("") {
+        for name in records.relative_paths("") {
             let Some((folder, path)) = name.split_once('/') else {
                 continue;
             };

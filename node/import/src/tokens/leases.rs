@@ -68,7 +68,7 @@ pub(super) fn convert(
 
     for namespace in token_converter.namespaces {
         let records = token_converter.folder(namespace, LEASES_PREFIX);
-        for id in records.names("") {
+        for id in records.relative_paths("") {
             if records.status(id) != Some(ConversionStatus::Pending) {
                 continue;
             }
@@ -220,7 +220,7 @@ impl LeaseConverter<'_, '_, '_> {
             let records = self
                 .token_converter
                 .folder(namespace, LEASES_BY_TOKEN_PREFIX);
-            for name in records.names("") {
+            for name in records.relative_paths("") {
                 let id = records.get(name)?.unwrap_or_default();
                 let owner = name
                     .split('/')

@@ -170,7 +170,7 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
         let mut are_all_read = true;
         for namespace in self.namespaces {
             let folder = self.folder(namespace, TOKENS_PREFIX);
-            for name in folder.names("") {
+            for name in folder.relative_paths("") {
                 match entry::read(self, namespace, name) {
                     Ok((links, validity)) => tokens.push(SourceToken {
                         namespace,
@@ -230,7 +230,7 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
         if are_all_read {
             for namespace in self.namespaces {
                 let leases = self.folder(namespace, LEASES_PREFIX);
-                for name in leases.names("") {
+                for name in leases.relative_paths("") {
                     let value = leases.get(name)?.unwrap_or_default();
                     let lease = JsonRecord::parse(&value).unwrap_or_default();
                     let owner = lease.peek("auth").and(lease.peek("client_token"));

@@ -57,9 +57,10 @@ async fn fail_over(cluster: &NodeClusterHandle) {
             "no audit device works, and transferring leadership failed"
         );
     };
+    let concurrency = 1;
     let candidates = transfer::candidates(cluster);
     if let Some(to) =
-        transfer::to_first_eligible(&cluster.raft, candidates, 1, check, on_failure).await
+        transfer::to_first_eligible(&cluster.raft, candidates, concurrency, check, on_failure).await
     {
         tracing::info!(to, "no audit device works; transferred leadership");
     }

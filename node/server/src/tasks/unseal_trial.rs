@@ -99,10 +99,11 @@ pub(crate) async fn run(
         });
         last_trial.store(Some(Arc::new(trial)));
         match outcome {
-            Ok(()) => host.hsm.set_failed_trial(&bundle.config, None),
+            Ok(()) => host.hsm.set_failed_unseal_trial(&bundle.config, None),
             Err(UnsealTrialError::Inconclusive(_)) => {}
             Err(UnsealTrialError::FailedProof(reason)) => {
-                host.hsm.set_failed_trial(&bundle.config, Some(reason));
+                host.hsm
+                    .set_failed_unseal_trial(&bundle.config, Some(reason));
             }
         }
 

@@ -49,7 +49,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let mut rotations = InFlightRotations::read(job)?;
 
     let mut skipped_connections = BTreeSet::new();
-    for name in job.source.names("config/") {
+    for name in job.source.relative_paths("config/") {
         let path = format!("config/{name}");
         let imported = job.convert_record(&path, |json| {
             convert_connection(job, name, json, &mut rotations)

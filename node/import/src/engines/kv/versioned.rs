@@ -42,7 +42,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let upgrade = records.get("upgrading")?;
     let upgrade = upgrade.and_then(|stored| KvUpgradeProto::decode(stored.as_slice()).ok());
     let is_upgraded = upgrade.is_some_and(|upgrade| upgrade.done);
-    let names = job.source.names("");
+    let names = job.source.relative_paths("");
     let unmoved_v1_names = names.filter(|name| !is_upgraded && !name.starts_with(&folder));
     let mut converter = Kv2Converter {
         job,
@@ -53,7 +53,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     };
 
     let mut all_imported = true;
-    for encrypted_name in records.names("metadata/") {
+    for encrypted_name in records.relative_paths("metadata/") {
         all_imported &= converter.convert_secret(&format!("{folder}metadata/{encrypted_name}"))?;
     }
     converter.convert_unmoved_v1_secrets()?;

@@ -22,7 +22,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let last_expiries = convert_certificates(job)?;
     for id in job
         .source
-        .names(ACCOUNTS_PREFIX)
+        .relative_paths(ACCOUNTS_PREFIX)
         .filter(|id| !id.contains('/'))
     {
         job.convert_record(&[ACCOUNTS_PREFIX, id].concat(), |json| {
@@ -76,7 +76,7 @@ fn convert_settings(job: &MountJob<'_, '_>, mut config: JsonRecord) -> Result<()
 /// in seconds since the Unix epoch.
 fn convert_certificates<'a>(job: &MountJob<'_, 'a>) -> Result<HashMap<&'a str, i64>, ImportError> {
     let mut last_expiries = HashMap::<&str, i64>::new();
-    for name in job.source.names(ACCOUNTS_PREFIX) {
+    for name in job.source.relative_paths(ACCOUNTS_PREFIX) {
         let path = [ACCOUNTS_PREFIX, name].concat();
         let Some((account, rest)) = name.split_once('/') else {
             continue;

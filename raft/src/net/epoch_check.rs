@@ -14,7 +14,7 @@
 
 use crate::types::epoch::Epoch;
 
-/// Whether a node in epoch `own` accepts a connection from one in epoch `peer`. Version 0.1.0 sends
+/// Whether a node in `own_epoch` accepts a connection from one in `peer_epoch`. Version 0.1.0 sends
 /// no epoch; after a recovery it is accepted only if it is a known member.
 pub(super) fn accepts_peer_epoch(
     own_epoch: Epoch,
