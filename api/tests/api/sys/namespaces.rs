@@ -594,14 +594,14 @@ async fn audit_records_name_the_namespaces_of_request_and_token() {
     assert_eq!(lab.codes("POST a/b/auth/token/create", &a).await, [200]);
     let text = std::fs::read_to_string(&file).unwrap();
     let record: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
-    let params = json!({
+    let expected = json!({
         "auth": { "namespace_path": "a/" },
         "request": {
             "namespace": { "id": id, "path": "a/b/" }, "path": "auth/token/create", "mount_point": "a/b/auth/token/", "mount_class": "auth",
         },
         "response": { "auth": { "namespace_path": "a/b/" } },
     });
-    assert!(holds(&record, &params), "{record}");
+    assert!(holds(&record, &expected), "{record}");
 }
 
 #[tokio::test]
