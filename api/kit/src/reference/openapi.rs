@@ -62,8 +62,8 @@ fn operation_id(mount: &str, row: &Row) -> String {
 
 fn operation_object(path: &str, id: String, tag: &str, row: &Row) -> Value {
     let request = request_schema(row);
-    let response_schema = row.answer;
-    let response = response_schema();
+    let generate_response_schema = row.answer;
+    let response = generate_response_schema();
     let has_body = row.operation.has_body();
     let in_path = |name: &str| path.contains(&format!("{{{name}}}"));
 
