@@ -317,7 +317,7 @@ async fn store_root_password(
     password: Secret,
 ) -> Result<(), Failure> {
     let mut connection: DatabaseConnection = load_connection(cx, name).await?;
-    if connection.form != original.form {
+    if connection.revision != original.revision {
         // The revision ID differs: an operator has rewritten the connection in the meantime, and
         // that takes precedence.
         return Ok(());

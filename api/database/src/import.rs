@@ -127,7 +127,7 @@ pub fn static_role(
     role.account = StaticAccountState {
         password: account.password,
         changed_ms: account.rotated_ms,
-        next: account.pending,
+        pending_password: account.pending,
         due,
     };
     rotation::store_role(cx, name, role, due)

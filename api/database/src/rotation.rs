@@ -1,7 +1,7 @@
 //! Rotates the passwords of static roles, on request and when they are due.
 //!
 //! Invariants
-//! - A new password is stored as pending (`account.next`) before it is set, and set again until the
+//! - A new password is stored as pending before it is set, and set again until the
 //!   database has accepted it. Only the first password of a new role is set before it is stored.
 //! - Each role has one empty entry `turn/<due time>/<name>` in the due index, by which the roles
 //!   that are due are found.
@@ -88,7 +88,7 @@ impl StaticRotationAttempt {
         let connection = load_connection(cx, &role.db_name).await?;
         require_allowed_role(&connection, name)?;
         let driver = drivers::cached_driver(cx, &role.db_name, &connection)?;
-        let password = match &role.account.next {
+        let password = match &role.account.pending_password {
             Some(password) => password.clone(),
             None => generate_password(cx, &role.credential_config, &connection).await?,
         };
@@ -105,7 +105,7 @@ impl StaticRotationAttempt {
     /// is interrupted.
     async fn commit_pending_password(&self, cx: Cx<'_>) -> Result<(), Failure> {
         let mut role = self.role.clone();
-        role.account.next = Some(self.password.clone());
+        role.account.pending_password = Some(self.password.clone());
         let due = role.account.due.min(cx.now() + RESUME_DELAY_SECONDS);
         store_role(cx, &self.name, role, due)?;
         cx.store.commit_now().await
@@ -125,7 +125,7 @@ impl StaticRotationAttempt {
     /// Records that the database has accepted the password, and schedules the next rotation.
     fn record_success(&self, cx: Cx<'_>, mut role: StaticRole) -> Result<(), Failure> {
         role.account.password = self.password.clone();
-        role.account.next = None;
+        role.account.pending_password = None;
         role.account.changed_ms = cx.request.now_ms;
         let due = role.next_rotation(cx.now())?;
         store_role(cx, &self.name, role, due)

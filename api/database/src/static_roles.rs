@@ -179,7 +179,7 @@ pub(crate) async fn write_static_role(
         role.next_rotation(cx.now())?
     };
     // An unfinished rotation must not be postponed.
-    if role.account.next.is_some() {
+    if role.account.pending_password.is_some() {
         due = due.min(old.account.due);
     }
     rotation::store_role(cx, name, role, due)

@@ -188,7 +188,7 @@ async fn postgresql_users_live_as_long_as_their_leases() {
     database.sql("CREATE TABLE t (a int)");
     lives(&mount, &mut database, &config, CREATE_ROLE, "GARBAGE").await;
     assert_eq!(database.users(), [""; 0]);
-    let made = mount.run(Read, "creds/app", "{}").await.unwrap();
+    let created = mount.run(Read, "creds/app", "{}").await.unwrap();
     let ends = || {
         database.sql("SELECT extract(epoch FROM rolvaliduntil)::bigint FROM pg_roles WHERE rolname LIKE 'v-%'")
     };
@@ -198,7 +198,7 @@ async fn postgresql_users_live_as_long_as_their_leases() {
         increment: 7200,
         age: 100,
     };
-    let internal = kept(&made);
+    let internal = kept(&created);
     let renewed =
         mount.with_transaction(&internal, async |cx| TABLE.renew_lease(cx, &internal).await);
     assert_eq!(renewed.await.unwrap().unwrap().ttl, 3600);
@@ -304,13 +304,13 @@ async fn connections_are_as_few_as_was_said() {
     let count = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'strongroom'";
     let mut most = 0;
     // Counts for as long as requests are in flight, and once afterwards.
-    let made = loop {
+    let created = loop {
         let polled = tokio::time::timeout(std::time::Duration::from_millis(20), &mut all).await;
         most = most.max(database.sql(count).parse::<u32>().unwrap());
-        if let Ok(made) = polled {
-            break made;
+        if let Ok(created) = polled {
+            break created;
         }
     };
-    assert!(made.iter().all(Result::is_ok) && most <= 2, "{most}");
+    assert!(created.iter().all(Result::is_ok) && most <= 2, "{most}");
     assert_eq!(database.users().len(), 8);
 }

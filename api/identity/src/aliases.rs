@@ -184,7 +184,7 @@ async fn update_alias(
         }
     }
 
-    new.changed = cx.request.now_ms;
+    new.updated_ms = cx.request.now_ms;
     let id = new.id.clone();
     if !changes_owner {
         updated_owner.aliases.insert(index, new);

@@ -90,7 +90,7 @@ async fn try_delete_atomically(store: &Transaction<'_>, ids: &[String]) -> Resul
 }
 
 fn link_count(entity: &Entity) -> usize {
-    entity.groups.len() + entity.merged.len()
+    entity.groups.len() + entity.merged_entity_ids.len()
 }
 
 /// The number of storage paths that deleting `entity` involves: the precondition, the record, and
@@ -104,7 +104,7 @@ fn without_one_batch_of_links(mut entity: Entity) -> Entity {
     entity.disabled = true;
     for _ in 0..MAX_PATHS_PER_BATCH {
         if entity.groups.pop_last().is_none() {
-            entity.merged.pop();
+            entity.merged_entity_ids.pop();
         }
     }
     entity

@@ -58,7 +58,7 @@ pub async fn resolve_login_entity(
     }) && stored_alias.metadata != alias.metadata
     {
         stored_alias.metadata.clone_from(&alias.metadata);
-        stored_alias.changed = now_ms;
+        stored_alias.updated_ms = now_ms;
     }
     new.groups = updated_group_ids(store, &new.groups, mount_accessor, group_aliases).await?;
 
@@ -104,7 +104,7 @@ pub async fn refresh_groups(
                 let retained = alias
                     .filter(|candidate| candidate.mount_accessor == mount_accessor)
                     .filter(|candidate| {
-                        candidate.changed <= issued_ms || was_at_login(&candidate.name)
+                        candidate.updated_ms <= issued_ms || was_at_login(&candidate.name)
                     });
                 names.extend(retained.map(|alias| alias.name));
             }

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Cx, Data, Failure, Feature, NamePath, Response, Transaction, fields::StringMap, time::rfc3339,
+    Cx, Data, Failure, Feature, NamePath, Response, fields::StringMap, time::rfc3339,
 };
 
 use super::{
     check, deletion,
     records::{
         Entity, direct_and_inherited_groups, find_by_external_id, find_by_id, find_by_name,
-        save_records,
+        load_existing, save_records,
     },
     responses::{
         AliasResponse, AliasSummary, IdentityListResponse, MAX_KEY_INFO_ENTRIES, non_empty,
@@ -135,7 +135,7 @@ pub(crate) async fn write_entity(
         new.metadata = metadata;
     }
     new.disabled = params.disabled.unwrap_or(new.disabled);
-    new.changed = now_ms;
+    new.updated_ms = now_ms;
     save_records(store, old.as_slice(), std::slice::from_ref(&new))?;
 
     let response = match old {
@@ -196,10 +196,10 @@ impl EntityResponse {
             group_ids: [&*direct, &*inherited].concat(),
             direct_group_ids: direct,
             inherited_group_ids: inherited,
-            merged_entity_ids: non_empty(&entity.merged),
+            merged_entity_ids: non_empty(&entity.merged_entity_ids),
             metadata: non_empty(&entity.metadata),
             creation_time: rfc3339(entity.created),
-            last_update_time: rfc3339(entity.changed),
+            last_update_time: rfc3339(entity.updated_ms),
             namespace_id: cx.request.mounts.namespace_id().to_owned(),
             id: entity.id,
             name: entity.name,
@@ -283,7 +283,7 @@ pub(crate) async fn list_entity_ids(
     if ids.len() <= MAX_KEY_INFO_ENTRIES {
         for Entity {
             id, name, aliases, ..
-        } in load_entities(cx.store, &ids).await?
+        } in load_existing::<Entity>(cx.store, &ids).await?
         {
             let aliases = aliases.iter().map(|alias| AliasSummary::new(cx, alias));
             let aliases = aliases.collect();
@@ -309,12 +309,4 @@ pub(crate) async fn list_entity_names(
     }
     let names = cx.store.labels_page::<Entity>(&cx.page()?).await?;
     IdentityListResponse::new(names, BTreeMap::new()).map(Data)
-}
-
-async fn load_entities(store: &Transaction<'_>, ids: &[String]) -> Result<Vec<Entity>, Failure> {
-    let mut entities = Vec::with_capacity(ids.len());
-    for id in ids {
-        entities.extend(store.get::<Entity>(id).await?);
-    }
-    Ok(entities)
 }

@@ -60,7 +60,7 @@ pub(crate) async fn write_group_alias(
     if old_alias.as_ref() == Some(&alias) && !changes_owner {
         return Ok(None);
     }
-    alias.changed = now_ms;
+    alias.updated_ms = now_ms;
 
     let target = if changes_owner {
         let group = find_by_id::<Group>(store, &params.canonical_id).await?;

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Data, Failure, NamePath, Transaction, fields::StringMap, time::rfc3339};
+use strongroom_kit::{Cx, Data, Failure, NamePath, fields::StringMap, time::rfc3339};
 
 use super::{
     check,
     entities::IdentityIdPath,
     membership::GroupMembershipChanges,
-    records::{Group, find_by_id, find_by_name, member_entity_ids, save_records},
+    records::{Group, find_by_id, find_by_name, load_existing, member_entity_ids, save_records},
     responses::{
         AliasResponse, AliasSummary, IdentityListResponse, MAX_KEY_INFO_ENTRIES, non_empty,
     },
@@ -264,7 +264,7 @@ impl GroupResponse {
             member_group_ids: non_empty(&subgroups),
             parent_group_ids: non_empty(&group.parents),
             creation_time: rfc3339(group.created),
-            last_update_time: rfc3339(group.changed),
+            last_update_time: rfc3339(group.updated_ms),
             modify_index: group.version,
             namespace_id: cx.request.mounts.namespace_id().to_owned(),
             id: group.id,
@@ -362,7 +362,7 @@ pub(crate) async fn list_group_ids(
     let ids = cx.store.names_page::<Group>("", &cx.page()?).await?;
     let mut key_info = BTreeMap::new();
     if ids.len() <= MAX_KEY_INFO_ENTRIES {
-        for group in load_groups(cx.store, &ids).await? {
+        for group in load_existing::<Group>(cx.store, &ids).await? {
             let alias = group.alias.as_ref();
             let info = GroupKeyInfo {
                 num_member_entities: member_entity_ids(cx.store, &group.id).await?.len(),
@@ -392,12 +392,4 @@ pub(crate) async fn list_group_names(
     }
     let names = cx.store.labels_page::<Group>(&cx.page()?).await?;
     IdentityListResponse::new(names, BTreeMap::new()).map(Data)
-}
-
-async fn load_groups(store: &Transaction<'_>, ids: &[String]) -> Result<Vec<Group>, Failure> {
-    let mut groups = Vec::with_capacity(ids.len());
-    for id in ids {
-        groups.extend(store.get::<Group>(id).await?);
-    }
-    Ok(groups)
 }

@@ -115,7 +115,7 @@ fn to_alias_record(alias: ImportedAlias) -> Result<records::AliasRecord, Failure
         issuer: alias.issuer,
         merged_from: alias.merged_from,
         created: alias.created,
-        changed: alias.updated,
+        updated_ms: alias.updated,
     })
 }
 
@@ -133,9 +133,9 @@ pub fn entity(store: &Transaction<'_>, entity: ImportedEntity) -> Result<(), Fai
         external_id: entity.external_id,
         aliases: aliases.collect::<Result<_, _>>()?,
         groups: entity.groups,
-        merged: entity.merged,
+        merged_entity_ids: entity.merged,
         created: entity.created,
-        changed: entity.updated,
+        updated_ms: entity.updated,
     };
     records::save_records(store, &[], &[stored])
 }
@@ -158,10 +158,10 @@ pub fn group(store: &Transaction<'_>, group: ImportedGroup) -> Result<(), Failur
         policies: check::policies(group.policies, store.feature_level())?,
         alias: group.alias.map(to_alias_record).transpose()?,
         parents: group.parents,
-        members: BTreeSet::new(),
+        inline_subgroup_ids: BTreeSet::new(),
         has_subgroup_rows: group.has_subgroups,
         created: group.created,
-        changed: group.updated,
+        updated_ms: group.updated,
         version: group.modify_index,
     };
     records::save_records(store, &[], &[stored])

@@ -147,9 +147,9 @@ impl GroupMembershipChanges {
         } else {
             desired.len()
         };
-        let link_count = group.parents.len() + group.members.len().max(inline_count);
+        let link_count = group.parents.len() + group.inline_subgroup_ids.len().max(inline_count);
         self.available_bytes = RAFT_ENTRY_BUDGET_BYTES.saturating_sub(link_count * LINK_BYTES);
-        let grows = inline_count > group.members.len();
+        let grows = inline_count > group.inline_subgroup_ids.len();
         self.exceeds_entry_size = self.available_bytes == 0
             && grows
             && self.estimated_bytes(GroupMemberKind::Subgroup) > BATCH_BYTES;
@@ -532,7 +532,7 @@ async fn check_no_cycle(
             }
             if seen_descendants.insert(member.clone())
                 && let Some(record) = store.get_cached::<Group>(&member).await?
-                && (record.has_subgroup_rows || !record.members.is_empty())
+                && (record.has_subgroup_rows || !record.inline_subgroup_ids.is_empty())
             {
                 with_unlisted_subgroups.push((record, joining_id));
             }

@@ -70,7 +70,7 @@ pub(crate) async fn merge_entities(
     }
     let mut warnings = mfa::merge_secrets(cx.store, &sources, &new.id, params.force).await?;
     warnings.extend(mfa::merge_enforcements(cx.store, &sources, &new.id).await?);
-    new.changed = cx.request.now_ms;
+    new.updated_ms = cx.request.now_ms;
     sources.push(old);
     save_records(cx.store, &sources, &[new])?;
     Ok(Response {
@@ -138,7 +138,8 @@ fn merge_into(to: &mut Entity, from: &Entity, alias_ids_to_keep: &[String]) -> R
         }
     }
     to.groups.extend(from.groups.iter().cloned());
-    to.merged.extend(from.merged.iter().cloned());
-    to.merged.push(from.id.clone());
+    to.merged_entity_ids
+        .extend(from.merged_entity_ids.iter().cloned());
+    to.merged_entity_ids.push(from.id.clone());
     Ok(())
 }

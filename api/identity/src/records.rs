@@ -52,11 +52,13 @@ pub(crate) struct Entity {
     /// The IDs of the groups that it is a direct member of.
     pub(crate) groups: BTreeSet<String>,
     /// The IDs of the entities that were merged into this one. Their tokens now belong to it.
-    pub(crate) merged: Vec<String>,
+    #[serde(rename = "merged")]
+    pub(crate) merged_entity_ids: Vec<String>,
     /// The creation time. All times in these records are milliseconds since the Unix epoch.
     pub(crate) created: u64,
     /// The time of the last update.
-    pub(crate) changed: u64,
+    #[serde(rename = "changed")]
+    pub(crate) updated_ms: u64,
 }
 
 /// Entities that share policies.
@@ -74,13 +76,15 @@ pub(crate) struct Group {
     pub(crate) parents: BTreeSet<String>,
     /// The subgroups that the record itself lists, as feature level 1 requires.
     /// `subgroups::list_ids` returns all.
-    pub(crate) members: BTreeSet<String>,
+    #[serde(rename = "members")]
+    pub(crate) inline_subgroup_ids: BTreeSet<String>,
     /// Whether it may have subgroups that are stored as link entries ("rows"), outside this record:
     /// see `subgroups.rs`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_subgroup_rows: bool,
     pub(crate) created: u64,
-    pub(crate) changed: u64,
+    #[serde(rename = "changed")]
+    pub(crate) updated_ms: u64,
     /// The number of updates, which responses call `modify_index`.
     pub(crate) version: u64,
 }
@@ -103,7 +107,8 @@ pub(crate) struct AliasRecord {
     /// The IDs of the entities that it belonged to before they were merged into another.
     pub(crate) merged_from: Vec<String>,
     pub(crate) created: u64,
-    pub(crate) changed: u64,
+    #[serde(rename = "changed")]
+    pub(crate) updated_ms: u64,
 }
 
 impl AliasRecord {
@@ -113,7 +118,7 @@ impl AliasRecord {
             name: name.to_owned(),
             mount_accessor: mount_accessor.to_owned(),
             created: now_ms,
-            changed: now_ms,
+            updated_ms: now_ms,
             ..Self::default()
         })
     }
@@ -155,7 +160,11 @@ impl IdentityRecord for Entity {
         let external =
             (!self.external_id.is_empty()).then(|| external_id_index_path(&self.external_id));
         groups
-            .chain(self.merged.iter().map(|id| [MERGED_PREFIX, id].concat()))
+            .chain(
+                self.merged_entity_ids
+                    .iter()
+                    .map(|id| [MERGED_PREFIX, id].concat()),
+            )
             .chain(external)
             .collect()
     }
@@ -388,6 +397,18 @@ pub(super) async fn commit_if_fits(store: &Transaction<'_>) -> Result<bool, Fail
     }
 }
 
+/// Loads the records with these IDs, and skips those that do not exist.
+pub(crate) async fn load_existing<R: IdentityRecord>(
+    store: &Transaction<'_>,
+    ids: &[String],
+) -> Result<Vec<R>, Failure> {
+    let mut records = Vec::with_capacity(ids.len());
+    for id in ids {
+        records.extend(store.get::<R>(id).await?);
+    }
+    Ok(records)
+}
+
 /// Finds a record by an ID that may come from a request. A malformed ID finds nothing.
 pub(crate) async fn find_by_id<R: IdentityRecord>(
     store: &Transaction<'_>,
@@ -538,10 +559,14 @@ pub(crate) async fn direct_and_inherited_groups(
     Ok((direct, inherited))
 }
 
-/// Generates an unused name, such as `entity_1f0c9a3e`.
-pub(crate) async fn generate_unique_name<R: IdentityRecord>(
+/// Returns `name`, or if that is empty an unused one, such as `entity_1f0c9a3e`.
+async fn name_or_generated<R: IdentityRecord>(
     store: &Transaction<'_>,
+    name: &str,
 ) -> Result<String, Failure> {
+    if !name.is_empty() {
+        return Ok(name.to_owned());
+    }
     for _ in 0..16 {
         let random = random::uuid()?;
         let name = [R::FOLDER, "_", random.get(..8).unwrap_or_default()].concat();
@@ -565,15 +590,12 @@ impl Entity {
         name: &str,
         now_ms: u64,
     ) -> Result<Self, Failure> {
-        let name = match name {
-            "" => generate_unique_name::<Self>(store).await?,
-            name => name.to_owned(),
-        };
+        let name = name_or_generated::<Self>(store, name).await?;
         Ok(Self {
             id: random::uuid()?,
             name,
             created: now_ms,
-            changed: now_ms,
+            updated_ms: now_ms,
             ..Self::default()
         })
     }
@@ -586,10 +608,7 @@ impl Group {
         name: &str,
         now_ms: u64,
     ) -> Result<Self, Failure> {
-        let name = match name {
-            "" => generate_unique_name::<Self>(store).await?,
-            name => name.to_owned(),
-        };
+        let name = name_or_generated::<Self>(store, name).await?;
         Ok(Self {
             id: random::uuid()?,
             name,
@@ -600,7 +619,7 @@ impl Group {
 
     /// Records an update: sets its time, and increments `version`.
     pub(crate) fn mark_updated(&mut self, now_ms: u64) {
-        self.changed = now_ms;
+        self.updated_ms = now_ms;
         self.version += 1;
     }
 }

@@ -143,7 +143,7 @@ impl AliasResponse {
             issuer: alias.issuer.clone(),
             merged_from_canonical_ids: non_empty(&alias.merged_from),
             creation_time: rfc3339(alias.created),
-            last_update_time: rfc3339(alias.changed),
+            last_update_time: rfc3339(alias.updated_ms),
             namespace_id: cx.request.mounts.namespace_id().to_owned(),
         }
     }

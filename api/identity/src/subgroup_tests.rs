@@ -243,7 +243,7 @@ fn the_first_write_at_level_2_converts_a_long_list() {
         let version = parent(&mount).version;
         let converting = cost(&mount, request);
         assert!(converting.commits <= 6, "{converting:?}");
-        assert!(parent(&mount).members.is_empty());
+        assert!(parent(&mount).inline_subgroup_ids.is_empty());
         assert_eq!(parent(&mount).version, version + 1);
         assert_subgroups(&mount, &ids(left));
     }

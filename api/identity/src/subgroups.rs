@@ -49,7 +49,7 @@ pub(super) async fn list_ids(
     store: &Transaction<'_>,
     group: &Group,
 ) -> Result<BTreeSet<String>, Failure> {
-    let mut ids = group.members.clone();
+    let mut ids = group.inline_subgroup_ids.clone();
     if group.has_subgroup_rows {
         ids.extend(store.list(&[SUBGROUP_FOLDER, &group.id].join("/")).await?);
     }
@@ -62,13 +62,13 @@ pub(super) fn link(store: &Transaction<'_>, parent: &mut Group, id: &str) {
         parent.has_subgroup_rows = true;
         store.write(link_path(&parent.id, id), Some(empty_value()), false);
     } else {
-        parent.members.insert(id.to_owned());
+        parent.inline_subgroup_ids.insert(id.to_owned());
     }
 }
 
 /// Removes the parent's side of a link. The caller writes `parent` in the same commit.
 pub(super) fn unlink(store: &Transaction<'_>, parent: &mut Group, id: &str) {
-    parent.members.remove(id);
+    parent.inline_subgroup_ids.remove(id);
     if parent.has_subgroup_rows {
         store.write(link_path(&parent.id, id), None, false);
     }
@@ -90,7 +90,7 @@ pub(super) async fn convert_list_to_link_entries(
     // are.
     while let Some(group) = store.get_cached::<Group>(id).await? {
         let rest = group
-            .members
+            .inline_subgroup_ids
             .range::<str, _>((Excluded(last_id.as_str()), Unbounded));
         let batch: Vec<_> = rest.take(BATCH_BYTES / ENCRYPTED_PATH_BYTES).collect();
         let is_done = batch.is_empty();
@@ -106,10 +106,10 @@ pub(super) async fn convert_list_to_link_entries(
                 flagged_group.has_subgroup_rows = true;
                 store.put(id, &flagged_group)?;
             }
-            None if group.members.is_empty() => break,
+            None if group.inline_subgroup_ids.is_empty() => break,
             None => {
                 let mut emptied = Group::clone(&group);
-                emptied.members.clear();
+                emptied.inline_subgroup_ids.clear();
                 store.put(id, &emptied)?;
             }
         }
@@ -130,5 +130,5 @@ async fn has_long_list(store: &Transaction<'_>, id: &str) -> Result<bool, Failur
     let path = [<Group as StoredRecord>::FOLDER, id].join("/");
     let stored = store.read_untracked(&path, false).await?;
     let group = stored.and_then(|stored| Group::decode(&stored));
-    Ok(group.is_some_and(|group| group.members.len() > MAX_UNCONVERTED_LIST_LEN))
+    Ok(group.is_some_and(|group| group.inline_subgroup_ids.len() > MAX_UNCONVERTED_LIST_LEN))
 }

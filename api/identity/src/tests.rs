@@ -63,8 +63,8 @@ fn answers_are_those_of_the_real_server() {
         while let Some(request) = lines.next() {
             let wanted = lines.next().unwrap().trim();
             let got = run_request_line(&mount, &with_ids(request, &ids));
-            let parse = |answer: &str| -> (String, Value) {
-                let (status, body) = answer.split_once(' ').unwrap_or((answer, "null"));
+            let parse = |response: &str| -> (String, Value) {
+                let (status, body) = response.split_once(' ').unwrap_or((response, "null"));
                 (status.to_owned(), serde_json::from_str(body).unwrap())
             };
             let (wanted_parts, got_parts) = (parse(wanted), parse(&got));
@@ -156,7 +156,7 @@ fn alias_metadata_is_the_custom_metadata_of_a_new_alias_only() {
 }
 
 #[test]
-fn who_logs_in_again_is_the_same_and_writes_only_what_is_new() {
+fn a_repeated_login_finds_its_entity_and_writes_only_changes() {
     let table = endpoints();
     let mount = TestMount::new(&table);
     let first = login(&mount.data, "a1", "Bob", "x", &[]);
@@ -323,7 +323,7 @@ pub(super) fn check(data: &MemoryStorageView) {
             if parent.has_subgroup_rows && stored.binary_search(&row).is_ok() {
                 wanted.insert(row, Vec::new().into());
             } else {
-                assert!(parent.members.contains(&group.id), "{group:?}");
+                assert!(parent.inline_subgroup_ids.contains(&group.id), "{group:?}");
             }
         }
     }
@@ -338,7 +338,7 @@ pub(super) fn check(data: &MemoryStorageView) {
         assert_eq!(mounts.len(), entity.aliases.len(), "{entity:?}");
     }
     for group in &groups {
-        for member in &group.members {
+        for member in &group.inline_subgroup_ids {
             assert!(by_id[member].parents.contains(&group.id), "{group:?}");
         }
         let (mut above, mut ahead) = (BTreeSet::new(), vec![&group.id]);
@@ -448,7 +448,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn whatever_is_done_storage_fits_together(
+    fn any_operations_leave_storage_consistent(
         steps in proptest::collection::vec((0..20_u8, any::<[u8; 4]>()), 1..60),
         steps_at_level_1 in 0..40_usize,
     ) {
@@ -474,9 +474,9 @@ fn an_external_id_selects_one_entity_from_feature_level_2() {
             .clone()
     };
     mount.data.set_feature_level(1);
-    let answer = write("entity", json!({"name": "old", "external_id": "x"})).unwrap();
+    let response = write("entity", json!({"name": "old", "external_id": "x"})).unwrap();
     assert_eq!(
-        answer.warnings,
+        response.warnings,
         ["external_id is ignored: it needs feature level 2"]
     );
 

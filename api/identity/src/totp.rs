@@ -234,18 +234,18 @@ mod tests {
                 (TotpAlgorithm::Sha256, 32, sha256),
                 (TotpAlgorithm::Sha512, 64, sha512),
             ] {
-                let manner = TotpParameters {
+                let parameters = TotpParameters {
                     algorithm,
                     digits: 8,
                     period: 30,
                     skew: 1,
                 };
-                let step = manner.time_step(time);
-                assert_eq!(*manner.code(&seed(len), step), want);
+                let step = parameters.time_step(time);
+                assert_eq!(*parameters.code(&seed(len), step), want);
                 for (later, entry) in [(0, true), (30, true), (60, false)] {
                     let entry = entry.then_some(step);
                     assert_eq!(
-                        manner.find_matching_step(&seed(len), want, time + later),
+                        parameters.find_matching_step(&seed(len), want, time + later),
                         entry
                     );
                 }

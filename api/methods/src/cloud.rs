@@ -61,17 +61,16 @@ pub(crate) const UNSUPPORTED_ENTERPRISE_FIELDS: &[UnsupportedField] = &[
 /// returned.
 pub(crate) const NUM_USES_ALIAS: &[(&str, &str)] = &[("num_uses", "token_num_uses")];
 
-/// Keeps each deprecated field in sync with its replacement, as `renamed!` does. The deprecated
-/// fields are stored, and therefore returned, only with `Feature::VaultSettings` and only if they
-/// differ from their default.
-macro_rules! older_names {
-    ($cx:ident, $change:ident, $settings:ident: $($old:ident $new:ident),+) => {
-        renamed!($change, $settings: $($old $new),+);
+/// Like `sync_deprecated_fields!`, but the deprecated fields are stored, and therefore returned,
+/// only with `Feature::VaultSettings` and only if they differ from their default.
+macro_rules! sync_gated_deprecated_fields {
+    ($cx:ident, $change:ident, $settings:ident: $($old:ident => $new:ident),+) => {
+        sync_deprecated_fields!($change, $settings: $($old => $new),+);
         let stores_older_names = $crate::cloud::has_vault_settings_feature($cx);
         $($settings.$old.take_if(|value| !stores_older_names || $crate::cloud::is_default(value));)+
     };
 }
-pub(crate) use older_names;
+pub(crate) use sync_gated_deprecated_fields;
 
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()

@@ -176,6 +176,14 @@ pub(crate) struct DerExtension {
 }
 
 impl DerExtension {
+    pub(crate) fn critical(id: StaticOid, value: Vec<u8>) -> Self {
+        Self::new(id, true, value)
+    }
+
+    pub(crate) fn non_critical(id: StaticOid, value: Vec<u8>) -> Self {
+        Self::new(id, false, value)
+    }
+
     pub(crate) fn new(id: StaticOid, critical: bool, value: Vec<u8>) -> Self {
         Self {
             oid: to_oid(id),
@@ -302,7 +310,7 @@ pub(crate) fn key_usage(usage: u16) -> DerExtension {
     let [high, low] = usage.to_be_bytes();
     let used_bytes: &[u8] = if len > 8 { &[high, low] } else { &[high] };
     let value = construct_der(|der| der.write_bitvec_bytes(used_bytes, len));
-    DerExtension::new(KEY_USAGE, true, value)
+    DerExtension::critical(KEY_USAGE, value)
 }
 
 /// The basic constraints extension. `ca` is `None` for a leaf certificate; for a CA it holds the
@@ -316,13 +324,13 @@ pub(crate) fn basic_constraints(ca: Option<Option<u32>>) -> DerExtension {
             }
         }
     });
-    DerExtension::new(BASIC_CONSTRAINTS, true, value)
+    DerExtension::critical(BASIC_CONSTRAINTS, value)
 }
 
 /// The authority key identifier extension, which identifies the signing key.
 pub(crate) fn authority_key_id(id: &[u8]) -> DerExtension {
     let value = sequence(|der| write_tagged_bytes(der.next(), 0, id));
-    DerExtension::new(AUTHORITY_KEY_ID, false, value)
+    DerExtension::non_critical(AUTHORITY_KEY_ID, value)
 }
 
 /// The Authority Information Access (AIA) extension: URLs of OCSP responders and of the issuer's
@@ -338,7 +346,7 @@ pub(crate) fn authority_info_access(ocsp: &[String], issuers: &[String]) -> DerE
             }
         }
     });
-    DerExtension::new(AUTHORITY_INFO_ACCESS, false, value)
+    DerExtension::non_critical(AUTHORITY_INFO_ACCESS, value)
 }
 
 /// An extension with CRL URLs. `id` is [`CRL_DISTRIBUTION_POINTS`] for complete CRLs, or
@@ -355,7 +363,7 @@ pub(crate) fn crl_distribution_points(id: StaticOid, urls: &[String]) -> DerExte
             });
         }
     });
-    DerExtension::new(id, false, value)
+    DerExtension::non_critical(id, value)
 }
 
 /// A policy that a certificate was issued under.
@@ -396,7 +404,7 @@ pub(crate) fn certificate_policies(policies: &[CertificatePolicy]) -> DerExtensi
             });
         }
     });
-    DerExtension::new(CERTIFICATE_POLICIES, false, value)
+    DerExtension::non_critical(CERTIFICATE_POLICIES, value)
 }
 
 /// The extended key usage extension.
@@ -406,7 +414,7 @@ pub(crate) fn ext_key_usage(usages: &[ObjectIdentifier]) -> DerExtension {
             der.next().write_oid(usage);
         }
     });
-    DerExtension::new(EXT_KEY_USAGE, false, value)
+    DerExtension::non_critical(EXT_KEY_USAGE, value)
 }
 
 #[cfg(test)]

@@ -159,9 +159,10 @@ pub(crate) struct PkiIssuer {
     pub(crate) certificate: String,
     /// ID of the issuer's key. Empty if the key is not in this mount.
     pub(crate) key_id: String,
-    /// ID of the issuer's CRL, not the CRL itself. Issuers with the same subject and key share one:
+    /// ID of the issuer's CRL. Issuers with the same subject and key share one:
     /// see [`compute_crl_id`].
-    pub(crate) crl: String,
+    #[serde(rename = "crl")]
+    pub(crate) crl_id: String,
     /// Issuer IDs from this issuer up to its root, as far as the mount has them.
     pub(crate) chain: Vec<String>,
     /// Issuer IDs that an operator has set to replace `chain`. Empty if there are none.
@@ -242,8 +243,8 @@ struct PkiKeySecret {
     /// PKCS#8, in base64; empty for a managed key.
     key: Secret,
     /// ID of the managed key, if the private key is in an HSM.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    managed: Option<String>,
+    #[serde(rename = "managed", default, skip_serializing_if = "Option::is_none")]
+    managed_key_id: Option<String>,
 }
 
 impl StoredRecord for PkiKeySecret {
@@ -298,7 +299,7 @@ pub(crate) fn put_key(cx: Cx<'_>, id: &str, key: &PkiPrivateKey) -> Result<(), F
             Some(_) => Secret::default(),
             None => Zeroizing::new(BASE64_STANDARD.encode(&*key.to_pkcs8()?)).into(),
         },
-        managed: key.managed_id().map(str::to_owned),
+        managed_key_id: key.managed_id().map(str::to_owned),
     };
     cx.store.put(id, &secret)?;
     cx.store.put(id, &PkiKeyMetadata { kind, bits, public })
@@ -317,7 +318,7 @@ pub(crate) fn remove_key(cx: Cx<'_>, registry: &mut PkiRegistry, id: &str) {
 /// The ID of the managed key behind the issuer key `id`. `None` for a software key.
 pub(crate) async fn load_managed_key_id(cx: Cx<'_>, id: &str) -> Result<Option<String>, Failure> {
     let secret = cx.store.get::<PkiKeySecret>(id).await?;
-    Ok(secret.and_then(|secret| secret.managed))
+    Ok(secret.and_then(|secret| secret.managed_key_id))
 }
 
 /// Loads the private key with this ID.
@@ -325,7 +326,7 @@ pub(crate) async fn load_private_key(cx: Cx<'_>, id: &str) -> Result<PkiPrivateK
     let secret = cx.store.get::<PkiKeySecret>(id).await?;
     let secret =
         secret.ok_or_else(|| Failure::bad_request("the issuer's key is not in this mount"))?;
-    if let Some(id) = &secret.managed {
+    if let Some(id) = &secret.managed_key_id {
         return PkiPrivateKey::from_managed_key(cx, ManagedKeyRef::Id(id)).await;
     }
     let malformed = |_| Failure::Internal("a stored key is malformed".to_owned());
@@ -379,7 +380,7 @@ impl SigningIssuer {
     pub(crate) fn revocation_scheme(&self) -> PkiSignatureScheme {
         PkiSignatureScheme::from_name(&self.issuer.revocation_signature_algorithm)
             .filter(|scheme| self.key.supports(*scheme))
-            .unwrap_or_else(|| self.key.signature_scheme(0, false))
+            .unwrap_or_else(|| self.key.default_signature_scheme())
     }
 
     /// The DER-encoded CA chain from this issuer up to its root, as far as the mount has it, or the
@@ -453,7 +454,7 @@ pub(crate) async fn store_issuer_if_new(
     let id = random::uuid()?;
     let mut issuer = PkiIssuer {
         certificate,
-        crl: compute_crl_id(&parsed),
+        crl_id: compute_crl_id(&parsed),
         usage: ISSUER_USAGES.map(str::to_owned).to_vec(),
         ..PkiIssuer::default()
     };
@@ -485,7 +486,7 @@ pub(crate) async fn apply_existing_revocation(
     };
 
     // Another CA may have used the same serial number.
-    let is_same_certificate = match find_issuer_for_crl(cx, registry, &revocation.crl).await? {
+    let is_same_certificate = match find_issuer_for_crl(cx, registry, &revocation.crl_id).await? {
         Some((_, parent)) => x509::is_signed_by(
             &certificate,
             &x509::parse_certificate(&parent.certificate_der()?)?,
@@ -493,7 +494,7 @@ pub(crate) async fn apply_existing_revocation(
         None => cert_store::get(cx, &serial).await?.as_ref() == Some(&der),
     };
     if is_same_certificate {
-        issuer.revoked_at = revocation.at;
+        issuer.revoked_at = revocation.revoked_at_ms;
         issuer.usage.retain(|usage| usage != "issuing-certificates");
         cx.store.put(id, &issuer)?;
     }
@@ -508,7 +509,7 @@ pub(crate) async fn find_issuer_for_crl(
 ) -> Result<Option<(String, PkiIssuer)>, Failure> {
     for id in registry.issuers.keys() {
         let issuer = cx.store.get::<PkiIssuer>(id).await?;
-        if let Some(issuer) = issuer.filter(|issuer| issuer.crl == crl_id) {
+        if let Some(issuer) = issuer.filter(|issuer| issuer.crl_id == crl_id) {
             return Ok(Some((id.clone(), issuer)));
         }
     }

@@ -431,7 +431,7 @@ async fn create_root(
     cx.store.put(&issuer_id, &issuer)?;
     relink_issuers(cx, &mut registry, Some(&issuer_id)).await?;
     registry.save(cx)?;
-    revocation::record_crl_rebuild(cx, &issuer.crl).await?;
+    revocation::record_crl_rebuild(cx, &issuer.crl_id).await?;
 
     if default_name.is_some() && issuer_name.is_empty() {
         template.warnings.push(NAME_IN_USE_WARNING.to_owned());
@@ -828,7 +828,7 @@ pub(crate) async fn sign_self_issued(
         extensions: &extensions,
     };
     let der = certificate
-        .sign(&signer.key, signer.key.signature_scheme(0, false))
+        .sign(&signer.key, signer.key.default_signature_scheme())
         .await?;
 
     let pem = |der: &[u8]| x509::encode_pem("CERTIFICATE", der).trim_end().to_owned();

@@ -115,10 +115,10 @@ async fn read_stored_certificate(
     )?;
     if let Some(revocation) = cx.store.get::<CertificateRevocation>(serial).await? {
         let registry = PkiRegistry::load(cx).await?;
-        let issuer = authorities::find_issuer_for_crl(cx, &registry, &revocation.crl).await?;
+        let issuer = authorities::find_issuer_for_crl(cx, &registry, &revocation.crl_id).await?;
         response.issuer_id = issuer.map(|(id, _)| id);
-        response.revocation_time = time::ms_to_secs(revocation.at);
-        response.revocation_time_rfc3339 = time::ms_to_rfc3339(revocation.at);
+        response.revocation_time = time::ms_to_secs(revocation.revoked_at_ms);
+        response.revocation_time_rfc3339 = time::ms_to_rfc3339(revocation.revoked_at_ms);
     }
     Ok(Data(response))
 }

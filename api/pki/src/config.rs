@@ -159,8 +159,11 @@ async fn set_default_issuer(
     if id != registry.default_issuer {
         // The endpoint `crl` now returns another issuer's CRL. A rebuild gives it a new
         // `Last-Modified`, so that `If-Modified-Since` does not keep a client on the old one.
-        revocation::record_crl_rebuild(cx, &cx.store.get_or_not_found::<PkiIssuer>(id).await?.crl)
-            .await?;
+        revocation::record_crl_rebuild(
+            cx,
+            &cx.store.get_or_not_found::<PkiIssuer>(id).await?.crl_id,
+        )
+        .await?;
         registry.default_issuer = id.to_owned();
     }
     Ok(())

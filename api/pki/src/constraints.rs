@@ -58,7 +58,7 @@ pub(crate) fn name_constraints_extension(
                 });
         }
     });
-    Ok(Some(DerExtension::new(asn1::NAME_CONSTRAINTS, true, value)))
+    Ok(Some(DerExtension::critical(asn1::NAME_CONSTRAINTS, value)))
 }
 
 impl NameConstraintSubtrees<'_> {

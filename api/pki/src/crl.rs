@@ -10,11 +10,11 @@
 //! - A complete CRL lists the revocations up to its own time, and the delta CRL lists the later
 //!   ones. With the setting `disable`, both are empty.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use strongroom_kit::{Cx, Failure, IntoResponse as _, RawResponse, Response};
+use strongroom_kit::{Cx, Failure, IntoResponse as _, RawResponse, Response, time::UnixMillis};
 
 use crate::{
     asn1::{self, DerExtension},
@@ -52,8 +52,8 @@ impl CrlBuildInputs {
         let (mut state, config) = load_state_and_config(cx, crl_id).await?;
         let validity_secs = duration_secs(&config.expiry);
         let grace_secs = duration_secs(&config.auto_rebuild_grace_period).min(validity_secs / 2);
-        let needs_rebuild =
-            cx.request.now_ms >= add_seconds(state.complete_at, validity_secs - grace_secs);
+        let needs_rebuild = UnixMillis(cx.request.now_ms)
+            >= UnixMillis(state.complete_at) + Duration::from_secs(validity_secs - grace_secs);
 
         // Take the entries from committed positions only, because this request's rebuild may fail
         // to commit.
@@ -66,7 +66,7 @@ impl CrlBuildInputs {
             CrlKind::Complete => (None, complete_position),
             CrlKind::Delta => (Some(complete_position), state.delta_position()),
         };
-        let total_revocations = state.size;
+        let total_revocations = state.revocation_count;
 
         if needs_rebuild {
             state = state.record_rebuild(cx, crl_id)?;
@@ -113,7 +113,7 @@ async fn load_state_and_config(
 pub(crate) async fn current_crl(cx: Cx<'_>, issuer_ref: &str, kind: CrlKind) -> CrlBuildResult {
     let registry = PkiRegistry::load(cx).await?;
     let id = registry.resolve_issuer(issuer_ref)?;
-    let crl_id = &cx.store.get_or_not_found::<PkiIssuer>(id).await?.crl;
+    let crl_id = &cx.store.get_or_not_found::<PkiIssuer>(id).await?.crl_id;
     let mut inputs = CrlBuildInputs::load(cx, crl_id, kind).await?;
 
     let cache_key = format!("{}/{crl_id}/{kind:?}", cx.request.mount.accessor);
@@ -133,11 +133,6 @@ pub(crate) async fn current_crl(cx: Cx<'_>, issuer_ref: &str, kind: CrlKind) -> 
     result
 }
 
-/// Adds `seconds` to a time in milliseconds.
-fn add_seconds(time_ms: u64, seconds: u64) -> u64 {
-    time_ms.saturating_add(seconds.saturating_mul(1000))
-}
-
 /// Issuers with the same subject and key share a CRL, and any of them may sign it.
 async fn load_crl_signer(
     cx: Cx<'_>,
@@ -149,7 +144,7 @@ async fn load_crl_signer(
     ids.extend(registry.issuers.keys().map(String::as_str));
     for id in ids {
         if let Some(issuer) = cx.store.get::<PkiIssuer>(id).await?
-            && issuer.crl == crl_id
+            && issuer.crl_id == crl_id
             && issuer.has_usage("crl-signing")
             && !issuer.key_id.is_empty()
         {
@@ -184,7 +179,7 @@ async fn build_crl(
     } = inputs;
     let mut entries = Arc::<EncodedCrlEntries>::default();
     if !config.disable {
-        entries = EncodedCrlEntries::load(cx, &signer.issuer.crl, span, cache.entries()).await?;
+        entries = EncodedCrlEntries::load(cx, &signer.issuer.crl_id, span, cache.entries()).await?;
         cache.store_entries(Arc::clone(&entries));
     }
     if let Err(too_large) = config.check_entry_count(entries.count()) {
@@ -206,6 +201,7 @@ async fn build_crl(
     if kind == CrlKind::Complete && config.enable_delta {
         extensions.extend(freshest_crl_extension(cx, signer).await?);
     }
+    let validity = Duration::from_secs(duration_secs(&config.expiry));
     let header = CrlHeader {
         issuer: x509::parse_certificate(&signer.certificate_der)?
             .subject()
@@ -213,10 +209,7 @@ async fn build_crl(
             .to_vec(),
         this_update: time::ms_to_secs(version.position.changed_at_ms),
         // A delta is of no use without its complete CRL, so both expire at the same time.
-        next_update: time::ms_to_secs(add_seconds(
-            crl_state.complete_at,
-            duration_secs(&config.expiry),
-        )),
+        next_update: time::ms_to_secs((UnixMillis(crl_state.complete_at) + validity).0),
         extensions,
     };
 
@@ -240,10 +233,13 @@ pub(crate) fn standard_extensions(
     let issuer = x509::parse_certificate(&signer.certificate_der)?;
     let mut extensions = vec![
         asn1::authority_key_id(&x509::subject_key_id(&issuer)),
-        x509::crl_number_extension(asn1::CRL_NUMBER, false, number),
+        DerExtension::non_critical(asn1::CRL_NUMBER, x509::encode_crl_number(number)),
     ];
     extensions.extend(base_number.map(|base_number| {
-        x509::crl_number_extension(asn1::DELTA_CRL_INDICATOR, true, base_number)
+        DerExtension::critical(
+            asn1::DELTA_CRL_INDICATOR,
+            x509::encode_crl_number(base_number),
+        )
     }));
     Ok(extensions)
 }

@@ -133,7 +133,12 @@ impl EncodedCrlEntries {
         // Imported revocations may have the same time, so an entry is identified by its time and
         // its encoding.
         let mut removed: Vec<_> = removed
-            .filter_map(|entry| Some((entry.at, entry_der(&entry.serial, entry.at)?)))
+            .filter_map(|entry| {
+                Some((
+                    entry.revoked_at_ms,
+                    entry_der(&entry.serial, entry.revoked_at_ms)?,
+                ))
+            })
             .collect();
         removed.sort_unstable();
 
@@ -160,8 +165,8 @@ impl EncodedCrlEntries {
 
         for change in changes {
             let added = change.added.as_deref();
-            if let Some(der) = added.and_then(|serial| entry_der(serial, change.at)) {
-                push_unless_removed(change.at, &der);
+            if let Some(der) = added.and_then(|serial| entry_der(serial, change.changed_at_ms)) {
+                push_unless_removed(change.changed_at_ms, &der);
             }
         }
         entries.shrink_to_fit()

@@ -18,7 +18,7 @@
 
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Failure, Feature, Storable, StoredRecord};
+use strongroom_kit::{Cx, Failure, Feature, Storable, StoredRecord, time::UnixMillis};
 
 use crate::{cpu_work, time};
 
@@ -40,7 +40,8 @@ pub(crate) struct CrlStateRecord {
     /// Time of the latest change, in milliseconds since the Unix epoch.
     changed_at: u64,
     /// Sequence number of the complete CRL.
-    complete: u64,
+    #[serde(rename = "complete")]
+    complete_number: u64,
     /// Time of the complete CRL, in milliseconds since the Unix epoch. It lists the revocations up
     /// to this time.
     pub(crate) complete_at: u64,
@@ -52,8 +53,8 @@ pub(crate) struct CrlStateRecord {
     complete_stamp: Option<CrlChangeStamp>,
     /// The number of stored revocations. `None`: the CRL was changed at feature level 1, and they
     /// have not been counted since.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) size: Option<u64>,
+    #[serde(rename = "size", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) revocation_count: Option<u64>,
 }
 
 impl StoredRecord for CrlStateRecord {
@@ -82,12 +83,21 @@ pub(crate) struct CrlPosition {
     digest: String,
 }
 
+/// The CRLs that show a change at once.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CrlScope {
+    DeltaOnly,
+    /// The change is also a rebuild.
+    Complete,
+}
+
 /// The serial number and time of a revocation.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct CrlLogEntry {
     pub(crate) serial: String,
     /// Milliseconds since the Unix epoch.
-    pub(crate) at: u64,
+    #[serde(rename = "at")]
+    pub(crate) revoked_at_ms: u64,
 }
 
 /// The change with one sequence number.
@@ -95,7 +105,8 @@ pub(crate) struct CrlLogEntry {
 pub(crate) struct CrlChange {
     number: u64,
     /// Milliseconds since the Unix epoch.
-    pub(crate) at: u64,
+    #[serde(rename = "at")]
+    pub(crate) changed_at_ms: u64,
     /// The serial number that was revoked.
     pub(crate) added: Option<String>,
     /// The revocations that tidy removed.
@@ -114,19 +125,23 @@ impl CrlStateRecord {
     /// Records a rebuild of the complete CRL that follows exactly this state. Unlike
     /// [`record_change`], it does not read the state again.
     pub(crate) fn record_rebuild(self, cx: Cx<'_>, crl_id: &str) -> Result<Self, Failure> {
-        append_change(cx, crl_id, self, None, Vec::new(), true)
+        append_change(cx, crl_id, self, None, Vec::new(), CrlScope::Complete)
     }
 
     /// The position of the delta CRL, which is that of the latest change.
     pub(crate) fn delta_position(&self) -> CrlPosition {
-        CrlPosition::new(self.number, self.changed_at, self.stamp.as_ref())
+        CrlPosition::new(
+            self.number,
+            UnixMillis(self.changed_at),
+            self.stamp.as_ref(),
+        )
     }
 
     /// The position of the complete CRL.
     pub(crate) fn complete_position(&self) -> CrlPosition {
         CrlPosition::new(
-            self.complete,
-            self.complete_at,
+            self.complete_number,
+            UnixMillis(self.complete_at),
             self.complete_stamp.as_ref(),
         )
     }
@@ -144,7 +159,7 @@ impl CrlStateRecord {
         let stamp = self.complete_stamp.as_ref();
         stamp
             .and_then(|stamp| stamp.crl_number)
-            .unwrap_or(self.complete)
+            .unwrap_or(self.complete_number)
     }
 
     /// `Last-Modified` of the delta CRL.
@@ -179,7 +194,11 @@ fn next_last_modified(previous: i64, changed_at_ms: u64) -> i64 {
 }
 
 impl CrlPosition {
-    fn new(number: u64, changed_at_ms: u64, stamp: Option<&CrlChangeStamp>) -> Self {
+    fn new(
+        number: u64,
+        UnixMillis(changed_at_ms): UnixMillis,
+        stamp: Option<&CrlChangeStamp>,
+    ) -> Self {
         Self {
             number,
             changed_at_ms,
@@ -194,7 +213,7 @@ impl CrlPosition {
         input.extend_from_slice(&change.encode()?);
         Ok(Self {
             number: change.number,
-            changed_at_ms: change.at,
+            changed_at_ms: change.changed_at_ms,
             digest: hex::encode(digest(&SHA256, &input)),
         })
     }
@@ -205,22 +224,16 @@ fn log_slot_path(crl_id: &str, number: u64) -> String {
 }
 
 /// Records a change of a CRL, and returns its new state. `added` is the serial number that it
-/// revokes. With `rebuilds_complete`, the change is also a rebuild.
+/// revokes.
 pub(crate) async fn record_change(
     cx: Cx<'_>,
     crl_id: &str,
     added: Option<&str>,
     removed: Vec<CrlLogEntry>,
-    rebuilds_complete: bool,
+    scope: CrlScope,
 ) -> Result<CrlStateRecord, Failure> {
-    append_change(
-        cx,
-        crl_id,
-        CrlStateRecord::load(cx, crl_id).await?,
-        added,
-        removed,
-        rebuilds_complete,
-    )
+    let old = CrlStateRecord::load(cx, crl_id).await?;
+    append_change(cx, crl_id, old, added, removed, scope)
 }
 
 /// Initializes the state of a CRL whose `size` entries were imported. Its number is greater than
@@ -229,17 +242,17 @@ pub(crate) fn start_imported_crl(
     cx: Cx<'_>,
     crl_id: &str,
     number: u64,
-    last_revoked_ms: u64,
+    UnixMillis(last_revoked_ms): UnixMillis,
     size: u64,
 ) -> Result<(), Failure> {
     let old = CrlStateRecord {
         // At number 0, `append_change` would take the CRL for a new one and reset its size.
         number: number.max(1),
         changed_at: last_revoked_ms,
-        size: Some(size),
+        revocation_count: Some(size),
         ..CrlStateRecord::default()
     };
-    let mut state = append_change(cx, crl_id, old, None, Vec::new(), true)?;
+    let mut state = append_change(cx, crl_id, old, None, Vec::new(), CrlScope::Complete)?;
 
     // The cluster that receives the import may be at feature level 2.
     for stamp in state.stamp.iter_mut().chain(&mut state.complete_stamp) {
@@ -273,7 +286,7 @@ pub fn advance_restored_crl(
         number: now_ms
             .max(unused_number(&old)?)
             .max(unused_number(&replaced)?),
-        at: now_ms.max(old.changed_at.max(replaced.changed_at).checked_add(1)?),
+        changed_at_ms: now_ms.max(old.changed_at.max(replaced.changed_at).checked_add(1)?),
         added: None,
         removed: Vec::new(),
     };
@@ -284,17 +297,17 @@ pub fn advance_restored_crl(
         .max(replaced.delta_last_modified());
     let stamp = old.stamp.is_some().then(|| CrlChangeStamp {
         digest,
-        modified: next_last_modified(previous_modified, change.at),
+        modified: next_last_modified(previous_modified, change.changed_at_ms),
         crl_number: None,
     });
     let state = CrlStateRecord {
         number: change.number,
-        changed_at: change.at,
-        complete: change.number,
-        complete_at: change.at,
+        changed_at: change.changed_at_ms,
+        complete_number: change.number,
+        complete_at: change.changed_at_ms,
         complete_stamp: stamp.clone(),
         stamp,
-        size: old.size,
+        revocation_count: old.revocation_count,
     };
     Some(state.encode().ok()?.to_vec())
 }
@@ -305,24 +318,24 @@ fn append_change(
     old: CrlStateRecord,
     added: Option<&str>,
     removed: Vec<CrlLogEntry>,
-    rebuilds_complete: bool,
+    scope: CrlScope,
 ) -> Result<CrlStateRecord, Failure> {
     let change = CrlChange {
         number: old.number + 1,
-        at: cx.request.now_ms.max(old.changed_at + 1),
+        changed_at_ms: cx.request.now_ms.max(old.changed_at + 1),
         added: added.map(str::to_owned),
         removed,
     };
     let mut state = CrlStateRecord {
         number: change.number,
-        changed_at: change.at,
-        complete: old.complete,
+        changed_at: change.changed_at_ms,
+        complete_number: old.complete_number,
         complete_at: old.complete_at,
         ..CrlStateRecord::default()
     };
-    if rebuilds_complete {
-        state.complete = change.number;
-        state.complete_at = change.at;
+    if scope == CrlScope::Complete {
+        state.complete_number = change.number;
+        state.complete_at = change.changed_at_ms;
     }
 
     if cx.store.feature_level() >= Feature::VaultSettings.level() {
@@ -330,21 +343,28 @@ fn append_change(
         // Another node may have learned of the feature level first.
         let follows_clock = cx.store.feature_level() >= Feature::ReplicationGuards.level()
             || old.delta_crl_number() != old.number;
-        let crl_number = change.at.max(old.delta_crl_number().saturating_add(1));
+        let crl_number = change
+            .changed_at_ms
+            .max(old.delta_crl_number().saturating_add(1));
         let new_stamp = |previous| CrlChangeStamp {
             digest: position.digest.clone(),
-            modified: next_last_modified(previous, change.at),
+            modified: next_last_modified(previous, change.changed_at_ms),
             crl_number: follows_clock.then_some(crl_number),
         };
         state.stamp = Some(new_stamp(old.delta_last_modified()));
-        state.complete_stamp = if rebuilds_complete {
+        state.complete_stamp = if scope == CrlScope::Complete {
             Some(new_stamp(old.complete_last_modified()))
         } else {
             old.complete_stamp
         };
-        let size = if old.number == 0 { Some(0) } else { old.size };
+        let size = if old.number == 0 {
+            Some(0)
+        } else {
+            old.revocation_count
+        };
         let removed = u64::try_from(change.removed.len()).unwrap_or(u64::MAX);
-        state.size = size.map(|size| (size + u64::from(added.is_some())).saturating_sub(removed));
+        state.revocation_count =
+            size.map(|size| (size + u64::from(added.is_some())).saturating_sub(removed));
         cx.store
             .put(&log_slot_path(crl_id, change.number), &change)?;
     }

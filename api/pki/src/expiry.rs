@@ -224,7 +224,7 @@ impl ExpiredCertificateSweep {
             if let Some(revocation) = revocation {
                 let entry = revocation_store::remove(cx, serial, &revocation);
                 removed_by_crl
-                    .entry(revocation.crl)
+                    .entry(revocation.crl_id)
                     .or_default()
                     .push(entry);
                 removed_revocations += 1;
@@ -234,7 +234,7 @@ impl ExpiredCertificateSweep {
         }
 
         for (crl_id, removed) in removed_by_crl {
-            crl_log::record_change(cx, &crl_id, None, removed, true).await?;
+            crl_log::record_change(cx, &crl_id, None, removed, crl_log::CrlScope::Complete).await?;
         }
         Ok((removed_certificates, removed_revocations))
     }

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use strongroom_kit::{Cx, Failure, RequestFields, fields, pem};
+use strongroom_kit::{Cx, Failure, RequestFields, fields, pem, time::UnixMillis};
 
 use crate::{
     authorities::{ISSUER_USAGES, PkiIssuer, PkiRegistry, compute_crl_id, put_key, relink_issuers},
@@ -129,7 +129,7 @@ impl PkiMountImport {
         let usage = usage.map(str::to_owned).collect();
         let issuer = PkiIssuer {
             certificate: BASE64_STANDARD.encode(&der),
-            crl: compute_crl_id(&parsed),
+            crl_id: compute_crl_id(&parsed),
             manual_chain: imported.manual_chain,
             leaf_not_after: serde_json::from_value(imported.leaf_not_after_behavior.into())
                 .map_err(|_| {
@@ -143,14 +143,14 @@ impl PkiMountImport {
         };
         cx.store.put(&imported.id, &issuer)?;
 
-        let state = self.crls.entry(issuer.crl.clone()).or_default();
+        let state = self.crls.entry(issuer.crl_id.clone()).or_default();
         state.number = state.number.max(imported.crl_number);
         let ca_chain = imported.ca_chain.iter();
         let ca_chain = ca_chain.filter_map(|text| x509::first_certificate_der(text));
         let summary = ImportedIssuerSummary {
             subject: parsed.subject().as_raw().to_vec(),
             der: der.clone(),
-            crl_id: issuer.crl,
+            crl_id: issuer.crl_id,
             revoked_ms: imported.revoked_ms,
             ca_chain: ca_chain.collect(),
         };
@@ -235,7 +235,7 @@ impl PkiMountImport {
                 cx,
                 crl_id,
                 state.number,
-                state.last_revoked_ms,
+                UnixMillis(state.last_revoked_ms),
                 state.size,
             )?;
         }
@@ -301,7 +301,7 @@ impl PkiMountImport {
         crl_id: String,
         revoked_at_ms: u64,
     ) -> Result<(), Failure> {
-        revocation_store::put(cx, &serial, not_after, &crl_id, revoked_at_ms)?;
+        revocation_store::put(cx, &serial, not_after, &crl_id, UnixMillis(revoked_at_ms))?;
         let state = self.crls.entry(crl_id).or_default();
         state.last_revoked_ms = state.last_revoked_ms.max(revoked_at_ms);
         state.size += 1;

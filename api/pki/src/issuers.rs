@@ -320,7 +320,7 @@ async fn apply_issuer_settings(
     cx.store.put(&id, &issuer)?;
     registry.save(cx)?;
     // The new settings may change the CRL's signature algorithm, or which issuer signs it.
-    revocation::record_crl_rebuild(cx, &issuer.crl).await?;
+    revocation::record_crl_rebuild(cx, &issuer.crl_id).await?;
     issuer_settings(cx, &registry, &id, &issuer).await.map(Data)
 }
 
@@ -443,7 +443,7 @@ pub(crate) async fn revoke_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<R
                     cx,
                     &x509::serial_number(&certificate),
                     not_after,
-                    &parent.crl,
+                    &parent.crl_id,
                 )
                 .await?;
                 is_on_crl = true;
@@ -583,7 +583,7 @@ pub(crate) async fn import_issuers(
         }
         if *is_new {
             apply_existing_revocation(cx, &registry, id).await?;
-            revocation::record_crl_rebuild(cx, &issuer.crl).await?;
+            revocation::record_crl_rebuild(cx, &issuer.crl_id).await?;
             warnings.extend(import_warnings(cx, &registry, id, &issuer).await?);
         }
         imported.mapping.insert(id.clone(), issuer.key_id);

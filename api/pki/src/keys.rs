@@ -509,6 +509,10 @@ impl PkiPrivateKey {
         Ok(der.as_ref().to_vec())
     }
 
+    pub(crate) fn default_signature_scheme(&self) -> PkiSignatureScheme {
+        self.signature_scheme(0, false)
+    }
+
     /// The signature scheme for this key. `bits` (the hash size, 0 for the default) and `pss` apply
     /// only to RSA keys.
     pub(crate) fn signature_scheme(&self, bits: u32, use_pss: bool) -> PkiSignatureScheme {
@@ -758,7 +762,7 @@ mod tests {
     ];
 
     #[tokio::test]
-    async fn keys_come_back_in_every_form_and_sign_what_others_can_check() {
+    async fn keys_round_trip_in_every_format_and_their_signatures_verify() {
         for kind in KINDS {
             let key = PkiPrivateKey::generate(kind).await.unwrap();
             assert_eq!(key.key_type(), kind);
@@ -791,7 +795,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_none() {
+    fn invalid_keys_are_rejected() {
         for der in [b"".as_slice(), b"\x30\x00", &[0x30; 100]] {
             assert!(PkiPrivateKey::parse_der_blocking(der).is_none());
         }

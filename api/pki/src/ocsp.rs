@@ -217,8 +217,10 @@ async fn respond(cx: Cx<'_>, der: &[u8]) -> Result<Response, Failure> {
                 .store
                 .get::<CertificateRevocation>(&cert_id.serial_number())
                 .await?;
-            match revocation.filter(|revocation| revocation.crl == signer.issuer.crl) {
-                Some(revocation) => OcspCertStatus::Revoked(time::ms_to_secs(revocation.at)),
+            match revocation.filter(|revocation| revocation.crl_id == signer.issuer.crl_id) {
+                Some(revocation) => {
+                    OcspCertStatus::Revoked(time::ms_to_secs(revocation.revoked_at_ms))
+                }
                 // A certificate that was never issued is also reported as good: it cannot be
                 // distinguished from one that was issued with `no_store`.
                 None => OcspCertStatus::Good,
@@ -307,7 +309,7 @@ async fn sign_response(
             }
         });
         if let Some(nonce) = nonce {
-            let nonce = asn1::DerExtension::new(NONCE_OID, false, nonce.to_vec());
+            let nonce = asn1::DerExtension::non_critical(NONCE_OID, nonce.to_vec());
             der.next().write_tagged(Tag::context(1), |der| {
                 der.write_der(&asn1::encode_extensions(&[nonce]));
             });
@@ -355,7 +357,7 @@ mod tests {
             })
         };
         let nonce =
-            asn1::encode_extensions(&[asn1::DerExtension::new(NONCE_OID, false, vec![7; 16])]);
+            asn1::encode_extensions(&[asn1::DerExtension::non_critical(NONCE_OID, vec![7; 16])]);
         sequence(|der| {
             der.next().write_sequence(|der| {
                 der.next().write_sequence(|der| {

@@ -5,7 +5,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Data, Failure, Feature, Lease, Response, pem};
+use strongroom_kit::{Cx, Data, Failure, Feature, Lease, Response, pem, time::UnixMillis};
 
 use crate::{
     authorities::{PkiIssuer, PkiRegistry},
@@ -20,7 +20,7 @@ use crate::{
 
 /// Records a rebuild of a complete CRL. The CRL is built and signed when it is next requested.
 pub(crate) async fn record_crl_rebuild(cx: Cx<'_>, crl_id: &str) -> Result<(), Failure> {
-    crl_log::record_change(cx, crl_id, None, Vec::new(), true).await?;
+    crl_log::record_change(cx, crl_id, None, Vec::new(), crl_log::CrlScope::Complete).await?;
     Ok(())
 }
 
@@ -29,7 +29,7 @@ pub(crate) async fn record_rebuild_of_all_crls(cx: Cx<'_>) -> Result<(), Failure
     let mut crl_ids = Vec::new();
     for id in PkiRegistry::load(cx).await?.issuers.keys() {
         let issuer = cx.store.get::<PkiIssuer>(id).await?;
-        crl_ids.extend(issuer.map(|issuer| issuer.crl));
+        crl_ids.extend(issuer.map(|issuer| issuer.crl_id));
     }
     crl_ids.sort_unstable();
     crl_ids.dedup();
@@ -96,7 +96,7 @@ async fn revoke_certificate(
         if crl_id.is_none()
             && x509::is_signed_by(&certificate, &x509::parse_certificate(&issuer_der)?)
         {
-            crl_id = Some(issuer.crl);
+            crl_id = Some(issuer.crl_id);
         }
     }
 
@@ -122,15 +122,18 @@ pub(crate) async fn add_to_crl(
     not_after: i64,
     crl_id: &str,
 ) -> Result<CertificateRevocation, Failure> {
-    let rebuilds_complete = !CrlConfig::load(cx).await?.auto_rebuild;
-    let state =
-        crl_log::record_change(cx, crl_id, Some(serial), Vec::new(), rebuilds_complete).await?;
+    let scope = if CrlConfig::load(cx).await?.auto_rebuild {
+        crl_log::CrlScope::DeltaOnly
+    } else {
+        crl_log::CrlScope::Complete
+    };
+    let state = crl_log::record_change(cx, crl_id, Some(serial), Vec::new(), scope).await?;
     revocation_store::put(
         cx,
         serial,
         not_after,
         crl_id,
-        state.delta_position().changed_at_ms,
+        UnixMillis(state.delta_position().changed_at_ms),
     )
 }
 
@@ -138,7 +141,7 @@ pub(crate) async fn add_to_crl(
 /// state has no count, they are listed, and from feature level 2 on the count is stored.
 async fn count_revocations(cx: Cx<'_>, crl_id: &str, added: usize) -> Result<usize, Failure> {
     let mut state = CrlStateRecord::load(cx, crl_id).await?;
-    if let Some(size) = state.size {
+    if let Some(size) = state.revocation_count {
         return Ok(usize::try_from(size).unwrap_or(usize::MAX));
     }
     // A commit cannot be conditional on a listing. But every change of this one also changes the
@@ -150,7 +153,7 @@ async fn count_revocations(cx: Cx<'_>, crl_id: &str, added: usize) -> Result<usi
         .len()
         + added;
     if cx.store.feature_level() >= Feature::VaultSettings.level() {
-        state.size = u64::try_from(size).ok();
+        state.revocation_count = u64::try_from(size).ok();
         cx.store.put(crl_id, &state)?;
     }
     Ok(size)
@@ -311,7 +314,7 @@ async fn buffer_revocation(
     }
 
     if config.max_entries().is_some() && !config.auto_rebuild && !config.disable {
-        let size = count_revocations(cx, &revocation.crl, usize::from(is_new)).await?;
+        let size = count_revocations(cx, &revocation.crl_id, usize::from(is_new)).await?;
         if let Err(reason) = config.check_entry_count(size) {
             // As in Vault, the revocation is stored, and the client learns that it is not
             // published: a response with a `refusal` is an error, but still commits.
@@ -325,8 +328,8 @@ async fn buffer_revocation(
     }
 
     Response::from_data(&RevokeCertificateResponse {
-        revocation_time: time::ms_to_secs(revocation.at),
-        revocation_time_rfc3339: time::ms_to_rfc3339(revocation.at),
+        revocation_time: time::ms_to_secs(revocation.revoked_at_ms),
+        revocation_time_rfc3339: time::ms_to_rfc3339(revocation.revoked_at_ms),
         state: "revoked",
     })
 }

@@ -1,7 +1,7 @@
 //! The stored revocations, from which CRLs are built.
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Failure, StoredRecord, store::empty_value};
+use strongroom_kit::{Cx, Failure, StoredRecord, store::empty_value, time::UnixMillis};
 
 use crate::{crl_log::CrlLogEntry, expiry_index};
 
@@ -9,9 +9,11 @@ use crate::{crl_log::CrlLogEntry, expiry_index};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CertificateRevocation {
     /// Revocation time, in milliseconds since the Unix epoch.
-    pub(crate) at: u64,
+    #[serde(rename = "at")]
+    pub(crate) revoked_at_ms: u64,
     /// ID of the CRL that lists the certificate.
-    pub(crate) crl: String,
+    #[serde(rename = "crl")]
+    pub(crate) crl_id: String,
 }
 
 impl StoredRecord for CertificateRevocation {
@@ -30,15 +32,15 @@ pub(crate) fn put(
     serial: &str,
     not_after: i64,
     crl_id: &str,
-    revoked_at_ms: u64,
+    UnixMillis(revoked_at_ms): UnixMillis,
 ) -> Result<CertificateRevocation, Failure> {
     let entry_path = format!("{}/{serial},{revoked_at_ms}", crl_entries_folder(crl_id));
     cx.store.write(entry_path, Some(empty_value()), false);
     expiry_index::mark_revoked(cx, serial, not_after);
     let crl_id = crl_id.to_owned();
     let revocation = CertificateRevocation {
-        at: revoked_at_ms,
-        crl: crl_id,
+        revoked_at_ms,
+        crl_id,
     };
     cx.store.put(serial, &revocation)?;
     Ok(revocation)
@@ -56,12 +58,12 @@ pub(crate) fn remove(cx: Cx<'_>, serial: &str, revocation: &CertificateRevocatio
     cx.store.remove::<CertificateRevocation>(serial);
     let entry_path = format!(
         "{}/{serial},{}",
-        crl_entries_folder(&revocation.crl),
-        revocation.at
+        crl_entries_folder(&revocation.crl_id),
+        revocation.revoked_at_ms
     );
     cx.store.write(entry_path, None, false);
     CrlLogEntry {
         serial: serial.to_owned(),
-        at: revocation.at,
+        revoked_at_ms: revocation.revoked_at_ms,
     }
 }

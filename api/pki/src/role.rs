@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use strongroom_kit::{
-    Cx, Data, Failure, Feature, KeyList, NamePath, PartialUpdate, Response, Seconds, StoredRecord,
+    Cx, Data, Failure, Feature, NamePath, PartialUpdate, Response, Seconds, StoredRecord,
 };
 
 use crate::{
@@ -486,11 +486,6 @@ pub(crate) async fn read_role(
             .await?
             .with_response_defaults(),
     ))
-}
-
-/// Lists the names of roles.
-pub(crate) async fn list_roles(cx: Cx<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
-    KeyList::or_not_found(cx.store.names_page::<PkiRole>("", &cx.page()?).await?)
 }
 
 /// Converts key usage names to bits, with bit 0 of RFC 5280 as the most significant. Unknown names

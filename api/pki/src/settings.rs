@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_can_be_called_is_an_address() {
+    fn urls_are_validated() {
         for (text, is_one) in [
             ("http://x", true),
             ("ldap://x/y?z", true),

@@ -1,8 +1,8 @@
 //! The table of endpoints.
 
 use strongroom_kit::{
-    Endpoint, Endpoints, Placement, UnsupportedField, delete, delete_record, list, patch, read,
-    read_record_or_default, write,
+    Endpoint, Endpoints, Placement, UnsupportedField, delete, delete_record, list, list_records,
+    patch, read, read_record_or_default, write,
 };
 
 use crate::{
@@ -66,7 +66,7 @@ const TIDY_CROSS_CLUSTER_FIELDS: &[UnsupportedField] = &[
 fn issuing_rows() -> impl IntoIterator<Item = Endpoint> {
     use strongroom_kit::Operation::List;
     [
-        list  ("roles",                                    role::list_roles,                    "Lists roles"),
+        list  ("roles",                                    list_records::<role::PkiRole>,       "Lists roles"),
         read  ("roles/{name}",                             role::read_role,                     "Reads a role"),
         write ("roles/{name}",                             role::write_role,                    "Creates or replaces a role; omitted fields are reset to their defaults").unsupported(&[BACKEND_FIELD]),
         patch ("roles/{name}",                             role::patch_role,                    "Updates the given fields of a role").unsupported(&[BACKEND_FIELD]),

@@ -462,5 +462,5 @@ pub(crate) fn computed_skid_extension(
 /// The subject key identifier extension with the given `id`.
 pub(crate) fn skid_extension(id: &[u8]) -> DerExtension {
     let value = yasna::construct_der(|der| der.write_bytes(id));
-    DerExtension::new(asn1::SUBJECT_KEY_ID, false, value)
+    DerExtension::non_critical(asn1::SUBJECT_KEY_ID, value)
 }

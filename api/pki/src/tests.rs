@@ -266,7 +266,7 @@ fn openssl_and_webpki_accept_and_refuse_what_they_should() {
     };
     let name = "a.example.com";
     let (leaf, client, outside) = (issue(name, true), issue(name, false), issue("a.test", true));
-    for (chain, name, hours, verdict) in [
+    for (chain, name, hours, outcome) in [
         ([&leaf, &first, &old_root], name, 0, "OK"),
         ([&leaf, &crossed, &new_root], name, 0, "OK"),
         ([&leaf, &first, &new_root], name, 0, "local issuer"),
@@ -280,14 +280,15 @@ fn openssl_and_webpki_accept_and_refuse_what_they_should() {
             files.write(file, pem);
         }
         let at = below.now_ms / 1000 + hours * 3600;
-        let said = files.openssl(&format!("verify -purpose sslserver -verify_hostname {name} -attime {at} -CAfile root -untrusted issuer leaf"));
-        assert!(said.contains(verdict), "{verdict}: {said}");
+        let message = files.openssl(&format!("verify -purpose sslserver -verify_hostname {name} -attime {at} -CAfile root -untrusted issuer leaf"));
+        assert!(message.contains(outcome), "{outcome}: {message}");
         let [leaf, issuer] =
             [leaf, issuer].map(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap());
         let at = UnixTime::since_unix_epoch(Duration::from_secs(at));
         let webpki = ServerTrust::from_ca_pem(root).verifier().unwrap();
-        let said = webpki.verify_server_cert(&leaf, &[issuer], &name.try_into().unwrap(), &[], at);
-        assert_eq!(said.is_ok(), verdict == "OK", "{verdict}: {said:?}");
+        let message =
+            webpki.verify_server_cert(&leaf, &[issuer], &name.try_into().unwrap(), &[], at);
+        assert_eq!(message.is_ok(), outcome == "OK", "{outcome}: {message:?}");
     }
 }
 
@@ -334,11 +335,11 @@ fn what_is_revoked_is_in_the_list_and_known_to_ocsp() {
 
     files.openssl("ocsp -issuer root.pem -cert good.pem -cert bad.pem -reqout request.der");
     mount.body = std::fs::read(files.0.path().join("request.der")).unwrap();
-    let answer = mount.run_blocking(Operation::Write, "ocsp", "{}").unwrap();
-    files.write("response.der", answer.data.unwrap());
-    let said = files.openssl("ocsp -issuer root.pem -cert good.pem -cert bad.pem -no_nonce -reqin request.der -respin response.der -CAfile root.pem");
+    let response = mount.run_blocking(Operation::Write, "ocsp", "{}").unwrap();
+    files.write("response.der", response.data.unwrap());
+    let message = files.openssl("ocsp -issuer root.pem -cert good.pem -cert bad.pem -no_nonce -reqin request.der -respin response.der -CAfile root.pem");
     for part in ["Response verify OK", "good.pem: good", "bad.pem: revoked"] {
-        assert!(said.contains(part), "{part} is not in {said}");
+        assert!(message.contains(part), "{part} is not in {message}");
     }
 }
 
@@ -383,8 +384,8 @@ fn the_end_of_a_lease_revokes_a_certificate_that_is_still_valid() {
     assert_eq!(write(&mount, "roles/not", role)["generate_lease"], false);
     for (passed, is_revoked) in [(3_000, true), (3_600, false)] {
         let wanted = json!({ "common_name": "a" });
-        let answer = mount.run_blocking(Operation::Write, "issue/leased", wanted);
-        let lease = answer.unwrap().lease.unwrap();
+        let response = mount.run_blocking(Operation::Write, "issue/leased", wanted);
+        let lease = response.unwrap().lease.unwrap();
         assert_eq!((lease.ttl, lease.renewable), (3_600, false));
         let kept: serde_json::Map<_, _> = serde_json::from_slice(&lease.internal).unwrap();
         let path = format!("cert/{}", kept["serial_number"].as_str().unwrap());
@@ -697,14 +698,14 @@ fn serial_number_source_json_ignores_the_csrs() {
         assert_eq!(number, want, "{source}: {subject}");
     }
     mount.data.set_feature_level(1);
-    for (source, why) in [
+    for (source, reason) in [
         ("csr", "unknown serial_number_source"),
         ("json", "needs feature level 2"),
     ] {
         let refused = mount
             .data(Operation::Write, "roles/r", role(source))
             .unwrap_err();
-        assert!(refused.to_string().contains(why), "{refused}");
+        assert!(refused.to_string().contains(reason), "{refused}");
     }
     let response = write(&mount, "roles/r", role("json-csr"));
     assert_eq!(response["serial_number_source"], "json-csr");

@@ -441,10 +441,9 @@ impl CrlHeader {
     }
 }
 
-/// An extension whose value is a CRL number: the CRL number itself, or the delta CRL indicator.
-pub(crate) fn crl_number_extension(id: StaticOid, critical: bool, number: u64) -> DerExtension {
-    let value = yasna::construct_der(|der| der.write_u64(number));
-    DerExtension::new(id, critical, value)
+/// The value of the CRL number extension, or of the delta CRL indicator.
+pub(crate) fn encode_crl_number(number: u64) -> Vec<u8> {
+    yasna::construct_der(|der| der.write_u64(number))
 }
 
 /// Whether `id` equals `expected`.

@@ -1,7 +1,7 @@
 //! The list of drivers, and the cache that owns their open connections.
 //!
 //! A driver is created on first use, on the leader. Each stored revision of a connection has its
-//! own ID (the field `form`), so a driver that was created from an older revision is never used.
+//! own ID, so a driver that was created from an older revision is never used.
 
 mod mysql;
 mod pool;
@@ -70,7 +70,7 @@ pub(crate) fn cached_driver(
 ) -> Result<Arc<dyn DatabaseDriver>, Failure> {
     let key = cache_key(cx, name);
     if let Some(cached) = lock_cache().get(&key)
-        && cached.revision == connection.form
+        && cached.revision == connection.revision
     {
         return Ok(Arc::clone(&cached.driver));
     }
@@ -81,7 +81,7 @@ pub(crate) fn cached_driver(
         cache.clear();
     }
     let cached = CachedDriver {
-        revision: connection.form.clone(),
+        revision: connection.revision.clone(),
         driver: Arc::clone(&driver),
     };
     cache.insert(key, cached);

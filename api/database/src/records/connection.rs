@@ -99,9 +99,10 @@ pub(crate) struct DatabaseConnection {
     pub(crate) spellings: StringMap,
     /// The revision ID of this record: a random UUID that [`Self::bump_revision`] replaces on every
     /// change. It shows that a cached driver is stale, or that the record was rewritten during a
-    /// root password rotation. `form` is its stored name.
+    /// root password rotation.
     #[schemars(skip)]
-    pub(crate) form: String,
+    #[serde(rename = "form")]
+    pub(crate) revision: String,
     /// The new password of an unfinished root password rotation. The database may have this one or
     /// `password`.
     #[schemars(skip)]
@@ -150,7 +151,7 @@ impl DatabaseConnection {
     }
 
     pub(crate) fn bump_revision(&mut self) -> Result<(), Failure> {
-        self.form = random::uuid()?;
+        self.revision = random::uuid()?;
         Ok(())
     }
 }

@@ -46,7 +46,8 @@ pub(crate) struct StaticAccountState {
     /// The time of the last rotation, in milliseconds since the Unix epoch.
     pub(crate) changed_ms: u64,
     /// The pending password: that of an unfinished rotation, which the database may have already.
-    pub(crate) next: Option<Secret>,
+    #[serde(rename = "next")]
+    pub(crate) pending_password: Option<Secret>,
     /// When the next rotation or retry is due, in seconds since the Unix epoch.
     pub(crate) due: u64,
 }

@@ -52,11 +52,11 @@ async fn level_1_stores_nothing_new_and_returns_the_types_of_terraform() {
             "plugin_name": format!("{plugin}-database-plugin"), "connection_url": url, "max_connection_lifetime": 90,
             "max_open_connections": "3", "disable_automated_rotation": true,
         }));
-        let (answer, gathered) = mount
+        let (response, gathered) = mount
             .run_uncommitted(Write, "config/db", config)
             .await
             .unwrap();
-        assert_eq!(answer.warnings.len(), 1);
+        assert_eq!(response.warnings.len(), 1);
         let stored: Value =
             serde_json::from_slice(gathered.writes[0].value.as_ref().unwrap()).unwrap();
         for field in [

@@ -80,12 +80,8 @@ pub(super) async fn read_secret(
     cx: Cx<'_>,
     params: ReadKvSecretRequest,
 ) -> Result<Response, Failure> {
-    let KvLoadedVersion {
-        version_response,
-        data,
-        ..
-    } = KvKeyMetadata::load_version(cx, &params.path, params.version).await?;
-    response_with_metadata("data", data.as_ref(), &version_response)
+    let loaded = KvKeyMetadata::load_version(cx, &params.path, params.version).await?;
+    response_with_metadata("data", loaded.data.as_ref(), &loaded.version_response)
 }
 
 /// Selects a version of a secret, and the depth of the returned keys.
@@ -106,19 +102,15 @@ pub(super) async fn read_subkeys(
     cx: Cx<'_>,
     params: ReadKvSubkeysRequest,
 ) -> Result<Response, Failure> {
-    let KvLoadedVersion {
-        version_response,
-        data,
-        ..
-    } = KvKeyMetadata::load_version(cx, &params.path, params.version).await?;
-    let subkeys_json = match data {
+    let loaded = KvKeyMetadata::load_version(cx, &params.path, params.version).await?;
+    let subkeys_json = match loaded.data {
         Some(data) => Some(response::to_json_bytes(&subkeys(
             &*parse_secret(&data)?,
             params.depth,
         ))?),
         None => None,
     };
-    response_with_metadata("subkeys", subkeys_json.as_ref(), &version_response)
+    response_with_metadata("subkeys", subkeys_json.as_ref(), &loaded.version_response)
 }
 
 /// Returns the keys of `data` down to `depth` levels, with `null` in place of values. A `depth` of

@@ -156,7 +156,7 @@ fn a_key_is_stored_in_these_bytes() {
 
 #[test]
 fn a_malformed_key_is_refused() {
-    for (why, stored) in [
+    for (reason, stored) in [
         ("empty", ""),
         ("cut off", "1a050a01"),
         ("a version without a slot", "1a030a0102"),
@@ -168,13 +168,13 @@ fn a_malformed_key_is_refused() {
         ("unknown settings", "1a0022077b2278223a317d"),
         ("an unknown field in JSON", "7b2278223a317d"),
     ] {
-        assert_eq!(shown(&hex::decode(stored).unwrap()), None, "{why}");
+        assert_eq!(shown(&hex::decode(stored).unwrap()), None, "{reason}");
     }
 }
 
 proptest! {
     #[test]
-    fn a_key_says_the_same_after_it_was_stored(
+    fn key_metadata_round_trips(
         versions in prop::collection::vec((0..1_u64 << 45, any::<u64>(), prop::option::of(0..1_u64 << 45), any::<bool>(), any::<bool>()), 0..20),
         max_versions in 0..2_u32,
         note in prop::option::of(".*"),
@@ -221,7 +221,7 @@ fn versions_are_deleted_when_their_time_has_come() {
 }
 
 #[test]
-fn a_patch_can_reset_what_a_key_says() {
+fn a_patch_can_reset_key_metadata() {
     let mount = TestMount::new(&KV_V2);
     let settings = r#"{"delete_version_after":"1h","max_versions":3,"custom_metadata":{"a":"b"}}"#;
     mount.run_blocking(Write, "metadata/a", settings).unwrap();
@@ -238,8 +238,8 @@ fn custom_metadata_have_limits() {
     let mount = TestMount::new(&KV_V2);
     let put = |operation, texts: Value| {
         let asked = json!({ "custom_metadata": texts });
-        let answer = mount.run_blocking(operation, "metadata/a", asked);
-        answer.map_or_else(|failure| failure.to_string(), |_| String::new())
+        let response = mount.run_blocking(operation, "metadata/a", asked);
+        response.map_or_else(|failure| failure.to_string(), |_| String::new())
     };
     let many = |from: usize, to| (from..to).map(|n| (n.to_string(), json!("x"))).collect();
     assert_eq!(put(Write, many(0, 64)), "");
@@ -423,7 +423,7 @@ proptest! {
     /// Two names whose versions could be taken for each other's, in a new mount and in one that was
     /// upgraded.
     #[test]
-    fn any_history_ends_as_a_simple_model_says(old: bool, steps in prop::collection::vec((any::<bool>(), step()), 1..40)) {
+    fn any_history_matches_the_model(old: bool, steps in prop::collection::vec((any::<bool>(), step()), 1..40)) {
         let names = ["a", "a.1"];
         let mut models = names.map(|name| (name, Model::default()));
         let mount = upgraded(if old { &names } else { &[] });
@@ -498,8 +498,8 @@ fn a_list_of_objects_is_an_object() {
 fn a_version_in_a_write_gives_a_warning() {
     let mount = TestMount::new(&KV_V2);
     for (version, warnings) in [(0, 0), (3, 1)] {
-        let answer = mount.run_blocking(Write, "data/a", json!({"data": {}, "version": version}));
-        assert_eq!(answer.unwrap().warnings.len(), warnings);
+        let response = mount.run_blocking(Write, "data/a", json!({"data": {}, "version": version}));
+        assert_eq!(response.unwrap().warnings.len(), warnings);
     }
 }
 

@@ -23,7 +23,8 @@ struct SshOtpRecord {
     role_name: String,
     username: String,
     /// Expiry time, in seconds since the Unix epoch.
-    until: u64,
+    #[serde(rename = "until")]
+    expires_at: u64,
 }
 
 impl StoredRecord for SshOtpRecord {
@@ -142,7 +143,7 @@ pub(super) async fn generate_otp(
         ip: host.to_string(),
         role_name: params.role,
         username,
-        until: expires_at,
+        expires_at,
     };
     cx.store
         .put(&otp_path(expires_at / MAX_OTP_TTL_SECS, &otp), &stored)?;
@@ -205,7 +206,7 @@ pub(super) async fn verify_otp(
         let Some(record) = cx.store.get::<SshOtpRecord>(&path).await? else {
             continue;
         };
-        if record.until <= cx.now() {
+        if record.expires_at <= cx.now() {
             break;
         }
         cx.store.remove::<SshOtpRecord>(&path);

@@ -58,7 +58,7 @@ async fn all_kinds_of_keys_sign() {
         let body = json!({"public_key": user, "valid_principals": "ann,bob"});
         let signed = write(&mount, "sign/ann@ops", body).await;
         assert_eq!(signed["issuer_id"], issuer["issuer_id"]);
-        let said = look(&signed["signed_key"]);
+        let message = look(&signed["signed_key"]);
         let serial = u64::from_str_radix(signed["serial_number"].as_str().unwrap(), 16).unwrap();
         for part in [
             "Type: ssh-ed25519-cert-v01@openssh.com user certificate",
@@ -69,7 +69,7 @@ async fn all_kinds_of_keys_sign() {
             "Key ID: \"vault-somebody-",
             key["signs"].as_str().unwrap(),
         ] {
-            assert!(said.contains(part), "{part}:\n{said}");
+            assert!(message.contains(part), "{part}:\n{message}");
         }
     }
     for (kind, bits) in [
@@ -93,8 +93,9 @@ async fn all_kinds_of_keys_sign() {
         let body = json!({"public_key": public, "valid_principals": "ann"});
         let again = write(&mount, "sign/ann@ops", body).await;
         let key_id = |certificate: &Value| {
-            let said = look(certificate);
-            said.lines()
+            let message = look(certificate);
+            message
+                .lines()
                 .find(|line| line.contains("Key ID"))
                 .unwrap()
                 .to_owned()
@@ -107,7 +108,7 @@ async fn all_kinds_of_keys_sign() {
 }
 
 #[tokio::test]
-async fn a_role_says_who_gets_what() {
+async fn a_role_constrains_its_certificates() {
     let mut mount = TestMount::new(&crate::tables::SSH);
     mount.entity_id = "id";
     mount.names.insert("id".to_owned(), "ann".to_owned());
@@ -242,11 +243,11 @@ async fn a_role_says_who_gets_what() {
         let mut ask = ask;
         ask["public_key"] = user.clone();
         let got = match mount.data(Operation::Write, "sign/r", &ask) {
-            Err(Failure::BadRequest(why)) => why,
+            Err(Failure::BadRequest(reason)) => reason,
             Err(other) => panic!("{other:?}"),
             Ok(signed) => {
-                let said = look(&signed["signed_key"]);
-                let names = said.split("Principals: ").nth(1).unwrap();
+                let message = look(&signed["signed_key"]);
+                let names = message.split("Principals: ").nth(1).unwrap();
                 let names = names.split("Critical").next().unwrap().trim();
                 if names == "(none)" {
                     "*".to_owned()
@@ -262,18 +263,18 @@ async fn a_role_says_who_gets_what() {
     for name in ["*", "root,ann"] {
         mount.names.insert("id".to_owned(), name.to_owned());
         let ask = json!({"public_key": user, "valid_principals": "root"});
-        let why = "root is not a valid value for valid_principals";
-        assert_eq!(error(&mount, "sign/r", ask), why);
+        let reason = "root is not a valid value for valid_principals";
+        assert_eq!(error(&mount, "sign/r", ask), reason);
     }
 }
 
 #[tokio::test]
-async fn a_password_is_good_once() {
+async fn an_otp_is_valid_once() {
     let mut mount = TestMount::new(&crate::tables::SSH);
     let role = json!({"key_type": "otp", "default_user": "ubuntu", "allowed_users": "a,b", "cidr_list": "10.0.0.0/8", "exclude_cidr_list": "10.1.0.0/16"});
     write(&mount, "roles/o", role).await;
     let outside = "Error validating IP: IP does not belong to role";
-    for (body, why) in [
+    for (body, reason) in [
         (json!({}), "Missing ip"),
         (json!({"ip": "x"}), "Invalid IP \"x\""),
         (json!({"ip": "9.9.9.9"}), outside),
@@ -283,19 +284,19 @@ async fn a_password_is_good_once() {
             "Username is not present is allowed users list",
         ),
     ] {
-        assert_eq!(error(&mount, "creds/o", body), why);
+        assert_eq!(error(&mount, "creds/o", body), reason);
     }
     let ask = json!({"ip": "10.0.0.1", "username": "a"});
-    let made = write(&mount, "creds/o", ask.clone()).await;
-    let used = json!({"otp": made["key"]});
+    let created = write(&mount, "creds/o", ask.clone()).await;
+    let used = json!({"otp": created["key"]});
     let want = json!({"ip": "10.0.0.1", "role_name": "o", "username": "a"});
     assert_eq!(write(&mount, "verify", used.clone()).await, want);
     assert_eq!(error(&mount, "verify", used), "OTP not found");
 
     // One that nobody has used ends by itself, and is cleared away when others are made.
-    let made = write(&mount, "creds/o", ask.clone()).await;
+    let created = write(&mount, "creds/o", ask.clone()).await;
     mount.now_ms += 2_764_800_000;
-    let used = json!({"otp": made["key"]});
+    let used = json!({"otp": created["key"]});
     assert_eq!(error(&mount, "verify", used), "OTP not found");
     mount.now_ms += 2_764_800_000;
     write(&mount, "creds/o", ask).await;
@@ -330,7 +331,7 @@ fn issuers_answer_as_the_real_server() {
     let mount = TestMount::new(&crate::tables::SSH);
     let keys: Vec<Value> = serde_json::from_str(KEYS).unwrap();
     let (a, b) = (&keys[0], &keys[1]);
-    for (path, body, why) in [
+    for (path, body, reason) in [
         (
             "config/ca",
             json!({"private_key": "x", "public_key": "y"}),
@@ -393,7 +394,7 @@ fn issuers_answer_as_the_real_server() {
             "Unknown role: none",
         ),
     ] {
-        assert_eq!(error(&mount, path, body), why, "{path}");
+        assert_eq!(error(&mount, path, body), reason, "{path}");
     }
     let write = |path: &str, body: Value| mount.run_blocking(Operation::Write, path, body).unwrap();
     let read = |path: &str| mount.data(Operation::Read, path, "{}");

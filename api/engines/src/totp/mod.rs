@@ -46,9 +46,9 @@ struct TotpKey {
     key: Secret,
     issuer: String,
     account_name: String,
-    /// The algorithm, digits, period and skew of the codes. The field name is part of the stored
-    /// format.
-    manner: TotpParameters,
+    /// The algorithm, digits, period and skew of the codes.
+    #[serde(rename = "manner")]
+    parameters: TotpParameters,
 }
 
 impl StoredRecord for TotpKey {
@@ -102,10 +102,10 @@ async fn read_key(
     let key = cx.store.get_or_not_found::<TotpKey>(&name).await?;
     Ok(Data(TotpKeyResponse {
         account_name: key.account_name,
-        algorithm: key.manner.algorithm,
-        digits: key.manner.digits,
+        algorithm: key.parameters.algorithm,
+        digits: key.parameters.digits,
         issuer: key.issuer,
-        period: key.manner.period,
+        period: key.parameters.period,
     }))
 }
 
@@ -324,7 +324,7 @@ async fn create_key(
         key: totp::encode(&secret).into(),
         issuer: params.issuer,
         account_name: params.account_name,
-        manner: code_settings,
+        parameters: code_settings,
     };
     cx.store.put(&params.name, &key)?;
     cx.store.remove::<TotpUsedSteps>(&params.name);
@@ -354,7 +354,7 @@ async fn generate_code(
 ) -> Result<Data<TotpCodeResponse>, Failure> {
     let key = load_key(cx, &name).await?;
     let secret = totp::decode(key.key.reveal()).ok_or_else(malformed_key_error)?;
-    let code_settings = key.manner;
+    let code_settings = key.parameters;
     let now = cx.now();
     let step = code_settings.time_step(now);
     Ok(Data(TotpCodeResponse {
@@ -389,7 +389,7 @@ async fn validate_code(cx: Cx<'_>, params: ValidateTotpCodeRequest) -> Result<Re
         return Err(Failure::bad_request("the code value is required"));
     }
     let key = load_key(cx, &params.name).await?;
-    let code_settings = key.manner;
+    let code_settings = key.parameters;
     if Ok(code.len()) != usize::try_from(code_settings.digits) {
         return Err(Failure::bad_request(
             "invalid number of digits for the code",

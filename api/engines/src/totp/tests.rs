@@ -8,8 +8,8 @@ fn a_code_is_right_once() {
     let write =
         |mount: &TestMount<'_>, path: &str, body: Value| mount.data(Operation::Write, path, body);
     let body = json!({"generate": true, "issuer": "Bank & Co", "account_name": "ann@bank"});
-    let made = write(&server, "keys/ann@bank", body).unwrap();
-    write(&app, "keys/bank", json!({"url": made["url"]})).unwrap();
+    let created = write(&server, "keys/ann@bank", body).unwrap();
+    write(&app, "keys/bank", json!({"url": created["url"]})).unwrap();
     let shown = app.data(Operation::Read, "keys/bank", "{}").unwrap();
     assert_eq!(
         shown,

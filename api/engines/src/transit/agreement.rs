@@ -73,7 +73,7 @@ pub(super) async fn derive_key(cx: Cx<'_>, params: DeriveTransitKeyRequest) -> R
         0 => base.metadata.latest_version(),
         version => version,
     };
-    if !base.metadata.made.contains_key(&version) {
+    if !base.metadata.version_creation_ms.contains_key(&version) {
         return Err(Failure::bad_request(
             "the base key does not have the requested version yet",
         ));
@@ -87,13 +87,15 @@ pub(super) async fn derive_key(cx: Cx<'_>, params: DeriveTransitKeyRequest) -> R
              public keys",
         )
     })?;
-    if !base.base_material(version)?.has_secret() {
+    if !base.underived_material(version)?.has_secret() {
         return Err(Failure::bad_request("this key version has no private key"));
     }
 
     let base_type = base.metadata.kind.name();
-    let secret =
-        base.run_operation(move |key| key.base_material(version)?.derive_ecdh_key(&peer_spki, len));
+    let secret = base.run_operation(move |key| {
+        key.underived_material(version)?
+            .derive_ecdh_key(&peer_spki, len)
+    });
     let secret = secret.await?.ok_or_else(|| {
         Failure::BadRequest(format!(
             "the peer's public key is not on the curve of the {base_type} base key"

@@ -335,7 +335,7 @@ impl TransitBackupEntry {
         number: u32,
         created_ms: u64,
     ) -> Result<Self, Failure> {
-        let material = loaded_key.base_material(number)?;
+        let material = loaded_key.underived_material(number)?;
         let mut entry = Self {
             hmac_key: Some(encode_base64(loaded_key.hmac_key(number)?)),
             time: rfc3339(created_ms),
@@ -455,14 +455,19 @@ pub(super) async fn backup_key(
     }
 
     let mut loaded_key = LoadedTransitKey::from(key);
-    let versions: Vec<_> = loaded_key.metadata.made.keys().copied().collect();
+    let versions: Vec<_> = loaded_key
+        .metadata
+        .version_creation_ms
+        .keys()
+        .copied()
+        .collect();
     loaded_key
         .load_versions(cx, &name, versions.clone())
         .await?;
     let entries = loaded_key.map_versions(versions, |loaded_key, number| {
         let created_ms = loaded_key
             .metadata
-            .made
+            .version_creation_ms
             .get(&number)
             .copied()
             .unwrap_or_default();
@@ -566,7 +571,12 @@ pub(super) async fn restore_key(
         if !params.force {
             return Err(Failure::Refused(format!("key {name:?} already exists")));
         }
-        for number in existing.made.keys().copied().collect::<Vec<_>>() {
+        for number in existing
+            .version_creation_ms
+            .keys()
+            .copied()
+            .collect::<Vec<_>>()
+        {
             existing.remove_version(cx.store, &name, number);
         }
     }
@@ -646,8 +656,8 @@ impl TransitBackupDocument {
             min_available_version: policy.min_available_version,
             min_decryption_version: policy.min_decryption_version.max(1),
             min_encryption_version: policy.min_encryption_version,
-            made: BTreeMap::new(),
-            managed: BTreeMap::new(),
+            version_creation_ms: BTreeMap::new(),
+            managed_key_ids: BTreeMap::new(),
             has_parameter_set: kind.parameter_set() == Some(&policy.parameter_set),
         };
 
@@ -664,7 +674,7 @@ impl TransitBackupDocument {
         );
         for (number, entry, version) in decoded.await? {
             let created_ms = parse_ms(&entry.time).and_then(|ms| u64::try_from(ms).ok());
-            key.made.insert(
+            key.version_creation_ms.insert(
                 number,
                 created_ms.unwrap_or(entry.creation_time.saturating_mul(1000)),
             );
@@ -674,7 +684,7 @@ impl TransitBackupDocument {
         let latest = key.latest_version();
         let min_versions = [key.min_decryption_version, key.min_encryption_version];
         let is_consistent = latest > 0
-            && !key.made.contains_key(&0)
+            && !key.version_creation_ms.contains_key(&0)
             && min_versions.iter().all(|minimum| *minimum <= latest)
             && (key.derived || !key.convergent)
             && (!key.derived || kind.supports_derivation());

@@ -174,7 +174,11 @@ pub(super) async fn generate_csr(
     let version = params
         .version
         .unwrap_or(loaded_key.metadata.latest_version());
-    if !loaded_key.metadata.made.contains_key(&version) {
+    if !loaded_key
+        .metadata
+        .version_creation_ms
+        .contains_key(&version)
+    {
         return Err(Failure::bad_request(
             "could not create the csr: no such key version",
         ));
@@ -184,8 +188,9 @@ pub(super) async fn generate_csr(
         .load_versions(cx, &params.name, vec![version])
         .await?;
     let template = params.csr;
-    let csr_der = loaded_key
-        .run_operation(move |loaded_key| build_csr(&loaded_key.base_material(version)?, &template));
+    let csr_der = loaded_key.run_operation(move |loaded_key| {
+        build_csr(&loaded_key.underived_material(version)?, &template)
+    });
     let csr = pem::encode("CERTIFICATE REQUEST", &csr_der.await?).to_string();
     Ok(Data(TransitCsrResponse {
         name: params.name,
@@ -266,7 +271,11 @@ pub(super) async fn set_certificate(
     let version_number = params
         .version
         .unwrap_or(loaded_key.metadata.latest_version());
-    if !loaded_key.metadata.made.contains_key(&version_number) {
+    if !loaded_key
+        .metadata
+        .version_creation_ms
+        .contains_key(&version_number)
+    {
         return Err(Failure::bad_request(
             "failed to persist certificate chain: no such key version",
         ));
@@ -277,7 +286,7 @@ pub(super) async fn set_certificate(
 
     let certificates = validate_chain(
         &params.certificate_chain,
-        &loaded_key.base_material(version_number)?,
+        &loaded_key.underived_material(version_number)?,
     )?;
     let mut version =
         TransitKeyMetadata::load_version(cx.store, &params.name, version_number).await?;

@@ -96,7 +96,7 @@ pub(super) async fn export_key(
         } else if export_type == "certificate-chain" {
             loaded_key.certificates(version)?.join("\n").into()
         } else {
-            let material = loaded_key.base_material(version)?;
+            let material = loaded_key.underived_material(version)?;
             match material.public_key()? {
                 Some(public) if is_public => public.into(),
                 _ => material.encode_for_export()?.into(),
@@ -117,7 +117,9 @@ impl TransitKeyMetadata {
     pub(super) fn exported_versions(&self, requested: &str) -> Result<Vec<u32>, Failure> {
         match requested {
             "" => {
-                let usable = self.made.range(self.min_decryption_version..);
+                let usable = self
+                    .version_creation_ms
+                    .range(self.min_decryption_version..);
                 Ok(usable.map(|(version, _)| *version).collect())
             }
             "latest" => Ok(vec![self.latest_version()]),
@@ -130,7 +132,7 @@ impl TransitKeyMetadata {
                         "version for export is below minimum decryption version",
                     ));
                 }
-                if !self.made.contains_key(&version) {
+                if !self.version_creation_ms.contains_key(&version) {
                     return Err(Failure::bad_request(
                         "version does not exist or cannot be found",
                     ));

@@ -483,7 +483,7 @@ pub(super) async fn import_key_version(
         decode_key_material(cx, key.kind, ciphertext, public, &params.hash_function).await?;
 
     let version = params.version.unwrap_or(key.latest_version());
-    if !key.made.contains_key(&version) {
+    if !key.version_creation_ms.contains_key(&version) {
         return Err(Failure::bad_request("no such key version"));
     }
     let existing = TransitKeyMetadata::load_version(cx.store, &params.name, version).await?;
@@ -573,7 +573,7 @@ pub(super) async fn byok_export(
         .load_versions(cx, &params.destination, vec![latest])
         .await?;
     let wrapping_key_der = destination
-        .run_operation(move |loaded_key| loaded_key.base_material(latest)?.public_key_der())
+        .run_operation(move |loaded_key| loaded_key.underived_material(latest)?.public_key_der())
         .await?;
 
     let versions = source.metadata.exported_versions(&params.version)?;
@@ -582,7 +582,7 @@ pub(super) async fn byok_export(
         .await?;
     let type_name = source.metadata.type_name();
     let keys = run_each(versions, move |version| {
-        let material = source.base_material(version)?;
+        let material = source.underived_material(version)?;
         if !material.has_secret() {
             return Err(Failure::bad_request("this key version has no private key"));
         }

@@ -92,7 +92,7 @@ impl TransitKeyResponse {
         context: &[u8],
     ) -> Result<Self, Failure> {
         let kind = key.kind;
-        let creation_times = key.made.range(key.min_decryption_version..);
+        let creation_times = key.version_creation_ms.range(key.min_decryption_version..);
         let creation_times: BTreeMap<_, _> = creation_times
             .map(|(version, created_ms)| (*version, *created_ms))
             .collect();
@@ -518,7 +518,7 @@ pub(super) async fn trim_key(
 
     key.min_available_version = u32::try_from(requested).unwrap_or_default();
     let trimmed: Vec<u32> = key
-        .made
+        .version_creation_ms
         .range(..key.min_available_version)
         .map(|(version, _)| *version)
         .collect();
@@ -545,7 +545,7 @@ pub(super) async fn delete_key(
     if !key.deletion_allowed {
         return Err(delete_error("deletion is not allowed for this key"));
     }
-    for version in key.made.keys().copied().collect::<Vec<_>>() {
+    for version in key.version_creation_ms.keys().copied().collect::<Vec<_>>() {
         key.remove_version(cx.store, &name, version);
     }
     cx.store.remove::<TransitKeyMetadata>(&name);

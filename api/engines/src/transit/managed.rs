@@ -21,7 +21,7 @@ pub(super) const MANAGED_KEY_TYPE: &str = "managed_key";
 
 impl TransitKeyMetadata {
     pub(super) fn is_managed(&self) -> bool {
-        !self.managed.is_empty()
+        !self.managed_key_ids.is_empty()
     }
 
     /// Whether this is a managed AES key.
@@ -36,7 +36,7 @@ impl TransitKeyMetadata {
         version: u32,
     ) -> Result<Box<dyn ManagedKeyCipher>, Failure> {
         let missing = || Failure::bad_request("no such key version");
-        let id = self.managed.get(&version).ok_or_else(missing)?;
+        let id = self.managed_key_ids.get(&version).ok_or_else(missing)?;
         let cipher = cx.request.managed_keys.find_cipher(ManagedKeyRef::Id(id));
         cipher.await?.ok_or_else(missing)
     }
@@ -94,7 +94,7 @@ impl TransitKeyMetadata {
         }
 
         self.kind = kind;
-        self.managed
+        self.managed_key_ids
             .insert(self.latest_version().saturating_add(1), id);
         self.check_settings_if_managed()?;
         self.add_version(cx, name, Secret::default(), BASE64_STANDARD.encode(public))

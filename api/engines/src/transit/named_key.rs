@@ -81,12 +81,12 @@ pub(super) struct TransitKeyMetadata {
     pub(super) min_decryption_version: u32,
     /// Oldest version that a request may select for encryption or signing. 0 sets no minimum.
     pub(super) min_encryption_version: u32,
-    /// The available versions, each with the time at which it was *made*, in milliseconds since the
-    /// Unix epoch. The field name is part of the stored format.
-    pub(super) made: BTreeMap<u32, u64>,
+    /// The available versions, each with its creation time in milliseconds since the Unix epoch.
+    #[serde(rename = "made")]
+    pub(super) version_creation_ms: BTreeMap<u32, u64>,
     /// For the type `managed_key`: the ID of each version's managed key.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) managed: BTreeMap<u32, String>,
+    #[serde(rename = "managed", skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) managed_key_ids: BTreeMap<u32, String>,
     /// The key was created as `ml-dsa` with a `parameter_set`, and is reported that way, because
     /// Terraform would replace a key whose type differs.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -166,7 +166,11 @@ impl TransitKeyMetadata {
     }
 
     pub(super) fn latest_version(&self) -> u32 {
-        self.made.keys().next_back().copied().unwrap_or_default()
+        self.version_creation_ms
+            .keys()
+            .next_back()
+            .copied()
+            .unwrap_or_default()
     }
 
     /// In the `fips` build, rejects a key that is not approved, so that no version is added to it.
@@ -205,7 +209,7 @@ impl TransitKeyMetadata {
             certificates: Vec::new(),
         };
         let number = self.latest_version().saturating_add(1);
-        self.made.insert(number, cx.request.now_ms);
+        self.version_creation_ms.insert(number, cx.request.now_ms);
         self.min_decryption_version = self.min_decryption_version.max(1);
         self.store_with_versions(cx.store, name, [(number, &version)])
     }
@@ -213,8 +217,8 @@ impl TransitKeyMetadata {
     /// Removes a version's record, and its entries in `self`. The caller stores or removes the
     /// metadata.
     pub(super) fn remove_version(&mut self, store: &Transaction<'_>, name: &str, version: u32) {
-        self.made.remove(&version);
-        self.managed.remove(&version);
+        self.version_creation_ms.remove(&version);
+        self.managed_key_ids.remove(&version);
         store.remove::<TransitVersionRecord>(&version_path(name, version));
     }
 
@@ -374,7 +378,12 @@ impl LoadedTransitKey {
         };
 
         let key = &loaded_key.metadata;
-        let created_ms = key.made.values().next_back().copied().unwrap_or_default();
+        let created_ms = key
+            .version_creation_ms
+            .values()
+            .next_back()
+            .copied()
+            .unwrap_or_default();
         let period_ms = key.auto_rotate_period.0.saturating_mul(1000);
         // `is_import_rehearsal`: the mount belongs to an import that is not yet activated. The
         // source would lack the new version, and discarding the import would destroy it.
@@ -404,7 +413,9 @@ impl LoadedTransitKey {
         requested: Vec<u32>,
     ) -> Result<(), Failure> {
         for version in requested {
-            if !self.metadata.made.contains_key(&version) || self.versions.contains_key(&version) {
+            if !self.metadata.version_creation_ms.contains_key(&version)
+                || self.versions.contains_key(&version)
+            {
                 continue;
             }
 
@@ -444,13 +455,16 @@ impl LoadedTransitKey {
         Ok(TransitKeyMaterial {
             context: self.metadata.derived.then_some(context),
             convergent: self.metadata.convergent,
-            ..self.base_material(version)?
+            ..self.underived_material(version)?
         })
     }
 
     /// Returns the material of a loaded version without derivation. For a derived key, this is the
     /// secret from which keys are derived.
-    pub(super) fn base_material(&self, version: u32) -> Result<TransitKeyMaterial<'_>, Failure> {
+    pub(super) fn underived_material(
+        &self,
+        version: u32,
+    ) -> Result<TransitKeyMaterial<'_>, Failure> {
         let decoded = self
             .versions
             .get(&version)

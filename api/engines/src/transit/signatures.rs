@@ -301,7 +301,7 @@ pub(super) async fn sign(
         .metadata
         .resolve_version(params.key_version, "signing")?;
     let warnings = params.ignored_field_warnings(loaded_key.metadata.kind, &items)?;
-    let response = if let Some(id) = loaded_key.metadata.managed.get(&version) {
+    let response = if let Some(id) = loaded_key.metadata.managed_key_ids.get(&version) {
         let key = cx.request.managed_keys.find(ManagedKeyRef::Id(id)).await?;
         Box::pin(sign_in_hsm(&key, version, items, &options)).await?
     } else {

@@ -65,7 +65,7 @@ async fn read(mount: &TestMount<'_>, path: &str) -> Value {
 /// What a real server made by a key is good here, once by the key's backup from there, and once by
 /// our own backup of the same.
 #[tokio::test]
-async fn what_a_real_server_made_is_good_here() {
+async fn recorded_keys_and_outputs_are_accepted() {
     let all: Vec<Recorded> =
         serde_json::from_str(include_str!("../../recorded/transit.json")).unwrap();
     assert_eq!(all.len(), 16);
@@ -173,8 +173,8 @@ async fn keys_travel_encrypted() {
         let refused = home
             .run(Operation::Write, &format!("keys/{name}/rotate"), json!({}))
             .await;
-        let why = format!("imported key {name} does not allow rotation within Vault");
-        assert_eq!(refused.unwrap_err(), Failure::BadRequest(why));
+        let reason = format!("imported key {name} does not allow rotation within Vault");
+        assert_eq!(refused.unwrap_err(), Failure::BadRequest(reason));
     }
     let all = home.data.paths();
     let key = all
@@ -219,14 +219,14 @@ async fn a_public_key_is_completed_by_its_private_one() {
         )
         .await;
         let body = json!({"input": HELLO, "signature": signature["signature"]});
-        let verdict = data(&home, &format!("verify/{name}"), body).await;
-        assert_eq!(verdict["valid"], true, "{name}");
-        let refused = |path: &str, body: Value, why: &str| {
+        let outcome = data(&home, &format!("verify/{name}"), body).await;
+        assert_eq!(outcome["valid"], true, "{name}");
+        let refused = |path: &str, body: Value, reason: &str| {
             let path = format!("{path}/{name}");
-            let (home, why) = (&home, Failure::bad_request(why));
+            let (home, reason) = (&home, Failure::bad_request(reason));
             async move {
-                let answer = home.run(Operation::Write, &path, body).await;
-                assert_eq!(answer.unwrap_err(), why, "{path}");
+                let response = home.run(Operation::Write, &path, body).await;
+                assert_eq!(response.unwrap_err(), reason, "{path}");
             }
         };
         refused(
@@ -236,7 +236,7 @@ async fn a_public_key_is_completed_by_its_private_one() {
         )
         .await;
         let version = format!("keys/{name}/import_version");
-        for (body, why) in [
+        for (body, reason) in [
             (
                 json!({"ciphertext": ciphertexts[1], "version": 1}),
                 "cannot import key, key pair does not match",
@@ -250,8 +250,12 @@ async fn a_public_key_is_completed_by_its_private_one() {
                 "this key version has its public key already",
             ),
         ] {
-            let answer = home.run(Operation::Write, &version, body).await;
-            assert_eq!(answer.unwrap_err(), Failure::bad_request(why), "{name}");
+            let response = home.run(Operation::Write, &version, body).await;
+            assert_eq!(
+                response.unwrap_err(),
+                Failure::bad_request(reason),
+                "{name}"
+            );
         }
         data(&home, &version, json!({"ciphertext": ciphertexts[0]})).await;
         let signed = data(&home, &format!("sign/{name}"), message.clone()).await;
@@ -265,7 +269,7 @@ async fn a_public_key_is_completed_by_its_private_one() {
 #[test]
 fn what_is_imported_is_checked() {
     let mount = TestMount::new(&crate::tables::TRANSIT);
-    for (body, why) in [
+    for (body, reason) in [
         (json!({"ciphertext": HELLO}), "crypto/rsa: decryption error"),
         (
             json!({"ciphertext": HELLO, "hash_function": "md5"}),
@@ -294,14 +298,14 @@ fn what_is_imported_is_checked() {
     ] {
         assert_eq!(
             error(&mount, Operation::Write, "keys/k/import", body.clone()),
-            why,
+            reason,
             "{body}"
         );
     }
 }
 
 #[test]
-fn two_sides_make_the_same_key() {
+fn both_parties_derive_the_same_key() {
     let mount = TestMount::new(&crate::tables::TRANSIT);
     let write = |path: &str, body: Value| mount.data(Operation::Write, path, body).unwrap();
     for curve in ["ecdsa-p256", "ecdsa-p384", "ecdsa-p521"] {
@@ -348,7 +352,7 @@ fn keys_have_certificates() {
         key["keys"]["1"]["certificate_chain"].clone()
     };
     assert_eq!(shown(), "");
-    for (chain, why) in [
+    for (chain, reason) in [
         (
             &recorded["authority"],
             "failed to persist certificate chain: the chain must begin with a leaf certificate",
@@ -365,7 +369,7 @@ fn keys_have_certificates() {
         let body = json!({"certificate_chain": chain});
         assert_eq!(
             error(&mount, Operation::Write, "keys/tls/set-certificate", body),
-            why
+            reason
         );
     }
     write(
@@ -384,8 +388,8 @@ fn keys_have_certificates() {
     assert_eq!(shown(), recorded["shown"]);
 
     for template in [&Value::Null, &recorded["template"]] {
-        let made = write("keys/tls/csr", json!({"csr": template}));
-        let der = strongroom_kit::pem::first(made["csr"].as_str().unwrap()).unwrap();
+        let created = write("keys/tls/csr", json!({"csr": template}));
+        let der = strongroom_kit::pem::first(created["csr"].as_str().unwrap()).unwrap();
         let (rest, request) = X509CertificationRequest::from_der(&der).unwrap();
         assert!(rest.is_empty());
         let subject = request.certification_request_info.subject.to_string();
@@ -417,7 +421,7 @@ fn read_public(mount: &TestMount<'_>, name: &str) -> Value {
 }
 
 #[test]
-fn versions_come_and_go_and_say_so() {
+fn responses_reflect_the_lifecycle_of_versions() {
     let mount = TestMount::new(&crate::tables::TRANSIT);
     let write = |path: &str, body: Value| mount.data(Operation::Write, path, body).unwrap();
     let old = write("encrypt/k", json!({"plaintext": HELLO}))["ciphertext"].clone();
@@ -443,7 +447,7 @@ fn versions_come_and_go_and_say_so() {
     assert_eq!(secrets.len(), 2);
     assert!(secrets.iter().all(|(_, wrapped)| *wrapped), "{secrets:?}");
 
-    for (operation, path, body, why) in [
+    for (operation, path, body, reason) in [
         (
             Operation::Write,
             "decrypt/k",
@@ -585,7 +589,7 @@ fn versions_come_and_go_and_say_so() {
     ] {
         assert_eq!(
             error(&mount, operation, path, body.clone()),
-            why,
+            reason,
             "{path} {body}"
         );
     }
@@ -602,11 +606,11 @@ fn a_mistake_in_a_batch_is_its_items_own() {
     let mount = TestMount::new(&crate::tables::TRANSIT);
     let batch =
         json!({"batch_input": [{"plaintext": HELLO, "reference": "a"}, {"plaintext": "%"}]});
-    let answer = mount
+    let response = mount
         .run_blocking(Operation::Write, "encrypt/k", &batch)
         .unwrap();
-    assert_eq!(answer.status, Some(400));
-    let results: Value = serde_json::from_slice(&answer.data.unwrap()).unwrap();
+    assert_eq!(response.status, Some(400));
+    let results: Value = serde_json::from_slice(&response.data.unwrap()).unwrap();
     let results = &results["batch_results"];
     assert_eq!(results[0]["reference"], "a");
     assert!(results[0]["ciphertext"].is_string() && results[0].get("error").is_none());
@@ -616,10 +620,10 @@ fn a_mistake_in_a_batch_is_its_items_own() {
     );
     let mut wanted = batch;
     wanted["partial_failure_response_code"] = json!(207);
-    let answer = mount
+    let response = mount
         .run_blocking(Operation::Write, "encrypt/k", &wanted)
         .unwrap();
-    assert_eq!(answer.status, Some(207));
+    assert_eq!(response.status, Some(207));
 }
 
 #[test]
@@ -692,13 +696,13 @@ fn the_public_key_of_ml_kem_encrypts_for_the_private_one() {
             "encrypt/public-again",
             json!({"plaintext": HELLO, "associated_data": CONTEXT}),
         );
-        for (path, why) in [
+        for (path, reason) in [
             ("decrypt/private", "authentication failed"),
             ("decrypt/public", "only its public key"),
             ("sign/private", "does not support signing"),
         ] {
             assert!(
-                error(&mount, Operation::Write, path, sealed.clone()).contains(why),
+                error(&mount, Operation::Write, path, sealed.clone()).contains(reason),
                 "{path}"
             );
         }

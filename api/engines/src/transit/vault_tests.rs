@@ -93,8 +93,8 @@ async fn every_endpoint_uses_the_padding_scheme() {
 async fn a_padding_that_is_not_used_gives_a_warning() {
     let (mount, _) = with_rsa_key().await;
     let body = json!({"batch_input": [{"plaintext": HELLO}], "padding_scheme": "pkcs1v15"});
-    let (batch, answer) = write(&mount, "encrypt/rsa", body).await;
-    assert!(answer.warnings[0].contains("set it in each item"));
+    let (batch, response) = write(&mount, "encrypt/rsa", body).await;
+    assert!(response.warnings[0].contains("set it in each item"));
     assert_eq!(
         paddings(&mount, &batch["batch_results"][0]["ciphertext"], HELLO).await,
         OAEP
@@ -102,8 +102,8 @@ async fn a_padding_that_is_not_used_gives_a_warning() {
 
     mount.data.set_feature_level(1);
     let body = json!({"plaintext": HELLO, "padding_scheme": "pkcs1v15"});
-    let (sealed, answer) = write(&mount, "encrypt/rsa", body).await;
-    assert!(answer.warnings[0].contains("feature level 2"));
+    let (sealed, response) = write(&mount, "encrypt/rsa", body).await;
+    assert!(response.warnings[0].contains("feature level 2"));
     assert_eq!(paddings(&mount, &sealed["ciphertext"], HELLO).await, OAEP);
 }
 
@@ -167,8 +167,8 @@ async fn a_pure_signature_has_no_context_and_no_hash() {
     for kind in ["ed25519", "mldsa-44"] {
         data(&mount, &format!("keys/{kind}"), json!({"type": kind})).await;
         let body = json!({"input": HELLO, "prehashed": true});
-        let (signed, answer) = write(&mount, &format!("sign/{kind}"), body).await;
-        assert!(answer.warnings[0].starts_with("prehashed is ignored"));
+        let (signed, response) = write(&mount, &format!("sign/{kind}"), body).await;
+        assert!(response.warnings[0].starts_with("prehashed is ignored"));
         let item =
             json!({"input": HELLO, "signature": signed["signature"], "signature_context": HELLO});
         for path in [format!("sign/{kind}"), format!("verify/{kind}")] {
@@ -186,13 +186,13 @@ async fn a_pure_signature_has_no_context_and_no_hash() {
         }
     }
     data(&mount, "keys/ec", json!({"type": "ecdsa-p256"})).await;
-    let (_, answer) = write(
+    let (_, response) = write(
         &mount,
         "sign/ec",
         json!({"input": HELLO, "signature_context": HELLO}),
     )
     .await;
-    assert!(answer.warnings[0].starts_with("signature_context is ignored"));
+    assert!(response.warnings[0].starts_with("signature_context is ignored"));
 }
 
 #[tokio::test]
@@ -230,8 +230,8 @@ async fn an_empty_ciphertext_fails_only_its_own_item() {
         ("rewrap/k", json!([{}, good]), 207, None),
     ] {
         let body = json!({"batch_input": items, "partial_failure_response_code": code});
-        let (batch, answer) = write(&mount, path, body).await;
-        assert_eq!(answer.status, status, "{path} {items}");
+        let (batch, response) = write(&mount, path, body).await;
+        assert_eq!(response.status, status, "{path} {items}");
         assert_eq!(
             batch["batch_results"][0]["error"],
             "missing ciphertext to decrypt"
@@ -250,8 +250,8 @@ async fn a_batch_of_5000_reads_as_much_as_a_batch_of_one() {
         let mut reads = Vec::new();
         for count in [1, 5000] {
             let body = json!({"batch_input": vec![&item; count]});
-            let (answer, gathered) = mount.run_uncommitted(Write, path, &body).await.unwrap();
-            let batch: Value = serde_json::from_slice(&answer.data.unwrap()).unwrap();
+            let (response, gathered) = mount.run_uncommitted(Write, path, &body).await.unwrap();
+            let batch: Value = serde_json::from_slice(&response.data.unwrap()).unwrap();
             let results = batch["batch_results"].as_array().unwrap().iter();
             assert_eq!(
                 results.filter(|result| result["error"].is_null()).count(),
@@ -322,8 +322,8 @@ async fn ml_dsa_reads_back_as_it_was_requested() {
         "parameter_set must be",
     )
     .await;
-    let (_, answer) = write(&mount, "keys/aes", json!({"parameter_set": "65"})).await;
-    assert!(answer.warnings[0].starts_with("parameter_set is ignored"));
+    let (_, response) = write(&mount, "keys/aes", json!({"parameter_set": "65"})).await;
+    assert!(response.warnings[0].starts_with("parameter_set is ignored"));
 }
 
 #[tokio::test]
@@ -359,7 +359,7 @@ async fn only_the_field_of_the_endpoint_selects_pkcs1v15() {
         let body = json!({"ciphertext": of_vault, field: "pkcs1v15"});
         refuses(&mount, path, body, "decryption error").await;
         let body = json!({"ciphertext": oaep["ciphertext"], field: "pkcs1v15"});
-        let (_, answer) = write(&mount, path, body).await;
-        assert_eq!(answer.warnings.len(), 1, "{path}");
+        let (_, response) = write(&mount, path, body).await;
+        assert_eq!(response.warnings.len(), 1, "{path}");
     }
 }

@@ -66,7 +66,7 @@ pub fn totp_method(store: &Transaction<'_>, method: TotpMethod) -> Result<(), Fa
         id: method.id,
         name: method.name,
         issuer: method.issuer,
-        manner: method.settings.to_parameters()?,
+        parameters: method.settings.to_parameters()?,
         key_size: method.key_size,
         qr_size: method.qr_size,
         max_validation_attempts: method.max_validation_attempts,
@@ -91,10 +91,7 @@ pub fn totp_secret(
     let parameters = Some(settings.to_parameters()?);
     store.put(
         &secret_record_name(method_id, entity_id),
-        &MfaSecretRecord {
-            key,
-            manner: parameters,
-        },
+        &MfaSecretRecord { key, parameters },
     )
 }
 

@@ -156,7 +156,7 @@ async fn validate_passcode(
     let Some(secret) = store.get::<MfaSecretRecord>(&record_name).await? else {
         return reject("MFA secret for this method is not set up for the entity");
     };
-    let parameters = secret.manner.unwrap_or(method.manner);
+    let parameters = secret.parameters.unwrap_or(method.parameters);
     let key = totp::decode(secret.key.reveal())
         .ok_or_else(|| Failure::Internal("a stored MFA secret is malformed".to_owned()))?;
 
@@ -166,9 +166,9 @@ async fn validate_passcode(
         .unwrap_or_default();
     let lockout_secs = parameters.period.saturating_mul(2 + parameters.skew);
     if now >= usage.failed_at.saturating_add(lockout_secs) {
-        usage.failed = 0;
+        usage.failure_count = 0;
     }
-    if usage.failed >= method.max_validation_attempts {
+    if usage.failure_count >= method.max_validation_attempts {
         let remaining_secs = usage
             .failed_at
             .saturating_add(lockout_secs)
@@ -176,23 +176,23 @@ async fn validate_passcode(
         return Ok(Err(format!(
             "too many TOTP validation attempts ({}, with a limit of {}); try again in \
              {remaining_secs} seconds",
-            usage.failed, method.max_validation_attempts
+            usage.failure_count, method.max_validation_attempts
         )));
     }
 
     // A code that was already used counts as a failed attempt.
     let matching_step = parameters.find_matching_step(&key, code, now);
-    let Some(step) = matching_step.filter(|step| !usage.steps.contains(step)) else {
-        usage.failed = usage.failed.saturating_add(1);
+    let Some(step) = matching_step.filter(|step| !usage.used_time_steps.contains(step)) else {
+        usage.failure_count = usage.failure_count.saturating_add(1);
         usage.failed_at = now;
         store.put(&record_name, &usage)?;
         return reject(INVALID_PASSCODE);
     };
 
     let oldest_step = parameters.time_step(now).saturating_sub(parameters.skew);
-    usage.steps.retain(|step| *step >= oldest_step);
-    usage.steps.push(step);
-    usage.failed = 0;
+    usage.used_time_steps.retain(|step| *step >= oldest_step);
+    usage.used_time_steps.push(step);
+    usage.failure_count = 0;
     store.put(&record_name, &usage)?;
     Ok(Ok(()))
 }

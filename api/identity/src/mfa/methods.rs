@@ -54,8 +54,8 @@ pub(crate) struct MfaMethodResponse {
 impl MfaMethodResponse {
     fn new(cx: Cx<'_>, method: MfaMethodRecord) -> Self {
         Self {
-            algorithm: method.manner.algorithm,
-            digits: method.manner.digits,
+            algorithm: method.parameters.algorithm,
+            digits: method.parameters.digits,
             id: method.id,
             issuer: method.issuer,
             key_size: method.key_size,
@@ -63,9 +63,9 @@ impl MfaMethodResponse {
             name: method.name,
             namespace_id: cx.request.mounts.namespace_id().to_owned(),
             namespace_path: cx.request.mounts.namespace_path().to_owned(),
-            period: method.manner.period,
+            period: method.parameters.period,
             qr_size: method.qr_size,
-            skew: method.manner.skew,
+            skew: method.parameters.skew,
             r#type: "totp",
         }
     }
@@ -208,7 +208,7 @@ impl WriteTotpMethodRequest {
             id,
             name: self.method_name,
             issuer: self.issuer,
-            manner: TotpParameters {
+            parameters: TotpParameters {
                 algorithm,
                 digits,
                 period: self.period.0,
@@ -370,13 +370,13 @@ async fn generate_secret(
     let size = usize::try_from(method.key_size).unwrap_or_default();
     fips::check_hmac_key(size)?;
     let key = totp::encode(&random::bytes(size)?);
-    let url = method.manner.url(&key, &method.issuer, &entity.id);
+    let url = method.parameters.url(&key, &method.issuer, &entity.id);
     let size = u32::try_from(method.qr_size).unwrap_or_default();
     let barcode = totp::barcode_on_cpu_pool(&url, size).await?;
 
     let secret = MfaSecretRecord {
         key: Secret::from(key.to_string()),
-        manner: None,
+        parameters: None,
     };
     cx.store.put(&record_name, &secret)?;
     Response::from_data(&TotpEnrollmentResponse { barcode, url })

@@ -13,7 +13,8 @@ pub(crate) struct MfaMethodRecord {
     pub(crate) name: String,
     pub(super) issuer: String,
     /// The TOTP parameters: algorithm, digits, period and skew.
-    pub(crate) manner: TotpParameters,
+    #[serde(rename = "manner")]
+    pub(crate) parameters: TotpParameters,
     /// The size of new secrets, in bytes.
     pub(super) key_size: i64,
     /// The width and height of the QR code in pixels, or 0 for no QR code.
@@ -32,8 +33,8 @@ pub(crate) struct MfaSecretRecord {
     /// The secret, in base32.
     pub(crate) key: Secret,
     /// The TOTP parameters of an imported enrollment, which replace those of the method.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) manner: Option<TotpParameters>,
+    #[serde(rename = "manner", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) parameters: Option<TotpParameters>,
 }
 
 impl StoredRecord for MfaSecretRecord {
@@ -50,10 +51,12 @@ pub(crate) fn secret_record_name(method_id: &str, entity_id: &str) -> String {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct MfaUsageRecord {
     /// The time steps whose code was used. Each is kept for as long as its code would be valid.
-    pub(super) steps: Vec<u64>,
+    #[serde(rename = "steps")]
+    pub(super) used_time_steps: Vec<u64>,
     /// The number of invalid codes since the last valid one. It restarts when the lockout time has
     /// passed since `failed_at`.
-    pub(super) failed: u32,
+    #[serde(rename = "failed")]
+    pub(super) failure_count: u32,
     /// The time of the last invalid code, in seconds since the Unix epoch.
     pub(super) failed_at: u64,
 }

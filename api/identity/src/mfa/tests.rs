@@ -11,14 +11,14 @@ const ACCESSOR: &str = "auth_userpass_1";
 
 /// A mount with a method, an entity that has an app, and an enforcement; the codes of the app, by
 /// how many periods from now.
-struct Lab {
+struct MfaFixture {
     mount: TestMount<'static>,
     method: String,
     entity: String,
     key: String,
 }
 
-impl Lab {
+impl MfaFixture {
     fn new() -> Self {
         let mut mount = TestMount::new(&crate::TABLE);
         let path = ("auth/userpass/".to_owned(), "userpass".to_owned());
@@ -53,29 +53,29 @@ impl Lab {
     }
 
     fn code(&self, later: u64) -> String {
-        let manner = totp::TotpParameters {
+        let parameters = totp::TotpParameters {
             algorithm: totp::TotpAlgorithm::Sha1,
             digits: 6,
             period: 30,
             skew: 1,
         };
         let key = totp::decode(&self.key).unwrap();
-        manner
-            .code(&key, manner.time_step(self.mount.now_ms / 1000) + later)
+        parameters
+            .code(&key, parameters.time_step(self.mount.now_ms / 1000) + later)
             .to_string()
     }
 
     /// Looks at a code, as a login does.
     async fn check(&self, method: &str, code: &str) -> MfaOutcome {
         let store = Transaction::new(&self.mount.data);
-        let demands = self.demands(&store, ACCESSOR).await;
+        let constraints = self.constraints(&store, ACCESSOR).await;
         let shown = MfaPasscodes::from([(method.to_owned(), vec![code.to_owned().into()])]);
         let now = self.mount.now_ms / 1000;
-        let verdict = validate_mfa(&store, &demands, &self.entity, &shown, now)
+        let outcome = validate_mfa(&store, &constraints, &self.entity, &shown, now)
             .await
             .unwrap();
         assert!(self.mount.data.commit(store.finish()));
-        verdict
+        outcome
     }
 
     async fn who(&self, store: &Transaction<'_>) -> ResolvedIdentity {
@@ -85,7 +85,7 @@ impl Lab {
             .unwrap()
     }
 
-    async fn demands(&self, store: &Transaction<'_>, accessor: &str) -> MfaConstraints {
+    async fn constraints(&self, store: &Transaction<'_>, accessor: &str) -> MfaConstraints {
         required_mfa(store, &self.who(store).await, accessor, "userpass")
             .await
             .unwrap()
@@ -93,9 +93,9 @@ impl Lab {
 }
 
 #[tokio::test]
-async fn a_code_lets_somebody_in_once() {
-    let mut lab = Lab::new();
-    let is_wrong = |verdict: MfaOutcome| matches!(verdict, MfaOutcome::Wrong(why) if why.contains("MFA credentials not supplied or incorrect"));
+async fn a_code_is_accepted_once() {
+    let mut lab = MfaFixture::new();
+    let is_wrong = |outcome: MfaOutcome| matches!(outcome, MfaOutcome::Wrong(why) if why.contains("MFA credentials not supplied or incorrect"));
     let code = lab.code(0);
     assert!(is_wrong(lab.check(&lab.method, "12345").await));
     assert_eq!(lab.check(&lab.method, &code).await, MfaOutcome::Right);
@@ -126,11 +126,11 @@ async fn a_code_lets_somebody_in_once() {
 }
 
 #[tokio::test]
-async fn an_enforcement_says_who_needs_it() {
-    let lab = Lab::new();
+async fn an_enforcement_selects_the_logins_that_need_mfa() {
+    let lab = MfaFixture::new();
     let store = Transaction::new(&lab.mount.data);
-    assert_eq!(lab.demands(&store, ACCESSOR).await.len(), 1);
-    assert!(lab.demands(&store, "auth_userpass_2").await.is_empty());
+    assert_eq!(lab.constraints(&store, ACCESSOR).await.len(), 1);
+    assert!(lab.constraints(&store, "auth_userpass_2").await.is_empty());
     let group = json!({"name": "ops", "member_entity_ids": [lab.entity]});
     let group = lab.mount.data(Operation::Write, "group", group).unwrap();
     for (field, value, count) in [
@@ -147,7 +147,7 @@ async fn an_enforcement_says_who_needs_it() {
             .unwrap();
         let store = Transaction::new(&lab.mount.data);
         assert_eq!(
-            lab.demands(&store, "auth_userpass_2").await.len(),
+            lab.constraints(&store, "auth_userpass_2").await.len(),
             count,
             "{body}"
         );
@@ -156,7 +156,7 @@ async fn an_enforcement_says_who_needs_it() {
 
 #[tokio::test]
 async fn a_login_waits_for_five_minutes() {
-    let lab = Lab::new();
+    let lab = MfaFixture::new();
     let now = lab.mount.now_ms / 1000;
     let login = || super::PendingMfaLogin {
         grant: strongroom_kit::LoginGrant::default(),
@@ -196,9 +196,9 @@ async fn a_login_waits_for_five_minutes() {
 
 #[test]
 fn methods_and_enforcements_answer_as_the_real_server() {
-    let lab = Lab::new();
+    let lab = MfaFixture::new();
     let (method, entity) = (&lab.method, &lab.entity);
-    for (path, body, why) in [
+    for (path, body, reason) in [
         ("mfa/method/totp", json!({}), "issuer must be set"),
         (
             "mfa/method/totp",
@@ -276,7 +276,7 @@ fn methods_and_enforcements_answer_as_the_real_server() {
             .mount
             .run_blocking(Operation::Write, path, &body)
             .unwrap_err();
-        assert_eq!(refused, Failure::bad_request(why), "{path} {body}");
+        assert_eq!(refused, Failure::bad_request(reason), "{path} {body}");
     }
     for service in ["duo", "okta", "pingid"] {
         let refused =
@@ -324,7 +324,7 @@ async fn a_merge_moves_a_secret_and_replaces_one_only_with_force() {
         (true, false, false),
         (true, true, true),
     ] {
-        let mut lab = Lab::new();
+        let mut lab = MfaFixture::new();
         assert_eq!(lab.check("app", &lab.code(0)).await, MfaOutcome::Right);
         let target = lab
             .mount
@@ -338,12 +338,12 @@ async fn a_merge_moves_a_secret_and_replaces_one_only_with_force() {
                 .unwrap();
         }
         let body = json!({"to_entity_id": target, "from_entity_ids": lab.entity, "force": force});
-        let answer = lab
+        let response = lab
             .mount
             .run(Operation::Write, "entity/merge", body)
             .await
             .unwrap();
-        assert_eq!(answer.warnings.is_empty(), is_moved);
+        assert_eq!(response.warnings.is_empty(), is_moved);
         let source = std::mem::replace(&mut lab.entity, target.as_str().unwrap().to_owned());
         let stored = lab.mount.data.paths();
         assert!(
@@ -365,7 +365,7 @@ async fn a_merge_moves_a_secret_and_replaces_one_only_with_force() {
 
 #[tokio::test]
 async fn an_enforcement_by_entity_id_follows_a_merge() {
-    let mut lab = Lab::new();
+    let mut lab = MfaFixture::new();
     let write = |path: &str, body: Value| lab.mount.data(Operation::Write, path, body).unwrap();
     let target = write("entity", json!({}))["id"].clone();
     let other = write("entity", json!({}))["id"].clone();

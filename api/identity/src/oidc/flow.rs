@@ -52,7 +52,8 @@ struct AuthorizationCodeRecord {
     /// When the user logged in. Set only if the request had a `max_age`.
     auth_time: Option<u64>,
     /// When the code expires, in seconds since the Unix epoch.
-    until: u64,
+    #[serde(rename = "until")]
+    expires_at: u64,
 }
 
 impl StoredRecord for AuthorizationCodeRecord {
@@ -268,7 +269,7 @@ async fn issue_code(cx: Cx<'_>, params: &OidcAuthorizeRequest) -> Result<Secret,
         nonce: params.nonce.clone(),
         challenge,
         auth_time: params.max_age.map(|_| login_time),
-        until: expires_at,
+        expires_at,
     };
     store.put(&code_record_name(&code, expires_at), &record)?;
     Ok(Secret::from(code.to_string()))
@@ -476,7 +477,7 @@ async fn consume_code(
         let record_name = code_record_name(presented_code, expires_at);
         if let Some(code) = store.get::<AuthorizationCodeRecord>(&record_name).await? {
             store.remove::<AuthorizationCodeRecord>(&record_name);
-            return Ok(Some(code).filter(|code| code.until > now));
+            return Ok(Some(code).filter(|code| code.expires_at > now));
         }
     }
     Ok(None)
@@ -613,7 +614,7 @@ async fn issue_tokens(
         c_hash: signer.half_hash(presented_code),
         nonce: &code.nonce,
         auth_time: code.auth_time,
-        more: scope_claims(cx, provider, &code.scopes, identity).await?,
+        extra_claims: scope_claims(cx, provider, &code.scopes, identity).await?,
     };
     let id_token = signer.sign(&claims).await?;
     Ok(OidcTokenResponse {
@@ -637,7 +638,7 @@ struct OidcUserInfoResponse {
     sub: String,
     /// The claims of the access token's scopes.
     #[serde(flatten)]
-    more: Map<String, Value>,
+    extra_claims: Map<String, Value>,
 }
 
 /// Returns the current claims of the entity that an access token was issued for.
@@ -687,8 +688,5 @@ async fn load_user_info(cx: Cx<'_>, name: &str) -> Result<OidcUserInfoResponse, 
 
     let extra_claims = scope_claims(cx, &provider, &claims.scope, &identity).await?;
     let sub = identity.entity.id;
-    Ok(OidcUserInfoResponse {
-        sub,
-        more: extra_claims,
-    })
+    Ok(OidcUserInfoResponse { sub, extra_claims })
 }

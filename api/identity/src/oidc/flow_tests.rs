@@ -125,7 +125,7 @@ impl Lab {
 }
 
 #[tokio::test]
-async fn a_program_learns_who_somebody_is() {
+async fn a_client_receives_the_identity_of_the_user() {
     let mut lab = Lab::new().await;
     let (id, secret) = lab.client("app").await;
     let basic = format!("{}:{}", id.as_str().unwrap(), secret.as_str().unwrap());
@@ -199,7 +199,7 @@ async fn a_program_learns_who_somebody_is() {
 }
 
 #[tokio::test]
-async fn a_program_without_a_secret_shows_what_it_has_hashed() {
+async fn a_public_client_uses_pkce() {
     let lab = Lab::new().await;
     let (id, _) = lab.client("public").await;
     let verifier = "v".repeat(50);
@@ -211,13 +211,13 @@ async fn a_program_without_a_secret_shows_what_it_has_hashed() {
         (Value::Null, "invalid_request"),
     ] {
         let code = lab.authorize("public", with.clone()).await["code"].clone();
-        let (_, answer) = lab
+        let (_, response) = lab
             .token(json!({"client_id": id, "code": code, "code_verifier": shown}))
             .await;
         assert_eq!(
-            answer["error"].as_str().unwrap_or_default(),
+            response["error"].as_str().unwrap_or_default(),
             want,
-            "{answer}"
+            "{response}"
         );
         // Whoever guesses has one try.
         let (status, _) = lab
@@ -228,7 +228,7 @@ async fn a_program_without_a_secret_shows_what_it_has_hashed() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_said_as_the_standards_want_it() {
+async fn errors_follow_the_standards() {
     let mut lab = Lab::new().await;
     for (more, error) in [
         (json!({"client_id": null}), "invalid_client_id"),
@@ -300,9 +300,9 @@ async fn what_is_wrong_is_said_as_the_standards_want_it() {
             "invalid_grant",
         ),
     ] {
-        let (got, answer) = lab.token(more.clone()).await;
+        let (got, response) = lab.token(more.clone()).await;
         assert_eq!(
-            (got, answer["error"].as_str()),
+            (got, response["error"].as_str()),
             (status, Some(error)),
             "{more}"
         );
@@ -319,17 +319,17 @@ async fn what_is_wrong_is_said_as_the_standards_want_it() {
         .authorize("app", json!({"scope": "openid profile other"}))
         .await["code"]
         .clone();
-    let (_, answer) = lab.token(with(json!({"code": code}))).await;
-    assert_eq!(answer["error"], "invalid_scope");
+    let (_, response) = lab.token(with(json!({"code": code}))).await;
+    assert_eq!(response["error"], "invalid_scope");
     let code = lab.authorize("app", json!({})).await["code"].clone();
-    let (_, answer) = lab
+    let (_, response) = lab
         .token(with(
             json!({"code": code, "redirect_uri": "http://127.0.0.1:1/back"}),
         ))
         .await;
-    assert_eq!(answer["error"], "invalid_grant");
+    assert_eq!(response["error"], "invalid_grant");
     let code = lab.authorize("app", json!({})).await["code"].clone();
     lab.mount.now_ms += 300_000;
-    let (_, answer) = lab.token(with(json!({"code": code}))).await;
-    assert_eq!(answer["error"], "invalid_grant");
+    let (_, response) = lab.token(with(json!({"code": code}))).await;
+    assert_eq!(response["error"], "invalid_grant");
 }

@@ -81,7 +81,7 @@ pub fn oidc_key(store: &Transaction<'_>, name: &str, key: OidcKey) -> Result<(),
         } else {
             0
         },
-        signing,
+        current_and_next: signing,
         retired,
     };
     store.put(name, &stored)

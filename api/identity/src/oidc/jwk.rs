@@ -88,7 +88,7 @@ pub(super) fn to_public_key(
         algorithm,
         key: encode_base64url(verification_key(jwk, algorithm)?),
         jwk: published,
-        until: expires_at_ms,
+        expires_at_ms,
     })
 }
 

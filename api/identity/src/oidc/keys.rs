@@ -82,8 +82,8 @@ pub(crate) async fn write_key(cx: Cx<'_>, params: WriteOidcKeyRequest) -> Result
             .map_err(|_| Failure::bad_request("unknown signing algorithm"))?,
         None => key.algorithm,
     };
-    if algorithm != key.algorithm || key.signing.is_none() {
-        if let Some((current, next)) = key.signing.take() {
+    if algorithm != key.algorithm || key.current_and_next.is_none() {
+        if let Some((current, next)) = key.current_and_next.take() {
             key.retire(store, current, now_ms, key.verification_ttl)
                 .await?;
             key.retire(store, next, now_ms, Seconds(0)).await?;
@@ -187,7 +187,7 @@ pub(crate) async fn delete_key(cx: Cx<'_>, NamePath { name }: NamePath) -> Resul
         return Ok(());
     };
     let signing = key
-        .signing
+        .current_and_next
         .into_iter()
         .flat_map(|(current, next)| [current.id, next.id]);
     for id in signing.chain(key.retired.into_iter().map(|(id, _)| id)) {

@@ -235,7 +235,7 @@ async fn load_published_key(cx: Cx<'_>, id: &str) -> Result<Option<OidcPublicKey
     }
     let key = cx.store.get::<OidcPublicKey>(id).await?;
     Ok(key.filter(|key| {
-        key.until
+        key.expires_at_ms
             .is_none_or(|expires_at_ms| expires_at_ms > cx.request.now_ms)
     }))
 }
@@ -250,7 +250,7 @@ struct IdentityTokenClaims {
     iat: u64,
     namespace: String,
     #[serde(flatten)]
-    more: Map<String, Value>,
+    extra_claims: Map<String, Value>,
 }
 
 /// An identity token.
@@ -297,7 +297,7 @@ async fn generate_identity_token(
         exp: now.saturating_add(ttl),
         iat: now,
         namespace: cx.request.mounts.namespace_id().to_owned(),
-        more: template::render_claims(&role.template, &identity, now)?,
+        extra_claims: template::render_claims(&role.template, &identity, now)?,
         sub: identity.entity.id,
     };
     let signer = key
@@ -365,7 +365,7 @@ async fn inactive_reason(
 
     let entity = find_by_id::<Entity>(cx.store, &claims.sub).await?;
     // A role's template may set `nbf`.
-    let not_before = claims.more.get("nbf").map(Value::as_u64);
+    let not_before = claims.extra_claims.get("nbf").map(Value::as_u64);
     Ok(if claims.iss != issuer_url(cx).await? {
         Some("error validating claims: invalid issuer claim (iss)")
     } else if !params.client_id.is_empty() && params.client_id != claims.aud {

@@ -27,7 +27,8 @@ pub(crate) struct NamedKey {
     pub(crate) verification_ttl: Seconds,
     pub(super) allowed_client_ids: Vec<String>,
     /// The current signing key and the next one. `None` until the first rotation.
-    pub(super) signing: Option<(OidcPrivateKey, OidcPrivateKey)>,
+    #[serde(rename = "signing")]
+    pub(super) current_and_next: Option<(OidcPrivateKey, OidcPrivateKey)>,
     /// The ID of each retired key, and until when it is published, in milliseconds since the Unix
     /// epoch.
     pub(super) retired: Vec<(String, u64)>,
@@ -47,7 +48,7 @@ impl Default for NamedKey {
             rotation_period: ONE_DAY,
             verification_ttl: ONE_DAY,
             allowed_client_ids: Vec::new(),
-            signing: None,
+            current_and_next: None,
             retired: Vec::new(),
             next_rotation: 0,
         }
@@ -76,7 +77,7 @@ impl NamedKey {
 
     /// The IDs of the current, next and retired public keys.
     pub(crate) fn public_key_ids(&self) -> impl Iterator<Item = &str> {
-        let signing = self.signing.iter();
+        let signing = self.current_and_next.iter();
         let signing = signing.flat_map(|(current, next)| [current.id.as_str(), next.id.as_str()]);
         signing.chain(self.retired.iter().map(|(id, _)| id.as_str()))
     }
@@ -89,12 +90,15 @@ impl NamedKey {
         name: &str,
         now_ms: u64,
     ) -> Result<OidcPrivateKey, Failure> {
-        let is_held_by_import = self.signing.is_some() && store.is_import_rehearsal();
-        if now_ms >= self.next_rotation && !is_held_by_import {
+        let is_rotation_paused = self.current_and_next.is_some() && store.is_import_rehearsal();
+        if now_ms >= self.next_rotation && !is_rotation_paused {
             self.rotate(store, now_ms, self.verification_ttl).await?;
             store.put(name, self)?;
         }
-        let signing = self.signing.as_ref().map(|(current, _)| current.clone());
+        let signing = self
+            .current_and_next
+            .as_ref()
+            .map(|(current, _)| current.clone());
         signing.ok_or_else(|| Failure::Internal("a named key has no signing key".to_owned()))
     }
 
@@ -105,7 +109,7 @@ impl NamedKey {
         now_ms: u64,
         verification_ttl: Seconds,
     ) -> Result<(), Failure> {
-        self.signing = Some(match self.signing.take() {
+        self.current_and_next = Some(match self.current_and_next.take() {
             Some((old, current)) => {
                 self.retire(store, old, now_ms, verification_ttl).await?;
                 let (next, public) =
@@ -149,7 +153,7 @@ impl NamedKey {
     ) -> Result<(), Failure> {
         let expires_at_ms = add_seconds(now_ms, verification_ttl);
         if let Some(mut public) = store.get::<OidcPublicKey>(&key.id).await? {
-            public.until = Some(expires_at_ms);
+            public.expires_at_ms = Some(expires_at_ms);
             store.put(&key.id, &public)?;
         }
         self.retired.push((key.id, expires_at_ms));

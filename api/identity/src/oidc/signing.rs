@@ -109,7 +109,8 @@ pub(crate) struct OidcPublicKey {
     pub(crate) jwk: BTreeMap<String, String>,
     /// When a retired key stops being published and verifying tokens, in milliseconds since the
     /// Unix epoch. `None` until it is retired.
-    pub(crate) until: Option<u64>,
+    #[serde(rename = "until")]
+    pub(crate) expires_at_ms: Option<u64>,
 }
 
 impl StoredRecord for OidcPublicKey {
@@ -205,7 +206,7 @@ pub(super) fn generate_key_pair_inline(
         algorithm,
         key: encode_base64url(public),
         jwk,
-        until: None,
+        expires_at_ms: None,
     };
     Ok((private, public))
 }

@@ -50,7 +50,7 @@ async fn concurrent_rotations_of_a_key_generate_one_successor() {
 }
 
 #[tokio::test]
-async fn a_token_says_who_somebody_is_until_it_is_over() {
+async fn a_token_identifies_its_entity_until_it_expires() {
     let table = endpoints();
     let mut mount = TestMount::new(&table);
     let entity = json!({ "name": "bob", "metadata": { "team": "t" } });

@@ -213,6 +213,7 @@ async fn save_role(
     mut settings: AppRoleSettings,
 ) -> Result<Response, Failure> {
     // Normalize and validate the token settings.
+    // Normalize and validate the token settings.
     settings.settle_at(cx.store.feature_level())?;
     addresses::check("secret_id_bound_cidrs", &settings.secret_id_bound_cidrs)?;
     let bound_cidrs = [&settings.secret_id_bound_cidrs, &settings.token_bound_cidrs];

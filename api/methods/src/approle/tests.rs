@@ -370,7 +370,7 @@ fn a_secret_id_is_found_by_itself_and_by_its_accessor() {
 }
 
 #[test]
-fn a_login_gives_what_role_and_secret_id_say() {
+fn a_login_grants_the_settings_of_role_and_secret_id() {
     let mount = mount();
     let role = json!({"role_id": "id", "policies": "a", "token_ttl": 60, "token_bound_cidrs": "127.0.0.0/8"});
     mount.run_blocking(Write, "role/web", role).unwrap();
@@ -435,7 +435,7 @@ fn a_login_needs_what_the_role_asks_for() {
 }
 
 #[test]
-fn secret_ids_end() {
+fn secret_ids_expire() {
     let mut mount = mount();
     mount
         .run_blocking(Write, "role/web", r#"{"role_id":"id"}"#)
@@ -485,7 +485,7 @@ fn secret_ids_end() {
 
 /// A role with more secret ids than one request removes.
 #[test]
-fn what_a_removed_role_leaves_is_cleared_away_later() {
+fn the_secret_ids_of_a_deleted_role_are_tidied() {
     let mut mount = mount();
     mount.run_blocking(Write, "role/web", "{}").unwrap();
     for _ in 0..1001 {
@@ -577,7 +577,7 @@ async fn a_login_reads_little_and_writes_nothing_that_it_need_not() {
 }
 
 #[tokio::test]
-async fn a_token_lives_on_as_its_role_says_now() {
+async fn a_renewal_uses_the_current_role_settings() {
     let mount = mount();
     let role = |ttl| json!({"role_id": "id", "bind_secret_id": false, "token_bound_cidrs": "::/0,0.0.0.0/0", "token_ttl": ttl});
     mount.run_blocking(Write, "role/web", role(60)).unwrap();

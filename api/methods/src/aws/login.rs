@@ -65,22 +65,22 @@ async fn iam_login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginGrant, F
     let role: AwsAuthRole = cloud::require_role(cx, role_name).await?;
     let mut principal = IamPrincipal {
         id: unique_id.to_owned(),
-        canonical: arn.canonical(),
-        full: if arn.is_role {
+        canonical_arn: arn.canonical(),
+        full_arn: if arn.is_role {
             None
         } else {
             Some(caller_arn.clone())
         },
     };
     if role.needs_full_arn(&principal) {
-        principal.full = Some(resolve_full_arn(cx, &arn, unique_id).await?);
+        principal.full_arn = Some(resolve_full_arn(cx, &arn, unique_id).await?);
     }
     let mut grant = cloud::authorize_login(cx, role_name, &role, &principal)?;
 
     let mut available_metadata = string_map([
         ("account_id", arn.account),
         ("auth_type", "iam"),
-        ("canonical_arn", &principal.canonical),
+        ("canonical_arn", &principal.canonical_arn),
         ("client_arn", &caller_arn),
         ("client_user_id", unique_id),
     ]);
@@ -103,7 +103,7 @@ async fn iam_login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginGrant, F
     let identity_config: AwsIdentityConfig = cx.store.get("").await?.unwrap_or_default();
     let alias = match identity_config.iam_alias.as_str() {
         "unique_id" => &principal.id,
-        "canonical_arn" => &principal.canonical,
+        "canonical_arn" => &principal.canonical_arn,
         "full_arn" => &caller_arn,
         _ => &role.role_id,
     };
@@ -166,12 +166,12 @@ pub(super) async fn renew(cx: Cx<'_>, renewal: AwsRenewalData) -> Result<TokenSe
 
         // The full ARN can be missing if the token was imported or the role's
         // `bound_iam_principal_arn` has changed.
-        let canonical = principal.canonical.clone();
+        let canonical = principal.canonical_arn.clone();
         if let Some(arn) = IamArn::parse(&canonical)
             && role.needs_full_arn(&principal)
         {
             let full_arn = Box::pin(resolve_full_arn(cx, &arn, &principal.id)).await?;
-            principal.full = Some(full_arn);
+            principal.full_arn = Some(full_arn);
         }
 
         role.check_bounds(&principal)?;

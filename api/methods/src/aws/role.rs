@@ -120,17 +120,19 @@ pub(crate) struct IamPrincipal {
     /// The principal's unique ID.
     pub(super) id: String,
     /// The ARN without its path.
-    pub(super) canonical: String,
+    #[serde(rename = "canonical")]
+    pub(super) canonical_arn: String,
     /// The ARN with its path. STS does not report the path of a role, so this is `None` until IAM
     /// has been queried.
-    pub(super) full: Option<String>,
+    #[serde(rename = "full")]
+    pub(super) full_arn: Option<String>,
 }
 
 impl IamPrincipal {
     /// The longest known prefix of the full ARN.
     fn known_arn_prefix(&self) -> &str {
-        let before_path = self.canonical.split_inclusive('/').next();
-        self.full.as_deref().or(before_path).unwrap_or_default()
+        let before_path = self.canonical_arn.split_inclusive('/').next();
+        self.full_arn.as_deref().or(before_path).unwrap_or_default()
     }
 }
 
@@ -235,7 +237,7 @@ impl AwsAuthRole {
         let may_match = |bound: &String| {
             bound.ends_with('*') && bound.starts_with(principal.known_arn_prefix())
         };
-        principal.full.is_none()
+        principal.full_arn.is_none()
             && self.check_bounds(principal).is_err()
             && self.bound_iam_principal_arn.iter().any(may_match)
     }
@@ -253,7 +255,8 @@ impl CloudRole for AwsAuthRole {
             Some(prefix) => principal.known_arn_prefix().starts_with(prefix),
             None => {
                 !self.resolves_unique_ids()
-                    && (*bound == principal.canonical || Some(bound) == principal.full.as_ref())
+                    && (*bound == principal.canonical_arn
+                        || Some(bound) == principal.full_arn.as_ref())
             }
         };
         let is_allowed = self.bound_iam_principal_id.contains(&principal.id)
@@ -262,7 +265,7 @@ impl CloudRole for AwsAuthRole {
             is_allowed,
             &format!(
                 "IAM Principal {:?} does not belong to the role",
-                principal.canonical
+                principal.canonical_arn
             ),
         )
     }
@@ -298,10 +301,10 @@ pub(super) async fn write_role(
     cloud::reject_unknown_bounds(cx, &change)?;
     let old = case_insensitive::find::<AwsAuthRole>(cx, &change.name).await?;
     let mut role = change.apply_to(old.clone())?;
-    // Sync the deprecated fields with their replacements, then normalize and validate the token
-    // settings.
-    cloud::older_names!(cx, change, role: max_ttl token_max_ttl, period token_period,
-        policies token_policies, ttl token_ttl);
+    cloud::sync_gated_deprecated_fields!(cx, change, role:
+        max_ttl => token_max_ttl, period => token_period, policies => token_policies,
+        ttl => token_ttl);
+    // Normalize and validate the token settings.
     role.settle_at(cx.store.feature_level())?;
 
     let old_type = old.as_ref().map(|old| old.auth_type.as_str());

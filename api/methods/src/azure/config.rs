@@ -220,7 +220,7 @@ async fn update_credentials(
         old.custom_urls() == config.custom_urls(),
         "client_secret is required when authority_url, graph_url or resource_manager_url changes",
     )?;
-    let is_rotating = stored.next.is_some() || !stored.obsolete.is_empty();
+    let is_rotating = stored.next.is_some() || !stored.obsolete_key_ids.is_empty();
     require(
         !is_rotating || (old.client_id == config.client_id && old.tenant_id == config.tenant_id),
         "client_secret is required when client_id or tenant_id changes during a rotation",

@@ -234,10 +234,10 @@ pub(super) async fn write_role(
 ) -> Result<Response, Failure> {
     cloud::reject_unknown_bounds(cx, &change)?;
     let mut role = change.apply_to(case_insensitive::find(cx, &change.name).await?)?;
-    // Sync the deprecated fields with their replacements, then normalize and validate the token
-    // settings.
-    cloud::older_names!(cx, change, role: max_ttl token_max_ttl, num_uses token_num_uses,
-        period token_period, policies token_policies, ttl token_ttl);
+    cloud::sync_gated_deprecated_fields!(cx, change, role:
+        max_ttl => token_max_ttl, num_uses => token_num_uses, period => token_period,
+        policies => token_policies, ttl => token_ttl);
+    // Normalize and validate the token settings.
     role.settle_at(cx.store.feature_level())?;
 
     let bounds = [

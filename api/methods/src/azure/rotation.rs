@@ -100,7 +100,7 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     };
 
     let (existing_passwords, added) = with_external_timeout(add_password).await?;
-    stored.obsolete = existing_passwords
+    stored.obsolete_key_ids = existing_passwords
         .into_iter()
         .map(|password| password.key_id)
         .collect();
@@ -121,7 +121,7 @@ pub(super) async fn complete_rotation(cx: Cx<'_>, (): ()) -> Result<(), Failure>
         Some(next) if cx.now() >= next.created.saturating_add(PROPAGATION_DELAY.as_secs()) => {
             &next.secret
         }
-        None if !stored.obsolete.is_empty() => &stored.current,
+        None if !stored.obsolete_key_ids.is_empty() => &stored.current,
         _ => return Ok(()),
     };
 
@@ -141,12 +141,12 @@ pub(super) async fn complete_rotation(cx: Cx<'_>, (): ()) -> Result<(), Failure>
         &[],
     )?;
     for password in &application.password_credentials {
-        if stored.obsolete.contains(&password.key_id) {
+        if stored.obsolete_key_ids.contains(&password.key_id) {
             let body = json!({"keyId": password.key_id});
             with_external_timeout(api.fetch_json::<IgnoredAny>(&url, Some(&body))).await?;
         }
     }
 
-    stored.obsolete.clear();
+    stored.obsolete_key_ids.clear();
     cx.store.put("", &stored)
 }

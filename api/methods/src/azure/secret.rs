@@ -11,7 +11,8 @@ pub(super) struct AzureClientSecret {
     /// accepts it.
     pub(super) next: Option<PendingClientSecret>,
     /// Key IDs of the secrets to remove from the application once there is no `next`.
-    pub(super) obsolete: Vec<String>,
+    #[serde(rename = "obsolete")]
+    pub(super) obsolete_key_ids: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -32,7 +33,7 @@ impl AzureClientSecret {
         Self {
             current,
             next: None,
-            obsolete: Vec::new(),
+            obsolete_key_ids: Vec::new(),
         }
     }
 }

@@ -65,7 +65,10 @@ fn attribute_string(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     if value.tag() == Tag::BmpString {
         let (units, rest) = value.data.as_chunks::<2>();
         let units: Vec<_> = units.iter().copied().map(u16::from_be_bytes).collect();
-        return String::from_utf16(&units).ok().filter(|_| rest.is_empty());
+        if !rest.is_empty() {
+            return None;
+        }
+        return String::from_utf16(&units).ok();
     }
     attribute.as_str().ok().map(str::to_owned)
 }

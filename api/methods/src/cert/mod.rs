@@ -12,6 +12,8 @@
 
 use strongroom_kit::{Endpoints, delete, list, list_records, read, settings::UNSUPPORTED, write};
 
+use crate::case_insensitive;
+
 mod chain;
 mod config;
 mod crl;
@@ -28,17 +30,17 @@ pub use self::crl::import_crl;
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("cert", "Authenticates clients with a TLS client certificate", [
-        read  ("config",       config::read_config,                  "Reads the auth method's configuration").response_schema::<config::CertAuthConfig>(),
-        write ("config",       config::write_config,                 "Configures the auth method"),
-        list  ("certs",        list_records::<role::CertRoleRecord>, "Lists certificate roles"),
-        read  ("certs/{name}", role::read_role,                      "Reads a certificate role").response_schema::<role::CertRole>(),
-        write ("certs/{name}", role::write_role,                     "Creates or updates a certificate role").field_aliases(&[("lease", "ttl")]).unsupported(UNSUPPORTED).stores_pem(),
-        delete("certs/{name}", role::delete_role,                    "Deletes a certificate role"),
-        list  ("crls",         list_records::<crl::CertAuthCrl>,     "Lists CRLs"),
-        read  ("crls/{name}",  crl::read_crl,                        "Reads the serial numbers in a CRL"),
-        write ("crls/{name}",  crl::write_crl,                       "Uploads a CRL or sets the URL to fetch it from").stores_pem(),
-        delete("crls/{name}",  crl::delete_crl,                      "Deletes a CRL"),
-        write ("login",        login::login,                         "Logs in with a TLS client certificate").unauthenticated(),
+        read  ("config",       config::read_config,                              "Reads the auth method's configuration").response_schema::<config::CertAuthConfig>(),
+        write ("config",       config::write_config,                             "Configures the auth method"),
+        list  ("certs",        list_records::<role::CertRoleRecord>,             "Lists certificate roles"),
+        read  ("certs/{name}", role::read_role,                                  "Reads a certificate role").response_schema::<role::CertRole>(),
+        write ("certs/{name}", role::write_role,                                 "Creates or updates a certificate role").field_aliases(&[("lease", "ttl")]).unsupported(UNSUPPORTED).stores_pem(),
+        delete("certs/{name}", case_insensitive::delete::<role::CertRoleRecord>, "Deletes a certificate role"),
+        list  ("crls",         list_records::<crl::CertAuthCrl>,                 "Lists CRLs"),
+        read  ("crls/{name}",  crl::read_crl,                                    "Reads the serial numbers in a CRL"),
+        write ("crls/{name}",  crl::write_crl,                                   "Uploads a CRL or sets the URL to fetch it from").stores_pem(),
+        delete("crls/{name}",  crl::delete_crl,                                  "Deletes a CRL"),
+        write ("login",        login::login,                                     "Logs in with a TLS client certificate").unauthenticated(),
     ])
     .on_token_renewal(login::renew)
     .with_role_resolver(login::resolve_role_name)

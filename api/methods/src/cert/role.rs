@@ -293,11 +293,6 @@ pub(super) async fn read_role(
     with_defaults(&role, defaults)
 }
 
-pub(super) async fn delete_role(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
-    cx.store.remove::<CertRoleRecord>(&name.fold_case());
-    Ok(())
-}
-
 pub(super) async fn write_role(
     cx: Cx<'_>,
     change: PartialUpdate<CertRole>,
@@ -305,10 +300,10 @@ pub(super) async fn write_role(
     let name = change.name.fold_case();
     let mut role = change.apply_to(find_role(cx, &name).await?)?;
     role.policies.iter_mut().for_each(normalize_policies);
-    // Sync the deprecated fields with their replacements, then normalize and validate the token
-    // settings.
-    renamed!(change, role: policies token_policies, ttl token_ttl, max_ttl token_max_ttl,
-        period token_period, bound_cidrs token_bound_cidrs);
+    sync_deprecated_fields!(change, role:
+        policies => token_policies, ttl => token_ttl, max_ttl => token_max_ttl,
+        period => token_period, bound_cidrs => token_bound_cidrs);
+    // Normalize and validate the token settings.
     role.settle_at(cx.store.feature_level())?;
     if let Some(legacy_cidrs) = &mut role.bound_cidrs {
         legacy_cidrs.clone_from(&role.token_bound_cidrs);

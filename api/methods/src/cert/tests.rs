@@ -77,7 +77,7 @@ async fn log_in(mount: &TestMount<'_>, name: &str) -> Result<LoginGrant, Failure
 }
 
 const UNKNOWN: &str = "invalid certificate or no client certificate supplied";
-const UNFIT: &str =
+const NO_MATCHING_CHAIN: &str =
     "no chain matching all constraints of a role was found for the client certificate";
 
 #[tokio::test]
@@ -205,7 +205,7 @@ async fn a_role_is_for_clients_with_certain_names() {
         mount.run(Write, "certs/web", role).await.unwrap();
         let got = log_in(&mount, "web").await;
         assert_eq!(got.is_ok(), want, "{constraint}");
-        assert!(want || got.unwrap_err().to_string() == UNFIT);
+        assert!(want || got.unwrap_err().to_string() == NO_MATCHING_CHAIN);
     }
     let role = json!({"certificate": ca.pem(), "allowed_metadata_extensions": "1.2.3.45"});
     mount.run(Write, "certs/meta", role).await.unwrap();
@@ -287,7 +287,10 @@ async fn revoked_certificates_are_out() {
         .await
         .unwrap();
     for _ in 0..3 {
-        assert_eq!(log_in(&mount, "").await.unwrap_err().to_string(), UNFIT);
+        assert_eq!(
+            log_in(&mount, "").await.unwrap_err().to_string(),
+            NO_MATCHING_CHAIN
+        );
     }
     assert_eq!(server.requests().len(), 1);
     for (body, want) in [
@@ -506,5 +509,8 @@ async fn indented_pem_is_read_and_a_damaged_block_hides_no_other() {
             json!({"crl": indent(list(&ca, &[4711]))}),
         )
         .unwrap();
-    assert_eq!(log_in(&mount, "").await.unwrap_err().to_string(), UNFIT);
+    assert_eq!(
+        log_in(&mount, "").await.unwrap_err().to_string(),
+        NO_MATCHING_CHAIN
+    );
 }

@@ -167,6 +167,7 @@ impl GcpRole {
 
     fn save(mut self, cx: Cx<'_>, name: &str) -> Result<Response, Failure> {
         // Normalize and validate the token settings.
+        // Normalize and validate the token settings.
         self.settle_at(cx.store.feature_level())?;
         Feature::VaultSettings.require_for(
             "add_group_aliases",
@@ -288,10 +289,11 @@ pub(super) async fn write_role(
     let mut role = change.apply_to(old)?;
 
     // Sync the deprecated fields with their replacements.
-    renamed!(change, role: project_id bound_projects);
+    sync_deprecated_fields!(change, role: project_id => bound_projects);
     role.project_id = None;
-    cloud::older_names!(cx, change, role: max_ttl token_max_ttl, period token_period,
-        policies token_policies, ttl token_ttl);
+    cloud::sync_gated_deprecated_fields!(cx, change, role:
+        max_ttl => token_max_ttl, period => token_period, policies => token_policies,
+        ttl => token_ttl);
     for (legacy_values, name, bound) in [
         (
             role.bound_instance_group.take(),

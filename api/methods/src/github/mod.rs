@@ -125,12 +125,12 @@ fn apply_change(
     old: GitHubConfig,
 ) -> Result<GitHubConfig, Failure> {
     let mut new = change.apply_to(Some(old))?;
-    // Sync the deprecated fields with their replacements. `settle_at` then normalizes and validates
-    // the token settings.
-    cloud::older_names!(cx, change, new: max_ttl token_max_ttl, ttl token_ttl);
+    cloud::sync_gated_deprecated_fields!(cx, change, new:
+        max_ttl => token_max_ttl, ttl => token_ttl);
     if !new.base_url.is_empty() && !new.base_url.ends_with('/') {
         new.base_url.push('/');
     }
+    // Normalize and validate the token settings.
     new.settle_at(cx.store.feature_level())?;
     require(
         is_generic_name(&new.organization),

@@ -23,11 +23,11 @@ const DEFAULT_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(10 * 60),
     usable: Duration::from_secs(24 * 60 * 60),
 };
-const REFETCH_CACHE_AGES: CacheMaxAges = CacheMaxAges {
+pub(crate) const REFETCH_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(10),
     usable: Duration::from_secs(10),
 };
-const BYPASS_CACHE: CacheMaxAges = CacheMaxAges {
+pub(crate) const BYPASS_CACHE: CacheMaxAges = CacheMaxAges {
     fresh: Duration::ZERO,
     usable: Duration::ZERO,
 };
@@ -143,19 +143,12 @@ pub(crate) async fn discover_provider(
         .await
 }
 
-/// Returns why the keys cannot be fetched now, or `None` if they can. `bypass_cache` fetches the
-/// key sets however recent they are, since an operator may just have changed the provider. A cached
-/// discovery document is still used.
+/// Returns why the keys cannot be fetched now, or `None` if they can. `ages` applies only to the
+/// key sets: a cached discovery document is always used.
 pub(crate) async fn probe_source(
     source: &JwtKeySource<'_>,
-    bypass_cache: bool,
+    ages: CacheMaxAges,
 ) -> Option<OutboundError> {
-    let ages = if bypass_cache {
-        BYPASS_CACHE
-    } else {
-        REFETCH_CACHE_AGES
-    };
-
     let jwks_urls = match source {
         JwtKeySource::StaticPem(_) => return None,
         JwtKeySource::JwksUrls(jwks_urls) => jwks_urls.clone(),

@@ -69,7 +69,7 @@ fn claims_are_given_after_the_signature_only() {
 }
 
 #[test]
-fn what_no_public_key_can_verify_is_no_token() {
+fn tokens_that_no_public_key_can_verify_are_rejected() {
     let Vector { key, token, .. } = joe();
     let rest = token.split_once('.').unwrap().1;
     let with = |header: &str| [&BASE64_URL_SAFE_NO_PAD.encode(header), ".", rest].concat();
@@ -126,7 +126,7 @@ fn what_no_public_key_can_verify_is_no_token() {
 }
 
 #[test]
-fn a_key_says_what_it_is_for() {
+fn a_key_verifies_only_for_its_declared_use() {
     let Vector { key, token, .. } = joe();
     for (field, value, want) in [
         ("alg", json!("RS256"), true),

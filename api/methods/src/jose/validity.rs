@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_for_somebody() {
+    fn the_expected_claims_are_checked() {
         let audiences = ["a".to_owned(), "b".to_owned()];
         let expected = ExpectedClaims {
             issuer: "me",

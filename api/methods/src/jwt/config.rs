@@ -16,7 +16,7 @@ const DISCOVERY_PATH: &str = ".well-known/openid-configuration";
 
 pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let mut config: JwtAuthConfig = cx.store.get_or_not_found("").await?;
-    let fetch_error = keys::probe_source(&config.key_source(), false).await;
+    let fetch_error = keys::probe_source(&config.key_source(), keys::REFETCH_CACHE_AGES).await;
     config.oidc_client_secret = Secret::default();
     config.uses_implicit_flow = false;
     providers::redact(&mut config.provider_config);
@@ -60,7 +60,8 @@ pub(super) async fn write_config(
         JwtKeySource::OidcDiscovery(..) => "oidc discovery URL",
         JwtKeySource::StaticPem(_) | JwtKeySource::JwksUrls(_) => "jwks URL",
     };
-    if let Some(reason) = keys::probe_source(&config.key_source(), true).await {
+    // The operator may just have changed the provider.
+    if let Some(reason) = keys::probe_source(&config.key_source(), keys::BYPASS_CACHE).await {
         let reason = format!("error checking {source_name}: {reason}");
         if !config.skip_jwks_validation {
             return Err(Failure::BadRequest(reason));

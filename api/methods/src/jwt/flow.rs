@@ -268,7 +268,7 @@ pub(super) async fn callback(
 
     state_key.check_client_nonce(&pending_login, params.client_nonce.reveal())?;
     // A login that has a device code is completed only by `poll`.
-    if !pending_login.device.is_empty() {
+    if !pending_login.device_code.is_empty() {
         return Err(login_failed("Expired or missing OAuth state."));
     }
 
@@ -335,7 +335,7 @@ async fn exchange_code(
         }))
     };
 
-    if !pending_login.device.is_empty() {
+    if !pending_login.device_code.is_empty() {
         // Most responses say that the login is still pending, so only the successful one is cached.
         let cached = EXCHANGE_CACHE.get_fresh(&pending_login.id, EXCHANGE_CACHE_AGES);
         if let Some(tokens) = cached {
@@ -558,7 +558,7 @@ async fn start_device_flow(
         return Err(rejected("the response has no device_code"));
     }
 
-    pending_login.device = authorization.device_code;
+    pending_login.device_code = authorization.device_code;
     let verification_uris = [
         authorization.verification_uri_complete,
         authorization.verification_uri,
@@ -596,13 +596,13 @@ pub(super) async fn poll(cx: Cx<'_>, params: OidcPollRequest) -> Result<Response
     if state_key.client_nonce_hmac(params.client_nonce.reveal())? != pending_login.client {
         return Err(Failure::bad_request("invalid client_nonce"));
     }
-    if pending_login.device.is_empty() {
+    if pending_login.device_code.is_empty() {
         return Err(login_failed("Expired or missing OAuth state."));
     }
 
     let config = settings::require_config(cx).await?;
     let provider = load_provider(&config).await?;
-    let code = pending_login.device.clone();
+    let code = pending_login.device_code.clone();
     let query = [
         ("grant_type", "urn:ietf:params:oauth:grant-type:device_code"),
         ("device_code", code.as_str()),

@@ -15,7 +15,7 @@ use strongroom_kit::{
     settings::UNSUPPORTED, write,
 };
 
-use crate::jose::keys;
+use crate::{case_insensitive, jose::keys};
 
 mod claim_values;
 mod claims;
@@ -56,17 +56,17 @@ const UNSUPPORTED_ROLE_FIELDS: &[UnsupportedField] = &[
 #[rustfmt::skip]
 pub(crate) fn endpoints(mount_type: &'static str, description: &'static str) -> Endpoints {
     Endpoints::new(mount_type, description, [
-        read  ("config",        config::read_config,                 "Reads the auth method's configuration"),
-        write ("config",        config::write_config,                "Configures the signing keys or the OIDC provider").stores_pem(),
-        write ("login",         login::login,                        "Logs in with a signed JWT").unauthenticated(),
-        write ("oidc/auth_url", flow::auth_url,                      "Starts an OIDC login and returns the provider's authorization URL").unauthenticated().read_only(),
-        read  ("oidc/callback", flow::callback,                      "Completes an OIDC login with the provider's authorization code, or with the response that it posted").unauthenticated().runs_on(Placement::Leader).not_idempotent().unsupported(UNSUPPORTED_CALLBACK_FIELDS).unsupported(UNSUPPORTED_ID_TOKEN_IN_URL),
-        write ("oidc/callback", form_post::receive_posted_response,  "Receives the provider's response if `oidc_response_mode` is `form_post`").unauthenticated().runs_on(Placement::Leader).atomic().unsupported(UNSUPPORTED_CALLBACK_FIELDS),
-        write ("oidc/poll",     flow::poll,                          "Polls for the completion of an OIDC device login").unauthenticated().runs_on(Placement::Leader).not_idempotent(),
-        list  ("role",          list_records::<role::JwtRoleRecord>, "Lists roles"),
-        read  ("role/{name}",   role::read_role,                     "Reads a role"),
-        write ("role/{name}",   role::write_role,                    "Creates or updates a role").existence_check(role::role_exists).unsupported(UNSUPPORTED).unsupported(UNSUPPORTED_ROLE_FIELDS),
-        delete("role/{name}",   role::delete_role,                   "Deletes a role"),
+        read  ("config",        config::read_config,                             "Reads the auth method's configuration"),
+        write ("config",        config::write_config,                            "Configures the signing keys or the OIDC provider").stores_pem(),
+        write ("login",         login::login,                                    "Logs in with a signed JWT").unauthenticated(),
+        write ("oidc/auth_url", flow::auth_url,                                  "Starts an OIDC login and returns the provider's authorization URL").unauthenticated().read_only(),
+        read  ("oidc/callback", flow::callback,                                  "Completes an OIDC login with the provider's authorization code, or with the response that it posted").unauthenticated().runs_on(Placement::Leader).not_idempotent().unsupported(UNSUPPORTED_CALLBACK_FIELDS).unsupported(UNSUPPORTED_ID_TOKEN_IN_URL),
+        write ("oidc/callback", form_post::receive_posted_response,              "Receives the provider's response if `oidc_response_mode` is `form_post`").unauthenticated().runs_on(Placement::Leader).atomic().unsupported(UNSUPPORTED_CALLBACK_FIELDS),
+        write ("oidc/poll",     flow::poll,                                      "Polls for the completion of an OIDC device login").unauthenticated().runs_on(Placement::Leader).not_idempotent(),
+        list  ("role",          list_records::<role::JwtRoleRecord>,             "Lists roles"),
+        read  ("role/{name}",   role::read_role,                                 "Reads a role"),
+        write ("role/{name}",   role::write_role,                                "Creates or updates a role").existence_check(case_insensitive::exists::<role::JwtRoleRecord>).unsupported(UNSUPPORTED).unsupported(UNSUPPORTED_ROLE_FIELDS),
+        delete("role/{name}",   case_insensitive::delete::<role::JwtRoleRecord>, "Deletes a role"),
     ])
     .on_token_renewal(login::renew)
     .with_role_resolver(login::resolve_role_name)

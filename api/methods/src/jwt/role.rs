@@ -236,21 +236,12 @@ pub(super) async fn find_role(cx: Cx<'_>, name: &str) -> Result<Option<JwtRole>,
     Ok(role.map(|JwtRoleRecord(settings)| settings))
 }
 
-pub(super) async fn role_exists(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<bool, Failure> {
-    Ok(find_role(cx, &name).await?.is_some())
-}
-
 pub(super) async fn read_role(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
 ) -> Result<Data<JwtRole>, Failure> {
     let role = find_role(cx, &name).await?;
     role.map(Data).ok_or(Failure::NotFound)
-}
-
-pub(super) async fn delete_role(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
-    cx.store.remove::<JwtRoleRecord>(&name.fold_case());
-    Ok(())
 }
 
 pub(super) async fn write_role(
@@ -260,10 +251,10 @@ pub(super) async fn write_role(
     let old = find_role(cx, &change.name).await?;
     let mut role = change.apply_to(Some(old.unwrap_or_else(JwtRole::new)))?;
     role.policies.iter_mut().for_each(normalize_policies);
-    // Sync the deprecated fields with their replacements, then normalize and validate the token
-    // settings.
-    renamed!(change, role: policies token_policies, num_uses token_num_uses, ttl token_ttl,
-        max_ttl token_max_ttl, period token_period, bound_cidrs token_bound_cidrs);
+    sync_deprecated_fields!(change, role:
+        policies => token_policies, num_uses => token_num_uses, ttl => token_ttl,
+        max_ttl => token_max_ttl, period => token_period, bound_cidrs => token_bound_cidrs);
+    // Normalize and validate the token settings.
     role.settle_at(cx.store.feature_level())?;
     if let Some(legacy_cidrs) = &mut role.bound_cidrs {
         legacy_cidrs.clone_from(&role.token_bound_cidrs);

@@ -20,13 +20,15 @@ pub(super) struct PendingOidcLogin {
     pub(super) id: String,
     pub(super) role: String,
     /// When the login expires, in seconds since the Unix epoch.
-    until: u64,
+    #[serde(rename = "until")]
+    expires_at: u64,
     /// The HMAC of the client's `client_nonce`, or empty if it sent none. See
     /// [`OidcStateKey::client_nonce_hmac`].
     pub(super) client: String,
     pub(super) redirect_uri: String,
     /// The provider's `device_code` in a device login. Empty in the other flows.
-    pub(super) device: String,
+    #[serde(rename = "device")]
+    pub(super) device_code: String,
 }
 
 /// The mount's key, which encrypts the `state` parameter and derives the values that are bound to a
@@ -96,7 +98,7 @@ impl OidcStateKey {
             .open_in_place(nonce, Aad::empty(), &mut buffer);
         let pending_login: PendingOidcLogin =
             strongroom_kit::record::decode(plaintext.ok()?).ok()?;
-        (now < pending_login.until).then_some(pending_login)
+        (now < pending_login.expires_at).then_some(pending_login)
     }
 
     /// The HMAC of a `client_nonce`, which binds a login to the client that started it. Empty if
@@ -153,7 +155,7 @@ impl PendingOidcLogin {
         Ok(Self {
             id: random::base62(22)?.to_string(),
             role,
-            until: now + LOGIN_TTL_SECONDS,
+            expires_at: now + LOGIN_TTL_SECONDS,
             ..Self::default()
         })
     }
@@ -161,7 +163,7 @@ impl PendingOidcLogin {
     fn used_marker_path(&self) -> String {
         format!(
             "{USED_STATE_FOLDER}/{}/{}",
-            self.until / LOGIN_TTL_SECONDS,
+            self.expires_at / LOGIN_TTL_SECONDS,
             self.id
         )
     }

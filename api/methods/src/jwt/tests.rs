@@ -141,8 +141,8 @@ async fn settings_are_shown_without_the_secret() {
             .await
             .starts_with("error checking oidc discovery URL: ")
     );
-    let answer = mount.run(Read, "config", "{}").await.unwrap();
-    let text = String::from_utf8(answer.data.unwrap().to_vec()).unwrap();
+    let response = mount.run(Read, "config", "{}").await.unwrap();
+    let text = String::from_utf8(response.data.unwrap().to_vec()).unwrap();
     assert!(
         !text.contains("secret") && !text.contains("hunter2"),
         "{text}"
@@ -262,7 +262,7 @@ async fn a_token_of_a_known_key_logs_in() {
         (Seconds(300), &["a".to_owned(), "b".to_owned()][..])
     );
 
-    let invalid = |why: &str| format!("error validating token: {why}");
+    let invalid = |reason: &str| format!("error validating token: {reason}");
     let unsigned = invalid(
         "error verifying token signature: no known key successfully validated the token signature",
     );
@@ -330,8 +330,11 @@ async fn a_role_without_audience_is_for_tokens_without_one() {
     let mount = with_key(&signer).await;
     let role = json!({"role_type": "jwt", "user_claim": "sub", "bound_subject": "bob"});
     say(&mount, "role/bob", role).await;
-    let why = "the JWT has an audience claim, so the role needs bound_audiences";
-    assert_eq!(refused(&mount, "bob", &signer.sign(&claims())).await, why);
+    let reason = "the JWT has an audience claim, so the role needs bound_audiences";
+    assert_eq!(
+        refused(&mount, "bob", &signer.sign(&claims())).await,
+        reason
+    );
     let token = signer.sign(&with(json!({"aud": []})));
     assert!(log_in(&mount, "bob", &token).await.is_ok());
 }
@@ -342,15 +345,15 @@ async fn only_algorithms_of_the_settings_are_taken() {
     let mount = with_key(&signer).await;
     let config = json!({"jwt_validation_pubkeys": [signer.pem()], "jwt_supported_algs": "RS256"});
     say(&mount, "config", config).await;
-    let why = refused(&mount, "dev", &signer.sign(&claims())).await;
+    let reason = refused(&mount, "dev", &signer.sign(&claims())).await;
     assert!(
-        why.ends_with("token signed with unexpected algorithm"),
-        "{why}"
+        reason.ends_with("token signed with unexpected algorithm"),
+        "{reason}"
     );
 }
 
 #[tokio::test]
-async fn claims_say_who_it_is_and_whether_the_role_is_for_them() {
+async fn claims_identify_the_user_and_must_match_the_role() {
     let signer = TestJwtSigner::new("a");
     let mount = with_key(&signer).await;
     let role = json!({
@@ -374,7 +377,7 @@ async fn claims_say_who_it_is_and_whether_the_role_is_for_them() {
         json!([{"n1": "bob", "role": "g"}, ["g1", "g2"]])
     );
     let user = |x: Value, groups: Value| json!({"user": {"name": "bob", "x": x, "groups": groups}});
-    let claims = |why: &str| format!("error validating claims: {why}");
+    let claims = |reason: &str| format!("error validating claims: {reason}");
     let differs = |name: &str| {
         claims(&format!(
             "claim \"{name}\" does not match any associated bound claim values"
@@ -467,10 +470,10 @@ async fn keys_are_fetched_once_for_many_logins_whoever_causes_it() {
         let before = server.requests().len();
         for _ in 0..20 {
             assert!(log_in(&mount, "dev", &one.sign(&claims())).await.is_ok());
-            let why = refused(&mount, "dev", &other.sign(&claims())).await;
+            let reason = refused(&mount, "dev", &other.sign(&claims())).await;
             assert!(
-                why.ends_with("no known key successfully validated the token signature"),
-                "{why}"
+                reason.ends_with("no known key successfully validated the token signature"),
+                "{reason}"
             );
         }
         assert_eq!(server.requests().len(), before, "{config}");
@@ -488,13 +491,13 @@ async fn an_identity_provider_is_called_by_its_name() {
         MockResponse::new(200, json!({"issuer": "http://elsewhere", "jwks_uri": "x"}))
     });
     let server = server.await.unwrap();
-    let why = say(
+    let reason = say(
         &mount(),
         "config",
         json!({"oidc_discovery_url": server.url}),
     )
     .await;
-    assert!(why.ends_with("does not match the URL"), "{why}");
+    assert!(reason.ends_with("does not match the URL"), "{reason}");
 }
 
 #[test]

@@ -271,7 +271,7 @@ async fn tokens_that_are_not_for_the_role_are_refused() {
 }
 
 #[tokio::test]
-async fn the_cluster_has_the_last_word() {
+async fn the_token_review_is_authoritative() {
     let cluster = Cluster::start().await;
     let account = account("prod", "app-1", "u-1");
     let with = |name: &str, value: Value| {
@@ -373,7 +373,7 @@ async fn namespaces_are_chosen_by_their_labels() {
 }
 
 #[tokio::test]
-async fn old_tokens_say_it_elsewhere() {
+async fn the_claims_of_legacy_tokens_are_read() {
     let cluster = Cluster::start().await;
     let role = json!({"bound_service_account_names": "*", "bound_service_account_namespaces": "*"});
     assert_eq!(say(&cluster.mount, "role/old", role).await, "");
@@ -418,12 +418,12 @@ async fn annotations_become_alias_metadata_if_the_mount_asks_for_it() {
     let grant = as_account("app-1").await.unwrap();
     assert_eq!(grant.alias.unwrap().metadata, metadata);
     assert!(!grant.metadata.contains_key("env"));
-    for (name, why) in [
+    for (name, reason) in [
         ("app-2", "reserved alias metadata key"),
         ("app-3", "failed to get service account"),
     ] {
         let refused = as_account(name).await.unwrap_err().to_string();
-        assert!(refused.contains(why), "{refused}");
+        assert!(refused.contains(reason), "{refused}");
     }
     cluster.mount.data.set_feature_level(1);
     let config = json!({"kubernetes_host": "h", "kubernetes_ca_cert": CA, "use_annotations_as_alias_metadata": true});

@@ -408,6 +408,7 @@ pub(super) async fn write_config(
     let mut config = change.apply_to(Some(LdapAuthConfig::load_or_default(cx).await?))?;
     config.normalize();
     // Normalize and validate the token settings.
+    // Normalize and validate the token settings.
     config.settle_at(cx.store.feature_level())?;
     config.validate()?;
     config.check_feature_level(cx.store.feature_level())?;

@@ -29,6 +29,8 @@ use crate::{
 const INVALID_CREDENTIALS_MESSAGE: &str = "ldap operation failed: failed to bind as user";
 /// A directory may close the connection on a large bind, which would reveal that the user exists.
 const MAX_PASSWORD_BYTES: usize = 1024;
+/// The stored name of [`LdapRenewalData::fingerprint`].
+const FINGERPRINT_KEY: &str = "standing";
 
 /// Credentials for an LDAP login.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -51,10 +53,7 @@ impl StoredRecord for KnownLdapUser {
 
 pub(super) async fn login(
     cx: Cx<'_>,
-    LdapLoginRequest {
-        name: folded_name,
-        password,
-    }: LdapLoginRequest,
+    LdapLoginRequest { name, password }: LdapLoginRequest,
 ) -> Result<Result<LoginGrant, Failure>, Failure> {
     let password = password.reveal();
     require(!password.is_empty(), "password cannot be of zero length")?;
@@ -63,17 +62,13 @@ pub(super) async fn login(
         return Err(Failure::Denied);
     }
 
-    let search_name = config.normalized_name(&folded_name);
-    let folded_name = config.legacy_folded_name(&folded_name);
-    require(is_valid_username(&folded_name), INVALID_CREDENTIALS_MESSAGE)?;
-    // To a directory written in C, a password that begins with NUL may be an empty one.
-    require(
-        password.len() <= MAX_PASSWORD_BYTES && !password.contains('\0'),
-        INVALID_CREDENTIALS_MESSAGE,
-    )?;
+    let search_name = config.normalized_name(&name);
+    let folded_name = config.legacy_folded_name(&name);
+    check_username(&folded_name)?;
+    check_password_syntax(password)?;
 
     // Directories differ in how they lowercase `İ` and a final `Σ`, so those are sent as typed.
-    // Version 0.2.0 searched for `name`, so that is the fallback.
+    // Version 0.2.0 searched for `folded_name`, so that is the fallback.
     let mut directory = LdapUserLookup::open(&config, &search_name)
         .await
         .map_err(directory_unavailable)?;
@@ -85,10 +80,7 @@ pub(super) async fn login(
         || folded_name.clone(),
         |user| directory.canonical_name(user),
     );
-    require(
-        is_valid_username(&canonical_name),
-        INVALID_CREDENTIALS_MESSAGE,
-    )?;
+    check_username(&canonical_name)?;
 
     let lockout_name = if discovered.is_some() {
         canonical_name.legacy_case()
@@ -158,10 +150,20 @@ pub(super) async fn login(
     Ok(Ok(grant))
 }
 
-/// Whether `name` is valid as the key under which failed logins are counted. Keys that begin with
-/// `~` are the shared counters of unknown users.
-fn is_valid_username(name: &str) -> bool {
-    mappings::is_storable_name(name) && !name.contains('/') && !name.starts_with('~')
+/// Checks that `name` is valid as the key under which failed logins are counted. Keys that begin
+/// with `~` are the shared counters of unknown users.
+fn check_username(name: &str) -> Result<(), Failure> {
+    let is_valid =
+        mappings::is_storable_name(name) && !name.contains('/') && !name.starts_with('~');
+    require(is_valid, INVALID_CREDENTIALS_MESSAGE)
+}
+
+fn check_password_syntax(password: &str) -> Result<(), Failure> {
+    // To a directory written in C, a password that begins with NUL may be an empty one.
+    require(
+        password.len() <= MAX_PASSWORD_BYTES && !password.contains('\0'),
+        INVALID_CREDENTIALS_MESSAGE,
+    )
 }
 
 /// The data that a login stores with its token for renewals.
@@ -172,17 +174,15 @@ pub(super) struct LdapRenewalData {
     /// A fingerprint that must be unchanged at renewal: the hash of the user's DN, groups and
     /// policies. For an imported token, whose DN is not known, it is `policies:` followed by the
     /// token's policies.
-    standing: String,
+    #[serde(rename = "standing")]
+    fingerprint: String,
 }
 
 /// Renews a token if `userfilter` still finds the same user, in the same groups and with the same
 /// policies.
 pub(super) async fn renew(
     cx: Cx<'_>,
-    LdapRenewalData {
-        name,
-        standing: fingerprint,
-    }: LdapRenewalData,
+    LdapRenewalData { name, fingerprint }: LdapRenewalData,
 ) -> Result<TokenRenewalDecision, Failure> {
     let config = load_config(cx).await?;
     require(
@@ -214,7 +214,7 @@ pub(super) async fn renew(
     let current_grant = build_grant(cx, &config, (&name, &canonical_name), &user, groups).await?;
     let is_same = match fingerprint.strip_prefix("policies:") {
         Some(policies) => are_same_policies(&current_grant.token.policies, policies),
-        None => current_grant.internal.get("standing") == Some(&fingerprint),
+        None => current_grant.internal.get(FINGERPRINT_KEY) == Some(&fingerprint),
     };
     let unchanged_check = require(is_same, "groups or policies have changed, not renewing");
     Ok(TokenRenewalDecision {
@@ -280,7 +280,6 @@ async fn build_grant(
         group_aliases: Vec::from_iter(groups),
         metadata: string_map([("username", name)]),
         token,
-        // `standing` is the stored name of the fingerprint.
-        internal: string_map([("standing", fingerprint.as_str())]),
+        internal: string_map([(FINGERPRINT_KEY, fingerprint.as_str())]),
     })
 }

@@ -132,10 +132,10 @@ fn apply_change(
     if let Some(cidrs) = &mut settings.bound_cidrs {
         addresses::normalize(cidrs);
     }
-    // Sync the deprecated fields with their replacements, then normalize and validate the token
-    // settings.
-    renamed!(change, settings: bound_cidrs token_bound_cidrs, max_ttl token_max_ttl,
-        policies token_policies, ttl token_ttl);
+    sync_deprecated_fields!(change, settings:
+        bound_cidrs => token_bound_cidrs, max_ttl => token_max_ttl, policies => token_policies,
+        ttl => token_ttl);
+    // Normalize and validate the token settings.
     settings.settle_at(cx.store.feature_level())?;
     Ok(settings)
 }

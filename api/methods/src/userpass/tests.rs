@@ -134,7 +134,7 @@ async fn users_are_as_in_vault() {
 }
 
 #[tokio::test]
-async fn a_login_gives_what_the_user_may() {
+async fn a_login_grants_the_token_settings_of_the_user() {
     let mut mount = bob().await;
     let grant = log_in(&mount, "BOB", "right").await.unwrap();
     assert_eq!(grant.display_name, "bob");
@@ -156,7 +156,7 @@ async fn a_login_gives_what_the_user_may() {
 
 /// The same happens to who exists and who does not.
 #[tokio::test]
-async fn who_gives_wrong_passwords_has_to_wait() {
+async fn wrong_passwords_cause_a_lockout() {
     for (name, is_user) in [("bob", true), ("eve", false)] {
         let mut mount = bob().await;
         for _ in 0..5 {
@@ -255,7 +255,7 @@ async fn a_bcrypt_hash_is_replaced_at_the_first_login() {
 }
 
 #[tokio::test]
-async fn a_token_lives_on_as_its_user_says_now() {
+async fn a_renewal_uses_the_current_user_settings() {
     let mount = bob().await;
     let grant = log_in(&mount, "bob", "right").await.unwrap();
     mount

@@ -369,7 +369,7 @@ mod tests {
             extensions: &extensions,
         };
         certificate
-            .sign(key, key.signature_scheme(0, false))
+            .sign(key, key.default_signature_scheme())
             .await
             .unwrap()
     }

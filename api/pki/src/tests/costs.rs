@@ -368,8 +368,8 @@ fn rsa_issuers_sign_certificates_csrs_and_crls() {
     let (table, files) = (endpoints(), Files::new());
     let mount = mount_of(&table);
     let call = |path: &str, body: Value| -> Value {
-        let (answer, _) = block_on(measure(&mount, Operation::Write, path, body));
-        answer
+        let (response, _) = block_on(measure(&mount, Operation::Write, path, body));
+        response
             .data
             .map_or(Value::Null, |data| serde_json::from_slice(&data).unwrap())
     };
@@ -403,8 +403,8 @@ fn a_large_crl_is_signed_and_merged() {
     let (table, files) = (endpoints(), Files::new());
     let mount = issuing_mount(&table);
     let call = |path: &str, body: Value| -> Value {
-        let (answer, _) = block_on(measure(&mount, Operation::Write, path, body));
-        serde_json::from_slice(&answer.data.unwrap()).unwrap()
+        let (response, _) = block_on(measure(&mount, Operation::Write, path, body));
+        serde_json::from_slice(&response.data.unwrap()).unwrap()
     };
     let entries = (1..=2000)
         .map(|serial| json!({ "serial_number": format!("{serial:08x}"), "revocation_time": "1" }));

@@ -6,7 +6,7 @@ use super::*;
 fn a_name_or_time_that_cannot_be_issued_is_refused_and_not_dropped() {
     let (table, files) = (endpoints(), Files::new());
     let mount = issuing_mount(&table);
-    for (field, value, why) in [
+    for (field, value, reason) in [
         (
             "alt_names",
             "b.example.com c.example.com",
@@ -26,7 +26,7 @@ fn a_name_or_time_that_cannot_be_issued_is_refused_and_not_dropped() {
                 "issue/r",
                 json!({ "common_name": "a", field: value }),
             ),
-            &[why],
+            &[reason],
         );
     }
     let issued = write(

@@ -92,8 +92,7 @@ async fn describe_instance(
         .await?;
 
     let not_found = |reason: &str| AwsLookupError::NotFound(reason.to_owned());
-    let Some(instance) =
-        Ec2Instance::parse(&response).filter(|described| described.id == target.id)
+    let Some(instance) = Ec2Instance::parse(&response).filter(|instance| instance.id == target.id)
     else {
         let is_from_ec2 = xml::parse(&response).is_some_and(|document| {
             xml::element(document.root(), &["DescribeInstancesResponse"]).is_some()

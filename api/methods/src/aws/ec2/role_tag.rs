@@ -1,7 +1,9 @@
 //! Role tags: values for an EC2 tag that narrow a role for some instances.
 //!
 //! Format:
-//! `v1:NONCE:r=ROLE:d=BOOL:m=BOOL[:p=POLICIES][:i=INSTANCE][:t=SECONDS]:HMAC`, where `d` is `disallow_reauthentication`, `m` is `allow_instance_migration` and `t` is `max_ttl`.
+//! `v1:NONCE:r=ROLE:d=BOOL:m=BOOL[:p=POLICIES][:i=INSTANCE][:t=SECONDS]:HMAC`,
+//! where `d` is `disallow_reauthentication`, `m` is `allow_instance_migration` and `t` is
+//! `max_ttl`.
 //! The HMAC also covers the role's ID, so a tag becomes invalid when its role is deleted. Base64 is
 //! URL-safe, because a tag appears in the deny list's paths. An imported tag keeps Vault's HMAC,
 //! under a key of its role.

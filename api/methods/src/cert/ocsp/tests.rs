@@ -44,7 +44,7 @@ fn requests_are_those_of_openssl() {
 }
 
 #[test]
-fn answers_are_understood() {
+fn responses_are_parsed() {
     let recorded = recorded();
     let answer = |name: &str| bytes(&recorded[name]["answer"]);
     for (name, want) in [
@@ -66,7 +66,7 @@ fn answers_are_understood() {
 }
 
 #[test]
-fn no_bit_of_an_answer_can_be_changed_for_the_better() {
+fn no_bit_flip_improves_the_status_in_a_response() {
     let whole = bytes(&recorded()["revoked"]["answer"]);
     for at in 0..whole.len() {
         for bit in 0..8 {
@@ -150,7 +150,7 @@ async fn servers_are_asked_until_one_knows() {
 
 proptest::proptest! {
     #[test]
-    fn anything_can_be_answered(bytes: Vec<u8>) {
+    fn arbitrary_responses_do_not_panic(bytes: Vec<u8>) {
         proptest::prop_assert_eq!(says(&bytes, "good", NOW), None);
     }
 }

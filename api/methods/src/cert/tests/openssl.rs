@@ -54,7 +54,11 @@ async fn an_ocsp_response_that_is_signed_with_sha_1_counts() {
     let role = json!({"certificate": pem(&recorded("root")), "ocsp_fail_open": true});
     for (own, response, expected) in [
         ("v1", "sha1_v1_good", None),
-        ("intermediate", "sha1_intermediate_revoked", Some(UNFIT)),
+        (
+            "intermediate",
+            "sha1_intermediate_revoked",
+            Some(NO_MATCHING_CHAIN),
+        ),
     ] {
         let responses = vec![MockResponse::bytes(200, recorded(response))];
         let error = login_with(role.clone(), &[&recorded(own)], responses)

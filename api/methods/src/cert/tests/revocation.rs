@@ -73,8 +73,8 @@ async fn ocsp_is_checked_for_a_role_with_the_clients_own_certificate() {
         );
         // Without the issuer nothing can be checked.
         assert!(!logs_in(alone.clone(), &[&own], response()).await);
-        let stranger = root("ca");
-        assert!(!logs_in(alone, &[&own, stranger.der()], response()).await);
+        let untrusted = root("ca");
+        assert!(!logs_in(alone, &[&own, untrusted.der()], response()).await);
     }
 }
 
@@ -128,7 +128,10 @@ async fn a_crl_that_changes_at_its_url_is_stored() {
             .unwrap();
         let stored = mount.data(Read, "crls/one", "{}").unwrap();
         assert_eq!(stored["serials"], json!({"4711": {}}));
-        assert_eq!(log_in(&mount, "").await.unwrap_err().to_string(), UNFIT);
+        assert_eq!(
+            log_in(&mount, "").await.unwrap_err().to_string(),
+            NO_MATCHING_CHAIN
+        );
     }
 }
 
@@ -139,7 +142,7 @@ async fn an_error_page_of_an_ocsp_server_is_an_outage_and_is_retried() {
     for outage in [MockResponse::new(503, "<html>"), try_later] {
         for (name, fail_open, retries, expected) in [
             ("good", false, 1, "admitted"),
-            ("revoked", true, 1, UNFIT),
+            ("revoked", true, 1, NO_MATCHING_CHAIN),
             ("good", true, 0, "admitted"),
             ("good", false, 0, "outage"),
         ] {
@@ -173,7 +176,10 @@ async fn a_revocation_that_a_login_has_seen_is_stored() {
         .run(Write, "crls/one", &url)
         .await
         .unwrap();
-    assert_eq!(log_in(&first, "").await.unwrap_err().to_string(), UNFIT);
+    assert_eq!(
+        log_in(&first, "").await.unwrap_err().to_string(),
+        NO_MATCHING_CHAIN
+    );
     let stored = first.data(Read, "crls/one", "{}").unwrap();
     assert_eq!(stored["serials"], json!({"1": {}, "4711": {}}));
 }
@@ -184,5 +190,8 @@ async fn a_crl_applies_by_its_issuer_name_whichever_key_signed_it() {
     let mount = mount(&ca, vec![signed(&client("web"), &ca)]).await;
     let crl = json!({"crl": list(&root("ca"), &[4711])});
     mount.run(Write, "crls/one", crl).await.unwrap();
-    assert_eq!(log_in(&mount, "").await.unwrap_err().to_string(), UNFIT);
+    assert_eq!(
+        log_in(&mount, "").await.unwrap_err().to_string(),
+        NO_MATCHING_CHAIN
+    );
 }

@@ -241,7 +241,7 @@ async fn a_login_that_is_decided_again_exchanges_its_code_once() {
 #[tokio::test]
 async fn answers_that_are_not_for_this_login_are_refused() {
     let setting = setting(json!({"max_age": 60})).await;
-    let failed = |why: &str| format!("Vault login failed. {why}");
+    let failed = |reason: &str| format!("Vault login failed. {reason}");
     let fine = json!({"auth_time": NOW});
     for (change, claims, want) in [
         (json!({}), json!({}), "Token verification failed. the user's last authentication (auth_time) is older than the role's max_age".to_owned()),
@@ -269,7 +269,7 @@ async fn answers_that_are_not_for_this_login_are_refused() {
 }
 
 #[tokio::test]
-async fn what_userinfo_says_of_somebody_else_does_not_count() {
+async fn userinfo_of_another_subject_is_not_used() {
     let setting = setting(json!({"groups_claim": "", "user_claim": "name"})).await;
     setting.login.lock().unwrap().claims["name"] = "bob".into();
     for (userinfo, want) in [
@@ -307,7 +307,7 @@ async fn browsers_are_sent_back_to_where_the_role_allows() {
 }
 
 #[tokio::test]
-async fn a_device_waits_until_somebody_has_logged_in_elsewhere() {
+async fn a_device_login_is_pending_until_the_user_authorizes_it() {
     let setting = setting(json!({"callback_mode": "device"})).await;
     setting.login.lock().unwrap().is_pending = true;
     let begun = setting.begin("").await.unwrap();
@@ -484,10 +484,10 @@ async fn a_posted_id_token_completes_its_own_login_once() {
         ));
     }
     let stored = setting.mount.data.paths();
-    let answer = setting
+    let response = setting
         .post(json!({"state": state, "id_token": token}))
         .await;
-    assert!(answer.unwrap().grant.is_none());
+    assert!(response.unwrap().grant.is_none());
     assert_eq!(setting.mount.data.paths(), stored);
     let without_nonce = setting.come_back(&json!({"state": state})).await;
     assert_eq!(
@@ -539,9 +539,9 @@ async fn only_the_browser_that_posted_completes_a_console_login() {
         "{uri}"
     );
     let form = json!({"state": state, "id_token": setting.id_token(&query["nonce"])});
-    let answer = setting.post(form).await.unwrap();
-    let (page, back) = answer.headers[0].1.split_once('?').unwrap();
-    assert_eq!((answer.status, page), (Some(303), CONSOLE));
+    let response = setting.post(form).await.unwrap();
+    let (page, back) = response.headers[0].1.split_once('?').unwrap();
+    assert_eq!((response.status, page), (Some(303), CONSOLE));
     for code in ["", "no_code", "x"] {
         assert_eq!(
             setting.complete(state, code).await.unwrap_err(),
@@ -601,10 +601,10 @@ async fn the_implicit_flow_and_ignored_extensions_wait_for_feature_level_2() {
         (2, "not an OID", json!(["2.5.29.54", "x"])),
     ] {
         setting.mount.data.set_feature_level(level);
-        let answer = setting.mount.run(Write, "config", &config).await.unwrap();
-        assert!(matches!(answer.warnings.as_slice(), [one] if one.contains(warning)));
-        let answer = setting.mount.run(Read, "config", json!({})).await.unwrap();
-        let data: Value = serde_json::from_slice(&answer.data.unwrap()).unwrap();
+        let response = setting.mount.run(Write, "config", &config).await.unwrap();
+        assert!(matches!(response.warnings.as_slice(), [one] if one.contains(warning)));
+        let response = setting.mount.run(Read, "config", json!({})).await.unwrap();
+        let data: Value = serde_json::from_slice(&response.data.unwrap()).unwrap();
         assert_eq!(data["unsupported_critical_cert_extensions"], want);
     }
 }

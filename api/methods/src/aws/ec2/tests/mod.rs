@@ -129,7 +129,7 @@ async fn each_kind_of_signature_needs_a_certificate_of_its_type() {
             "failed to verify the signature",
         );
     }
-    for (certificate, why) in [
+    for (certificate, reason) in [
         (json!({}), "missing"),
         (json!({"aws_public_cert": "x"}), "one PEM certificate"),
         (
@@ -145,7 +145,7 @@ async fn each_kind_of_signature_needs_a_certificate_of_its_type() {
         assert_rejected(
             aws.mount
                 .run_blocking(Write, "config/certificate/bad", certificate),
-            why,
+            reason,
         );
     }
 }
@@ -182,7 +182,7 @@ async fn a_forged_document_is_rejected_without_a_call_to_aws() {
         aws.login(identity(&other, &signature)).await,
         "failed to verify the signature",
     );
-    for (fields, why) in [
+    for (fields, reason) in [
         (json!({"pkcs7": ""}), "required authentication values"),
         (json!({"pkcs7": "", "identity": "e30="}), "together"),
         (json!({"identity": "e30=", "signature": "e30="}), "not both"),
@@ -201,7 +201,7 @@ async fn a_forged_document_is_rejected_without_a_call_to_aws() {
             "region",
         ),
     ] {
-        assert_rejected(aws.login(fields).await, why);
+        assert_rejected(aws.login(fields).await, reason);
     }
     assert!(aws.server.requests().is_empty());
 }
@@ -276,10 +276,10 @@ async fn the_instance_must_be_what_ec2_and_iam_say() {
             "NotFound",
         ),
     ];
-    for (change, why) in changes {
+    for (change, reason) in changes {
         aws.change(change);
-        assert_rejected(aws.login(nonce("n")).await, why);
-        assert_rejected(aws.mount.renew(&grant.internal).await, why);
+        assert_rejected(aws.login(nonce("n")).await, reason);
+        assert_rejected(aws.mount.renew(&grant.internal).await, reason);
     }
 }
 
@@ -555,7 +555,7 @@ async fn a_role_tag_narrows_its_role() {
     aws.change(|cloud| cloud.tag = cloud.tag.replace("p=b", "p=a"));
     assert_rejected(aws.login(nonce("n")).await, "verification failed");
     write(&aws.mount, "role/other", role.clone()).await;
-    for (name, fields, why) in [
+    for (name, fields, reason) in [
         ("web", json!({"policies": "a,root"}), "the role lacks"),
         (
             "web",
@@ -565,7 +565,7 @@ async fn a_role_tag_narrows_its_role() {
         ("other", json!({}), "verification failed"),
     ] {
         create_tag(&aws, name, &fields);
-        assert_rejected(aws.login(nonce("n")).await, why);
+        assert_rejected(aws.login(nonce("n")).await, reason);
     }
     create_tag(&aws, "web", &json!({}));
     aws.mount.run_blocking(Delete, "role/web", "{}").unwrap();
@@ -681,7 +681,7 @@ fn a_role_has_no_setting_that_its_logins_would_not_enforce() {
     let mount = mount("aws");
     let iam = json!({"bound_iam_principal_arn": "arn:aws:iam::1:*"});
     let ec2 = json!({"auth_type": "ec2", "bound_ami_id": "ami-1"});
-    for (base, more, why) in [
+    for (base, more, reason) in [
         (&iam, json!({"bound_vpc_id": "vpc-1"}), "bound_vpc_id"),
         (&iam, json!({"role_tag": "Role"}), "role_tag"),
         (
@@ -717,7 +717,7 @@ fn a_role_has_no_setting_that_its_logins_would_not_enforce() {
     ] {
         assert_rejected(
             mount.run_blocking(Write, "role/r", merged(base.clone(), more)),
-            why,
+            reason,
         );
     }
     mount
