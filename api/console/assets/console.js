@@ -1,13 +1,13 @@
-// What is quicker with a script. Every page works without it.
+// Progressive enhancements. Every page works without this script.
 "use strict";
 
-// The only place where text becomes markup: what this server has written and escaped itself.
+// The only place where text becomes markup: HTML that this server has rendered and escaped.
 const policy = window.trustedTypes?.createPolicy("strongroom", { createHTML: (text) => text });
 const markup = (text) => (policy ? policy.createHTML(text) : text);
 
-function enrich(part) {
+function enhance(root) {
   // Times in the reader's own zone.
-  for (const time of part.querySelectorAll("time[datetime]")) {
+  for (const time of root.querySelectorAll("time[datetime]")) {
     const moment = new Date(time.dateTime);
     if (!isNaN(moment)) {
       time.textContent = moment.toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
@@ -17,15 +17,15 @@ function enrich(part) {
     return;
   }
   // A button to copy each value. That of a masked value is outside the part that hides it.
-  for (const value of part.querySelectorAll("[data-copy]")) {
+  for (const value of root.querySelectorAll("[data-copy]")) {
     (value.closest(".masked > details") ?? value).before(copyButton(() => value.textContent));
   }
   // A KV value is not in the page until it is shown: copying reads it as its "Show" link does.
-  for (const link of part.querySelectorAll("dd[data-name] a.ask")) {
+  for (const link of root.querySelectorAll("dd[data-name] a.reveal")) {
     link.before(copyButton(async () => {
       const page = new DOMParser().parseFromString(markup(await (await fetch(link.href)).text()), "text/html");
       const name = link.closest("dd").dataset.name;
-      return [...page.querySelectorAll("dd[data-name]")].find((one) => one.dataset.name === name).querySelector("[data-copy]").textContent;
+      return [...page.querySelectorAll("dd[data-name]")].find((entry) => entry.dataset.name === name).querySelector("[data-copy]").textContent;
     }));
   }
 }
@@ -43,16 +43,16 @@ function copyButton(read) {
   });
   return button;
 }
-enrich(document);
+enhance(document);
 
-// A one-time link has its code behind the "#", which no server sees.
+// A one-time link has its wrapping token in the URL fragment, which no server sees.
 const code = document.querySelector("[data-from-link]");
 if (code && location.hash.length > 1) {
   code.value = decodeURIComponent(location.hash.slice(1));
   history.replaceState(null, "", location.pathname);
 }
 
-// "/" goes to the search, as in many programs.
+// "/" focuses the search field.
 addEventListener("keydown", (event) => {
   const find = document.querySelector("input[type=search]");
   if (event.key === "/" && find && !event.target.closest("input, textarea, select")) {
@@ -61,25 +61,25 @@ addEventListener("keydown", (event) => {
   }
 });
 
-// A part that the server sends anew whenever it changes, while somebody looks.
+// The live region: server-sent events replace it while the tab is visible.
 const live = document.querySelector("[data-live]");
 if (live) {
-  const lost = document.querySelector("[data-lost]");
+  const disconnectedAlert = document.querySelector("[data-lost]");
   let source = null;
   let paused = false;
   // The last five minutes of each metric, as a line above zero.
   const samples = new Map();
-  const draw = () => {
+  const drawSparklines = () => {
     for (const graph of live.querySelectorAll("[data-trend]")) {
       const value = Number(graph.dataset.value);
       const values = [...(samples.get(graph.dataset.trend) ?? [value]), value].slice(-100);
       samples.set(graph.dataset.trend, values);
       const top = 1.5 * Math.max(...values) || 1;
-      const points = values.map((one, at) => `${(100 * at) / (values.length - 1)},${10 - (10 * one) / top}`);
+      const points = values.map((sample, index) => `${(100 * index) / (values.length - 1)},${10 - (10 * sample) / top}`);
       graph.firstChild.setAttribute("points", points.join(" "));
     }
   };
-  draw();
+  drawSparklines();
   const listen = () => {
     source?.close();
     source = null;
@@ -88,25 +88,26 @@ if (live) {
     }
     source = new EventSource(live.dataset.live);
     source.onmessage = (event) => {
-      lost.hidden = true;
+      disconnectedAlert.hidden = true;
       const scrolled = live.querySelector(".scroll")?.scrollLeft;
       const focused = live.contains(document.activeElement) && document.activeElement.id;
       live.innerHTML = markup(event.data);
-      enrich(live);
-      draw();
+      enhance(live);
+      drawSparklines();
       live.querySelector(".scroll")?.scrollTo(scrolled, 0);
       if (focused) {
         document.getElementById(focused)?.focus({ preventScroll: true });
       }
     };
     source.onerror = () => {
-      lost.hidden = false;
-      // A browser gives up after some answers. This page does not.
+      disconnectedAlert.hidden = false;
+      // EventSource does not reconnect after an error status.
       if (source?.readyState === EventSource.CLOSED) {
         setTimeout(retry, 1000);
       }
     };
-    // The node stops, or the session is over: a page says which, once there is one. No reload: that would send a form again.
+    // The node is stopping, or the session has expired: `retry` finds out which. A reload would
+    // submit a form again.
     source.addEventListener("end", () => { source.close(); source.onerror(); });
   };
   const retry = async () => {
@@ -117,7 +118,7 @@ if (live) {
       listen();
     }
   };
-  // WCAG 2.2.2: what changes by itself can be stopped.
+  // WCAG 2.2.2: automatic updates can be paused.
   const pause = Object.assign(document.createElement("button"), { className: "pause", textContent: "Pause updates" });
   pause.addEventListener("click", () => {
     paused = !paused;

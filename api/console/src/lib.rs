@@ -125,11 +125,11 @@ pub fn router() -> Router {
         )
         .route(
             "/ui/cluster/replication",
-            get(cluster::replication::show).post(cluster::replication::change),
+            get(cluster::replication::show_primary).post(cluster::replication::submit_primary),
         )
         .route(
             "/ui/replication",
-            get(cluster::replication::show_secondary).post(cluster::replication::change_secondary),
+            get(cluster::replication::show_secondary).post(cluster::replication::submit_secondary),
         )
         .route("/ui/cluster/seal-report", get(cluster::show_seal_report))
         .route("/ui/cluster/upgrade", get(cluster::show_upgrade))

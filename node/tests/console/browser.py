@@ -129,7 +129,7 @@ class Browser:
         return self.go("/ui/login?way=token").fill(token=token or self.server.token).press("Log in with token")
 
     def log_out(self):
-        return self.press("", ".me summary").press("Log out")
+        return self.press("", ".user-menu summary").press("Log out")
 
     def width(self, size):
         self.cdp("Emulation.setDeviceMetricsOverride", width=size[0], height=size[1], deviceScaleFactor=1, mobile=False)

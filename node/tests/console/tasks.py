@@ -19,7 +19,7 @@ def status(server, method, path, **body):
 
 
 def submit(browser):
-    return browser.press("", "main form[method=post] button.main")
+    return browser.press("", "main form[method=post] button.primary")
 
 
 def confirm(browser):
@@ -32,14 +32,14 @@ def error(browser):
 
 def tick(browser, label):
     """Toggles the checkbox whose label begins with this text."""
-    return browser.press(label, "label.tick span")
+    return browser.press(label, "label.checkbox span")
 
 
 def reveal(browser, label):
     """Opens a masked value, and checks that it was not visible before."""
     before = browser.text
     browser.press(f"Show {label}", "summary")
-    value = browser.js("return [...document.querySelectorAll('.cover[open] code')].pop().textContent")
+    value = browser.js("return [...document.querySelectorAll('.secret-mask[open] code')].pop().textContent")
     assert value and value not in before
     return value
 

@@ -45,8 +45,8 @@ def test_a_policy_is_checked_tried_saved_and_explained(admin, server):
 
 
 def test_people_and_groups(admin, server):
-    entity = admin.go("/ui/access/people").press("New entity").fill(name="Linus").press("", "button.main").fact("ID")
-    admin.go("/ui/access/people").press("New group").fill(name="kernel", member_entity_ids=entity).press("", "button.main")
+    entity = admin.go("/ui/access/people").press("New entity").fill(name="Linus").press("", "button.primary").fact("ID")
+    admin.go("/ui/access/people").press("New group").fill(name="kernel", member_entity_ids=entity).press("", "button.primary")
     server.token_for("merge", {"a": "read"})
     admin.go("/ui/access/people").press("kernel").press("Edit").fill(policies="merge").press("Save")
     group = server.read("identity/group/name/kernel")
@@ -57,12 +57,12 @@ def test_people_and_groups(admin, server):
 
 def test_pki(admin, server):
     server.write("sys/mounts/pki", type="pki")
-    admin.go("/ui/at/pki/").press("root/generate").fill(exported="internal", common_name="Root", key_type="ec").press("", "button.main")
+    admin.go("/ui/at/pki/").press("root/generate").fill(exported="internal", common_name="Root", key_type="ec").press("", "button.primary")
     admin.go("/ui/at/pki/roles/").press("New").fill(name="web", allowed_domains="bank.example", allow_subdomains="true", key_type="ec").press("Create")
     before = server.read("pki/roles/web")
     admin.press("Edit").fill(ttl="1h").press("Save")
     assert server.read("pki/roles/web") == {**before, "ttl": 3600}
-    admin.press("issue/web").fill(common_name="www.bank.example").press("", "button.main")
+    admin.press("issue/web").fill(common_name="www.bank.example").press("", "button.primary")
     certificate, serial = admin.fact("Certificate"), admin.fact("Serial number")
     assert x509.load_pem_x509_certificate(certificate.encode()).subject.rfc4514_string() == "CN=www.bank.example"
     assert admin.go("/ui/at/pki/certs/").press(serial).press("Read").fact("Certificate") == certificate

@@ -198,7 +198,7 @@ def test_a_masked_value_is_copied_without_being_shown(admin, server):
 
 def test_policies_are_picked_and_checked(admin, server):
     admin.go("/ui/at/auth/x-users/users/").press("New").fill(name="pat", password="pw", token_policies="x-shopp", token_ttl="90m")
-    admin.press("x-shop", ".picks label").press("Create")
+    admin.press("x-shop", ".checkbox-grid label").press("Create")
     assert "do not exist: x-shopp." in admin.text and status(server, "auth/x-users/users/pat") == 404
     admin.press("Use policies", "label").press("Create")
     user = server.read("auth/x-users/users/pat")
@@ -208,7 +208,7 @@ def test_policies_are_picked_and_checked(admin, server):
     ttl = admin.press("Edit").one("input[name='field.token_ttl'][list]")
     assert ttl.get_attribute("value") == "1h30m"
     ttl.clear()
-    admin.press("x-shop", ".picks label").press("Save")
+    admin.press("x-shop", ".checkbox-grid label").press("Save")
     user = server.read("auth/x-users/users/pat")
     assert (user["token_policies"], user["token_ttl"]) == (["x-shopp"], 0)
 

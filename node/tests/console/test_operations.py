@@ -59,7 +59,7 @@ def test_a_node_of_a_new_version_in_a_zone_is_shown_and_removed(admin, server):
 
 def test_every_node_shows_what_the_leader_knows(admin, server):
     for node in server.nodes:
-        wait_for(lambda: 'Up to date <span class="soft">last contact ' in node.http("GET", "/ui/cluster", cookies=admin.cookies).text)
+        wait_for(lambda: 'Up to date <span class="muted">last contact ' in node.http("GET", "/ui/cluster", cookies=admin.cookies).text)
 
 
 def test_an_operator_sees_what_the_policy_allows(browser, server):
@@ -124,7 +124,7 @@ def test_snapshots(admin, server, tmp_path):
     admin.press("Create").finds("/ui/cluster/snapshots", "Healthy").press("often").press("Delete").press("Delete")
     assert "often" not in admin.text
     admin.cdp("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
-    admin.one("button.main").click()
+    admin.one("button.primary").click()
     wait_for(lambda: any(file.stat().st_size for file in tmp_path.glob("strongroom-*.snap")))
     subprocess.run([os.environ["STRONGROOM_BIN"], "operator", "raft", "snapshot", "inspect", *tmp_path.glob("strongroom-*.snap")], check=True)
 

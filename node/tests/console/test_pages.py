@@ -87,7 +87,7 @@ def test_pages_that_forms_lead_to(admin, filled):
     admin.go(PAGES["audit"]).press("Disable").inspect("audit-disable")
     admin.go(PAGES["lease-folder"]).press("", "td a").inspect("lease").press("Revoke lease").inspect("lease-end")
     admin.go(PAGES["keys"]).press("Rotate the seal key").inspect("rotate")
-    admin.go("/ui/at/certs/root/generate/exported?do=post").fill(common_name="Root", key_type="ec").press("", "button.main").inspect("answer")
+    admin.go("/ui/at/certs/root/generate/exported?do=post").fill(common_name="Root", key_type="ec").press("", "button.primary").inspect("answer")
 
 
 @pytest.mark.parametrize("path", ["/ui/cluster/", "/ui/cluster/keys/", "/ui/access", "/ui/access/policies/", "/ui/secrets", "/ui/at"])

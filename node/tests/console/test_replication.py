@@ -54,7 +54,7 @@ def on(browser, node):
 
 
 def confirm(browser, button):
-    return browser.press("Yes, ", "label.tick span").press(button, "form button")
+    return browser.press("Yes, ", "label.checkbox span").press(button, "form button")
 
 
 @pytest.mark.scripts
@@ -123,7 +123,7 @@ def test_a_secondary_needs_no_login_and_is_promoted_after_the_loss_of_its_primar
     east.kill()
     browser.finds(OPEN_PAGE, "The primary is not connected.")
     confirm(browser.press("Promote").fill(dr_operation_token=operation_token(west, east.share)), "Promote")
-    assert browser.all(".alert.look") and status(west)["mode"] == "primary"
+    assert browser.all(".alert.warning") and status(west)["mode"] == "primary"
     assert west.read("kept/a") == {"value": "from east"}
     assert "The former primary has not confirmed" in browser.log_in().go(PAGE).text
 

@@ -29,7 +29,7 @@ def set_up(browser, inspect):
     shares = []
     for name in ("Ada", "Grace"):
         assert f"for: {name}" in browser.text
-        shares += browser.press("Show").texts(".cover code")
+        shares += browser.press("Show").texts(".secret-mask code")
         old = browser.one("input[name=progress]").get_attribute("value")
         browser.press("I stored", "label").fill(end=shares[-1][-6:]).press("Confirm share")
         # Going back shows nothing either.
@@ -45,7 +45,7 @@ def test_with_two_seals(browser, empty):
     set_up(browser, lambda _: None)
     # The spare key opens everything without the HSM.
     assert "Barrier and HSM" not in browser.text
-    assert {cell.split()[0] for cell in browser.press("HSM and keys").texts("#seal-keys td.path")} == {"pkcs11", "spare"}
+    assert {cell.split()[0] for cell in browser.press("HSM and keys").texts("#seal-keys td.mono")} == {"pkcs11", "spare"}
     # Nobody has the root token any more, and the administrator can do everything.
     node.token = node.write("auth/userpass/login/admin", password=PASSWORD)["auth"]["client_token"]
     accessors = node.ask("LIST", "auth/token/accessors")["data"]["keys"]

@@ -6,7 +6,7 @@ from tasks import confirm, error, mount, reveal, status, submit, tick
 def test_create_edit_and_delete_a_user(admin, server):
     for name in ("tills", "vaults"):
         server.token_for(name, {"none": "read"})
-    admin.go("/ui/enable/auth").fill(type="userpass", path="branch").press("", "button.main")
+    admin.go("/ui/enable/auth").fill(type="userpass", path="branch").press("", "button.primary")
     admin.press("Create user").fill(name="ann", password=" first ", token_ttl="1")
     assert "root" not in admin.texts(".policies label")
     assert submit(tick(admin, "tills")).fact("Token TTL") == "1 hour"

@@ -31,7 +31,7 @@ def ca(server, path):
 def test_set_up_a_root_and_an_intermediate_and_issue(admin, server):
     """The steps of docs/operations/console.md."""
     for path in ("offline", "issuing"):
-        admin.go("/ui/enable/secret").fill(type="pki", path=path).press("", "button.main")
+        admin.go("/ui/enable/secret").fill(type="pki", path=path).press("", "button.primary")
     admin.go("/ui/secrets/").press("offline/").press("Generate a root CA").fill(common_name="Example Root CA", organization="Example, Inc.")
     submit(admin).press("Continue").press("Example Root CA")
     root = parse(download(admin, "Download certificate")[1])

@@ -12,7 +12,7 @@ def encoded(text):
 def test_encrypt_and_decrypt_text(admin, server):
     page = mount(server, "transit", "texts")
     submit(admin.go(page).press("Create key").fill(name="orders"))
-    assert admin.texts(".head .button") == ["Encrypt", "Decrypt", "Rotate", "Edit", "Delete"]
+    assert admin.texts(".page-header .button") == ["Encrypt", "Decrypt", "Rotate", "Edit", "Delete"]
     # `password` is also valid base64.
     for text in ("password", f"\n card 4711 € {MARKUP}\n"):
         ciphertext = submit(admin.go(f"{page}/keys/orders").press("Encrypt").fill(plaintext=text)).fact("Ciphertext")
@@ -29,7 +29,7 @@ def test_encrypt_and_decrypt_text(admin, server):
 def test_sign_and_verify_with_a_derived_key(admin, server):
     admin.go(mount(server, "transit", "signatures")).press("Create key").fill(name="releases", type="ed25519").press("More options")
     submit(tick(admin, "Derive"))
-    assert "Encrypt" not in admin.texts(".head .button")
+    assert "Encrypt" not in admin.texts(".page-header .button")
     signature = submit(admin.press("Sign").fill(input="v1.0", context="shop")).fact("Signature")
     assert server.write("signatures/verify/releases", input=encoded("v1.0"), context=encoded("shop"), signature=signature)["data"]["valid"]
     assert "is valid" in submit(admin.press("Back to the key").press("Verify").fill(input="v1.0", context="shop", signature=signature)).text

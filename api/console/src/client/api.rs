@@ -254,11 +254,11 @@ mod tests {
             (404, json!([]), "Nothing was found at this path."),
             (502, Value::Null, "The server responded with status 502."),
         ] {
-            let said = ApiResponse {
+            let response = ApiResponse {
                 status,
                 body: json!({ "errors": errors }),
             };
-            assert_eq!(said.error_message(), want);
+            assert_eq!(response.error_message(), want);
         }
     }
 }

@@ -3,6 +3,7 @@
 use super::{
     api::{ApiMethod, ApiResponse, ConsoleApi},
     calls,
+    responses::recovery::ReplicationStatus,
 };
 
 /// Reads the DR replication status. `api` must be in the root namespace.
@@ -12,16 +13,18 @@ pub(crate) async fn status(api: &dyn ConsoleApi) -> ApiResponse {
 
 /// Whether `status` is that of a DR secondary, where nobody can log in.
 pub(crate) fn is_secondary(status: &ApiResponse) -> bool {
-    status.data_field("mode") == "secondary"
+    let status = status.parse_data::<ReplicationStatus>();
+    status.is_ok_and(|status| status.mode == "secondary")
 }
 
 /// Whether the listener has `disable_replication_status_endpoints`, and so responds to [`status`]
 /// with 404.
-pub(crate) fn is_withheld(status: &ApiResponse) -> bool {
+pub(crate) fn is_status_disabled(status: &ApiResponse) -> bool {
     status.status == 404
 }
 
 /// Whether a request was refused because the cluster is a DR secondary.
-pub(crate) fn is_disabled_on_secondary(said: &ApiResponse) -> bool {
-    said.status == 400 && said.error_message() == "path disabled in replication DR secondary mode"
+pub(crate) fn is_disabled_on_secondary(response: &ApiResponse) -> bool {
+    response.status == 400
+        && response.error_message() == "path disabled in replication DR secondary mode"
 }

@@ -1,8 +1,6 @@
 //! The frame, messages and components that all pages share.
 //!
-//! The class names in all pages are those of `assets/style.css`. `sound`, `look` and `act` color a
-//! success, a warning and an error; `soft` is secondary text; `unseen` is only for screen readers;
-//! `cover` and `covered` mask a secret.
+//! The class names in all pages are those of `assets/style.css`.
 
 use axum::response::{IntoResponse, Redirect, Response};
 use http::{StatusCode, Uri, header};
@@ -23,7 +21,7 @@ pub(crate) enum NavigationArea {
 pub(crate) fn unauthenticated_page(title: &str, status_text: &str, content: &Markup) -> Markup {
     let top_bar = html! {
         a.brand href="/ui/" { (logo()) "Strongroom" }
-        span.standing { (status_text) }
+        span.node-status { (status_text) }
     };
     html_document(title, &top_bar, content)
 }
@@ -32,7 +30,7 @@ pub(crate) fn unauthenticated_page(title: &str, status_text: &str, content: &Mar
 pub(crate) fn message_page(title: &str, text: &str) -> Markup {
     let content = html! {
         div.narrow {
-            div.head { div { h1 { (title) } p { (text) } } }
+            div.page-header { div { h1 { (title) } p { (text) } } }
             a.button href="/ui/" { "Go to the home page" }
         }
     };
@@ -53,8 +51,8 @@ pub(crate) fn html_document(title: &str, top_bar: &Markup, content: &Markup) -> 
                 script src=(assets::asset_url("console.js")) defer {}
             }
             body {
-                a.skip href="#main" { "Skip to content" }
-                header.bar-top { (top_bar) }
+                a.skip-link href="#main" { "Skip to content" }
+                header.top-bar { (top_bar) }
                 main #main { (content) }
             }
         }
@@ -144,9 +142,9 @@ impl Severity {
     /// The CSS class that sets the color.
     pub(crate) fn css_class(self) -> &'static str {
         match self {
-            Self::Success => "sound",
-            Self::Warning => "look",
-            Self::Error => "act",
+            Self::Success => "success",
+            Self::Warning => "warning",
+            Self::Error => "error",
         }
     }
 }
@@ -159,9 +157,18 @@ pub(crate) fn alert(severity: Severity, text: &Markup) -> Markup {
         Severity::Error => ("M4 4l12 12M16 4 4 16", "alert"),
     };
     html! {
-        div class={ "alert after " (severity.css_class()) } role=(role) {
+        div class={ "alert gap-above " (severity.css_class()) } role=(role) {
             svg.icon viewBox="0 0 20 20" aria-hidden="true" { path d=(icon) {} }
             div { p { (text) } }
+        }
+    }
+}
+
+/// An alert with a bold `summary` and the `error`; nothing if there is no error.
+pub(crate) fn error_alert(summary: &str, error: Option<impl maud::Render>) -> Markup {
+    html! {
+        @if let Some(reason) = error {
+            (alert(Severity::Error, &html! { b { (summary) " " } (reason) }))
         }
     }
 }
@@ -180,11 +187,11 @@ pub(crate) fn warnings(body: &serde_json::Value) -> Markup {
 pub(crate) fn masked_value(name: &str, value: &str) -> Markup {
     html! {
         div.masked {
-            details.cover {
+            details.secret-mask {
                 summary {
-                    span.if-shut { "Show" }
+                    span.if-closed { "Show" }
                     span.if-open { "Hide" }
-                    span.unseen { " " (name) }
+                    span.sr-only { " " (name) }
                 }
                 code data-copy { (value) }
             }
@@ -192,10 +199,18 @@ pub(crate) fn masked_value(name: &str, value: &str) -> Markup {
     }
 }
 
+/// A table's caption, which is only for screen readers, and its column headings.
+pub(crate) fn table_head(caption: &str, headings: &[&str]) -> Markup {
+    html! {
+        caption.sr-only { (caption) }
+        thead { tr { @for heading in headings { th scope="col" { (heading) } } } }
+    }
+}
+
 /// The heading `name`, below links to its ancestors. Each ancestor is a name and a URL.
 pub(crate) fn breadcrumb(ancestors: &[(String, String)], name: &str) -> Markup {
     html! {
-        div.where {
+        div.breadcrumb {
             @if !ancestors.is_empty() {
                 nav aria-label="Breadcrumb" {
                     ol { @for (name, url) in ancestors { li { a href=(url) { (name) } } } }
@@ -230,7 +245,7 @@ pub(crate) fn inline_code(text: &str) -> Markup {
 /// `/ui/cluster/live`. `name` selects what that renders.
 pub(crate) fn live_region(name: &str, content: &Markup) -> Markup {
     html! {
-        p.alert.look hidden data-lost role="status" {
+        p.alert.warning hidden data-lost role="status" {
             "Connection lost. The data shown may be out of date. Reconnecting automatically."
         }
         div data-live={ "/ui/cluster/live?of=" (name) } { (content) }

@@ -5,6 +5,7 @@
 //! - `ask`: shows the confirmation page of an action. `sure`: the user has confirmed it.
 //! - `done`: after a redirect, the action whose success the page reports.
 //! - `to`: the URL to return to after a login.
+//! - `way`: the type of auth method that a login form is for, or `factor` for its MFA step.
 
 pub(crate) mod access;
 mod access_tabs;

@@ -16,10 +16,10 @@ use crate::{
     client::{
         api::{ApiCall, ApiMethod, ApiResponse, MalformedResponse, json_field},
         calls, replication,
-        responses::envelope::Envelope,
+        responses::envelope::ResponseEnvelope,
     },
     layout::{
-        page::{self, NavigationArea, Severity},
+        page::{self, NavigationArea},
         text,
     },
     request::{
@@ -59,7 +59,10 @@ pub(crate) fn render_one_time_link(
     headers: &HeaderMap,
     ttl: u64,
 ) -> Result<Markup, MalformedResponse> {
-    let token = response.parse_body::<Envelope<'_>>()?.wrap_info.token;
+    let token = response
+        .parse_body::<ResponseEnvelope<'_>>()?
+        .wrap_info
+        .token;
     let origin = headers
         .get(header::ORIGIN)
         .and_then(|origin| origin.to_str().ok());
@@ -71,13 +74,13 @@ pub(crate) fn render_one_time_link(
                 ". Send it to one recipient. If it has already been used when they open it, \
                  someone else has read the secret."
             }
-            div.after {
+            div.gap-above {
                 (page::masked_value(
                     "link",
                     &format!("{}/ui/once#{token}", origin.unwrap_or_default()),
                 ))
             }
-            p.hint.after {
+            p.hint.gap-above {
                 "The link is shown only once. The part after “#” is the wrapping token, which also \
                  works with "
                 code { "strongroom unwrap" } "."
@@ -89,7 +92,7 @@ pub(crate) fn render_one_time_link(
 /// `/ui/wrap`: the form for wrapping text that is not stored as a secret.
 pub(crate) async fn show_wrap_form(user: ConsoleUser) -> PageResult {
     let content = html! {
-        div.head {
+        div.page-header {
             div {
                 h1 { "Wrap a secret" }
                 p {
@@ -101,11 +104,11 @@ pub(crate) async fn show_wrap_form(user: ConsoleUser) -> PageResult {
         form.narrow-form method="post" action="/ui/wrap" {
             div.field {
                 label for="text" { "Text or JSON object" }
-                textarea.covered #text name="text" rows="6" placeholder=" " required
+                textarea.masked-input #text name="text" rows="6" placeholder=" " required
                     autocomplete="off" spellcheck="false" {}
             }
             (render_ttl_field())
-            div.actions { button.button.main { "Create link" } }
+            div.actions { button.button.primary { "Create link" } }
         }
     };
     user.render_page("Wrap a secret", NavigationArea::Secrets, &content)
@@ -131,7 +134,7 @@ pub(crate) async fn wrap(
     };
     let response = user.require_success(user.api.ask(request).await)?;
     let content = html! {
-        div.head { h1 { "Wrap a secret" } }
+        div.page-header { h1 { "Wrap a secret" } }
         (render_one_time_link(&response, &headers, ttl)?)
     };
     user.render_page("Wrap a secret", NavigationArea::Secrets, &content)
@@ -145,26 +148,24 @@ pub(crate) async fn show_unwrap_form() -> Markup {
 fn render_unwrap_page(error: Option<&str>) -> Markup {
     let content = html! {
         div.narrow {
-            div.head {
+            div.page-header {
                 div {
                     h1 { "Unwrap a secret" }
                     p { "A wrapped secret can be unwrapped only once. Be ready to store it." }
                 }
             }
-            @if let Some(reason) = error {
-                (page::alert(Severity::Error, &html! { b { "Unwrapping failed. " } (reason) }))
-            }
-            form.after method="post" action="/ui/once" {
+            (page::error_alert("Unwrapping failed.", error))
+            form.gap-above method="post" action="/ui/once" {
                 div.field {
                     label for="token" { "Link or wrapping token" }
-                    input.path #token name="token" type="password" required autocomplete="off"
+                    input.mono #token name="token" type="password" required autocomplete="off"
                         autocapitalize="none" spellcheck="false" data-from-link
                         aria-describedby="token-hint";
                     p.hint #token-hint {
                         "Paste the one-time link that you received, or a wrapping token."
                     }
                 }
-                div.actions { button.button.main { "Unwrap" } }
+                div.actions { button.button.primary { "Unwrap" } }
             }
         }
     };
@@ -192,7 +193,7 @@ pub(crate) async fn unwrap_secret(parts: Parts, FormBody(params): FormBody) -> P
 
     let content = html! {
         div.narrow {
-            div.head {
+            div.page-header {
                 div {
                     h1 { "Unwrapped secret" }
                     p {
@@ -219,7 +220,7 @@ fn render_unwrapped_fields(body: &Value) -> Markup {
     html! {
         dl.values {
             @for (name, value) in fields {
-                dt.path { (name) }
+                dt.mono { (name) }
                 dd { (page::masked_value(name, &text::format_value(value))) }
             }
         }
@@ -229,8 +230,10 @@ fn render_unwrapped_fields(body: &Value) -> Markup {
 /// Renders a secret value that the user has requested, unmasked.
 pub(crate) fn render_revealed_value(name: &str, value: &Value) -> Markup {
     html! {
-        details.cover open {
-            summary { span.if-shut { "Show" } span.if-open { "Hide" } span.unseen { " " (name) } }
+        details.secret-mask open {
+            summary {
+                span.if-closed { "Show" } span.if-open { "Hide" } span.sr-only { " " (name) }
+            }
             code data-copy { (text::format_value(value)) }
         }
     }

@@ -199,7 +199,7 @@ impl FormBaseline {
         );
         let details = html! {
             div.field {
-                dl.facts {
+                dl.properties {
                     @for edit in &conflicts {
                         dt { (edit.label) " (current)" }
                         dd {
@@ -210,12 +210,12 @@ impl FormBaseline {
                             } @else if has_password_parameter(&edit.current) {
                                 (page::masked_value(&edit.label, &edit.current))
                             } @else {
-                                pre.path.lines { (edit.current) }
+                                pre.mono.multiline { (edit.current) }
                             }
                         }
                     }
                 }
-                label.tick.after {
+                label.checkbox.gap-above {
                     input type="checkbox" name=(CONFIRMED_DIGESTS_INPUT)
                         value=(digests.encrypt(user));
                     span { "Replace the current values with my input" }

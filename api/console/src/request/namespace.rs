@@ -149,7 +149,7 @@ pub(crate) fn render_selector(
     let current_namespace = api.namespace();
     let content = html! {
         div.narrow {
-            div.head {
+            div.page-header {
                 div {
                     h1 { "Select a namespace" }
                     p { "Each namespace has its own secrets engines, policies and auth methods." }
@@ -161,20 +161,20 @@ pub(crate) fn render_selector(
                     (reason)
                 }))
             }
-            form.after method="post" action="/ui/namespace" {
+            form.gap-above method="post" action="/ui/namespace" {
                 input type="hidden" name="to" value=(return_url);
                 div.field {
                     label for="namespace" { "Namespace path" }
-                    input.path #namespace name="namespace" value=(current_namespace)
+                    input.mono #namespace name="namespace" value=(current_namespace)
                         autocapitalize="none" spellcheck="false" aria-describedby="namespace-hint";
                     p.hint #namespace-hint {
                         "For example, retail/shop. Leave empty for the root namespace."
                     }
                 }
-                div.actions { button.button.main { "Switch namespace" } }
+                div.actions { button.button.primary { "Switch namespace" } }
             }
             @if !children.is_empty() {
-                h2.after { "Child namespaces" }
+                h2.gap-above { "Child namespaces" }
                 form.actions method="post" action="/ui/namespace" {
                     @for name in children {
                         button.button name="namespace" value={ (current_namespace) "/" (name) } {

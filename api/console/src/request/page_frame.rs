@@ -31,7 +31,7 @@ pub(crate) fn render(
 ) -> Response {
     let top_bar = html! {
         a.brand href="/ui/" { (logo()) "Strongroom" }
-        nav.areas aria-label="Main" {
+        nav.main-nav aria-label="Main" {
             @for (nav_area, name, url) in AREAS {
                 @if user.can_see_area(nav_area) {
                     a href=(url) aria-current=[(nav_area == area).then_some("true")] { (name) }
@@ -52,12 +52,12 @@ fn render_user_menu(user: &ConsoleUser) -> Markup {
         &user.display_name
     };
     html! {
-        details.me {
+        details.user-menu {
             summary { (name) }
             form method="post" action="/ui/logout" {
                 p { "Session expires " (render_unix_ms(user.expires_at_ms)) "." }
                 @if !user.policies.is_empty() {
-                    p.soft { "Policies: " (user.policies.join(", ")) }
+                    p.muted { "Policies: " (user.policies.join(", ")) }
                 }
                 button.button { "Log out" }
             }
@@ -75,7 +75,7 @@ pub(crate) fn render_error_page(user: &ConsoleUser, api_response: &ApiResponse) 
     };
     let content = html! {
         div.narrow {
-            div.head { div { h1 { (title) } p { (api_response.error_message()) } } }
+            div.page-header { div { h1 { (title) } p { (api_response.error_message()) } } }
             div.actions {
                 a.button href=(user.uri.path()) { "Try again" }
                 a.button href="/ui/" { "Go to the home page" }
@@ -97,7 +97,7 @@ pub(crate) fn render_error_page(user: &ConsoleUser, api_response: &ApiResponse) 
 pub(crate) fn render_protection_badge(user: &ConsoleUser, mount: &VisibleMount) -> Markup {
     html! {
         @if mount.is_converting_seal_wrap {
-            span.badge.look { "Rewrapping" }
+            span.badge.warning { "Rewrapping" }
         } @else {
             (render_encryption_badge(user, mount.is_seal_wrapped))
         }
@@ -108,9 +108,9 @@ pub(crate) fn render_protection_badge(user: &ConsoleUser, mount: &VisibleMount) 
 pub(crate) fn render_encryption_badge(user: &ConsoleUser, is_seal_wrapped: bool) -> Markup {
     html! {
         @match (is_seal_wrapped, user.has_hsm) {
-            (true, true) => span.badge.two-layers { "Barrier and HSM" },
-            (true, false) => span.badge.sound { "Barrier and seal key" },
-            (false, _) => span.badge.sound { "Barrier" },
+            (true, true) => span.badge.seal-wrapped { "Barrier and HSM" },
+            (true, false) => span.badge.success { "Barrier and seal key" },
+            (false, _) => span.badge.success { "Barrier" },
         }
     }
 }

@@ -61,7 +61,8 @@ pub(crate) struct Explanation {
     pub(crate) capabilities: Vec<String>,
     pub(crate) decided_by: Vec<ExplainedRule>,
     /// The rules that also match, but are ignored because they are less specific.
-    pub(crate) passed_over: Vec<ExplainedRule>,
+    #[serde(rename = "passed_over")]
+    pub(crate) less_specific_rules: Vec<ExplainedRule>,
 }
 
 #[derive(Default, Deserialize)]

@@ -32,8 +32,8 @@ pub(crate) struct NodeVitals {
     /// The start time of the process.
     pub(crate) started: String,
     pub(crate) unsealed: bool,
-    /// Whether the node is the leader.
-    pub(crate) leads: bool,
+    #[serde(rename = "leads")]
+    pub(crate) is_leader: bool,
     pub(crate) memory_bytes: Option<u64>,
     pub(crate) requests: Option<u64>,
     pub(crate) errors: u64,
@@ -48,7 +48,8 @@ pub(crate) struct HsmVitals {
     pub(crate) available: bool,
     pub(crate) state: String,
     /// With several seals, the names of those that are unavailable.
-    pub(crate) seals_away: Vec<String>,
+    #[serde(rename = "seals_away")]
+    pub(crate) unavailable_seals: Vec<String>,
     pub(crate) calls: u64,
     pub(crate) failed: u64,
     /// The median latency.
@@ -103,7 +104,8 @@ pub(crate) struct AutopilotUpgrade {
 pub(crate) struct FeatureLevelStatus {
     pub(crate) active: u32,
     /// The highest level that every node supports.
-    pub(crate) possible: u32,
+    #[serde(rename = "possible")]
+    pub(crate) highest_supported: u32,
     pub(crate) can_finalize: bool,
     pub(crate) members: Vec<MemberFeatureLevels>,
 }

@@ -6,10 +6,10 @@ use serde::Deserialize;
 
 use super::nullable::null_as_default;
 
-/// The JSON object around a response's `data`. It is unrelated to a seal-wrap envelope.
+/// The JSON object around a response's `data`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Envelope<'a> {
+pub(crate) struct ResponseEnvelope<'a> {
     pub(crate) lease_id: &'a str,
     pub(crate) lease_duration: u64,
     #[serde(borrow, deserialize_with = "null_as_default")]

@@ -13,5 +13,6 @@ pub(crate) mod cluster;
 pub(crate) mod engines;
 pub(crate) mod envelope;
 mod nullable;
+pub(crate) mod recovery;
 pub(crate) mod seal;
 pub(crate) mod transit;

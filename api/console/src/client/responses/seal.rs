@@ -61,7 +61,8 @@ pub(crate) struct RewrapStatus {
     /// The nodes that still need an older key to unseal.
     pub(crate) nodes_behind: Vec<String>,
     /// What keeps the rotation from finishing.
-    pub(crate) waits_for: Option<String>,
+    #[serde(rename = "waits_for")]
+    pub(crate) blocked_by: Option<String>,
     /// The time at which the break-glass key was used.
     pub(crate) break_glass_used: Option<String>,
 }

@@ -69,26 +69,26 @@ fn render_page(
 ) -> Result<Response, EarlyResponse> {
     let content = html! {
         (super::render_access_tabs(user, "Capabilities"))
-        div.head {
+        div.page-header {
             div {
                 h1 { "Check a token’s capabilities" }
                 p { "Shows what a token can do at a path, and which policy rule decides it." }
             }
         }
-        div.split.even {
+        div.columns.equal {
             form method="post" action="/ui/access/ask" {
                 div.field {
                     label for="token" { "Token or accessor" }
-                    input.path #token name="token" type="password" autocomplete="off"
+                    input.mono #token name="token" type="password" autocomplete="off"
                         spellcheck="false" aria-describedby="token-hint";
                     p.hint #token-hint { "Leave empty to check your own token." }
                 }
                 div.field {
                     label for="path" { "Path" }
-                    input.path #path name="path" required value=(params.get("path"))
+                    input.mono #path name="path" required value=(params.get("path"))
                         placeholder="secret/data/app" autocapitalize="none" spellcheck="false";
                 }
-                div.actions { button.button.main { "Check" } }
+                div.actions { button.button.primary { "Check" } }
             }
             div { @if let Some(result) = result { (result) } }
         }
@@ -198,11 +198,11 @@ fn render_capability_table(
     }
 
     html! {
-        div.answer role="status" {
+        div.explanation role="status" {
             h3 { (heading) }
             div.scroll tabindex="0" role="region" aria-label="Capabilities and reasons" {
                 table {
-                    caption.unseen { "Capabilities at " (path) }
+                    caption.sr-only { "Capabilities at " (path) }
                     thead {
                         tr {
                             th scope="col" { "Capability" }
@@ -214,7 +214,7 @@ fn render_capability_table(
                         @for (names, is_granted, reason) in &grouped_rows {
                             tr {
                                 th scope="row" { @for name in names { div { (name) } } }
-                                td { @if *is_granted { b.sound { "Yes" } } @else { b { "No" } } }
+                                td { @if *is_granted { b.success { "Yes" } } @else { b { "No" } } }
                                 td { (reason) }
                             }
                         }
@@ -236,9 +236,9 @@ fn render_reason(explanation: &Explanation, is_granted: bool, current_policy: &s
                 " is the most specific matching rule and does not grant it."
             }
         }
-        @for rule in explanation.passed_over.iter().take(2) {
+        @for rule in explanation.less_specific_rules.iter().take(2) {
             " "
-            span.soft {
+            span.muted {
                 (render_rule_link(rule, current_policy)) " is ignored because it is less specific."
             }
         }

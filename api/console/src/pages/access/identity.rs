@@ -48,7 +48,7 @@ pub(crate) async fn list_entities_and_groups(
 
     let content = html! {
         (super::render_access_tabs(&user, "Entities and groups"))
-        div.head {
+        div.page-header {
             h1 { "Entities and groups" }
             div.actions {
                 @for (kind, label) in [("entity", "New entity"), ("group", "New group")] {
@@ -63,7 +63,7 @@ pub(crate) async fn list_entities_and_groups(
         @if let Some(name) = unknown_name {
             (page::alert(Severity::Warning, &html! { "No entity is named " b { (name) } "." }))
         }
-        div.split.even {
+        div.columns.equal {
             (render_table(
                 &parse_listing(&user, entities)?,
                 "Entities",
@@ -83,11 +83,11 @@ pub(crate) async fn list_entities_and_groups(
             form.inline action="/ui/access/people" {
                 div {
                     label for="name" { "Find an entity by name" }
-                    input.path #name name="name" required autocapitalize="none" spellcheck="false";
+                    input.mono #name name="name" required autocapitalize="none" spellcheck="false";
                 }
                 button.button { "Find" }
             }
-            p.after {
+            p.gap-above {
                 a href=(endpoints::explorer_url("identity/")) {
                     "Aliases, MFA and OIDC in the API explorer"
                 }
@@ -128,10 +128,10 @@ fn render_table(entries: &IdentityListing, title: &str, kind: &str, empty_messag
         section {
             h2 { (title) }
             @if entries.is_empty() {
-                p.after { (empty_message) }
+                p.gap-above { (empty_message) }
             } @else {
-                table.after {
-                    caption.unseen { (title) }
+                table.gap-above {
+                    caption.sr-only { (title) }
                     thead {
                         tr {
                             th scope="col" { "Name" }
@@ -143,7 +143,7 @@ fn render_table(entries: &IdentityListing, title: &str, kind: &str, empty_messag
                     tbody {
                         @for (id, info) in entries.iter().take(MAX_ROWS) {
                             tr {
-                                td.path {
+                                td.mono {
                                     a href=(endpoints::explorer_url(
                                         &format!("identity/{kind}/id/{id}"),
                                     )) {

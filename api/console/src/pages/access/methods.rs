@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::{
     client::responses::access::{MountInfo, PluginCatalog},
-    layout::page::{self, NavigationArea, Severity},
+    layout::page::{self, NavigationArea},
     pages::{endpoints, tasks},
     request::{
         form::FormBody, page_frame, page_result::PageResult, params::FormParams, user::ConsoleUser,
@@ -24,26 +24,26 @@ pub(crate) async fn list_auth_methods(user: ConsoleUser) -> PageResult {
     let methods: BTreeMap<String, MountInfo> = response.parse_data()?;
     let content = html! {
         (super::render_access_tabs(&user, "Auth methods"))
-        div.head {
+        div.page-header {
             h1 { "Auth methods" }
             @if user.common_capabilities.allows_write("sys/auth/") {
-                a.button.main href="/ui/enable/auth" { "Enable auth method" }
+                a.button.primary href="/ui/enable/auth" { "Enable auth method" }
             }
         }
         table {
-            caption.unseen { "Auth methods" }
+            caption.sr-only { "Auth methods" }
             thead {
                 tr {
                     th scope="col" { "Path" }
                     th scope="col" { "Type" }
-                    th.wide scope="col" { "Description" }
-                    th scope="col" { span.unseen { "Action" } }
+                    th.desktop-only scope="col" { "Description" }
+                    th scope="col" { span.sr-only { "Action" } }
                 }
             }
             tbody {
                 @for (path, method) in &methods {
                     tr {
-                        td.path {
+                        td.mono {
                             a href=(tasks::mount_landing_url(
                                 &format!("auth/{path}"),
                                 &method.r#type,
@@ -52,12 +52,12 @@ pub(crate) async fn list_auth_methods(user: ConsoleUser) -> PageResult {
                             }
                         }
                         td { (method.r#type) }
-                        td.wide { (method.description) }
-                        td.num {
+                        td.desktop-only { (method.description) }
+                        td.numeric {
                             a href=(endpoints::explorer_url(
                                 &format!("sys/auth/{}/tune", path.trim_end_matches('/')),
                             )) {
-                                "Settings" span.unseen { " of " (path) }
+                                "Settings" span.sr-only { " of " (path) }
                             }
                         }
                     }
@@ -97,10 +97,8 @@ async fn render_enable_form(
     };
 
     let content = html! {
-        div.head { h1 { (title) } }
-        @if let Some(reason) = error {
-            (page::alert(Severity::Error, &html! { b { "Not enabled. " } (reason) }))
-        }
+        div.page-header { h1 { (title) } }
+        (page::error_alert("Not enabled.", error))
         form.narrow-form method="post"
             action={ "/ui/enable/" (if is_auth { "auth" } else { "secret" }) }
         {
@@ -117,12 +115,12 @@ async fn render_enable_form(
                         }
                     }
                 } @else {
-                    input.path #type name="type" required value=(params.get("type"));
+                    input.mono #type name="type" required value=(params.get("type"));
                 }
             }
             div.field {
                 label for="path" { "Path" }
-                input.path #path name="path" value=(params.get("path")) autocapitalize="none"
+                input.mono #path name="path" value=(params.get("path")) autocapitalize="none"
                     spellcheck="false" aria-describedby="path-hint";
                 p.hint #path-hint { "The mount path. Defaults to the name of the type." }
             }
@@ -132,7 +130,7 @@ async fn render_enable_form(
             }
             @if !is_auth { (render_engine_settings(user, params)) }
             div.actions {
-                button.button.main { "Enable" }
+                button.button.primary { "Enable" }
                 a.button href=(if is_auth { "/ui/access/methods" } else { "/ui/secrets/" }) {
                     "Cancel"
                 }
@@ -155,7 +153,7 @@ fn render_engine_settings(user: &ConsoleUser, params: &FormParams) -> Markup {
     html! {
         div.field {
             label for="max_lease_ttl" { "Maximum lease TTL" }
-            input.path.duration #max_lease_ttl name="max_lease_ttl"
+            input.mono.duration #max_lease_ttl name="max_lease_ttl"
                 value=(params.get("max_lease_ttl")) autocapitalize="none" spellcheck="false"
                 aria-describedby="ttl-hint";
             p.hint #ttl-hint {
@@ -164,7 +162,7 @@ fn render_engine_settings(user: &ConsoleUser, params: &FormParams) -> Markup {
             }
         }
         div.field {
-            label.tick {
+            label.checkbox {
                 input type="checkbox" name="seal_wrap" value="1" checked[params.has("seal_wrap")];
                 span {
                     "Seal wrap: also encrypt every value with the seal "

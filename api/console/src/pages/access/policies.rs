@@ -54,18 +54,17 @@ pub(crate) async fn list_policies(
                 " already exists. Choose another name, or edit the existing policy."
             }))
         }
-        div.split {
+        div.columns {
             div {
                 h1 { "Policies" }
-                table.after {
-                    caption.unseen { "Policies" }
-                    thead { tr { th scope="col" { "Name" } } }
+                table.gap-above {
+                    (page::table_head("Policies", &["Name"]))
                     tbody {
                         @for name in &names {
                             tr {
-                                td.path {
+                                td.mono {
                                     @if name == "root" {
-                                        "root " span.soft { "grants all capabilities" }
+                                        "root " span.muted { "grants all capabilities" }
                                     } @else {
                                         a href=(policy_url(name)) { (name) }
                                     }
@@ -80,9 +79,9 @@ pub(crate) async fn list_policies(
                     h2 { "New policy" }
                     form action="/ui/access/policies" {
                         label for="name" { "Name" }
-                        input.path #name name="name" required autocapitalize="none"
+                        input.mono #name name="name" required autocapitalize="none"
                             spellcheck="false";
-                        div.actions.after { button.button { "Create policy" } }
+                        div.actions.gap-above { button.button { "Create policy" } }
                     }
                 }
             }
@@ -178,10 +177,10 @@ async fn render_policy_page(
 
     let content = html! {
         (super::render_access_tabs(user, "Policies"))
-        div.head {
+        div.page-header {
             div {
-                h1.path { (name) }
-                p.soft {
+                h1.mono { (name) }
+                p.muted {
                     @if is_new {
                         "This policy has not been saved yet."
                     } @else {
@@ -190,18 +189,18 @@ async fn render_policy_page(
                 }
             }
         }
-        form.split.even method="post" action=(policy_url(name)) {
+        form.columns.equal method="post" action=(policy_url(name)) {
             @if is_new { input type="hidden" name="new"; }
             section {
                 h2 { "Test the policy" }
-                p.soft {
+                p.muted {
                     "Shows the capabilities of a token that has only this policy, using the text \
                      in the editor."
                 }
                 div.field.inline {
                     div {
                         label for="path" { "Path" }
-                        input.path #path name="path" value=(path) placeholder="secret/data/app"
+                        input.mono #path name="path" value=(path) placeholder="secret/data/app"
                             autocapitalize="none" spellcheck="false";
                     }
                     button.button name="do" value="try" { "Test" }
@@ -213,9 +212,9 @@ async fn render_policy_page(
                 (render_editor(text, line, has_error))
                 @if let Some(notice) = notice { div #checked { (notice) } }
                 (draft.baseline_inputs)
-                div.actions.after {
+                div.actions.gap-above {
                     @if capabilities.allows_write(&policy_path) {
-                        button.button.main name="do" value="save" { "Save policy" }
+                        button.button.primary name="do" value="save" { "Save policy" }
                     }
                     @if user.common_capabilities.allows_write(EXPLAIN_PATH) {
                         button.button name="do" value="check" { "Validate" }
@@ -239,7 +238,8 @@ fn render_editor(text: &str, line: Option<usize>, has_error: bool) -> Markup {
         div.editor {
             pre aria-hidden="true" {
                 @for number in 1..=lines {
-                    @if Some(number) == line { mark.act[has_error] { (number) } } @else { (number) }
+                    @if Some(number) == line { mark.error[has_error] { (number) } }
+                    @else { (number) }
                     "\n"
                 }
             }
@@ -377,10 +377,10 @@ fn error_line_number(message: &str) -> Option<usize> {
 fn render_delete_confirmation(user: &ConsoleUser, name: &str) -> PageResult {
     let content = html! {
         div.card.narrow {
-            h1 { "Delete the policy " span.path { (name) } "?" }
+            h1 { "Delete the policy " span.mono { (name) } "?" }
             p { "Tokens that have this policy immediately lose the capabilities that it grants." }
             form method="post" action=(policy_url(name)) {
-                div.actions.after {
+                div.actions.gap-above {
                     button.button.danger name="do" value="delete" { "Delete policy" }
                     a.button href=(policy_url(name)) { "Cancel" }
                 }

@@ -30,10 +30,8 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
                 "Requests are not recorded, so you cannot trace who accessed a secret."
             }))
         }
-        @if let Some(reason) = error {
-            (page::alert(Severity::Error, &html! { b { "Not enabled. " } (reason) }))
-        }
-        div.split {
+        (page::error_alert("Not enabled.", error))
+        div.columns {
             div {
                 h1 { "Audit devices" }
                 p {
@@ -41,27 +39,27 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
                      is executed, and its response before that is sent."
                 }
                 @if !devices.is_empty() {
-                    table.after {
-                        caption.unseen { "Audit devices" }
+                    table.gap-above {
+                        caption.sr-only { "Audit devices" }
                         thead {
                             tr {
                                 th scope="col" { "Device" }
                                 th scope="col" { "Type" }
                                 th scope="col" { "Destination" }
-                                th scope="col" { span.unseen { "Action" } }
+                                th scope="col" { span.sr-only { "Action" } }
                             }
                         }
                         tbody {
                             @for (path, device) in &devices {
                                 tr {
-                                    td.path { (path) }
+                                    td.mono { (path) }
                                     td { (device.r#type) }
-                                    td.path { (destination(device).unwrap_or_default()) }
-                                    td.num {
+                                    td.mono { (destination(device).unwrap_or_default()) }
+                                    td.numeric {
                                         @if user.common_capabilities.allows("delete", "sys/audit/") {
                                             form method="post" action="/ui/cluster/audit" {
                                                 button.button.danger name="disable" value=(path) {
-                                                    "Disable" span.unseen { " " (path) }
+                                                    "Disable" span.sr-only { " " (path) }
                                                 }
                                             }
                                         }
@@ -78,7 +76,7 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
                     form method="post" action="/ui/cluster/audit" {
                         div.field {
                             label for="file" { "File path" }
-                            input.path #file name="file" required
+                            input.mono #file name="file" required
                                 value=(params.get_non_empty("file")
                                     .unwrap_or("/var/log/strongroom/audit.log"))
                                 autocapitalize="none" spellcheck="false"
@@ -89,7 +87,7 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
                             }
                         }
                         div.actions {
-                            button.button.main { "Enable" }
+                            button.button.primary { "Enable" }
                             a.button
                                 href=(endpoints::form::form_url("sys/", "audit/{path}", "post"))
                             {
@@ -137,7 +135,7 @@ pub(crate) async fn change_audit(user: ConsoleUser, FormBody(form): FormBody) ->
 fn render_disable_confirmation(user: &ConsoleUser, path: &str) -> PageResult {
     let content = html! {
         div.card.narrow {
-            h1 { "Disable " span.path { (path) } "?" }
+            h1 { "Disable " span.mono { (path) } "?" }
             p {
                 "The device stops recording requests. Its HMACs cannot be compared with those of a \
                  device that is enabled later, so compute any hashes that you need with \
@@ -145,7 +143,7 @@ fn render_disable_confirmation(user: &ConsoleUser, path: &str) -> PageResult {
             }
             form method="post" action="/ui/cluster/audit" {
                 input type="hidden" name="sure" value="1";
-                div.actions.after {
+                div.actions.gap-above {
                     button.button.danger name="disable" value=(path) { "Disable device" }
                     a.button href="/ui/cluster/audit" { "Cancel" }
                 }

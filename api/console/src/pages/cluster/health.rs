@@ -53,7 +53,7 @@ impl NodeHealthView {
     }
 
     pub(super) fn is_leader(&self) -> bool {
-        self.vitals.leads || self.autopilot_server.status == "leader"
+        self.vitals.is_leader || self.autopilot_server.status == "leader"
     }
 
     /// Also true if the autopilot state is not known.
@@ -240,10 +240,10 @@ impl ClusterHealthView {
     pub(super) fn render(&self, user: &ConsoleUser) -> Markup {
         let (_, heading) = self.summary();
         html! {
-            div.head {
+            div.page-header {
                 div {
                     h1 { (heading) }
-                    p.soft { (self.cluster_name) ", " (render_unix_ms(self.now_ms)) }
+                    p.muted { (self.cluster_name) ", " (render_unix_ms(self.now_ms)) }
                 }
             }
             (self.render_alerts())
@@ -254,7 +254,7 @@ impl ClusterHealthView {
                 }
             }
             (self.render_upgrade())
-            div.split.even { (self.render_hsm()) (self.render_encryption_at_rest(user)) }
+            div.columns.equal { (self.render_hsm()) (self.render_encryption_at_rest(user)) }
         }
     }
 
@@ -275,7 +275,7 @@ impl ClusterHealthView {
                         (damage)
                     }))
                 }
-                @for seal in &node.vitals.hsm.seals_away {
+                @for seal in &node.vitals.hsm.unavailable_seals {
                     (page::alert(Severity::Warning, &html! {
                         b { (name) " cannot reach the seal " (seal) "." }
                         " Values that it writes in the meantime can be decrypted only with the \
@@ -312,7 +312,7 @@ impl ClusterHealthView {
         let row = |title: &str, note: &str, cell: &dyn Fn(&NodeHealthView) -> Markup| {
             html! {
                 tr {
-                    th scope="row" { (title) @if !note.is_empty() { " " span.soft { (note) } } }
+                    th scope="row" { (title) @if !note.is_empty() { " " span.muted { (note) } } }
                     @for node in self.nodes.values() { td { (cell(node)) } }
                 }
             }
@@ -320,7 +320,7 @@ impl ClusterHealthView {
 
         html! {
             table.nodes {
-                caption.unseen { "Status of each node" }
+                caption.sr-only { "Status of each node" }
                 thead {
                     tr {
                         td {}
@@ -373,10 +373,10 @@ impl ClusterHealthView {
                         th scope="row" { "Actions" }
                         @for (name, _) in &self.nodes {
                             td {
-                                a.button.slim id={ "do-" (name) }
+                                a.button.compact id={ "do-" (name) }
                                     href={ "/ui/cluster/nodes/" (percent_encode_path(name)) }
                                 {
-                                    "Manage" span.unseen { " " (name) }
+                                    "Manage" span.sr-only { " " (name) }
                                 }
                             }
                         }
@@ -402,7 +402,7 @@ impl ClusterHealthView {
             @if is_in_progress {
                 section {
                     h2 { "Upgrade to " (target) }
-                    p.soft {
+                    p.muted {
                         @match status {
                             "await-new-voters" => {
                                 "Waiting until there are as many nodes of the new version as of \
@@ -416,7 +416,7 @@ impl ClusterHealthView {
                             _ => "Upgrade one node at a time, the leader last.",
                         }
                     }
-                    ol.steps.after {
+                    ol.steps.gap-above {
                         @for (name, node) in &self.nodes {
                             @let is_upgraded = node.upgrade_version() == target;
                             li class=[is_upgraded.then_some("done")] {
@@ -442,12 +442,12 @@ impl ClusterHealthView {
         html! {
             section #hsm {
                 h2 { "HSM" }
-                dl.facts {
+                dl.properties {
                     dt { "Seal" }
                     dd {
                         @match self.seal_type.as_str() {
                             "pkcs11" => "HSM (PKCS#11)",
-                            "static" => b.look { "No HSM: static key in the configuration" },
+                            "static" => b.warning { "No HSM: static key in the configuration" },
                             "shamir" => "No HSM: Shamir unseal keys",
                             "transit" => "Transit engine of another cluster",
                             "awskms" => "AWS KMS",
@@ -459,7 +459,7 @@ impl ClusterHealthView {
                     dt { "Calls" }
                     dd {
                         (text::format_number(calls)) " in the last minute"
-                        @if failed > 0 { ", " b.act { (text::format_number(failed)) " failed" } }
+                        @if failed > 0 { ", " b.error { (text::format_number(failed)) " failed" } }
                     }
                     @for (name, node) in responding_nodes {
                         dt { (name) }
@@ -469,7 +469,7 @@ impl ClusterHealthView {
                             } @else if node.vitals.unsealed && !self.would_stay_sealed(node) {
                                 (node.vitals.hsm.state)
                             } @else {
-                                b.look { (node.vitals.hsm.state) }
+                                b.warning { (node.vitals.hsm.state) }
                             }
                         }
                     }
@@ -487,10 +487,10 @@ impl ClusterHealthView {
             section #wrap {
                 h2 { "Encryption at rest" }
                 table {
-                    caption.unseen { "Encryption of each secrets engine" }
-                    thead {
-                        tr { th scope="col" { "Secrets engine" } th scope="col" { "Protection" } }
-                    }
+                    (page::table_head(
+                        "Encryption of each secrets engine",
+                        &["Secrets engine", "Protection"],
+                    ))
                     tbody {
                         tr {
                             td { "Keys and root tokens" }
@@ -498,14 +498,14 @@ impl ClusterHealthView {
                         }
                         @for mount in mounts {
                             tr {
-                                td.path { (mount.path) }
+                                td.mono { (mount.path) }
                                 td { (page_frame::render_protection_badge(user, mount)) }
                             }
                         }
                     }
                 }
                 @if let Some(key) = &self.key_status {
-                    p.soft.small.after {
+                    p.muted.small.gap-above {
                         "The barrier key of term " (key.term) " has encrypted "
                         (text::format_number(key.encryptions)) " values since "
                         (text::render_time(&key.install_time)) "."
@@ -521,7 +521,7 @@ fn number_or_unknown(value: Option<u64>) -> Markup {
         @if let Some(value) = value {
             (text::format_number(value))
         } @else {
-            span.soft { "unknown" }
+            span.muted { "unknown" }
         }
     }
 }
@@ -532,7 +532,7 @@ fn render_requests(node: &NodeHealthView) -> Markup {
     } = node.vitals;
     html! {
         (number_or_unknown(requests))
-        @if errors > 0 { " " span.look.small { (text::format_number(errors)) " failed" } }
+        @if errors > 0 { " " span.warning.small { (text::format_number(errors)) " failed" } }
         (render_trend_chart(node, "/requests", requests))
     }
 }
@@ -546,7 +546,7 @@ fn render_trend_chart(
     let name = node.vitals.name.as_deref().unwrap_or("–");
     html! {
         @if node.has_responded {
-            svg.line data-trend={ (name) (metric) } data-value=(value.unwrap_or_default())
+            svg.sparkline data-trend={ (name) (metric) } data-value=(value.unwrap_or_default())
                 viewBox="0 0 100 10" preserveAspectRatio="none" aria-hidden="true"
             {
                 polyline {}
@@ -558,9 +558,9 @@ fn render_trend_chart(
 fn render_auto_unseal(node: &NodeHealthView) -> Markup {
     html! {
         @match (node.has_responded, node.vitals.hsm.available) {
-            (false, _) => span.soft { "unknown" },
-            (true, true) => b.sound { "Yes" },
-            (true, false) => b.look { "No" },
+            (false, _) => span.muted { "unknown" },
+            (true, true) => b.success { "Yes" },
+            (true, false) => b.warning { "No" },
         }
     }
 }
@@ -573,16 +573,16 @@ fn render_lag(node: &NodeHealthView, highest_index: u64) -> Markup {
     let last_contact = &node.autopilot_server.last_contact;
     html! {
         @match entries {
-            _ if node.is_leader() => span.soft { "leader" },
-            None => span.soft { "unknown" },
+            _ if node.is_leader() => span.muted { "leader" },
+            None => span.muted { "unknown" },
             Some(entries) if entries > HIGH_LAG_ENTRIES => {
-                b.look { (text::format_number(entries)) " entries" }
+                b.warning { (text::format_number(entries)) " entries" }
             }
             Some(0..=5) => "Up to date",
             Some(entries) => { (text::format_number(entries)) " entries" },
         }
         @if !node.is_leader() && !last_contact.is_empty() {
-            " " span.soft { "last contact " (round_go_duration(last_contact)) " ago" }
+            " " span.muted { "last contact " (round_go_duration(last_contact)) " ago" }
         }
     }
 }
@@ -610,9 +610,9 @@ fn render_latency(node: &NodeHealthView, median_ms: Option<f64>, p99_ms: Option<
     };
     html! {
         @match (median_ms.map(format_latency), p99_ms.map(format_latency)) {
-            (Some(median), Some(p99)) => { (median) " " span.soft { (p99) } },
-            _ if !node.has_responded => span.soft { "unknown" },
-            _ => span.soft { "no recent data" },
+            (Some(median), Some(p99)) => { (median) " " span.muted { (p99) } },
+            _ if !node.has_responded => span.muted { "unknown" },
+            _ => span.muted { "no recent data" },
         }
     }
 }
@@ -621,16 +621,16 @@ fn render_disk_usage(node: &NodeHealthView) -> Markup {
     let free = node.vitals.disk.free_bytes;
     let size = node.vitals.disk.size_bytes;
     if size == 0 {
-        return html! { span.soft { "unknown" } };
+        return html! { span.muted { "unknown" } };
     }
     let used_percent = 100 - (free.saturating_mul(100) / size).min(100);
     let class = if 100 - used_percent < LOW_DISK_SPACE_PERCENT {
-        "gauge look"
+        "gauge warning"
     } else {
         "gauge"
     };
     html! {
-        (used_percent) " % " span.soft { "of " (size >> 30) " GiB" }
+        (used_percent) " % " span.muted { "of " (size >> 30) " GiB" }
         svg class=(class) viewBox="0 0 100 8" preserveAspectRatio="none" aria-hidden="true" {
             rect width=(used_percent) height="8" {}
         }
@@ -648,7 +648,7 @@ mod tests {
                 ..NodeHealthView::default()
             };
             node.vitals.unsealed = *serves;
-            node.vitals.leads = *leads;
+            node.vitals.is_leader = *leads;
             node.vitals.hsm.available = *hsm;
             ((*name).to_owned(), node)
         });
@@ -659,7 +659,7 @@ mod tests {
     }
 
     #[test]
-    fn the_heading_is_the_answer() {
+    fn the_heading_summarizes_the_health() {
         let a = ("a", true, true, true, true);
         let b = ("b", true, true, false, true);
         for (nodes, want) in [

@@ -92,7 +92,7 @@ pub(crate) async fn change_keys(user: ConsoleUser, FormBody(form): FormBody) -> 
                 (page::alert(Severity::Warning, &html! { (warning) }))
                 form method="post" action="/ui/cluster/keys" {
                     input type="hidden" name="sure" value="1";
-                    div.actions.after {
+                    div.actions.gap-above {
                         button.button.danger name="do" value=(path) { "Rotate" }
                         a.button href="/ui/cluster/keys" { "Cancel" }
                     }
@@ -149,13 +149,13 @@ async fn render_page(user: &ConsoleUser, notice: &Markup) -> PageResult {
             section {
                 h2 { "Key rotation" }
                 @for (path, label, description) in actions {
-                    form.choice method="post" action="/ui/cluster/keys" {
+                    form.action-row method="post" action="/ui/cluster/keys" {
                         p { (description) }
                         button.button name="do" value=(path) { (label) }
                     }
                 }
                 @if may_cancel {
-                    form.choice method="post" action="/ui/cluster/keys" {
+                    form.action-row method="post" action="/ui/cluster/keys" {
                         p {
                             "Abandons a new seal key that is not active yet. The active key stays \
                              in use."
@@ -180,7 +180,7 @@ pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, Earl
         .any(|key| key.state == "prepared");
 
     Ok(html! {
-        div.head {
+        div.page-header {
             div {
                 h1 { (status_heading(&rewrap_status)) }
                 @if !rewrap_status.fully_wrapped {
@@ -189,7 +189,7 @@ pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, Earl
             }
         }
         (page::warnings(&seals.body))
-        @if let Some(reason) = &rewrap_status.waits_for {
+        @if let Some(reason) = &rewrap_status.blocked_by {
             (page::alert(Severity::Warning, &html! {
                 b {
                     (if is_prepared { "The new key is not active yet. " } else { "Not finished. " })
@@ -209,12 +209,14 @@ pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, Earl
             }))
         }
         (render_seal_keys(&rewrap_status, &seals.parse_body()?))
-        div.split.even { (render_rewrap_status(&rewrap_status)) (render_barrier_keys(&rewrap_status)) }
+        div.columns.equal {
+            (render_rewrap_status(&rewrap_status)) (render_barrier_keys(&rewrap_status))
+        }
     })
 }
 
 fn status_heading(status: &RewrapStatus) -> &'static str {
-    let reason = status.waits_for.as_deref().unwrap_or_default();
+    let reason = status.blocked_by.as_deref().unwrap_or_default();
     if status.fully_wrapped {
         "All data is encrypted with the current keys."
     } else if status.is_running {
@@ -235,45 +237,45 @@ fn render_seal_keys(rewrap_status: &RewrapStatus, seals: &SealBackendStatus) -> 
         section #seal-keys {
             h2 { "Seal keys" }
             table {
-                caption.unseen { "Seal keys, newest first" }
+                caption.sr-only { "Seal keys, newest first" }
                 thead {
                     tr {
                         th scope="col" { "Version" }
                         th scope="col" { "Seal and label" }
                         th scope="col" { "State" }
-                        th.num scope="col" { "Values" }
+                        th.numeric scope="col" { "Values" }
                     }
                 }
                 tbody {
                     @for key in rewrap_status.seal_keys.iter().rev() {
                         tr {
                             td { (key.version) }
-                            td.path {
-                                (key.seal) " " span.soft { (key.label) }
+                            td.mono {
+                                (key.seal) " " span.muted { (key.label) }
                                 (render_may_destroy(key))
                             }
                             td {
                                 @match key.state.as_str() {
                                     _ if is_unavailable(&key.seal) => {
-                                        b.look { "Unavailable" }
+                                        b.warning { "Unavailable" }
                                     }
-                                    "active" => b.sound { "Active" },
-                                    "prepared" => b.look { "Prepared" },
+                                    "active" => b.success { "Active" },
+                                    "prepared" => b.warning { "Prepared" },
                                     _ => "Decrypt only",
                                 }
                             }
-                            td.num {
+                            td.numeric {
                                 @if let Some(values) = key.values {
                                     (text::format_number(values))
                                 } @else {
-                                    span.soft { "not counted" }
+                                    span.muted { "not counted" }
                                 }
                             }
                         }
                     }
                 }
             }
-            p.soft {
+            p.muted {
                 (page::inline_code(
                     "Snapshots that were saved manually are not checked: `snapshot inspect` lists \
                      the keys that one needs. `operator seal keys` also lists HMAC keys.",
@@ -287,11 +289,11 @@ fn render_seal_keys(rewrap_status: &RewrapStatus, seals: &SealBackendStatus) -> 
 fn render_may_destroy(key: &SealKeyStatus) -> Markup {
     html! {
         @if key.may_destroy {
-            div { b.sound { "May be destroyed" } }
+            div { b.success { "May be destroyed" } }
         } @else if key.state != "active" {
-            div { b.look { "Must be kept" } }
+            div { b.warning { "Must be kept" } }
             @for reason in &key.reasons {
-                div.soft { (page::inline_code(&reason.message)) }
+                div.muted { (page::inline_code(&reason.message)) }
             }
         }
     }
@@ -302,11 +304,11 @@ fn render_rewrap_status(rewrap_status: &RewrapStatus) -> Markup {
     html! {
         section #rewrap {
             h2 { "Rewrap" }
-            dl.facts {
+            dl.properties {
                 dt { "Status" }
                 dd {
                     @match (rewrap_status.is_running, &rewrap_status.ended) {
-                        (true, _) => b.look { "Running" },
+                        (true, _) => b.warning { "Running" },
                         (false, Some(_)) => "Finished",
                         (false, None) => "Not running",
                     }
@@ -320,13 +322,13 @@ fn render_rewrap_status(rewrap_status: &RewrapStatus) -> Markup {
                 dt { "Values scanned" } dd { (text::format_number(entries.processed)) }
                 dt { "Re-encrypted" } dd { (text::format_number(entries.succeeded)) }
                 @if entries.failed != 0 {
-                    dt { "Failed" } dd { b.act { (text::format_number(entries.failed)) } }
+                    dt { "Failed" } dd { b.error { (text::format_number(entries.failed)) } }
                 }
                 @for value in &rewrap_status.unreadable {
                     dt { "Unreadable" }
                     dd {
-                        span.path { (value.mount) (value.path) } " "
-                        span.soft { (value.error) }
+                        span.mono { (value.mount) (value.path) } " "
+                        span.muted { (value.error) }
                     }
                 }
             }
@@ -339,14 +341,10 @@ fn render_barrier_keys(rewrap_status: &RewrapStatus) -> Markup {
         section #barrier-keys {
             h2 { "Barrier keys" }
             table {
-                caption.unseen { "Barrier keys, newest first" }
-                thead {
-                    tr {
-                        th scope="col" { "Key term" }
-                        th scope="col" { "Installed" }
-                        th scope="col" { "State" }
-                    }
-                }
+                (page::table_head(
+                    "Barrier keys, newest first",
+                    &["Key term", "Installed", "State"],
+                ))
                 tbody {
                     @for key in rewrap_status.barrier_keys.iter().rev() {
                         tr {
@@ -354,7 +352,7 @@ fn render_barrier_keys(rewrap_status: &RewrapStatus) -> Markup {
                             td { (text::render_time(&key.install_time)) }
                             td {
                                 @if key.active {
-                                    b.sound { "Active" }
+                                    b.success { "Active" }
                                 } @else {
                                     "Decrypt only"
                                 }
@@ -375,7 +373,7 @@ mod tests {
     fn a_node_that_is_down_is_not_reported_as_a_rotation() {
         let heading = |reason: &str| {
             status_heading(&RewrapStatus {
-                waits_for: Some(reason.to_owned()),
+                blocked_by: Some(reason.to_owned()),
                 ..RewrapStatus::default()
             })
         };

@@ -47,7 +47,7 @@ pub(crate) async fn list_leases(user: ConsoleUser, QueryParams(query): QueryPara
     let content = html! {
         (super::render_cluster_tabs(&user, "Leases"))
         (render_irrevocable_leases(&irrevocable.parse_data()?))
-        div.head {
+        div.page-header {
             @if prefix.is_empty() {
                 h1 { "Leases" }
             } @else {
@@ -58,12 +58,11 @@ pub(crate) async fn list_leases(user: ConsoleUser, QueryParams(query): QueryPara
             p { "No leases." }
         } @else {
             table {
-                caption.unseen { "Leases" }
-                thead { tr { th scope="col" { "Lease or prefix" } } }
+                (page::table_head("Leases", &["Lease or prefix"]))
                 tbody {
                     @for name in names.iter().take(MAX_ROWS) {
                         tr {
-                            td.path { a href=(leases_url(&format!("{prefix}{name}"))) { (name) } }
+                            td.mono { a href=(leases_url(&format!("{prefix}{name}"))) { (name) } }
                         }
                     }
                 }
@@ -72,7 +71,7 @@ pub(crate) async fn list_leases(user: ConsoleUser, QueryParams(query): QueryPara
                 p.hint { (names.len() - MAX_ROWS) " more are not shown." }
             }
             @if !prefix.is_empty() && may_revoke {
-                form.after method="post" action="/ui/cluster/leases" {
+                form.gap-above method="post" action="/ui/cluster/leases" {
                     button.button.danger name="ask" value=(prefix) { "Revoke all" }
                 }
             }
@@ -93,7 +92,7 @@ fn render_irrevocable_leases(irrevocable: &IrrevocableLeases) -> Markup {
                 "The credentials may still be valid. The server keeps retrying the revocation."
                 @for lease in irrevocable.leases.iter().take(10) {
                     br;
-                    span.path { (lease.lease_id) } ": " (lease.error)
+                    span.mono { (lease.lease_id) } ": " (lease.error)
                 }
             }))
         }
@@ -108,8 +107,8 @@ async fn show_lease(user: &ConsoleUser, id: &str) -> PageResult {
     let capabilities = user.capabilities_at(&["sys/leases/revoke"]).await;
     let content = html! {
         (super::render_cluster_tabs(user, "Leases"))
-        div.head { (page::breadcrumb(&ancestor_links(id), last_segment(id))) }
-        dl.facts {
+        div.page-header { (page::breadcrumb(&ancestor_links(id), last_segment(id))) }
+        dl.properties {
             dt { "Issued" } dd { (text::render_time(&lease.issue_time)) }
             dt { "Expires" }
             dd {
@@ -122,7 +121,7 @@ async fn show_lease(user: &ConsoleUser, id: &str) -> PageResult {
             dt { "Renewable" }
             dd { @if lease.renewable { "Yes" } @else { "No" } }
         }
-        form.after method="post" action="/ui/cluster/leases" {
+        form.gap-above method="post" action="/ui/cluster/leases" {
             @if capabilities.allows_write("sys/leases/revoke") {
                 button.button.danger name="ask" value=(id) { "Revoke lease" }
             }
@@ -140,14 +139,14 @@ pub(crate) async fn revoke_leases(user: ConsoleUser, FormBody(form): FormBody) -
                 h1 {
                     "Revoke "
                     @if is_prefix { "all leases under " }
-                    span.path { (lease_or_prefix) } "?"
+                    span.mono { (lease_or_prefix) } "?"
                 }
                 p {
                     "The leased credentials or tokens stop working immediately. This cannot be \
                      undone."
                 }
                 form method="post" action="/ui/cluster/leases" {
-                    div.actions.after {
+                    div.actions.gap-above {
                         button.button.danger name="end" value=(lease_or_prefix) { "Revoke" }
                         a.button href=(leases_url(lease_or_prefix)) { "Cancel" }
                     }

@@ -82,7 +82,7 @@ async fn next_event(user: ConsoleUser, region: LiveRegion) -> Option<(String, Co
 
     let region = match region {
         LiveRegion::Keys => keys::render_key_status(&user).await.ok()?,
-        LiveRegion::Replication => replication::state(&user).await.ok()?,
+        LiveRegion::Replication => replication::render_live_region(&user).await.ok()?,
         LiveRegion::Health => ClusterHealthView::load(&user).await.ok()?.render(&user),
     };
     let lines: String = region

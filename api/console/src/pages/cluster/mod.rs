@@ -48,7 +48,7 @@ const TABS: [(&str, &str, &[&str]); 9] = [
     ("Leases",       "/ui/cluster/leases",    &["sys/leases/lookup/"]),
     ("Quotas",       "/ui/cluster/quotas",    &["sys/quotas/rate-limit/"]),
     ("Upgrade",      "/ui/cluster/upgrade",   &[upgrade::PATH]),
-    (replication::TITLE, replication::ADDRESS, &DISASTER_RECOVERY_PATHS),
+    (replication::TITLE, replication::PRIMARY_PAGE_URL, &DISASTER_RECOVERY_PATHS),
 ];
 
 fn visible_tabs(user: &ConsoleUser) -> impl Iterator<Item = (&'static str, &'static str)> {

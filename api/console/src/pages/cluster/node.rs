@@ -86,15 +86,13 @@ async fn render_page(user: &ConsoleUser, name: &str, error: Option<&str>) -> Pag
     let restart_check = user.get(&format!("sys/nodes/{name}/restart-check")).await;
     let content = html! {
         (super::render_cluster_tabs(user, "Health"))
-        div.head {
+        div.page-header {
             div {
                 (page::breadcrumb(&[("Nodes".to_owned(), "/ui/cluster".to_owned())], name))
-                p.soft { (node.role_label()) }
+                p.muted { (node.role_label()) }
             }
         }
-        @if let Some(reason) = error {
-            (page::alert(Severity::Error, &html! { b { "Request failed. " } (reason) }))
-        }
+        (page::error_alert("Request failed.", error))
         @match restart_check.status {
             200 => {
                 (page::alert(Severity::Success, &html! {
@@ -121,11 +119,11 @@ async fn render_page(user: &ConsoleUser, name: &str, error: Option<&str>) -> Pag
 fn render_action_form(name: &str, action: NodeAction) -> Markup {
     let is_removal = action.name == REMOVE.name;
     html! {
-        form.choice method="post" action={ "/ui/cluster/nodes/" (percent_encode_path(name)) } {
+        form.action-row method="post" action={ "/ui/cluster/nodes/" (percent_encode_path(name)) } {
             p {
                 (action.description)
                 @if is_removal {
-                    label.tick.after {
+                    label.checkbox.gap-above {
                         input type="checkbox" name="sure" required;
                         span { "Yes, remove " (name) " permanently." }
                     }

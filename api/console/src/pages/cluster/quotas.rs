@@ -6,7 +6,7 @@ use maud::html;
 use crate::{
     client::{api::ApiResponse, responses::cluster::Quota},
     layout::{
-        page::NavigationArea,
+        page::{self, NavigationArea},
         text::{format_number, format_rounded_duration},
     },
     pages::endpoints,
@@ -53,34 +53,27 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
         .await;
     let content = html! {
         (super::render_cluster_tabs(&user, "Quotas"))
-        div.head { h1 { "Quotas" } }
-        div.split.even {
+        div.page-header { h1 { "Quotas" } }
+        div.columns.equal {
             @for (quota_type, title, empty_message, names, quotas) in &tables {
                 section {
                     h2 { (title) }
                     @if names.is_empty() {
-                        p.after { (empty_message) }
+                        p.gap-above { (empty_message) }
                     } @else {
-                        table.after {
-                            caption.unseen { (title) }
-                            thead {
-                                tr {
-                                    th scope="col" { "Quota" }
-                                    th scope="col" { "Path" }
-                                    th scope="col" { "Limit" }
-                                }
-                            }
+                        table.gap-above {
+                            (page::table_head(title, &["Quota", "Path", "Limit"]))
                             tbody {
                                 @for (name, quota) in names.iter().zip(quotas) {
                                     tr {
-                                        td.path {
+                                        td.mono {
                                             a href=(endpoints::explorer_url(
                                                 &format!("sys/quotas/{quota_type}/{name}"),
                                             )) {
                                                 (name)
                                             }
                                         }
-                                        td.path {
+                                        td.mono {
                                             @let path = &quota.path;
                                             @if path.is_empty() { "all paths" } @else { (path) }
                                         }
@@ -91,7 +84,7 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
                         }
                     }
                     @if capabilities.allows_write(&format!("sys/quotas/{quota_type}/")) {
-                        p.after {
+                        p.gap-above {
                             a.button href=(endpoints::form::form_url(
                                 "sys/",
                                 &format!("quotas/{quota_type}/{{name}}"),

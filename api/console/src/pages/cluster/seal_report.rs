@@ -41,7 +41,7 @@ pub(crate) async fn show_seal_report(user: ConsoleUser) -> PageResult {
             (render_report(&pages))
         } @else {
             h1 { "The report is not complete." }
-            p.after {
+            p.gap-above {
                 (page::inline_code(
                     "The cluster has more values than this page can count in time. Run `strongroom \
                      operator seal report`.",
@@ -82,7 +82,7 @@ fn render_table(id: &str, title: &str, columns: &[&[&str]], rows: &Markup) -> Ma
                     thead {
                         tr {
                             @for name in columns.concat() {
-                                th.num[name == "Values"] scope="col" { (name) }
+                                th.numeric[name == "Values"] scope="col" { (name) }
                             }
                         }
                     }
@@ -104,7 +104,7 @@ fn render_report(pages: &[SealReportPage]) -> Markup {
     };
 
     html! {
-        div.head {
+        div.page-header {
             div {
                 h1 {
                     @if findings.is_empty() {
@@ -127,8 +127,8 @@ fn render_report(pages: &[SealReportPage]) -> Markup {
             (render_table("findings", "Findings", &[&["Subject", "Values", "Finding"]], &html! {
                 @for finding in findings {
                     tr {
-                        td.path { b.act { (finding.subject) } }
-                        td.num { (finding.values.map(text::format_number).unwrap_or_default()) }
+                        td.mono { b.error { (finding.subject) } }
+                        td.numeric { (finding.values.map(text::format_number).unwrap_or_default()) }
                         td { (page::inline_code(&finding.message)) }
                     }
                 }
@@ -181,24 +181,25 @@ fn render_report(pages: &[SealReportPage]) -> Markup {
 fn render_key_name(key: &ReportedKey) -> Markup {
     html! {
         div {
-            span.path { (key.label) }
-            div.soft { (key.seal) ", version " (key.version) }
+            span.mono { (key.label) }
+            div.muted { (key.seal) ", version " (key.version) }
         }
     }
 }
 
 /// The contents of a group of values, and the columns of [`PROTECTION_COLUMNS`].
 fn render_protection_cells(group: &ProtectionGroup) -> Markup {
-    let (layer, required) = (&group.layer, &group.required_layer);
+    let layer = &group.layer;
+    let required = &group.required_layer;
     html! {
         td { (group.contents) }
-        td.num { (text::format_number(group.values)) }
+        td.numeric { (text::format_number(group.values)) }
         td {
             @if group.ok {
                 (layer)
             } @else {
-                b.act { (layer) }
-                div.soft {
+                b.error { (layer) }
+                div.muted {
                     @if layer == required { "see the findings" } @else { "should be " (required) }
                 }
             }
@@ -217,12 +218,12 @@ fn render_mount_rows(mount: &MountReport) -> Markup {
     let groups = &mount.groups;
     let name = html! {
         th scope="row" rowspan=(groups.len().max(1)) {
-            span.path { (mount.path) } " " span.soft { (mount.r#type) }
-            @if let Some(state) = &mount.state { div { b.look { (state) } } }
+            span.mono { (mount.path) } " " span.muted { (mount.r#type) }
+            @if let Some(state) = &mount.state { div { b.warning { (state) } } }
         }
     };
     html! {
-        @if groups.is_empty() { tr { (name) td.soft colspan="5" { "no values" } } }
+        @if groups.is_empty() { tr { (name) td.muted colspan="5" { "no values" } } }
         @for (row, group) in groups.iter().enumerate() {
             tr { @if row == 0 { (name) } (render_protection_cells(group)) }
         }
@@ -241,12 +242,12 @@ fn render_key_row(key: &ReportedKey) -> Markup {
                         @match read_attribute(&key.attributes) {
                             Some(true) => "Yes",
                             Some(false) => "No",
-                            None => span.soft { "unknown" },
+                            None => span.muted { "unknown" },
                         }
                     }
                 }
             } @else {
-                td colspan="5" { b.look { "No HSM: the key is in the nodes’ memory" } }
+                td colspan="5" { b.warning { "No HSM: the key is in the nodes’ memory" } }
             }
         }
     }

@@ -10,7 +10,10 @@ use crate::{
         api::{ApiCall, ApiMethod, ApiResponse},
         responses::cluster::{SnapshotSchedule, SnapshotScheduleStatus},
     },
-    layout::{page::NavigationArea, text},
+    layout::{
+        page::{self, NavigationArea},
+        text,
+    },
     pages::endpoints,
     request::{page_result::PageResult, user::ConsoleUser},
 };
@@ -35,24 +38,19 @@ pub(crate) async fn show_snapshots(user: ConsoleUser) -> PageResult {
 
     let content = html! {
         (super::render_cluster_tabs(&user, "Snapshots"))
-        div.split {
+        div.columns {
             div {
                 h1 { "Snapshots" }
                 @if is_forbidden {
-                    p.after { "Your policies do not allow listing snapshot schedules." }
+                    p.gap-above { "Your policies do not allow listing snapshot schedules." }
                 } @else if names.is_empty() {
-                    p.after { "No automated snapshots are configured." }
+                    p.gap-above { "No automated snapshots are configured." }
                 } @else {
-                    table.after {
-                        caption.unseen { "Schedules" }
-                        thead {
-                            tr {
-                                th scope="col" { "Schedule" }
-                                th scope="col" { "Interval" }
-                                th scope="col" { "Last snapshot" }
-                                th scope="col" { "Status" }
-                            }
-                        }
+                    table.gap-above {
+                        (page::table_head(
+                            "Schedules",
+                            &["Schedule", "Interval", "Last snapshot", "Status"],
+                        ))
                         tbody {
                             @for (name, (config, status)) in names.iter().zip(&schedules) {
                                 (render_schedule_row(name, &config.parse_data()?, &status.parse_data()?))
@@ -61,7 +59,7 @@ pub(crate) async fn show_snapshots(user: ConsoleUser) -> PageResult {
                     }
                 }
                 @if user.common_capabilities.allows_write(&format!("{AUTO_SNAPSHOT_PATH}/config/")) {
-                    p.after {
+                    p.gap-above {
                         a.button href=(endpoints::form::form_url(
                             "sys/",
                             "storage/raft/snapshot-auto/config/{name}",
@@ -79,11 +77,11 @@ pub(crate) async fn show_snapshots(user: ConsoleUser) -> PageResult {
                      the seal key or the unseal keys, so back those up separately."
                 }
                 @if user.common_capabilities.allows("read", "sys/storage/raft/snapshot") {
-                    form.after method="post" action="/ui/cluster/snapshot" {
-                        button.button.main { "Download snapshot" }
+                    form.gap-above method="post" action="/ui/cluster/snapshot" {
+                        button.button.primary { "Download snapshot" }
                     }
                 }
-                p.hint.after {
+                p.hint.gap-above {
                     "To restore a snapshot, run "
                     code { "strongroom operator raft snapshot restore" } ". With "
                     code { "-verify-only" }
@@ -107,15 +105,15 @@ fn render_schedule_row(
 
     html! {
         tr {
-            td.path { a href=(url) { (name) } }
+            td.mono { a href=(url) { (name) } }
             td { (interval.unwrap_or_default()) }
             td { (text::render_time(&status.last_snapshot_end)) }
             td {
                 @if errors > 0 {
-                    b.act { (text::pluralize(errors, "failure", "failures")) " in a row" }
+                    b.error { (text::pluralize(errors, "failure", "failures")) " in a row" }
                     " " (status.last_snapshot_error)
                 } @else if status.last_snapshot_url.is_empty() {
-                    span.soft { "No snapshot yet" }
+                    span.muted { "No snapshot yet" }
                 } @else {
                     "Healthy"
                 }

@@ -22,38 +22,31 @@ pub(crate) async fn show_upgrade(user: ConsoleUser) -> PageResult {
         h1 { "Feature level " (status.active) }
         @if status.can_finalize {
             (page::alert(Severity::Warning, &html! {
-                "Every node supports level " (status.possible)
+                "Every node supports level " (status.highest_supported)
                 ". Save a snapshot, then run "
                 code { "strongroom operator upgrade finalize" }
                 ". After that, older versions cannot start or join."
             }))
         } @else if is_upgrading {
-            p.after {
+            p.gap-above {
                 "The upgrade can be finalized when every node responds and supports a higher \
                  level. Until then it can be rolled back."
             }
         } @else {
-            p.after { "There is no upgrade to finalize." }
+            p.gap-above { "There is no upgrade to finalize." }
         }
-        table.after {
-            caption.unseen { "Nodes" }
-            thead {
-                tr {
-                    th scope="col" { "Node" }
-                    th scope="col" { "Version" }
-                    th scope="col" { "Supported levels" }
-                }
-            }
+        table.gap-above {
+            (page::table_head("Nodes", &["Node", "Version", "Supported levels"]))
             tbody {
                 @for member in members {
                     tr {
-                        td.path { (member.node_id) }
+                        td.mono { (member.node_id) }
                         td { (member.version) }
                         td {
                             @if member.reachable {
                                 (member.min_level) " to " (member.max_level)
                             } @else {
-                                b.act { "Not responding" }
+                                b.error { "Not responding" }
                             }
                         }
                     }

@@ -293,7 +293,7 @@ fn render_form_header(
         false => (location.ancestor_links(), location.last_segment()),
     };
     html! {
-        div.head {
+        div.page-header {
             div {
                 (page::breadcrumb(&ancestors, heading))
                 p { (page::inline_code(operation.summary.trim_end_matches('.'))) "." }
@@ -309,7 +309,7 @@ fn render_override_checkboxes(rejection: Option<&FormRejection>, submitted: &For
         @for checkbox @ (name, text) in [OVERWRITE_CHECKBOX, UNKNOWN_POLICIES_CHECKBOX, CLEAR_SECRETS_CHECKBOX] {
             @if offered_override == Some(checkbox) || submitted.has(name) {
                 div.field {
-                    label.tick {
+                    label.checkbox {
                         input type="checkbox" name=(name) checked[submitted.has(name)];
                         span { (text) }
                     }
@@ -334,7 +334,7 @@ fn render_form_buttons(
     let class = if purpose == FormPurpose::Delete {
         "button danger"
     } else {
-        "button main"
+        "button primary"
     };
     let cancel_url = if needs_parameters {
         location.url()
@@ -343,7 +343,7 @@ fn render_form_buttons(
     };
 
     html! {
-        div.actions.after {
+        div.actions.gap-above {
             button class=(class) name="do" value=(action) { (purpose.button_label(path)) }
             a.button href=(cancel_url) { "Cancel" }
         }
@@ -717,9 +717,9 @@ impl ExplorerSubmission<'_> {
             false => location.url(),
         };
         let content = html! {
-            div.head {
+            div.page-header {
                 div {
-                    (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
+                    (location.breadcrumb())
                     @if unchanged_fields.is_empty() {
                         p {
                             "The request succeeded."
@@ -739,7 +739,7 @@ impl ExplorerSubmission<'_> {
                 }))
             }
             (response::render_response_for_path(user, response, target))
-            p.after { a href=(back_url) { "Back" } }
+            p.gap-above { a href=(back_url) { "Back" } }
         };
         location.render_page(user, &content)
     }

@@ -123,7 +123,7 @@ pub(super) fn render_parameter(
         div.field {
             label for=(id) { (field_label(name)) }
             @if choices.is_empty() {
-                input.path id=(id) name=(key) required value=(text) autocapitalize="none"
+                input.mono id=(id) name=(key) required value=(text) autocapitalize="none"
                     spellcheck="false" aria-describedby=(hint);
             } @else {
                 select id=(id) name=(key) required aria-describedby=(hint) {
@@ -223,7 +223,7 @@ pub(super) fn render_field(
                         }
                     }
                     ExplorerFieldKind::Secret => {
-                        textarea.covered id=(id) name=(name) rows="1" autocomplete="off"
+                        textarea.masked-input id=(id) name=(name) rows="1" autocomplete="off"
                             spellcheck="false" placeholder=" " aria-describedby=(hint)
                         {
                             "\n" (text)
@@ -232,7 +232,7 @@ pub(super) fn render_field(
                     ExplorerFieldKind::Text
                     | ExplorerFieldKind::Number
                     | ExplorerFieldKind::Duration => {
-                        input.path.duration[kind == ExplorerFieldKind::Duration] id=(id) name=(name)
+                        input.mono.duration[kind == ExplorerFieldKind::Duration] id=(id) name=(name)
                             value=(text) placeholder=[default.map(|_| &unset_label)]
                             list=[(!suggestions.is_empty()).then_some(&datalist_id)]
                             autocapitalize="none" autocomplete="off" spellcheck="false"
@@ -304,17 +304,17 @@ fn render_checkbox_list(field: &FieldSpec, suggestions: &[&str], text: &str) -> 
     html! {
         fieldset aria-describedby={ (id) "-hint" } {
             legend.label { (field_label(&field.name)) }
-            div.picks {
+            div.checkbox-grid {
                 @for item in suggestions {
-                    label.tick {
+                    label.checkbox {
                         input type="checkbox" name={ (CHECKBOX_PREFIX) (field.name) } value=(item)
                             checked[checked_items.contains(item)];
-                        span.path { (item) }
+                        span.mono { (item) }
                     }
                 }
             }
             @if field.choices.is_empty() || !others.is_empty() {
-                label.small.soft for=(id) { "Others, one per line" }
+                label.small.muted for=(id) { "Others, one per line" }
                 textarea id=(id) name={ (FIELD_PREFIX) (field.name) } rows=(others.len().max(1))
                     spellcheck="false"
                 {

@@ -145,7 +145,7 @@ impl ExplorerLocation {
     /// A page of the API explorer.
     fn render_page(&self, user: &ConsoleUser, content: &Markup) -> PageResult {
         let content =
-            html! { p.small.soft.section-name { a href="/ui/at/" { (TITLE) } } (content) };
+            html! { p.small.muted.section-name { a href="/ui/at/" { (TITLE) } } (content) };
         user.render_page(
             &format!("{} – {TITLE}", self.last_segment()),
             self.area(),
@@ -176,6 +176,10 @@ impl ExplorerLocation {
         ancestors
     }
 
+    fn breadcrumb(&self) -> Markup {
+        page::breadcrumb(&self.ancestor_links(), self.last_segment())
+    }
+
     fn last_segment(&self) -> &str {
         match self.relative_path.trim_end_matches('/').rsplit('/').next() {
             None | Some("") => self.mount.trim_end_matches('/'),
@@ -200,7 +204,7 @@ pub(crate) fn render_mount_actions(user: &ConsoleUser, mount: &str) -> Markup {
         @if user.common_capabilities.allows_write(api_prefix)
             && !matches!(mount, "sys/" | "identity/" | "auth/token/")
         {
-            div.actions.after {
+            div.actions.gap-above {
                 a.button href={ (url) "/tune?do=post" } { "Settings" }
                 @if user.common_capabilities.allows("delete", api_prefix) {
                     a.button.danger href={ (url) "?do=delete" } { "Disable" }
@@ -220,30 +224,30 @@ pub(crate) async fn list_mounts(user: ConsoleUser) -> PageResult {
     let methods = user.auth_methods.iter();
     let methods = methods.map(|mount| (format!("auth/{}", mount.path), mount));
     let content = html! {
-        div.head {
+        div.page-header {
             div {
                 h1 { (TITLE) }
-                p.soft {
+                p.muted {
                     "A form for every endpoint of each secrets engine and auth method. Requests \
                      use your token."
                 }
             }
         }
         table {
-            caption.unseen { "Mounts" }
+            caption.sr-only { "Mounts" }
             thead {
                 tr {
                     th scope="col" { "Path" }
                     th scope="col" { "Type" }
-                    th.wide scope="col" { "Description" }
+                    th.desktop-only scope="col" { "Description" }
                 }
             }
             tbody {
                 @for (path, mount) in engines.chain(methods) {
                     tr {
-                        td.path { a href=(explorer_url(&path)) { (path) } }
+                        td.mono { a href=(explorer_url(&path)) { (path) } }
                         td { (mount.mount_type) }
-                        td.wide { (mount.description) }
+                        td.desktop-only { (mount.description) }
                     }
                 }
             }
@@ -368,10 +372,10 @@ async fn show_overview(
     };
 
     let content = html! {
-        div.head {
+        div.page-header {
             div {
-                (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
-                p.soft { (page::inline_code(&spec.description)) }
+                (location.breadcrumb())
+                p.muted { (page::inline_code(&spec.description)) }
             }
             (render_mount_actions(user, &location.mount))
         }
@@ -396,8 +400,7 @@ fn render_endpoint_table(title: &str, rows: &Markup) -> Markup {
         section {
             h2 { (title) }
             table {
-                caption.unseen { (title) }
-                thead { tr { th scope="col" { "Path" } th scope="col" { "Description" } } }
+                (page::table_head(title, &["Path", "Description"]))
                 tbody { (rows) }
             }
         }
@@ -407,7 +410,7 @@ fn render_endpoint_table(title: &str, rows: &Markup) -> Markup {
 fn render_endpoint_row(url: &str, label: &str, summary: &str) -> Markup {
     html! {
         tr {
-            td.path { a href=(url) { (label) } }
+            td.mono { a href=(url) { (label) } }
             td { (page::inline_code(summary)) }
         }
     }
@@ -470,17 +473,19 @@ async fn show_listing(
     };
     let content = html! {
         @if is_namespaces { (access_tabs::render_access_tabs(user, "Namespaces")) }
-        div.head {
+        div.page-header {
             div {
-                (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
-                p.soft {
+                (location.breadcrumb())
+                p.muted {
                     (page::inline_code(
                         path.operation(ApiMethod::List).map_or("", |operation| &operation.summary),
                     ))
                 }
             }
             @if let Some(create_path) = create_path {
-                a.button.main href=(form::form_url(&location.mount, &create_path.pattern, "post")) {
+                a.button.primary
+                    href=(form::form_url(&location.mount, &create_path.pattern, "post"))
+                {
                     "New"
                 }
             }
@@ -490,22 +495,22 @@ async fn show_listing(
             p { "No entries." }
         } @else {
             table {
-                caption.unseen { "Entries" }
+                caption.sr-only { "Entries" }
                 thead {
                     tr {
                         th scope="col" { @if columns.is_empty() { "Name" } @else { "Key" } }
                         @for (index, column) in columns.iter().enumerate() {
-                            th.wide[index > 0] scope="col" { (input::field_label(column)) }
+                            th.desktop-only[index > 0] scope="col" { (input::field_label(column)) }
                         }
                     }
                 }
                 tbody {
                     @for name in names.iter().take(MAX_ROWS) {
                         tr {
-                            td.path { a href=(entry_url(name)) { (name) } }
+                            td.mono { a href=(entry_url(name)) { (name) } }
                             @for (index, column) in columns.iter().enumerate() {
                                 @let value = json_field(json_field(info, name), column);
-                                td.wide[index > 0] {
+                                td.desktop-only[index > 0] {
                                     @if !response::is_empty(value) {
                                         (response::render_value("", column, value))
                                     }
@@ -515,7 +520,7 @@ async fn show_listing(
                     }
                 }
             }
-            p.soft.small.after {
+            p.muted.small.gap-above {
                 (text::pluralize(names.len(), "entry", "entries"))
                 @if names.len() > MAX_ROWS { ", of which the first " (MAX_ROWS) " are shown" }
             }
@@ -617,25 +622,25 @@ async fn show_entry(
     let subpaths = filter_permitted(user, subpaths, full_path).await;
 
     let content = html! {
-        div.head {
+        div.page-header {
             div {
-                (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
-                p.soft {
+                (location.breadcrumb())
+                p.muted {
                     (page::inline_code(read_operation.map_or("", |operation| &operation.summary)))
                 }
             }
         }
         (render_success_notice(user))
-        div.actions.after {
+        div.actions.gap-above {
             @if read_operation.is_some() && response.is_none() {
                 form method="post" action=(location.url()) {
-                    button.button.main[!may_write] name="do" value="get" {
+                    button.button.primary[!may_write] name="do" value="get" {
                         (FormPurpose::Read.button_label(path))
                     }
                 }
             }
             @if may_write {
-                a.button.main href=(with_query(&explorer_url(&editor_path), &[("do", "post")])) {
+                a.button.primary href=(with_query(&explorer_url(&editor_path), &[("do", "post")])) {
                     (write_label)
                 }
             }
@@ -717,9 +722,9 @@ fn render_related_operations(
     html! {
         section {
             h2 { "Operations" }
-            dl.facts {
+            dl.properties {
                 @for (operation_path, operation) in operations {
-                    dt.path {
+                    dt.mono {
                         a href={
                             (explorer_url(operation_path))
                             @if operation.method == ApiMethod::Post { "?do=post" }

@@ -115,15 +115,15 @@ pub(super) fn render_response_for_path(
     html! {
         (page::warnings(&response.body))
         @for section in sections.iter().filter(|section| !section.is_empty()) {
-            dl.facts.after {
+            dl.properties.gap-above {
                 @for (name, value) in section {
                     dt { (field_label(name)) } dd { (render_value(path, name, value)) }
                 }
             }
         }
         @if !lease_id.is_empty() {
-            p.soft.after {
-                "Lease " span.path { (lease_id) } " expires in "
+            p.muted.gap-above {
+                "Lease " span.mono { (lease_id) } " expires in "
                 (text::format_rounded_duration(ttl)) "."
             }
         }
@@ -147,7 +147,7 @@ pub(super) fn render_value(path: &str, name: &str, value: &Value) -> Markup {
     let is_flat = |items: &[Value]| !items.iter().any(|item| item.is_object() || item.is_array());
     match (value, value.as_u64()) {
         (_, Some(seconds)) if has_suffix(&DURATION_SUFFIXES) => {
-            html! { span.path { (text::format_exact_duration(seconds)) } }
+            html! { span.mono { (text::format_exact_duration(seconds)) } }
         }
         // Anything before 2001 is not a time.
         (_, Some(seconds @ 1_000_000_000..)) if has_suffix(&TIME_SUFFIXES) => {
@@ -156,18 +156,18 @@ pub(super) fn render_value(path: &str, name: &str, value: &Value) -> Markup {
         (Value::Bool(flag), _) => html! { @if *flag { "Yes" } @else { "No" } },
         (Value::Array(items), _) if is_flat(items) => {
             let lines: Vec<_> = items.iter().map(text::format_value).collect();
-            html! { span.path.lines { (lines.join("\n")) } }
+            html! { span.mono.multiline { (lines.join("\n")) } }
         }
         (Value::String(text), _) if text::parse_unix_ms(text).is_some() => text::render_time(text),
         (Value::Null | Value::Number(_) | Value::String(_), _) => {
             html! {
-                span.path.lines data-copy[value.as_str().is_some_and(|text| text.len() > 16)] {
+                span.mono.multiline data-copy[value.as_str().is_some_and(|text| text.len() > 16)] {
                     (text::format_value(value))
                 }
             }
         }
         (Value::Array(_) | Value::Object(_), _) => {
-            html! { pre.path.lines { (text::format_value(value)) } }
+            html! { pre.mono.multiline { (text::format_value(value)) } }
         }
     }
 }

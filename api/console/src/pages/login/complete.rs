@@ -9,7 +9,7 @@ use crate::{
     client::{
         api::{ApiMethod, ApiResponse, ConsoleApi, json_strings},
         calls,
-        responses::{access::TokenLookup, envelope::Envelope},
+        responses::{access::TokenLookup, envelope::ResponseEnvelope},
         session::{ConsoleSession, SessionKind},
         session_lifecycle,
     },
@@ -92,7 +92,7 @@ pub(crate) async fn handle_login_response(
     params: &FormParams,
     response: &ApiResponse,
 ) -> Result<LoginStep, String> {
-    let Envelope { auth, .. } = response.parse_body()?;
+    let ResponseEnvelope { auth, .. } = response.parse_body()?;
     if let Some(requirement) = &auth.mfa_requirement
         && let Some(page) = mfa::render_mfa_prompt(api, requirement, params)
     {

@@ -32,23 +32,21 @@ pub(crate) async fn render_login_page(
         return setup::render_init_page(api, None).await;
     }
     let content = html! {
-        div.split.entry {
+        div.columns.login-page {
             div {
                 @if status.sealed {
                     h1 { "This node is sealed" }
                     (sealed::render_unseal_form(&status, error))
                 } @else {
                     h1 { "Log in" @if !cluster_name.is_empty() { " to " (cluster_name) } }
-                    @if let Some(reason) = error {
-                        (page::alert(Severity::Error, &html! { b { "Login failed. " } (reason) }))
-                    }
+                    (page::error_alert("Login failed.", error))
                     @if params.get("to").contains("max_age=") {
                         p {
                             "The application requires a recent login. An older token is not \
                              accepted."
                         }
                     }
-                    p.after {
+                    p.gap-above {
                         a href=(with_query("/ui/namespace", &[("to", params.get("to"))])) {
                             (namespace::label(api))
                         }
@@ -57,14 +55,14 @@ pub(crate) async fn render_login_page(
                         api,
                         render_login_methods(api, params).await,
                     ))
-                    p.after { a href="/ui/once" { "Unwrap a secret" } }
+                    p.gap-above { a href="/ui/once" { "Unwrap a secret" } }
                 }
             }
             section {
                 h2 { "This node" }
-                dl.facts {
+                dl.properties {
                     dt { "State" }
-                    dd { @if status.sealed { b.act { "Sealed" } } @else { "Unsealed" } }
+                    dd { @if status.sealed { b.error { "Sealed" } } @else { "Unsealed" } }
                     dt { "Version" } dd { (status.version) }
                 }
                 (page::warnings(&response.body))
@@ -253,9 +251,11 @@ async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Mark
     let return_url = params.get("to");
 
     html! {
-        div.after {
+        div.gap-above {
             @for method in &LOGIN_METHODS {
-                details.opens.way name="way" open[method.method_type == selected_type] {
+                details.collapsible.login-method name="way"
+                    open[method.method_type == selected_type]
+                {
                     summary { (method.title) }
                     form method="post" action="/ui/login" {
                         input type="hidden" name="way" value=(method.method_type);
@@ -276,12 +276,12 @@ async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Mark
                             details.field open[custom_path.is_some()] {
                                 summary.small { "Custom mount path" }
                                 label for={ (method.method_type) "-path" } { "Mount path" }
-                                input.path id={ (method.method_type) "-path" } name="path"
+                                input.mono id={ (method.method_type) "-path" } name="path"
                                     value=(custom_path.unwrap_or(path)) autocapitalize="none"
                                     spellcheck="false";
                             }
                         }
-                        div.actions { button.button.main { (method.button_label) } }
+                        div.actions { button.button.primary { (method.button_label) } }
                     }
                 }
             }

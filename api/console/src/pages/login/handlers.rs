@@ -18,7 +18,7 @@ use crate::{
         calls, replication,
         session::ConsoleSession,
     },
-    pages::cluster::replication::SECONDARY_ADDRESS,
+    pages::cluster::replication::SECONDARY_PAGE_URL,
     request::{
         form::FormBody,
         namespace::{namespaced_api, root_namespace_api},
@@ -64,7 +64,7 @@ pub(crate) async fn log_in(parts: Parts, FormBody(params): FormBody) -> PageResu
 /// Nobody can log in on a DR secondary, so the browser is sent to the replication status.
 async fn redirect_on_secondary(root_api: &dyn ConsoleApi) -> Result<(), EarlyResponse> {
     if replication::is_secondary(&replication::status(root_api).await) {
-        return Err(EarlyResponse::new(Redirect::to(SECONDARY_ADDRESS)));
+        return Err(EarlyResponse::new(Redirect::to(SECONDARY_PAGE_URL)));
     }
     Ok(())
 }

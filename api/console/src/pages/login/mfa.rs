@@ -27,7 +27,7 @@ pub(crate) fn render_mfa_prompt(
 
     let content = html! {
         div.narrow {
-            div.head {
+            div.page-header {
                 div {
                     h1 { "Multi-factor authentication" }
                     p { "Enter the current code from your authenticator app." }
@@ -49,7 +49,7 @@ pub(crate) fn render_mfa_prompt(
                     }
                 }
                 div.actions {
-                    button.button.main { "Log in" }
+                    button.button.primary { "Log in" }
                     a.button href="/ui/login" { "Cancel" }
                 }
             }

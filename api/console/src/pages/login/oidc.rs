@@ -119,8 +119,10 @@ pub(crate) async fn start_login(
 fn render_redirect_page(url: &str, refresh: HeaderValue, title: &str) -> Response {
     let content = html! {
         div.narrow {
-            div.head { div { h1 { (title) } p { "If you are not redirected, select Continue." } } }
-            a.button.main href=(url) { "Continue" }
+            div.page-header {
+                div { h1 { (title) } p { "If you are not redirected, select Continue." } }
+            }
+            a.button.primary href=(url) { "Continue" }
         }
     };
     (
@@ -165,7 +167,7 @@ async fn authorize(user: ConsoleUser, name: &str, query: &FormParams) -> PageRes
         let client_id = query.get("client_id");
         let content = html! {
             div.narrow {
-                div.head {
+                div.page-header {
                     div {
                         h1 { "Authorization failed" }
                         p { "The application’s request was rejected: " (reason) "." }

@@ -2,10 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::{
-    client::responses::seal::SealStatus,
-    layout::page::{self, Severity},
-};
+use crate::{client::responses::seal::SealStatus, layout::page};
 
 /// Whether the node with this seal status needs unseal keys from operators.
 pub(crate) fn is_manual_unseal(status: &SealStatus) -> bool {
@@ -17,7 +14,7 @@ pub(crate) fn render_unseal_form(status: &SealStatus, error: Option<&str>) -> Ma
     let is_migrating = status.migration;
     if !is_manual_unseal(status) && !is_migrating {
         return html! {
-            p.after {
+            p.gap-above {
                 "You cannot log in on a sealed node. If its HSM or other seal is unavailable, the \
                  node unseals automatically when that responds again. Other nodes may still be \
                  serving requests."
@@ -27,31 +24,29 @@ pub(crate) fn render_unseal_form(status: &SealStatus, error: Option<&str>) -> Ma
     let progress_count = status.progress;
     let threshold = status.t;
     html! {
-        p.after {
+        p.gap-above {
             "Unsealing requires " (threshold)
             " unseal keys. Each key holder can enter a key from their own browser. Use this node’s \
              address, not a load balancer’s."
         }
-        @if let Some(reason) = error {
-            (page::alert(Severity::Error, &html! { b { "Key rejected. " } (reason) }))
-        }
-        label.after for="given" { (progress_count) " of " (threshold) " keys entered" }
+        (page::error_alert("Key rejected.", error))
+        label.gap-above for="given" { (progress_count) " of " (threshold) " keys entered" }
         progress #given value=(progress_count) max=(threshold) {}
-        form.after method="post" action="/ui/unseal" {
+        form.gap-above method="post" action="/ui/unseal" {
             div.field {
                 label for="key" { "Unseal key" }
                 input #key name="key" type="password" required autocomplete="off";
             }
             @if is_migrating {
                 div.field {
-                    label.tick {
+                    label.checkbox {
                         input type="checkbox" name="migrate" required;
                         span { "Use this key to migrate the seal." }
                     }
                 }
             }
             div.actions {
-                button.button.main { "Submit key" }
+                button.button.primary { "Submit key" }
                 @if progress_count != 0 {
                     button.button name="reset" formnovalidate { "Reset progress" }
                 }

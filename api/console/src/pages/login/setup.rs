@@ -24,7 +24,7 @@ use crate::{
         api::{ApiMethod, ConsoleApi, json_field},
         calls,
         responses::{
-            envelope::Envelope,
+            envelope::ResponseEnvelope,
             seal::{InitialKeys, SealStatus},
         },
         session::{self, ConsoleSession, SessionKind},
@@ -93,7 +93,7 @@ pub(crate) async fn render_init_page(
     };
     let content = html! {
         div.narrow {
-            div.head {
+            div.page-header {
                 div {
                     h1 { "This node is not initialized" }
                     p {
@@ -106,7 +106,7 @@ pub(crate) async fn render_init_page(
             @if let Some((reason, _)) = error {
                 (page::alert(Severity::Error, &html! { b { "Initialization failed. " } (reason) }))
             }
-            form.after method="post" action="/ui/setup" {
+            form.gap-above method="post" action="/ui/setup" {
                 div.field {
                     label for="keepers" { "Holders of the " (name) }
                     textarea #keepers name="keepers" rows="5" required
@@ -130,7 +130,7 @@ pub(crate) async fn render_init_page(
                         value=(value_or_default("threshold", "3"));
                 }
                 div.actions {
-                    button.button.main name="do" value="init" { "Initialize the cluster" }
+                    button.button.primary name="do" value="init" { "Initialize the cluster" }
                 }
             }
         }
@@ -296,7 +296,7 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
 fn render_all_keys(shares: &[&str], root_token: &str) -> Markup {
     let content = html! {
         div.narrow {
-            div.head {
+            div.page-header {
                 div {
                     h1 { "Save these keys now" }
                     p {
@@ -406,7 +406,7 @@ impl SetupProgress {
 
         let content = html! {
             div.narrow {
-                div.head { div { h1 { (title) } p { (text) } } }
+                div.page-header { div { h1 { (title) } p { (text) } } }
                 ol.steps {
                     @for (index, (name, note, done)) in steps.iter().enumerate() {
                         li class=[done.then_some("done")]
@@ -437,22 +437,22 @@ impl SetupProgress {
                 " Only its holder should see the screen. If you lose this page before the last \
                  step, start again with an empty data directory: the cluster holds no secrets yet."
             }))
-            ol.shares.after {
+            ol.shares.gap-above {
                 @for (index, share) in self.shares.iter().enumerate() {
                     @if index == self.confirmed_shares {
                         li.card aria-current="step" {
                             h2 { "Share " (index + 1) ", for: " (name(index)) }
                             form method="post" action="/ui/setup" {
                                 input type="hidden" name="progress" value=(ciphertext);
-                                details.cover.after {
+                                details.secret-mask.gap-above {
                                     summary {
-                                        span.if-shut { "Show" }
+                                        span.if-closed { "Show" }
                                         span.if-open { "Hide" }
-                                        span.unseen { " share " (index + 1) }
+                                        span.sr-only { " share " (index + 1) }
                                     }
                                     code { (share.as_str()) }
                                 }
-                                p.hint.after {
+                                p.hint.gap-above {
                                     "Write it down or store it in your own password manager. Do \
                                      not put it in chat, email or a shared folder."
                                 }
@@ -461,20 +461,20 @@ impl SetupProgress {
                                         "Type the last " (CONFIRMATION_CHARS)
                                         " characters from your copy"
                                     }
-                                    input.path.short #end name="end" required
+                                    input.mono.short #end name="end" required
                                         minlength=(CONFIRMATION_CHARS)
                                         maxlength=(CONFIRMATION_CHARS) autocomplete="off"
                                         autocapitalize="none" spellcheck="false";
                                 }
                                 div.field {
-                                    label.tick {
+                                    label.checkbox {
                                         input type="checkbox" name="stored" required;
                                         " "
                                         span { "I stored this share where only I can access it." }
                                     }
                                 }
                                 div.actions {
-                                    button.button.main name="do" value="stored" {
+                                    button.button.primary name="do" value="stored" {
                                         "Confirm share " (index + 1) " and hide it permanently"
                                     }
                                 }
@@ -485,9 +485,9 @@ impl SetupProgress {
                             b { "Share " (index + 1) }
                             span { (name(index)) }
                             @if index < self.confirmed_shares {
-                                span.sound { "Stored" }
+                                span.success { "Stored" }
                             } @else {
-                                span.soft { "Pending" }
+                                span.muted { "Pending" }
                             }
                         }
                     }
@@ -499,7 +499,7 @@ impl SetupProgress {
 
 fn render_administrator_form(progress: &str) -> Markup {
     html! {
-        form.after method="post" action="/ui/setup" {
+        form.gap-above method="post" action="/ui/setup" {
             input type="hidden" name="progress" value=(progress);
             div.field {
                 label for="name" { "Username" }
@@ -513,7 +513,7 @@ fn render_administrator_form(progress: &str) -> Markup {
                 p.hint #password-hint { "At least 12 characters." }
             }
             div.actions {
-                button.button.main name="do" value="admin" { "Create administrator and log in" }
+                button.button.primary name="do" value="admin" { "Create administrator and log in" }
             }
         }
     }
@@ -570,7 +570,7 @@ async fn create_administrator(
     )
     .await;
     // An unreadable response counts as a failed login, so that the page keeps the setup's progress.
-    let Envelope { auth, .. } = response.parse_body().unwrap_or_default();
+    let ResponseEnvelope { auth, .. } = response.parse_body().unwrap_or_default();
     let admin_token = auth.client_token;
     let expires_at_ms = api.now_ms() + ADMINISTRATOR_SESSION_MS;
     let session = match ConsoleSession::new(admin_token, SessionKind::DedicatedToken, expires_at_ms)
@@ -611,7 +611,7 @@ mod tests {
     use crate::testing::MockConsoleApi;
 
     #[test]
-    fn what_is_carried_along_cannot_be_read() {
+    fn the_setup_progress_is_encrypted() {
         let api = MockConsoleApi::default();
         let progress = SetupProgress {
             key_holders: vec!["Ada".to_owned()],

@@ -80,16 +80,16 @@ pub(super) async fn show_folder(
 
     let may_create = capabilities.allows("create", &data_path);
     let content = html! {
-        div.head {
-            (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
-            @if may_create { a.button.main href={ (location.url()) "?new" } { "New secret" } }
+        div.page-header {
+            (location.breadcrumb())
+            @if may_create { a.button.primary href={ (location.url()) "?new" } { "New secret" } }
         }
-        div.split {
+        div.columns {
             div {
                 form.inline role="search" action=(location.url()) {
                     div {
                         label for="find" { "Search names in this folder and its subfolders" }
-                        input.path #find name="find" type="search"
+                        input.mono #find name="find" type="search"
                             value=(search_term.unwrap_or_default()) autocapitalize="none"
                             spellcheck="false";
                     }
@@ -115,19 +115,19 @@ fn render_sidebar(
         div {
             section {
                 h2 { "Your capabilities" }
-                dl.facts {
+                dl.properties {
                     dt { "List" } dd { (yes_or_no(capabilities.allows("list", metadata_path))) }
                     dt { "Read" } dd { (yes_or_no(capabilities.allows("read", data_path))) }
                     dt { "Create" } dd { (yes_or_no(capabilities.allows("create", data_path))) }
                     dt { "Update" } dd { (yes_or_no(capabilities.allows("update", data_path))) }
                     dt { "Delete" } dd { (yes_or_no(capabilities.allows("delete", data_path))) }
                 }
-                p.hint.after { "Your capabilities on individual secrets may differ." }
-                p.after { a href={ (location.url()) "?recover" } { "Recover a secret" } }
+                p.hint.gap-above { "Your capabilities on individual secrets may differ." }
+                p.gap-above { a href={ (location.url()) "?recover" } { "Recover a secret" } }
             }
             section {
                 h2 { "Secrets engine" }
-                dl.facts {
+                dl.properties {
                     dt { "Protection" }
                     dd { (page_frame::render_protection_badge(user, location.mount)) }
                     dt { "Versioned" }
@@ -169,14 +169,14 @@ fn render_listing(
 
     Ok(html! {
         table {
-            caption.unseen { "Folders and secrets in " (location.full_path()) }
+            caption.sr-only { "Folders and secrets in " (location.full_path()) }
             thead {
                 tr {
                     th scope="col" { "Name" }
                     @if is_detailed {
-                        th.wide scope="col" { "Owner" }
-                        th.num scope="col" { "Version" }
-                        th.num scope="col" { "Updated" }
+                        th.desktop-only scope="col" { "Owner" }
+                        th.numeric scope="col" { "Version" }
+                        th.numeric scope="col" { "Updated" }
                     }
                 }
             }
@@ -187,7 +187,7 @@ fn render_listing(
                 }
             }
         }
-        p.soft.small.after {
+        p.muted.small.gap-above {
             (summary)
             @if folders.len() + secrets.len() > MAX_ROWS {
                 ". The first " (MAX_ROWS) " are shown. Use the search to find the others."
@@ -199,11 +199,13 @@ fn render_listing(
 fn render_row(location: &SecretLocation<'_>, name: &str, key_info: Option<&KvListEntry>) -> Markup {
     html! {
         tr {
-            td.path { a href=(location.child(name).url()) { (name) } }
+            td.mono { a href=(location.child(name).url()) { (name) } }
             @if let Some(key_info) = key_info {
-                td.wide { @if let Some(owner) = key_info.custom_metadata.get("owner") { (owner) } }
-                td.num { @if let Some(version) = key_info.current_version { (version) } }
-                td.num { (text::render_time(&key_info.updated_time)) }
+                td.desktop-only {
+                    @if let Some(owner) = key_info.custom_metadata.get("owner") { (owner) }
+                }
+                td.numeric { @if let Some(version) = key_info.current_version { (version) } }
+                td.numeric { (text::render_time(&key_info.updated_time)) }
             }
         }
     }
@@ -213,10 +215,10 @@ fn render_row(location: &SecretLocation<'_>, name: &str, key_info: Option<&KvLis
 fn render_open_by_name_form(location: &SecretLocation<'_>) -> Markup {
     html! {
         p { "Your policies do not allow listing this folder. You can open a secret by name." }
-        form.inline.after action=(location.url()) {
+        form.inline.gap-above action=(location.url()) {
             div {
                 label for="open" { "Secret name, or folder name ending in “/”" }
-                input.path #open name="open" required autocapitalize="none" spellcheck="false";
+                input.mono #open name="open" required autocapitalize="none" spellcheck="false";
             }
             button.button { "Open" }
         }
@@ -291,17 +293,16 @@ fn render_search_results(results: &SecretSearchResults, search_term: &str) -> Ma
         }
         @if !results.matches.is_empty() {
             table {
-                caption.unseen { "Search results" }
-                thead { tr { th scope="col" { "Name" } } }
+                (page::table_head("Search results", &["Name"]))
                 tbody {
                     @for (name, url) in &results.matches {
-                        tr { td.path { a href=(url) { (name) } } }
+                        tr { td.mono { a href=(url) { (name) } } }
                     }
                 }
             }
         }
         @if !results.is_complete {
-            p.after {
+            p.gap-above {
                 "The results may be incomplete because the search stopped early. Search from a \
                  subfolder."
             }

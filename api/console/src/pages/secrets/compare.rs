@@ -8,10 +8,7 @@ use serde_json::Value;
 
 use super::{location::SecretLocation, read};
 use crate::{
-    layout::{
-        page::{self, NavigationArea},
-        text::with_query,
-    },
+    layout::{page::NavigationArea, text::with_query},
     pages::wrapping::render_revealed_value,
     request::{page_result::PageResult, params::FormParams, user::ConsoleUser},
 };
@@ -43,14 +40,14 @@ pub(super) async fn compare_versions(
     let cell = |name: &str, value: Option<&Value>, version: u64| -> Markup {
         html! {
             @match value {
-                None => span.soft { "not set" },
+                None => span.muted { "not set" },
                 Some(value) if revealed_keys.contains(&name) => {
                     (render_revealed_value(&format!("{name} in version {version}"), value))
                 }
                 Some(_) => {
-                    div.cover {
-                        a.ask href=(reveal_url(name)) {
-                            "Show" span.unseen { " " (name) " in both versions" }
+                    div.secret-mask {
+                        a.reveal href=(reveal_url(name)) {
+                            "Show" span.sr-only { " " (name) " in both versions" }
                         }
                     }
                 }
@@ -59,10 +56,10 @@ pub(super) async fn compare_versions(
     };
 
     let content = html! {
-        div.head {
+        div.page-header {
             div {
-                (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
-                p.soft {
+                (location.breadcrumb())
+                p.muted {
                     "Version " (old) " compared with version " (new) ". "
                     a href=(location.url()) { "Back to the secret" }
                 }
@@ -70,7 +67,7 @@ pub(super) async fn compare_versions(
         }
         div.scroll tabindex="0" role="region" aria-label="Version comparison" {
             table.compare {
-                caption.unseen { "Values of both versions" }
+                caption.sr-only { "Values of both versions" }
                 thead {
                     tr {
                         th scope="col" { "Key" }
@@ -80,18 +77,19 @@ pub(super) async fn compare_versions(
                 }
                 tbody {
                     @for name in names {
-                        @let (old_value, new_value) = (before.get(name), after.get(name));
+                        @let old_value = before.get(name);
+                        @let new_value = after.get(name);
                         tr {
-                            th.path scope="row" {
+                            th.mono scope="row" {
                                 (name)
                                 span.small {
                                     @match (old_value, new_value) {
-                                        (None, _) => b.sound { "added" },
-                                        (_, None) => b.act { "removed" },
+                                        (None, _) => b.success { "added" },
+                                        (_, None) => b.error { "removed" },
                                         (old_value, new_value) if old_value == new_value => {
-                                            span.soft { "unchanged" }
+                                            span.muted { "unchanged" }
                                         }
-                                        _ => b.look { "changed" },
+                                        _ => b.warning { "changed" },
                                     }
                                 }
                             }

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     layout::{
-        page::{self, NavigationArea, Severity},
+        page::{self, NavigationArea},
         text::with_query,
     },
     request::{baseline, page_result::PageResult, params::FormParams, user::ConsoleUser},
@@ -86,7 +86,9 @@ pub(super) async fn show_create_form(
     let tab_url = |form| with_query(&location.url(), &[("new", form)]);
     let is_json = draft.json.is_some();
     let content = html! {
-        div.head { (page::breadcrumb(&ancestor_links_for_new_secret(location), "New secret")) }
+        div.page-header {
+            (page::breadcrumb(&ancestor_links_for_new_secret(location), "New secret"))
+        }
         (page::tabs(
             "Enter as",
             &[("Keys and values", &tab_url(""), !is_json), ("JSON", &tab_url("json"), is_json)],
@@ -95,7 +97,7 @@ pub(super) async fn show_create_form(
         form method="post" action=(location.url()) {
             div.field {
                 label for="secret" { "Name" }
-                input.path #secret name="secret" required value=(draft.name) autocapitalize="none"
+                input.mono #secret name="secret" required value=(draft.name) autocapitalize="none"
                     spellcheck="false" aria-describedby="secret-hint";
                 p.hint #secret-hint {
                     "In " (location.full_path())
@@ -111,10 +113,10 @@ pub(super) async fn show_create_form(
                     }
                 }
             } @else {
-                (render_entry_table(draft, true))
+                (render_entry_table(draft, "Value"))
             }
-            div.actions.after {
-                button.button.main name="do" value="create" { "Save" }
+            div.actions.gap-above {
+                button.button.primary name="do" value="create" { "Save" }
                 @if !is_json {
                     button.button name="do" value="more-new" formnovalidate { "Add a key" }
                 }
@@ -132,15 +134,11 @@ fn ancestor_links_for_new_secret(location: &SecretLocation<'_>) -> Vec<(String, 
 }
 
 pub(super) fn render_save_error(error: Option<&str>) -> Markup {
-    html! {
-        @if let Some(reason) = error {
-            (page::alert(Severity::Error, &html! { b { "Not saved. " } (reason) }))
-        }
-    }
+    page::error_alert("Not saved.", error)
 }
 
 /// Renders the table of keys. It always ends with an empty row for a new key.
-fn render_entry_table(draft: &SecretDraft, is_new: bool) -> Markup {
+fn render_entry_table(draft: &SecretDraft, value_heading: &str) -> Markup {
     let empty = (String::new(), String::new());
     let has_empty_row = draft
         .new_entries
@@ -151,13 +149,13 @@ fn render_entry_table(draft: &SecretDraft, is_new: bool) -> Markup {
         .iter()
         .chain((!has_empty_row).then_some(&empty));
     html! {
-        table.edit.after {
-            caption.unseen { "Keys and values" }
+        table.key-values.gap-above {
+            caption.sr-only { "Keys and values" }
             thead {
                 tr {
                     th scope="col" { "Key" }
-                    th scope="col" { @if is_new { "Value" } @else { "New value" } }
-                    th scope="col" { span.unseen { "Remove" } }
+                    th scope="col" { (value_heading) }
+                    th scope="col" { span.sr-only { "Remove" } }
                 }
             }
             tbody {
@@ -165,7 +163,7 @@ fn render_entry_table(draft: &SecretDraft, is_new: bool) -> Markup {
                     tr {
                         td {
                             input type="hidden" name="old" value=(name);
-                            span.path.fixed { (name) }
+                            span.mono.read-only { (name) }
                         }
                         td {
                             (render_masked_textarea(
@@ -176,9 +174,9 @@ fn render_entry_table(draft: &SecretDraft, is_new: bool) -> Markup {
                             ))
                         }
                         td {
-                            label.tick {
+                            label.checkbox {
                                 input type="checkbox" name="remove" value=(name) checked[*removed];
-                                " Remove" span.unseen { " " (name) }
+                                " Remove" span.sr-only { " " (name) }
                             }
                         }
                     }
@@ -186,7 +184,7 @@ fn render_entry_table(draft: &SecretDraft, is_new: bool) -> Markup {
                 @for (name, value) in new_entries {
                     tr {
                         td {
-                            input.path name="name" value=(name) aria-label="New key"
+                            input.mono name="name" value=(name) aria-label="New key"
                                 placeholder="key" autocapitalize="none" spellcheck="false";
                         }
                         td {
@@ -203,7 +201,7 @@ fn render_entry_table(draft: &SecretDraft, is_new: bool) -> Markup {
 fn render_masked_textarea(name: &str, value: &str, placeholder: &str, label: &str) -> Markup {
     // A browser drops a line break at the start of a textarea, so one is added.
     html! {
-        textarea.covered name=(name) rows="1" autocomplete="off" spellcheck="false"
+        textarea.masked-input name=(name) rows="1" autocomplete="off" spellcheck="false"
             placeholder=(placeholder) aria-label=(label)
         {
             "\n" (value)
@@ -282,14 +280,14 @@ pub(super) async fn show_fields_form(
     error: Option<&str>,
 ) -> PageResult {
     let content = html! {
-        (render_header(location, false))
+        (render_header(location, SecretEditor::Fields))
         (render_save_error(error))
         form method="post" action=(location.url()) {
             (render_cas_input(draft.cas))
             (hidden_inputs)
-            (render_entry_table(draft, false))
-            div.actions.after {
-                button.button.main name="do" value="fields" { (save_button_label(draft.cas)) }
+            (render_entry_table(draft, "New value"))
+            div.actions.gap-above {
+                button.button.primary name="do" value="fields" { (save_button_label(draft.cas)) }
                 button.button name="do" value="more" { "Add a key" }
                 a.button href=(location.url()) { "Cancel" }
             }
@@ -308,7 +306,7 @@ pub(super) async fn show_json_form(
     error: Option<&str>,
 ) -> PageResult {
     let content = html! {
-        (render_header(location, true))
+        (render_header(location, SecretEditor::Json))
         (render_save_error(error))
         form method="post" action=(location.url()) {
             (render_cas_input(cas))
@@ -322,8 +320,8 @@ pub(super) async fn show_json_form(
                 }
                 p.hint #json-hint { "This JSON object replaces all of the secret’s data." }
             }
-            div.actions.after {
-                button.button.main name="do" value="json" { (save_button_label(cas)) }
+            div.actions.gap-above {
+                button.button.primary name="do" value="json" { (save_button_label(cas)) }
                 a.button href=(location.url()) { "Cancel" }
             }
         }
@@ -332,10 +330,17 @@ pub(super) async fn show_json_form(
     user.render_page(&location.full_path(), NavigationArea::Secrets, &content)
 }
 
-fn render_header(location: &SecretLocation<'_>, is_json: bool) -> Markup {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SecretEditor {
+    Fields,
+    Json,
+}
+
+fn render_header(location: &SecretLocation<'_>, editor: SecretEditor) -> Markup {
+    let is_json = editor == SecretEditor::Json;
     let tab_url = |form| with_query(&location.url(), &[("edit", form)]);
     html! {
-        div.head { (page::breadcrumb(&location.ancestor_links(), location.last_segment())) }
+        div.page-header { (location.breadcrumb()) }
         (page::tabs(
             "Edit as",
             &[("Keys and values", &tab_url("fields"), !is_json), ("JSON", &tab_url("json"), is_json)],
@@ -355,7 +360,7 @@ fn save_button_label(cas: Option<u64>) -> String {
 
 fn render_cas_hint(cas: Option<u64>) -> Markup {
     html! {
-        p.hint.after {
+        p.hint.gap-above {
             @if cas.is_some() {
                 "Saving uses check-and-set: it is rejected if another version is written first."
             } @else {
@@ -373,7 +378,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_empty_stays() {
+    fn an_empty_input_keeps_the_stored_value() {
         let form = FormParams::parse(
             b"old=a&value=&old=b&value=new&old=c&value=x&remove=c&name=d&text=&name=&text=lost&cas=7",
         );

@@ -1,9 +1,13 @@
 //! Maps a URL below `/ui/secrets/` to a secret or folder and its API path.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
+use maud::Markup;
 
 use crate::{
-    layout::text::{percent_encode_path, with_query},
+    layout::{
+        page,
+        text::{percent_encode_path, with_query},
+    },
     request::user::{VisibleMount, is_kv_mount},
 };
 
@@ -35,21 +39,18 @@ impl<'u> SecretLocation<'u> {
     /// The API path of this location at `endpoint`, such as `data` or `metadata`. A mount without
     /// versions ignores `endpoint`.
     pub(super) fn api_path(&self, endpoint: &str) -> String {
-        let Self {
-            mount,
-            relative_path,
-            ..
-        } = self;
-        let slash = if self.is_folder && !relative_path.is_empty() {
-            "/"
+        let slash = self.trailing_slash();
+        if self.mount.is_versioned {
+            let mount = &self.mount.path;
+            format!("{mount}{endpoint}/{}{slash}", self.relative_path)
         } else {
-            ""
-        };
-        if mount.is_versioned {
-            format!("{}{endpoint}/{relative_path}{slash}", mount.path)
-        } else {
-            format!("{}{relative_path}{slash}", mount.path)
+            self.full_path() + slash
         }
+    }
+
+    fn trailing_slash(&self) -> &'static str {
+        let is_subfolder = self.is_folder && !self.relative_path.is_empty();
+        if is_subfolder { "/" } else { "" }
     }
 
     /// The location of `name` in this folder.
@@ -72,25 +73,17 @@ impl<'u> SecretLocation<'u> {
 
     /// The URL of this location's page.
     pub(super) fn url(&self) -> String {
-        let Self {
-            mount,
-            relative_path,
-            ..
-        } = self;
-        let slash = if self.is_folder && !relative_path.is_empty() {
-            "/"
-        } else {
-            ""
-        };
-        format!(
-            "/ui/secrets/{}{slash}",
-            percent_encode_path(&format!("{}{relative_path}", mount.path))
-        )
+        let path = percent_encode_path(&self.full_path());
+        format!("/ui/secrets/{path}{}", self.trailing_slash())
     }
 
     /// The path including the mount.
     pub(super) fn full_path(&self) -> String {
         format!("{}{}", self.mount.path, self.relative_path)
+    }
+
+    pub(super) fn breadcrumb(&self) -> Markup {
+        page::breadcrumb(&self.ancestor_links(), self.last_segment())
     }
 
     /// The last path segment, or the mount's name.

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use super::{edit, location::SecretLocation};
 use crate::{
     client::responses::engines::KvMetadata,
-    layout::page::{self, NavigationArea},
+    layout::page::NavigationArea,
     request::{
         baseline::{self, FieldEdit, FormBaseline, FormSaveError},
         page_result::PageResult,
@@ -223,9 +223,9 @@ fn render(
         (_, cas_required),
     ] = SETTINGS;
     let content = html! {
-        div.head {
+        div.page-header {
             div {
-                (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
+                (location.breadcrumb())
                 p {
                     "Custom metadata is visible to users who cannot read the secret’s values. Do \
                      not put secrets in it."
@@ -235,8 +235,8 @@ fn render(
         (edit::render_save_error(error))
         form method="post" action=(location.url()) {
             (hidden_inputs)
-            table.edit {
-                caption.unseen { "Custom metadata" }
+            table.key-values {
+                caption.sr-only { "Custom metadata" }
                 thead { tr { th scope="col" { "Metadata key" } th scope="col" { "Value" } td {} } }
                 tbody {
                     @for (name, value) in metadata.entries.iter().chain([&empty, &empty]) {
@@ -267,14 +267,14 @@ fn render(
                 }
             }
             div.field {
-                label.tick {
+                label.checkbox {
                     input type="checkbox" name="cas_required" value="1"
                         checked[metadata.cas_required];
                     span { (cas_required) }
                 }
             }
             div.actions {
-                button.button.main name="do" value="about" { "Save" }
+                button.button.primary name="do" value="about" { "Save" }
                 a.button href=(location.url()) { "Cancel" }
             }
         }

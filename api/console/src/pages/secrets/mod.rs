@@ -42,40 +42,40 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
         .filter(|mount| !matches!(mount.mount_type.as_str(), "system" | "identity"))
         .collect();
     let content = html! {
-        div.head {
+        div.page-header {
             div {
                 h1 { "Secrets" }
-                p.soft { "The secrets engines that your policies give you access to." }
+                p.muted { "The secrets engines that your policies give you access to." }
             }
             @if user.common_capabilities.allows_write("sys/mounts/") {
                 a.button href="/ui/enable/secret" { "Enable secrets engine" }
             }
         }
-        div.split {
+        div.columns {
             div {
                 @if kv_engines.is_empty() {
                     p { "You have no access to a KV engine. Ask an administrator for a policy." }
                 } @else {
                     table {
-                        caption.unseen { "KV engines" }
+                        caption.sr-only { "KV engines" }
                         thead {
                             tr {
                                 th scope="col" { "KV engine" }
-                                th.wide scope="col" { "Description" }
+                                th.desktop-only scope="col" { "Description" }
                                 th scope="col" { "Protection" }
                             }
                         }
                         tbody {
                             @for mount in &kv_engines {
                                 tr {
-                                    td.path {
+                                    td.mono {
                                         a href={
                                             "/ui/secrets/" (percent_encode_path(&mount.path))
                                         } {
                                             (mount.path)
                                         }
                                     }
-                                    td.wide { (mount.description) }
+                                    td.desktop-only { (mount.description) }
                                     td { (page_frame::render_protection_badge(&user, mount)) }
                                 }
                             }
@@ -86,18 +86,18 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
                     section {
                         h2 { "Other secrets engines" }
                         table {
-                            caption.unseen { "Other secrets engines" }
+                            caption.sr-only { "Other secrets engines" }
                             thead {
                                 tr {
                                     th scope="col" { "Engine" }
                                     th scope="col" { "Type" }
-                                    th.wide scope="col" { "Description" }
+                                    th.desktop-only scope="col" { "Description" }
                                 }
                             }
                             tbody {
                                 @for mount in &other_engines {
                                     tr {
-                                        td.path {
+                                        td.mono {
                                             a href=(tasks::mount_landing_url(
                                                 &mount.path,
                                                 &mount.mount_type,
@@ -106,7 +106,7 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
                                             }
                                         }
                                         td { (mount.mount_type) }
-                                        td.wide { (mount.description) }
+                                        td.desktop-only { (mount.description) }
                                     }
                                 }
                             }
@@ -119,9 +119,9 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
                     h2 { "Response wrapping" }
                     p { "Share a secret with a link that can be opened only once." }
                     @if user.common_capabilities.allows_write("sys/wrapping/wrap") {
-                        p.after { a href="/ui/wrap" { "Wrap a secret" } }
+                        p.gap-above { a href="/ui/wrap" { "Wrap a secret" } }
                     }
-                    p.after { a href="/ui/once" { "Unwrap a secret" } }
+                    p.gap-above { a href="/ui/once" { "Unwrap a secret" } }
                 }
                 section {
                     h2 { a href="/ui/at/" { "API explorer" } }
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_not_known_is_asked_to_log_in() {
+    async fn an_unauthenticated_user_is_sent_to_the_login() {
         // The API responds with 403 to every request.
         let (response, _, _) =
             send_as_browser(MockConsoleApi::default(), "GET", "/ui/secrets/secret/a", "").await;

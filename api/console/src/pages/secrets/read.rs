@@ -278,11 +278,11 @@ pub(super) async fn show_secret(
     }
 
     let content = html! {
-        div.head {
+        div.page-header {
             div {
-                (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
+                (location.breadcrumb())
                 @if let Some(version) = version {
-                    p.soft {
+                    p.muted {
                         "Version " (number)
                         @if number == history.current_version { " (current)" }
                         ". Created " (text::render_time(&version.created_time)) "."
@@ -291,7 +291,7 @@ pub(super) async fn show_secret(
             }
         }
         (render_notice(query))
-        div.split {
+        div.columns {
             div {
                 section {
                     h2 { "Values" }
@@ -351,9 +351,9 @@ fn render_values(
     let is_revealed =
         |name: &str| revealed_keys.contains(&SHOW_ALL_KEYS) || revealed_keys.contains(&name);
     let css_class = if user.has_hsm && location.mount.is_seal_wrapped {
-        "cover two-layers"
+        "secret-mask seal-wrapped"
     } else {
-        "cover"
+        "secret-mask"
     };
     let number = version.to_string();
 
@@ -372,27 +372,25 @@ fn render_values(
         @if names.is_empty() {
             p { "This version has no keys." }
         } @else {
-            p.soft {
+            p.muted {
                 "Showing or copying a masked value reads the secret. If an audit device is \
                  enabled, it records the read."
             }
         }
         dl.values {
             @for (index, name) in names.iter().enumerate() {
-                dt.path id={ "f" (index) } { (name) }
+                dt.mono id={ "f" (index) } { (name) }
                 dd data-name=(name) {
-                    @match values.filter(|_| is_revealed(name))
-                        .and_then(|values| values.get(name))
-                    {
-                        Some(value) => (render_revealed_value(name, value)),
-                        None => {
+                    @match values.and_then(|values| values.get(name)) {
+                        Some(value) if is_revealed(name) => (render_revealed_value(name, value)),
+                        _ => {
                             div class=(css_class) {
                                 @if may_read {
-                                    a.ask href={ (reveal_url(name)) "#f" (index) } {
-                                        "Show" span.unseen { " " (name) }
+                                    a.reveal href={ (reveal_url(name)) "#f" (index) } {
+                                        "Show" span.sr-only { " " (name) }
                                     }
                                 } @else {
-                                    span.ask { "Masked" }
+                                    span.reveal { "Masked" }
                                 }
                             }
                         }
@@ -401,7 +399,7 @@ fn render_values(
             }
         }
         @if may_read && names.len() > 1 && !names.iter().all(|name| is_revealed(name)) {
-            p.after { a href=(reveal_url(SHOW_ALL_KEYS)) { "Show all" } }
+            p.gap-above { a href=(reveal_url(SHOW_ALL_KEYS)) { "Show all" } }
         }
     }
 }
@@ -418,7 +416,7 @@ fn render_keys_unavailable_notice(
                 "Listing this secret’s keys requires reading it. If an audit device is enabled, it \
                  records the read."
             }
-            p.after {
+            p.gap-above {
                 a.button href=(with_query(
                     &location.url(),
                     &[("show", ""), ("version", &version.to_string())],
@@ -446,14 +444,14 @@ fn render_deleted_notice(
         } @else {
             p { "This version is deleted. Its data is still stored and can be undeleted." }
             @if capabilities.undelete {
-                div.after {
+                div.gap-above {
                     (render_version_button(
                         location,
                         "undelete",
                         version.number,
                         &version.created_time,
                         "Undelete",
-                        "button main",
+                        "button primary",
                     ))
                 }
             }
@@ -476,7 +474,7 @@ fn render_version_button(
             (render_created_time_input(created_time))
             button class=(class) name="do" value=(action) {
                 (label)
-                span.unseen { " version " (version) }
+                span.sr-only { " version " (version) }
             }
         }
     }
@@ -510,7 +508,7 @@ fn render_actions(
     html! {
         div.actions {
             @if (capabilities.write || capabilities.patch) && is_newest {
-                a.button.main href=(with_query(&location.url(), &[("edit", editor)])) { "Edit" }
+                a.button.primary href=(with_query(&location.url(), &[("edit", editor)])) { "Edit" }
             }
             @if capabilities.write && capabilities.read && !is_newest && !is_deleted {
                 a.button href=(with_query(
@@ -556,12 +554,12 @@ fn render_versions(
         section {
             h2 { "Versions" }
             table {
-                caption.unseen { "Versions of this secret" }
+                caption.sr-only { "Versions of this secret" }
                 thead {
                     tr {
                         th scope="col" { "No." }
                         th scope="col" { "Created" }
-                        th scope="col" { span.unseen { "Action" } }
+                        th scope="col" { span.sr-only { "Action" } }
                     }
                 }
                 tbody {
@@ -578,12 +576,12 @@ fn render_versions(
                             td {
                                 (text::render_time(&version.created_time))
                                 @if version.is_destroyed {
-                                    " " span.soft { "destroyed" }
+                                    " " span.muted { "destroyed" }
                                 } @else if version.is_deleted {
-                                    " " span.soft { "deleted" }
+                                    " " span.muted { "deleted" }
                                 }
                             }
-                            td.num {
+                            td.numeric {
                                 @if version.is_destroyed {
                                     // A destroyed version has no actions.
                                 } @else if version.number == shown_version {
@@ -596,7 +594,7 @@ fn render_versions(
                                             version.number,
                                             &version.created_time,
                                             "Undelete",
-                                            "button slim",
+                                            "button compact",
                                         ))
                                     }
                                 } @else if capabilities.read && is_shown_readable {
@@ -606,7 +604,7 @@ fn render_versions(
                                             ("version", &shown_version.to_string()),
                                         ],
                                     )) {
-                                        "Compare" span.unseen { " version " (number) }
+                                        "Compare" span.sr-only { " version " (number) }
                                     }
                                 }
                             }
@@ -615,7 +613,7 @@ fn render_versions(
                 }
             }
             @if capabilities.destroy {
-                p.after {
+                p.gap-above {
                     a href=(link(
                         &[
                             ("ask", "destroy"),
@@ -644,14 +642,14 @@ fn render_metadata(
     html! {
         section {
             h2 { "Metadata" }
-            dl.facts {
+            dl.properties {
                 dt { "Protection" } dd { (page_frame::render_protection_badge(user, location.mount)) }
                 @for (name, value) in custom_metadata.into_iter().flatten() {
                     dt { (name) } dd { (value) }
                 }
             }
             @if capabilities.edit_metadata {
-                p.after {
+                p.gap-above {
                     a href=(with_query(&location.url(), &[("edit", "about")])) { "Edit metadata" }
                 }
             }

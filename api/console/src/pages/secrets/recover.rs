@@ -8,6 +8,7 @@ use crate::{
     client::{
         api::{ApiCall, ApiMethod},
         calls,
+        responses::recovery::LoadedSnapshotInfo,
     },
     layout::{
         page::{self, NavigationArea, Severity},
@@ -22,8 +23,8 @@ const LOAD_PATH: &str = "sys/storage/raft/snapshot-load";
 async fn find_loaded_snapshot(user: &ConsoleUser) -> Option<(String, String)> {
     let id = user.list(LOAD_PATH).await.keys().pop()?;
     let status = user.get(&format!("{LOAD_PATH}/{id}")).await;
-    let time = status.data_field("snapshot_time").as_str();
-    Some((id, time.unwrap_or_default().to_owned()))
+    let snapshot: LoadedSnapshotInfo = status.parse_data().unwrap_or_default();
+    Some((id, snapshot.snapshot_time))
 }
 
 /// Shows the form, at `?recover` of a folder, with the values of `form`.
@@ -37,9 +38,9 @@ pub(super) async fn show_form(
     let loaded_id = loaded.as_ref().map(|(id, _)| id.as_str());
     let snapshot_id = form.get_non_empty("snapshot_id").or(loaded_id);
     let content = html! {
-        div.head {
+        div.page-header {
             div {
-                (page::breadcrumb(&folder.ancestor_links(), folder.last_segment()))
+                (folder.breadcrumb())
                 p { "Recover one secret from a loaded snapshot. Nothing else is changed." }
                 @if let Some((id, time)) = &loaded {
                     p { "Snapshot " code { (id) } " has the data of " (text::render_time(time)) "." }
@@ -55,16 +56,16 @@ pub(super) async fn show_form(
         form method="post" action=(folder.url()) {
             div.field {
                 label for="snapshot_id" { "Snapshot ID" }
-                input.path #snapshot_id name="snapshot_id" value=[snapshot_id] required
+                input.mono #snapshot_id name="snapshot_id" value=[snapshot_id] required
                     autocapitalize="none" spellcheck="false";
             }
             div.field {
                 label for="name" { "Name of the secret" }
-                input.path #name name="name" value=(form.get("name")) required
+                input.mono #name name="name" value=(form.get("name")) required
                     autocapitalize="none" spellcheck="false";
             }
             (render_options(folder, form))
-            p.after { button.button.main name="do" value="recover" { "Recover secret" } }
+            p.gap-above { button.button.primary name="do" value="recover" { "Recover secret" } }
         }
     };
     user.render_page("Recover a secret", NavigationArea::Secrets, &content)
@@ -80,7 +81,7 @@ fn render_options(folder: &SecretLocation<'_>, form: &FormParams) -> Markup {
             }
         } @else {
             div.field {
-                label.tick {
+                label.checkbox {
                     input type="checkbox" name="overwrite" value="1" checked[form.has("overwrite")];
                     span { "Overwrite an existing secret, which loses its current value" }
                 }
@@ -111,7 +112,8 @@ pub(super) async fn recover_secret(
     }
 
     let secret = folder.child(name);
-    let (path, body) = (secret.api_path("data"), request_body(folder, form));
+    let path = secret.api_path("data");
+    let body = request_body(folder, form);
     let token = Some(user.session.token.as_str());
     let request = ApiCall {
         query: &[("recover_snapshot_id", snapshot_id)],
@@ -124,10 +126,10 @@ pub(super) async fn recover_secret(
 
     // Not a redirect: there may be warnings, and the user may lack `read` on the secret.
     let content = html! {
-        div.head { (page::breadcrumb(&secret.ancestor_links(), secret.last_segment())) }
+        div.page-header { (secret.breadcrumb()) }
         (page::alert(Severity::Success, &html! { "The secret was recovered." }))
         (page::warnings(&response.body))
-        p.after { a.button href=(secret.url()) { "Open the secret" } }
+        p.gap-above { a.button href=(secret.url()) { "Open the secret" } }
     };
     user.render_page("Recover a secret", NavigationArea::Secrets, &content)
 }

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     client::api::ApiResponse,
-    layout::page::{self, NavigationArea},
+    layout::page::NavigationArea,
     pages::wrapping,
     request::{
         baseline::{self, FieldEdit, FormBaseline, FormSaveError},
@@ -75,17 +75,13 @@ pub(super) async fn dispatch_action(
         ),
         "undelete" => {
             let body = json!({ "versions": [version] });
-            (
-                user.post(&location.api_path("undelete"), &body).await,
-                "restored",
-            )
+            let path = location.api_path("undelete");
+            (user.post(&path, &body).await, "restored")
         }
         "destroy" => {
             let body = json!({ "versions": [version] });
-            (
-                user.post(&location.api_path("destroy"), &body).await,
-                "destroyed",
-            )
+            let path = location.api_path("destroy");
+            (user.post(&path, &body).await, "destroyed")
         }
         "remove" => {
             user.require_success(user.delete(&location.api_path("metadata")).await)?;
@@ -541,9 +537,9 @@ async fn create_one_time_link(
             .await,
     )?;
     let content = html! {
-        div.head { div { (page::breadcrumb(&location.ancestor_links(), location.last_segment())) } }
+        div.page-header { div { (location.breadcrumb()) } }
         (wrapping::render_one_time_link(&response, headers, ttl)?)
-        p.after { a href=(location.url()) { "Back to the secret" } }
+        p.gap-above { a href=(location.url()) { "Back to the secret" } }
     };
     user.render_page(&location.full_path(), NavigationArea::Secrets, &content)
 }
@@ -577,7 +573,7 @@ pub(super) async fn show_confirmation(
                 (wrapping::render_ttl_field())
             },
             "Create link",
-            "button main",
+            "button primary",
         ),
         "destroy" => (
             format!("Destroy version {version}?"),
@@ -610,14 +606,14 @@ pub(super) async fn show_confirmation(
     };
 
     let content = html! {
-        div.head { div { (page::breadcrumb(&location.ancestor_links(), location.last_segment())) } }
+        div.page-header { div { (location.breadcrumb()) } }
         div.card.narrow-form {
             h2 { (title) }
             form method="post" action=(location.url()) {
                 input type="hidden" name="version" value=(version);
                 (read::render_created_time_input(&created_time))
                 (text)
-                div.actions.after {
+                div.actions.gap-above {
                     button class=(class) name="do" value=(action) { (button) }
                     a.button href=(location.url()) { "Cancel" }
                 }

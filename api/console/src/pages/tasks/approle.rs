@@ -147,7 +147,7 @@ async fn render_secret_ids(task: &TaskRequest) -> Result<Markup, EarlyResponse> 
         @for (accessor, response) in accessors.iter().zip(&details) {
             @let secret_id = response.parse_data::<SecretIdLookup>()?;
             tr {
-                td.path { (accessor) }
+                td.mono { (accessor) }
                 td { (text::render_time(&secret_id.creation_time)) }
                 td {
                     @if secret_id.secret_id_ttl == Some(0) {
@@ -163,7 +163,7 @@ async fn render_secret_ids(task: &TaskRequest) -> Result<Markup, EarlyResponse> 
                             &task.current_url(),
                             &[("do", "destroy"), ("accessor", accessor.as_str())],
                         )) {
-                            "Destroy" span.unseen { " " (accessor) }
+                            "Destroy" span.sr-only { " " (accessor) }
                         }
                     }
                 }
@@ -210,7 +210,7 @@ async fn show_role_id(task: &TaskRequest) -> PageResult {
         .role_id
         .unwrap_or_default();
     let content = html! {
-        dl.facts {
+        dl.properties {
             dt { "Role ID" } dd { (page::masked_value("role ID", role_id)) }
         }
     };
@@ -239,7 +239,7 @@ async fn generate_secret_id(task: &TaskRequest) -> PageResult {
             "Copy the secret ID before you leave this page. It cannot be shown again."
         }))
         (page::warnings(&response.body))
-        dl.facts {
+        dl.properties {
             @if let Ok(RoleId { role_id: Some(role_id) }) = role_id.parse_data() {
                 dt { "Role ID" } dd { (page::masked_value("role ID", role_id)) }
             }

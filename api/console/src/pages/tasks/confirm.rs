@@ -42,7 +42,7 @@ impl ConfirmationPage<'_> {
         let content = html! {
             @if let Some(reason) = error { (page::alert(Severity::Error, &html! { (reason) })) }
             p { (page::inline_code(self.consequence)) }
-            form.actions.after method="post" action=(task.form_action_url()) {
+            form.actions.gap-above method="post" action=(task.form_action_url()) {
                 button.button.danger { (self.button_label) }
                 a.button href=(task.current_url()) { "Cancel" }
             }

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     client::{
         api::json_str,
-        responses::{engines::DatabaseCredentials, envelope::Envelope},
+        responses::{engines::DatabaseCredentials, envelope::ResponseEnvelope},
     },
     layout::{
         page::{self, Severity},
@@ -313,7 +313,7 @@ async fn show_credentials(task: &TaskRequest, path: &str) -> PageResult {
     resource::require_form(task)?;
     let response = task.user.require_success(task.get(path).await)?;
     let credentials: DatabaseCredentials<'_> = response.parse_data()?;
-    let Envelope {
+    let ResponseEnvelope {
         lease_id,
         lease_duration,
         ..
@@ -325,7 +325,7 @@ async fn show_credentials(task: &TaskRequest, path: &str) -> PageResult {
             }))
         }
         (page::warnings(&response.body))
-        dl.facts {
+        dl.properties {
             dt { "Username" } dd { (output::render_copyable(credentials.username)) }
             dt { "Password" } dd { (page::masked_value("password", credentials.password)) }
             @if lease_id.is_empty() {
@@ -340,7 +340,7 @@ async fn show_credentials(task: &TaskRequest, path: &str) -> PageResult {
             }
         }
         @if !lease_id.is_empty() {
-            p.soft.after {
+            p.muted.gap-above {
                 "The lease belongs to the token of this session. When that token expires or is \
                  revoked, the credentials are revoked."
             }

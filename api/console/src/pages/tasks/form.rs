@@ -60,7 +60,7 @@ impl<'a> TaskForm<'a> {
 
     /// Adds a paragraph above the form. Names in backticks are shown as code.
     pub(super) fn with_description(self, text: &str) -> Self {
-        let intro = html! { (self.intro) p.about { (page::inline_code(text)) } };
+        let intro = html! { (self.intro) p.intro { (page::inline_code(text)) } };
         Self { intro, ..self }
     }
 
@@ -182,7 +182,7 @@ impl<'a> TaskForm<'a> {
                 }))
             }
             (self.intro)
-            form.narrow-form.typed method="post" action=(self.action_url) {
+            form.narrow-form.task-form method="post" action=(self.action_url) {
                 (conflict_details)
                 @for control in &main_controls { (control) }
                 @if !advanced_controls.is_empty() {
@@ -192,7 +192,7 @@ impl<'a> TaskForm<'a> {
                     }
                 }
                 div.actions {
-                    button.button.main { (self.button_label) }
+                    button.button.primary { (self.button_label) }
                     a.button href=(self.cancel_url) { "Cancel" }
                 }
             }

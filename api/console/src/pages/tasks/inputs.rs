@@ -53,7 +53,7 @@ pub(super) async fn render(task: &TaskRequest, field: &TaskField, text: &str) ->
     let hint_id = (explains_empty || !field.hint.is_empty()).then_some(id.as_str());
     let control = match (field.kind, choices) {
         (InputKind::Checkbox, _) => html! {
-            label.tick {
+            label.checkbox {
                 input type="checkbox" name=(field.name) value="true" checked[!text.is_empty()]
                     aria-describedby=[hint_id];
                 span { (field.label) }
@@ -78,7 +78,7 @@ pub(super) async fn render(task: &TaskRequest, field: &TaskField, text: &str) ->
                 }
             }
             @if !field.example.is_empty() {
-                details.examples { summary { "Examples" } pre.path.lines { (field.example) } }
+                details.examples { summary { "Examples" } pre.mono.multiline { (field.example) } }
             }
         }
     }
@@ -88,7 +88,7 @@ fn render_label(field: &TaskField) -> Markup {
     html! {
         label for=(field.name) {
             (field.label)
-            @if field.required { " " span.soft.small { "required" } }
+            @if field.required { " " span.muted.small { "required" } }
         }
     }
 }
@@ -190,13 +190,13 @@ fn render_policy_checkboxes(
             input type="hidden" name={ (CHECKBOX_LIST_PREFIX) (field.name) };
             div.policies {
                 @for name in offered.chain(missing) {
-                    label.tick {
+                    label.checkbox {
                         input type="checkbox" name=(field.name) value=(name)
                             checked[assigned.contains(name)];
                         span {
-                            span.path { (name) }
+                            span.mono { (name) }
                             @if !existing_policies.contains(name) {
-                                " " span.badge.look { "Does not exist" }
+                                " " span.badge.warning { "Does not exist" }
                             }
                         }
                     }

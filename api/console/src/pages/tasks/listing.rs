@@ -34,8 +34,8 @@ pub(super) fn paginate<'r, T>(task: &TaskRequest, items: &'r [T]) -> (&'r [T], M
     };
     let links = html! {
         @if last_page > 1 {
-            nav.actions.after aria-label="Pages" {
-                span.soft {
+            nav.actions.gap-above aria-label="Pages" {
+                span.muted {
                     "Page " (page) " of " (last_page) ", " (format_number(items.len() as u64))
                     " in total"
                 }
@@ -65,7 +65,7 @@ pub(super) fn render_search_box(task: &TaskRequest, total: usize) -> Markup {
 /// Replaces a listing that the user's policies deny: the item can still be opened by its name.
 pub(super) fn render_list_denied(task: &TaskRequest, folder: &str, label: &str) -> Markup {
     html! {
-        p.about {
+        p.intro {
             "This list needs the " code { "list" } " capability on "
             code { (task.api_path(folder)) } "."
         }

@@ -21,7 +21,7 @@ pub(super) const DOWNLOAD_SECTION: &str = "download";
 
 /// A value that is no secret, with a copy button if scripts run.
 pub(super) fn render_copyable(value: &str) -> Markup {
-    html! { span.path.lines data-copy { (value) } }
+    html! { span.mono.multiline data-copy { (value) } }
 }
 
 /// The stored value of a field.
@@ -30,8 +30,8 @@ pub(super) fn render_setting(field: &TaskField, data: &Value) -> Markup {
     match (field.kind, text.as_str()) {
         (InputKind::Checkbox, "") => html! { "No" },
         (InputKind::Checkbox, _) => html! { "Yes" },
-        (_, "") if field.when_empty.is_empty() => html! { span.soft { "None" } },
-        (_, "") => html! { span.soft { (capitalized(field.when_empty)) } },
+        (_, "") if field.when_empty.is_empty() => html! { span.muted { "None" } },
+        (_, "") => html! { span.muted { (capitalized(field.when_empty)) } },
         (InputKind::ConnectionUrl, _) if has_password_parameter(&text) => {
             masked_value(field.label, &text)
         }
@@ -43,9 +43,9 @@ pub(super) fn render_setting(field: &TaskField, data: &Value) -> Markup {
             html! { (option.map_or(text.as_str(), |(_, label)| *label)) }
         }
         (InputKind::List | InputKind::Policies, _) => {
-            html! { span.path { (text.replace('\n', ", ")) } }
+            html! { span.mono { (text.replace('\n', ", ")) } }
         }
-        (_, _) => html! { span.path.lines { (text) } },
+        (_, _) => html! { span.mono.multiline { (text) } },
     }
 }
 
@@ -58,7 +58,7 @@ pub(super) fn render_settings(fields: &[TaskField], data: &Value) -> Markup {
         !(field.is_secret() || is_unused)
     };
     html! {
-        dl.facts {
+        dl.properties {
             @for field in fields.iter().filter(is_shown) {
                 dt { (field.label) } dd { (render_setting(field, data)) }
             }

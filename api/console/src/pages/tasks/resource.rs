@@ -119,10 +119,10 @@ pub(super) async fn render_buttons(task: &TaskRequest, actions: &[ActionButton])
             @let is_main = index == 0 && action.is_primary && !is_delete;
             @if action.posts_immediately {
                 form method="post" action=(action.url) {
-                    button.button.main[is_main] { (action.label) }
+                    button.button.primary[is_main] { (action.label) }
                 }
             } @else {
-                a.button.main[is_main].danger[is_delete] href=(action.url) { (action.label) }
+                a.button.primary[is_main].danger[is_delete] href=(action.url) { (action.label) }
             }
         }
     }
@@ -220,10 +220,10 @@ impl TaskResource {
         let may_create = task.may_write(&format!("{}/", self.folder)).await;
         let actions = html! {
             @if may_create {
-                a.button.main href=(task.action_url("create")) { "Create " (self.noun) }
+                a.button.primary href=(task.action_url("create")) { "Create " (self.noun) }
             }
         };
-        let content = html! { p.about { (page::inline_code(self.description)) } (table) };
+        let content = html! { p.intro { (page::inline_code(self.description)) } (table) };
         task.render_page(self.title, &actions, &content)
     }
 
@@ -244,7 +244,7 @@ impl TaskResource {
             @for (name, item) in names.iter().zip(&items) {
                 @let stored = flattened_data(item);
                 tr {
-                    td.path { a href=(task.section_url(&task.section, name)) { (name) } }
+                    td.mono { a href=(task.section_url(&task.section, name)) { (name) } }
                     @for field in &columns {
                         td { @if item.is_ok() { (output::render_setting(field, &stored)) } }
                     }
@@ -426,7 +426,7 @@ async fn patch_or_rewrite(
 
 fn render_type_selector(task: &TaskRequest, title: &str, options: SelectOptions) -> PageResult {
     let content = html! {
-        p.about { "Choose the type." }
+        p.intro { "Choose the type." }
         div.actions {
             @for (value, label) in options {
                 a.button

@@ -279,7 +279,7 @@ impl TaskRequest {
         }
         let content = html! {
             (page::warnings(&response.body))
-            div.actions.after { a.button.main href=(next_url) { "Continue" } }
+            div.actions.gap-above { a.button.primary href=(next_url) { "Continue" } }
         };
         let message = notice_message(notice)
             .unwrap_or_default()
@@ -300,8 +300,8 @@ impl TaskRequest {
         let content = html! {
             div.mount {
                 p {
-                    a.path href=(task_url(&self.mount)) { (self.mount) } " "
-                    span.soft { (self.engine.label()) }
+                    a.mono href=(task_url(&self.mount)) { (self.mount) } " "
+                    span.muted { (self.engine.label()) }
                 }
                 @if is_landing { (endpoints::render_mount_actions(&self.user, &self.mount)) }
             }
@@ -315,7 +315,7 @@ impl TaskRequest {
                 }
                 a.explorer href=(endpoints::explorer_url(&self.mount)) { "API explorer" }
             }
-            div.head.task { h1 { (title) } div.actions { (actions) } }
+            div.page-header.task { h1 { (title) } div.actions { (actions) } }
             @if let Some(message) = notice_message(self.query.get("done")) {
                 (page::alert(Severity::Success, &html! { (message) }))
             }

@@ -232,16 +232,16 @@ fn render_versions(task: &TaskRequest, key: &TransitKey) -> Markup {
                 }
                 td {
                     @if **number == key.latest_version {
-                        span.badge.sound { "Latest" }
+                        span.badge.success { "Latest" }
                     } @else if **number < key.min_decryption_version {
-                        span.badge.look { "Below the minimum version" }
+                        span.badge.warning { "Below the minimum version" }
                     } @else {
                         span.badge { "Usable" }
                     }
                 }
                 @if has_public_key {
                     td {
-                        details.opens {
+                        details.collapsible {
                             summary { "Public key" }
                             (output::render_copyable(version.public_key()))
                         }
@@ -328,7 +328,7 @@ fn render_signature(response: &ApiResponse) -> Result<Markup, MalformedResponse>
 
 fn render_output(label: &str, value: &str, key_version: Option<u64>) -> Markup {
     html! {
-        dl.facts {
+        dl.properties {
             dt { (label) } dd { (output::render_copyable(value)) }
             @if let Some(version) = key_version {
                 dt { "Key version" } dd { (version) }
@@ -347,7 +347,7 @@ fn render_plaintext(response: &ApiResponse) -> Result<Markup, MalformedResponse>
         Some(text) if !text.contains(is_binary) => ("Plaintext", text.as_str()),
         Some(_) | None => ("Plaintext in base64", encoded),
     };
-    Ok(html! { dl.facts { dt { (label) } dd { (page::masked_value("plaintext", value)) } } })
+    Ok(html! { dl.properties { dt { (label) } dd { (page::masked_value("plaintext", value)) } } })
 }
 
 fn render_verification(response: &ApiResponse) -> Result<Markup, MalformedResponse> {

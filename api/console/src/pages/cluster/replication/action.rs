@@ -9,16 +9,13 @@ use serde_json::{Map, Value};
 
 use crate::{
     client::api::ApiResponse,
-    layout::{
-        page::{self, Severity},
-        text::with_query,
-    },
+    layout::{page, text::with_query},
     request::params::FormParams,
 };
 
 /// How a field is entered and sent.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum DrFieldKind {
     Text,
     /// Text that is never shown.
     Token,
@@ -28,41 +25,46 @@ pub(super) enum Kind {
 }
 
 /// A field of the API request.
-pub(super) struct Field {
+pub(super) struct DrField {
     pub(super) name: &'static str,
     pub(super) label: &'static str,
     pub(super) hint: &'static str,
-    pub(super) kind: Kind,
+    pub(super) kind: DrFieldKind,
     pub(super) is_required: bool,
 }
 
-pub(super) const CLUSTER_ADDRESS: Field = Field {
+pub(super) const CLUSTER_ADDRESS_FIELD: DrField = DrField {
     name: "primary_cluster_addr",
     label: "Cluster address for secondaries (optional)",
     hint: "For example, a TCP load balancer in front of the cluster port. Defaults to the \
            `cluster_addr` of every node.",
-    kind: Kind::Text,
+    kind: DrFieldKind::Text,
     is_required: false,
 };
 
-impl Field {
-    /// Renders the input, filled from the submitted form `given`.
-    fn shown(&self, given: &FormParams) -> Markup {
-        let (name, hint) = (self.name, format!("{}-hint", self.name));
-        let is_token = self.kind == Kind::Token;
-        let value = given.get_non_empty(name).filter(|_| !is_token);
+impl DrField {
+    /// Renders the input, filled from the submitted form `params`.
+    fn render_input(&self, params: &FormParams) -> Markup {
+        let name = self.name;
+        let hint = format!("{name}-hint");
+        let is_token = self.kind == DrFieldKind::Token;
+        let value = if is_token {
+            None
+        } else {
+            params.get_non_empty(name)
+        };
         let input_type = if is_token { "password" } else { "text" };
         html! {
             div.field {
-                @if self.kind == Kind::Checkbox {
-                    label.tick {
-                        input type="checkbox" name=(name) checked[given.has(name)]
+                @if self.kind == DrFieldKind::Checkbox {
+                    label.checkbox {
+                        input type="checkbox" name=(name) checked[params.has(name)]
                             aria-describedby=(hint);
                         span { (self.label) }
                     }
                 } @else {
                     label for=(name) { (self.label) }
-                    input.path id=(name) name=(name) type=(input_type) value=[value]
+                    input.mono id=(name) name=(name) type=(input_type) value=[value]
                         required[self.is_required] autocomplete="off" autocapitalize="none"
                         spellcheck="false" aria-describedby=(hint);
                 }
@@ -71,13 +73,13 @@ impl Field {
         }
     }
 
-    /// The field's value in the submitted form `given`; `None` if it was left empty.
-    fn value(&self, given: &FormParams) -> Option<Value> {
-        let text = given.get_non_empty(self.name)?;
+    /// The field's value in the submitted form `params`; `None` if it was left empty.
+    fn submitted_value(&self, params: &FormParams) -> Option<Value> {
+        let text = params.get_non_empty(self.name)?;
         Some(match self.kind {
-            Kind::Text | Kind::Token => Value::from(text),
-            Kind::Checkbox => Value::Bool(true),
-            Kind::List => {
+            DrFieldKind::Text | DrFieldKind::Token => Value::from(text),
+            DrFieldKind::Checkbox => Value::Bool(true),
+            DrFieldKind::List => {
                 let items = text.split(',').map(str::trim);
                 items.filter(|item| !item.is_empty()).collect()
             }
@@ -86,7 +88,7 @@ impl Field {
 }
 
 /// An operation of DR replication: one API request, and its form.
-pub(super) struct Action {
+pub(super) struct DrAction {
     /// The value of `do` in links and forms.
     pub(super) name: &'static str,
     pub(super) path: &'static str,
@@ -94,25 +96,28 @@ pub(super) struct Action {
     pub(super) label: &'static str,
     /// What happens, and what is lost.
     pub(super) effect: &'static str,
-    pub(super) fields: &'static [Field],
+    pub(super) fields: &'static [DrField],
     /// The label of the checkbox that confirms a destructive operation.
     pub(super) confirmation: Option<&'static str>,
 }
 
-impl Action {
+impl DrAction {
     /// The one of `actions` that a link or a form names.
-    pub(super) fn chosen<'a>(actions: &[&'a Self], given: &FormParams) -> Option<&'a Self> {
+    pub(super) fn find_requested<'a>(
+        actions: &[&'a Self],
+        params: &FormParams,
+    ) -> Option<&'a Self> {
         let mut actions = actions.iter().copied();
-        actions.find(|action| action.name == given.get("do"))
+        actions.find(|action| action.name == params.get("do"))
     }
 
-    /// Renders a description, with a link to the form on the page at the URL `address`.
-    pub(super) fn offer(&self, address: &str) -> Markup {
+    /// Renders a description, with a link to the form on the page at `page_url`.
+    pub(super) fn render_link(&self, page_url: &str) -> Markup {
         html! {
-            div.choice {
+            div.action-row {
                 p { (page::inline_code(self.effect)) }
                 a.button.danger[self.confirmation.is_some()]
-                    href=(with_query(address, &[("do", self.name)]))
+                    href=(with_query(page_url, &[("do", self.name)]))
                 {
                     (self.label)
                 }
@@ -120,13 +125,13 @@ impl Action {
         }
     }
 
-    /// Renders the form, filled from `given`, with the error in `refused`. `notice` is shown above
-    /// the fields.
-    pub(super) fn form(
+    /// Renders the form, filled from `params`, with the error in `rejection`. `notice` is shown
+    /// above the fields.
+    pub(super) fn render_form(
         &self,
-        address: &str,
-        given: &FormParams,
-        refused: Option<&ApiResponse>,
+        page_url: &str,
+        params: &FormParams,
+        rejection: Option<&ApiResponse>,
         notice: &Markup,
     ) -> Markup {
         let is_destructive = self.confirmation.is_some();
@@ -135,26 +140,23 @@ impl Action {
                 h1 { (self.label) }
                 p { (page::inline_code(self.effect)) }
                 (notice)
-                @if let Some(said) = refused {
-                    (page::alert(Severity::Error, &html! {
-                        b { "Request failed. " }
-                        (said.error_message())
-                    }))
-                }
-                form method="post" action=(address) {
+                (page::error_alert("Request failed.", rejection.map(ApiResponse::error_message)))
+                form method="post" action=(page_url) {
                     input type="hidden" name="do" value=(self.name);
-                    @for field in self.fields { (field.shown(given)) }
+                    @for field in self.fields { (field.render_input(params)) }
                     @if let Some(text) = self.confirmation {
                         div.field {
-                            label.tick {
+                            label.checkbox {
                                 input type="checkbox" name="sure" required;
                                 span { (text) }
                             }
                         }
                     }
-                    div.actions.after {
-                        button.button.danger[is_destructive].main[!is_destructive] { (self.label) }
-                        a.button href=(address) { "Cancel" }
+                    div.actions.gap-above {
+                        button.button.danger[is_destructive].primary[!is_destructive] {
+                            (self.label)
+                        }
+                        a.button href=(page_url) { "Cancel" }
                     }
                 }
             }
@@ -162,12 +164,13 @@ impl Action {
     }
 
     /// The body of the API request, or why none may be sent.
-    pub(super) fn body(&self, given: &FormParams) -> Result<Value, ApiResponse> {
-        if self.confirmation.is_some() && !given.has("sure") {
+    pub(super) fn request_body(&self, params: &FormParams) -> Result<Value, ApiResponse> {
+        if self.confirmation.is_some() && !params.has("sure") {
             return Err(ApiResponse::error(400, "Select the checkbox to confirm."));
         }
         let fields = self.fields.iter();
-        let fields = fields.filter_map(|field| Some((field.name.to_owned(), field.value(given)?)));
+        let fields = fields
+            .filter_map(|field| Some((field.name.to_owned(), field.submitted_value(params)?)));
         Ok(Value::Object(fields.collect::<Map<_, _>>()))
     }
 }

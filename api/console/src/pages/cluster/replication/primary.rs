@@ -5,14 +5,18 @@ use maud::{Markup, html};
 use tokio::join;
 
 use super::{
-    ADDRESS, SECONDARY_ADDRESS, TITLE, WITHHELD,
-    action::{Action, CLUSTER_ADDRESS, Field, Kind},
+    PRIMARY_PAGE_URL, SECONDARY_PAGE_URL, STATUS_DISABLED_TEXT, STATUS_DISABLED_TITLE, TITLE,
+    action::{CLUSTER_ADDRESS_FIELD, DrAction, DrField, DrFieldKind},
     status,
 };
 use crate::{
     client::{
-        api::{ApiResponse, json_field, json_str},
+        api::{ApiResponse, MalformedResponse},
         replication,
+        responses::{
+            envelope::ResponseEnvelope,
+            recovery::{ActivationPublicKey, EncryptedActivationToken, ReplicationStatus},
+        },
     },
     layout::page::{self, NavigationArea},
     pages::cluster::{backup, render_cluster_tabs},
@@ -24,24 +28,24 @@ use crate::{
     },
 };
 
-const SECONDARY_ID: Field = Field {
+const SECONDARY_ID: DrField = DrField {
     name: "id",
     label: "Secondary ID",
     hint: "The name by which the secondary is shown and revoked.",
-    kind: Kind::Text,
+    kind: DrFieldKind::Text,
     is_required: true,
 };
 
-const ENABLE_PRIMARY: Action = Action {
+const ENABLE_PRIMARY: DrAction = DrAction {
     name: "enable-primary",
     path: "sys/replication/dr/primary/enable",
     label: "Enable as primary",
     effect: "The cluster keeps serving clients, and can issue activation tokens for secondaries. \
              Writes that are in progress fail and must be retried.",
-    fields: &[CLUSTER_ADDRESS],
+    fields: &[CLUSTER_ADDRESS_FIELD],
     confirmation: None,
 };
-const PUBLIC_KEY: Action = Action {
+const PUBLIC_KEY: DrAction = DrAction {
     name: "public-key",
     path: "sys/replication/dr/secondary/generate-public-key",
     label: "Generate public key",
@@ -50,23 +54,23 @@ const PUBLIC_KEY: Action = Action {
     fields: &[],
     confirmation: None,
 };
-const ENABLE_SECONDARY: Action = Action {
+const ENABLE_SECONDARY: DrAction = DrAction {
     name: "enable-secondary",
     path: "sys/replication/dr/secondary/enable",
     label: "Enable as secondary",
     effect: "The primary’s data replaces all data of this cluster, including its secrets, policies \
              and tokens. The cluster stops serving clients, and nobody can log in until it is \
              promoted.",
-    fields: &[Field {
+    fields: &[DrField {
         name: "token",
         label: "Activation token",
         hint: "Issue it on the primary.",
-        kind: Kind::Token,
+        kind: DrFieldKind::Token,
         is_required: true,
     }],
     confirmation: Some("Yes, replace all data of this cluster."),
 };
-const ISSUE_TOKEN: Action = Action {
+const ISSUE_TOKEN: DrAction = DrAction {
     name: "issue-token",
     path: "sys/replication/dr/primary/secondary-token",
     label: "Issue activation token",
@@ -74,31 +78,31 @@ const ISSUE_TOKEN: Action = Action {
              shown only once.",
     fields: &[
         SECONDARY_ID,
-        Field {
+        DrField {
             name: "ttl",
             label: "TTL (optional)",
             hint: "The time within which the token must be used. Defaults to `30m`.",
-            kind: Kind::Text,
+            kind: DrFieldKind::Text,
             is_required: false,
         },
-        Field {
+        DrField {
             name: "secondary_public_key",
             label: "Public key of the secondary (optional)",
             hint: "With a key, only the cluster that generated it can use the token.",
-            kind: Kind::Text,
+            kind: DrFieldKind::Text,
             is_required: false,
         },
-        Field {
+        DrField {
             name: "allow_without_hsm",
             label: "Allow a secondary without an HSM",
             hint: "No HSM would protect the copy of seal-wrapped values there.",
-            kind: Kind::Checkbox,
+            kind: DrFieldKind::Checkbox,
             is_required: false,
         },
     ],
     confirmation: None,
 };
-const REVOKE: Action = Action {
+const REVOKE: DrAction = DrAction {
     name: "revoke",
     path: "sys/replication/dr/primary/revoke-secondary",
     label: "Revoke secondary",
@@ -107,7 +111,7 @@ const REVOKE: Action = Action {
     fields: &[SECONDARY_ID],
     confirmation: Some("Yes, stop replicating to this secondary."),
 };
-const DEMOTE: Action = Action {
+const DEMOTE: DrAction = DrAction {
     name: "demote",
     path: "sys/replication/dr/primary/demote",
     label: "Demote to secondary",
@@ -117,7 +121,7 @@ const DEMOTE: Action = Action {
     fields: &[],
     confirmation: Some("Yes, stop serving clients."),
 };
-const DISABLE: Action = Action {
+const DISABLE: DrAction = DrAction {
     name: "disable",
     path: "sys/replication/dr/primary/disable",
     label: "Disable replication",
@@ -128,115 +132,130 @@ const DISABLE: Action = Action {
 };
 
 /// The operations offered while replication is disabled.
-const WHILE_DISABLED: &[&Action] = &[&ENABLE_PRIMARY, &PUBLIC_KEY, &ENABLE_SECONDARY];
-const ON_PRIMARY: &[&Action] = &[&ISSUE_TOKEN, &DEMOTE, &DISABLE];
+const ACTIONS_WHILE_DISABLED: &[&DrAction] = &[&ENABLE_PRIMARY, &PUBLIC_KEY, &ENABLE_SECONDARY];
+const ACTIONS_ON_PRIMARY: &[&DrAction] = &[&ISSUE_TOKEN, &DEMOTE, &DISABLE];
 
 /// The operation that the parameter `do` names.
-fn chosen(given: &FormParams) -> Option<&'static Action> {
-    let all = [WHILE_DISABLED, ON_PRIMARY, &[&REVOKE]].concat();
-    Action::chosen(&all, given)
+fn find_requested(params: &FormParams) -> Option<&'static DrAction> {
+    let all = [ACTIONS_WHILE_DISABLED, ACTIONS_ON_PRIMARY, &[&REVOKE]].concat();
+    DrAction::find_requested(&all, params)
 }
 
 /// Whether the user's policies allow `action`.
-fn may(user: &ConsoleUser, action: &Action) -> bool {
+fn is_allowed(user: &ConsoleUser, action: &DrAction) -> bool {
     user.common_capabilities.allows_write(action.path)
         && user.common_capabilities.allows("sudo", action.path)
 }
 
 /// `/ui/cluster/replication`
-pub(crate) async fn show(user: ConsoleUser, QueryParams(query): QueryParams) -> PageResult {
-    if let Some(action) = chosen(&query) {
+pub(crate) async fn show_primary(user: ConsoleUser, QueryParams(query): QueryParams) -> PageResult {
+    if let Some(action) = find_requested(&query) {
         // A link can name the secondary to revoke, but cannot fill in a key or an address.
-        let given = FormParams::from_pairs(&[("id", query.get("id"))]);
-        return form(&user, action, &given, None);
+        let params = FormParams::from_pairs(&[("id", query.get("id"))]);
+        return render_form(&user, action, &params, None);
     }
-    let state = state(&user).await?;
+    let state = render_live_region(&user).await?;
     let content =
         html! { (render_cluster_tabs(&user, TITLE)) (page::live_region("replication", &state)) };
     user.render_page(TITLE, NavigationArea::Cluster, &content)
 }
 
 /// Renders the live region of the page.
-pub(crate) async fn state(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
-    let (dr, backup_status) = join!(replication::status(&*user.api), user.get(backup::PATH));
+pub(crate) async fn render_live_region(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
+    let (dr, backup_status) = join!(
+        replication::status(&*user.api),
+        user.get(backup::STATUS_PATH)
+    );
     let now_ms = user.api.now_ms();
-    if replication::is_withheld(&dr) {
-        let (title, text) = WITHHELD;
+    if replication::is_status_disabled(&dr) {
         return Ok(html! {
-            div.head { div { h1 { (title) } p { (text) } } }
-            (backup::section(&backup_status, now_ms))
+            div.page-header { div { h1 { (STATUS_DISABLED_TITLE) } p { (STATUS_DISABLED_TEXT) } } }
+            (backup::render_section(&backup_status, now_ms))
         });
     }
 
-    let dr = user.require_success(dr)?;
-    let actions = match dr.data_field("mode").as_str() {
-        Some("primary") => ON_PRIMARY,
-        Some("disabled") => WHILE_DISABLED,
-        Some(_) | None => &[],
+    let dr: ReplicationStatus = user.require_success(dr)?.parse_data()?;
+    let actions = match dr.mode.as_str() {
+        "primary" => ACTIONS_ON_PRIMARY,
+        "disabled" => ACTIONS_WHILE_DISABLED,
+        _ => &[],
     };
-    let actions: Vec<_> = actions.iter().filter(|action| may(user, action)).collect();
+    let actions: Vec<_> = actions
+        .iter()
+        .filter(|action| is_allowed(user, action))
+        .collect();
     Ok(html! {
-        (status::summary(&dr, now_ms))
-        (status::peers(&dr, may(user, &REVOKE)))
-        div.split.even.after { (status::facts(&dr)) (backup::section(&backup_status, now_ms)) }
+        (status::render_summary(&dr, now_ms))
+        (status::render_peers(&dr, is_allowed(user, &REVOKE)))
+        div.columns.equal.gap-above {
+            (status::render_details(&dr)) (backup::render_section(&backup_status, now_ms))
+        }
         @if !actions.is_empty() {
-            section { h2 { "Actions" } @for action in actions { (action.offer(ADDRESS)) } }
+            section {
+                h2 { "Actions" } @for action in actions { (action.render_link(PRIMARY_PAGE_URL)) }
+            }
         }
     })
 }
 
-/// Renders the page of one operation. `refused` is the error response of a failed attempt.
-fn form(
+/// Renders the page of one operation. `rejection` is the error response of a failed attempt.
+fn render_form(
     user: &ConsoleUser,
-    action: &Action,
-    given: &FormParams,
-    refused: Option<&ApiResponse>,
+    action: &DrAction,
+    params: &FormParams,
+    rejection: Option<&ApiResponse>,
 ) -> PageResult {
-    let content = action.form(ADDRESS, given, refused, &html! {});
+    let content = action.render_form(PRIMARY_PAGE_URL, params, rejection, &html! {});
     let mut response = user.render_page(action.label, NavigationArea::Cluster, &content)?;
-    if let Some(said) = refused {
-        *response.status_mut() = page::error_status(said);
+    if let Some(rejection) = rejection {
+        *response.status_mut() = page::error_status(rejection);
     }
     Ok(response)
 }
 
 /// Runs an operation.
-pub(crate) async fn change(user: ConsoleUser, FormBody(given): FormBody) -> PageResult {
-    let Some(action) = chosen(&given) else {
-        return Ok(Redirect::to(ADDRESS).into_response());
+pub(crate) async fn submit_primary(user: ConsoleUser, FormBody(params): FormBody) -> PageResult {
+    let Some(action) = find_requested(&params) else {
+        return Ok(Redirect::to(PRIMARY_PAGE_URL).into_response());
     };
-    let said = match action.body(&given) {
+    let response = match action.request_body(&params) {
         Ok(body) => user.post(action.path, &body).await,
-        Err(refused) => refused,
+        Err(rejection) => rejection,
     };
-    if !said.is_ok() {
-        return form(&user, action, &given, Some(&said));
+    if !response.is_ok() {
+        return render_form(&user, action, &params, Some(&response));
     }
 
     let result = if action.name == ISSUE_TOKEN.name {
-        activation_token(&said)
+        render_activation_token(&response)?
     } else if action.name == PUBLIC_KEY.name {
-        public_key(&said)
+        render_public_key(&response)?
     } else if [DEMOTE.name, ENABLE_SECONDARY.name].contains(&action.name) {
-        return Ok(Redirect::to(SECONDARY_ADDRESS).into_response());
+        return Ok(Redirect::to(SECONDARY_PAGE_URL).into_response());
     } else {
-        return Ok(Redirect::to(ADDRESS).into_response());
+        return Ok(Redirect::to(PRIMARY_PAGE_URL).into_response());
     };
 
     let content = html! {
         div.card.narrow {
             (result)
-            (page::warnings(&said.body))
-            p.after { a.button href=(ADDRESS) { "Done" } }
+            (page::warnings(&response.body))
+            p.gap-above { a.button href=(PRIMARY_PAGE_URL) { "Done" } }
         }
     };
     user.render_page(TITLE, NavigationArea::Cluster, &content)
 }
 
-fn activation_token(said: &ApiResponse) -> Markup {
-    let wrapped = json_str(json_field(&said.body, "wrap_info"), "token");
-    let token = said.data_field("token").as_str().unwrap_or(wrapped);
-    html! {
+fn render_activation_token(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+    let token = match response
+        .parse_body::<ResponseEnvelope<'_>>()?
+        .wrap_info
+        .token
+    {
+        "" => response.parse_data::<EncryptedActivationToken<'_>>()?.token,
+        token => token,
+    };
+    Ok(html! {
         h1 { "Activation token" }
         p {
             "The token is shown only once, and grants a copy of all data. On the other cluster, \
@@ -244,15 +263,15 @@ fn activation_token(said: &ApiResponse) -> Markup {
             b { "Enable as secondary" } ", or " b { "Update primary" }
             " if it is a secondary already."
         }
-        div.after { (page::masked_value("activation token", token)) }
-    }
+        div.gap-above { (page::masked_value("activation token", token)) }
+    })
 }
 
-fn public_key(said: &ApiResponse) -> Markup {
-    let key = said.data_field("secondary_public_key").as_str();
-    html! {
+fn render_public_key(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+    let key: ActivationPublicKey = response.parse_data()?;
+    Ok(html! {
         h1 { "Public key" }
         p { "Enter this key on the primary when you issue the activation token for this cluster." }
-        p.path.after { code data-copy { (key.unwrap_or_default()) } }
-    }
+        p.mono.gap-above { code data-copy { (key.secondary_public_key) } }
+    })
 }

@@ -1,42 +1,43 @@
 //! The page of a secondary. Nobody can log in there: the status is public, and each form takes a
 //! token for its one request.
 
-use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::response::{IntoResponse as _, Redirect};
 use http::{StatusCode, request::Parts};
 use maud::{Markup, html};
 
 use super::{
-    ADDRESS, SECONDARY_ADDRESS, TITLE, WITHHELD,
-    action::{Action, CLUSTER_ADDRESS, Field, Kind},
+    PRIMARY_PAGE_URL, SECONDARY_PAGE_URL, STATUS_DISABLED_TEXT, STATUS_DISABLED_TITLE, TITLE,
+    action::{CLUSTER_ADDRESS_FIELD, DrAction, DrField, DrFieldKind},
     status,
 };
 use crate::{
     client::{
-        api::{ApiMethod, ApiResponse},
+        api::{ApiMethod, ApiResponse, ConsoleApi},
         calls, replication,
+        responses::recovery::ReplicationStatus,
     },
     layout::page,
     request::{
         form::FormBody,
         namespace::root_namespace_api,
-        page_result::PageResult,
+        page_result::{EarlyResponse, PageResult},
         params::{FormParams, QueryParams},
     },
 };
 
 /// The status text in the page's top bar.
-const STANDING: &str = "DR secondary";
+const TOP_BAR_STATUS: &str = "DR secondary";
 
-const OPERATION_TOKEN: Field = Field {
+const OPERATION_TOKEN: DrField = DrField {
     name: "dr_operation_token",
     label: "DR operation token",
     hint: "Generate one with `strongroom operator generate-root -dr-token`, or use a batch token \
            of the primary whose policy allows this operation. The console does not store it.",
-    kind: Kind::Token,
+    kind: DrFieldKind::Token,
     is_required: true,
 };
 
-const PROMOTE: Action = Action {
+const PROMOTE: DrAction = DrAction {
     name: "promote",
     path: "sys/replication/dr/secondary/promote",
     label: "Promote to primary",
@@ -45,19 +46,19 @@ const PROMOTE: Action = Action {
              accepting writes.",
     fields: &[
         OPERATION_TOKEN,
-        CLUSTER_ADDRESS,
-        Field {
+        CLUSTER_ADDRESS_FIELD,
+        DrField {
             name: "force",
             label: "Force the promotion",
             hint: "Promotes without waiting for the primary’s last writes, and even if another \
                    cluster has already been promoted. Writes that this cluster lacks are lost.",
-            kind: Kind::Checkbox,
+            kind: DrFieldKind::Checkbox,
             is_required: false,
         },
     ],
     confirmation: Some("Yes, make this cluster the primary."),
 };
-const UPDATE_PRIMARY: Action = Action {
+const UPDATE_PRIMARY: DrAction = DrAction {
     name: "update-primary",
     path: "sys/replication/dr/secondary/update-primary",
     label: "Update primary",
@@ -66,118 +67,118 @@ const UPDATE_PRIMARY: Action = Action {
              in its data directory.",
     fields: &[
         OPERATION_TOKEN,
-        Field {
+        DrField {
             name: "token",
             label: "Activation token",
             hint: "Issue it on the new primary. Leave empty to change only the addresses.",
-            kind: Kind::Token,
+            kind: DrFieldKind::Token,
             is_required: false,
         },
-        Field {
+        DrField {
             name: "update_primary_addrs",
             label: "Cluster addresses of the primary (optional)",
             hint: "As `host:port`, separated by commas.",
-            kind: Kind::List,
+            kind: DrFieldKind::List,
             is_required: false,
         },
     ],
     confirmation: Some("Yes, replicate from that primary."),
 };
 
-const ACTIONS: &[&Action] = &[&PROMOTE, &UPDATE_PRIMARY];
+const ACTIONS: &[&DrAction] = &[&PROMOTE, &UPDATE_PRIMARY];
 
-/// The page for a failed request for the replication status.
-fn without_status(dr: &ApiResponse) -> Response {
-    if replication::is_withheld(dr) {
-        let (title, text) = WITHHELD;
-        return (StatusCode::NOT_FOUND, page::message_page(title, text)).into_response();
+/// Reads the replication status, or fails with a page that says why there is none.
+async fn require_status(api: &dyn ConsoleApi) -> Result<ReplicationStatus, EarlyResponse> {
+    let response = replication::status(api).await;
+    if replication::is_status_disabled(&response) {
+        let content = page::message_page(STATUS_DISABLED_TITLE, STATUS_DISABLED_TEXT);
+        return Err(EarlyResponse::new((StatusCode::NOT_FOUND, content)));
     }
-    page::unavailable_page(dr)
+    if !response.is_ok() {
+        return Err(EarlyResponse::new(page::unavailable_page(&response)));
+    }
+    Ok(response.parse_data()?)
 }
 
 /// `/ui/replication`
-pub(crate) async fn show(QueryParams(query): QueryParams, parts: Parts) -> PageResult {
+pub(crate) async fn show_secondary(QueryParams(query): QueryParams, parts: Parts) -> PageResult {
     let api = root_namespace_api(&parts)?;
-    let dr = replication::status(&*api).await;
-    if !dr.is_ok() {
-        return Ok(without_status(&dr));
-    }
-    if dr.data_field("mode") == "unknown" {
+    let dr = require_status(&*api).await?;
+    if dr.mode == "unknown" {
         let text = "This node is sealed, or is switching to a full copy from its primary. Reload \
                     the page in a moment, or go to the home page for the seal status.";
         return Ok(page::message_page("The replication status is unknown", text).into_response());
     }
-    if !replication::is_secondary(&dr) {
-        return Ok(Redirect::to(ADDRESS).into_response());
+    if dr.mode != "secondary" {
+        return Ok(Redirect::to(PRIMARY_PAGE_URL).into_response());
     }
 
-    if let Some(action) = Action::chosen(ACTIONS, &query) {
-        return Ok(form(action, &dr, &FormParams::default(), None).into_response());
+    if let Some(action) = DrAction::find_requested(ACTIONS, &query) {
+        return Ok(render_form(action, &dr, &FormParams::default(), None).into_response());
     }
 
     let content = html! {
-        (status::summary(&dr, api.now_ms()))
-        (status::peers(&dr, false))
-        div.split.even.after {
-            (status::facts(&dr))
+        (status::render_summary(&dr, api.now_ms()))
+        (status::render_peers(&dr, false))
+        div.columns.equal.gap-above {
+            (status::render_details(&dr))
             section {
                 h2 { "No login on a secondary" }
                 p {
                     "This cluster holds a copy of the primary’s data and serves no clients until \
                      it is promoted. To work with secrets, log in on the primary."
                 }
-                p.after {
+                p.gap-above {
                     "To check this cluster’s own continuous backup, read "
                     code { "sys/storage/raft/backup/status" } " with a DR operation token."
                 }
-                p.after { a.button href=(SECONDARY_ADDRESS) { "Refresh status" } }
+                p.gap-above { a.button href=(SECONDARY_PAGE_URL) { "Refresh status" } }
             }
         }
-        section { h2 { "Actions" } @for action in ACTIONS { (action.offer(SECONDARY_ADDRESS)) } }
+        section {
+            h2 { "Actions" } @for action in ACTIONS { (action.render_link(SECONDARY_PAGE_URL)) }
+        }
     };
-    Ok(page::unauthenticated_page(TITLE, STANDING, &content).into_response())
+    Ok(page::unauthenticated_page(TITLE, TOP_BAR_STATUS, &content).into_response())
 }
 
-/// Renders the page of one operation. `dr` is the replication status, and `refused` the error
+/// Renders the page of one operation. `dr` is the replication status, and `rejection` the error
 /// response of a failed attempt.
-fn form(
-    action: &Action,
-    dr: &ApiResponse,
-    given: &FormParams,
-    refused: Option<&ApiResponse>,
+fn render_form(
+    action: &DrAction,
+    dr: &ReplicationStatus,
+    params: &FormParams,
+    rejection: Option<&ApiResponse>,
 ) -> Markup {
-    let notice = html! { @if action.name == PROMOTE.name { (status::loss(dr)) } };
-    let content = action.form(SECONDARY_ADDRESS, given, refused, &notice);
-    page::unauthenticated_page(action.label, STANDING, &content)
+    let notice = html! { @if action.name == PROMOTE.name { (status::render_promotion_loss(dr)) } };
+    let content = action.render_form(SECONDARY_PAGE_URL, params, rejection, &notice);
+    page::unauthenticated_page(action.label, TOP_BAR_STATUS, &content)
 }
 
 /// Runs an operation with the token in the form.
-pub(crate) async fn change(parts: Parts, FormBody(given): FormBody) -> PageResult {
+pub(crate) async fn submit_secondary(parts: Parts, FormBody(params): FormBody) -> PageResult {
     let api = root_namespace_api(&parts)?;
-    let Some(action) = Action::chosen(ACTIONS, &given) else {
-        return Ok(Redirect::to(SECONDARY_ADDRESS).into_response());
+    let Some(action) = DrAction::find_requested(ACTIONS, &params) else {
+        return Ok(Redirect::to(SECONDARY_PAGE_URL).into_response());
     };
-    let dr = replication::status(&*api).await;
-    if !dr.is_ok() {
-        return Ok(without_status(&dr));
-    }
-    if !replication::is_secondary(&dr) {
+    let dr = require_status(&*api).await?;
+    if dr.mode != "secondary" {
         let text =
             "The cluster has been promoted, or this node is sealed. This request changed nothing.";
         let content = page::message_page("This node is not serving as a DR secondary", text);
         return Ok((StatusCode::CONFLICT, content).into_response());
     }
 
-    let said = match action.body(&given) {
+    let response = match action.request_body(&params) {
         Ok(body) => calls::send(&*api, None, ApiMethod::Post, action.path, Some(&body)).await,
-        Err(refused) => refused,
+        Err(rejection) => rejection,
     };
-    if !said.is_ok() {
-        let content = form(action, &dr, &given, Some(&said));
-        return Ok((page::error_status(&said), content).into_response());
+    if !response.is_ok() {
+        let content = render_form(action, &dr, &params, Some(&response));
+        return Ok((page::error_status(&response), content).into_response());
     }
     if action.name != PROMOTE.name {
-        return Ok(Redirect::to(SECONDARY_ADDRESS).into_response());
+        return Ok(Redirect::to(SECONDARY_PAGE_URL).into_response());
     }
 
     let content = html! {
@@ -187,8 +188,8 @@ pub(crate) async fn change(parts: Parts, FormBody(given): FormBody) -> PageResul
                 "Direct clients to this cluster. It has no secondary yet: log in as on the former \
                  primary, and issue an activation token for each other cluster."
             }
-            (page::warnings(&said.body))
-            p.after { a.button.main href=(ADDRESS) { "Continue" } }
+            (page::warnings(&response.body))
+            p.gap-above { a.button.primary href=(PRIMARY_PAGE_URL) { "Continue" } }
         }
     };
     Ok(page::unauthenticated_page(TITLE, "", &content).into_response())
@@ -214,7 +215,7 @@ mod tests {
 
     #[tokio::test]
     async fn text_from_the_primary_is_escaped() {
-        let (_, page, _) = send_as_browser(secondary(), "GET", SECONDARY_ADDRESS, "").await;
+        let (_, page, _) = send_as_browser(secondary(), "GET", SECONDARY_PAGE_URL, "").await;
         assert!(page.contains("&lt;i&gt;refused") && page.contains("&lt;i&gt;east"));
         assert!(!page.contains("<i>"));
     }
@@ -223,7 +224,7 @@ mod tests {
     async fn a_refused_form_keeps_addresses_but_no_tokens() {
         let form = "do=update-primary&sure=on&dr_operation_token=SECRET1&token=SECRET2&update_primary_addrs=a:1,+b:2";
         let (response, page, api) =
-            send_as_browser(secondary(), "POST", SECONDARY_ADDRESS, form).await;
+            send_as_browser(secondary(), "POST", SECONDARY_PAGE_URL, form).await;
         assert_eq!(response.status(), StatusCode::FORBIDDEN);
         assert!(page.contains("a:1, b:2") && !page.contains("SECRET"));
         let sent = json!({

@@ -6,14 +6,10 @@
 //! has every write of its demoted primary.
 
 use maud::{Markup, html};
-use serde_json::Value;
 
-use super::ADDRESS;
+use super::PRIMARY_PAGE_URL;
 use crate::{
-    client::{
-        api::{ApiResponse, json_field, json_str, json_strings},
-        replication::is_secondary,
-    },
+    client::responses::recovery::{ReplicationPeer, ReplicationStatus},
     layout::{
         page::{self, Severity},
         text::{self, with_query},
@@ -23,179 +19,167 @@ use crate::{
 /// The lag above which the page warns, as the alert `StrongroomReplicationLag` does.
 const HIGH_LAG_MS: u64 = 30_000;
 
-/// The severity, a heading, and what to do next.
-type Verdict = (Severity, &'static str, &'static str);
-
-/// A string field of the status; empty if there is none.
-fn word<'s>(dr: &'s ApiResponse, name: &str) -> &'s str {
-    dr.data_field(name).as_str().unwrap_or_default()
+/// What the top of the page says about replication.
+struct DrAssessment {
+    severity: Severity,
+    heading: &'static str,
+    next_step: &'static str,
 }
 
-fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or_default()
-}
-
-fn list<'s>(dr: &'s ApiResponse, name: &str) -> &'s [Value] {
-    dr.data_field(name)
-        .as_array()
-        .map_or(&[][..], Vec::as_slice)
-}
-
-fn has_disconnected(peers: &[Value]) -> bool {
+fn has_disconnected(peers: &[ReplicationPeer]) -> bool {
     let mut peers = peers.iter();
-    peers.any(|peer| json_str(peer, "connection_status") == "disconnected")
+    peers.any(|peer| peer.connection_status == "disconnected")
 }
 
-/// Formats a lag that is given in milliseconds.
-fn lag(value: &Value) -> String {
-    match number(value) {
+fn format_lag(lag_ms: u64) -> String {
+    match lag_ms {
         ms @ 0..1_000 => format!("{ms} ms"),
         ms => text::format_rounded_duration(ms / 1_000),
     }
 }
 
-/// The summary for a primary.
-fn of_primary(dr: &ApiResponse) -> Verdict {
-    let lacks_copy = |peer: &Value| {
-        peer.get("connection_status")
-            .is_some_and(|it| it == "connected")
-            && peer.get("last_remote_wal").is_some_and(|it| it == 0)
-    };
-    if dr.data_field("fenced") == true {
-        (
-            Severity::Error,
-            "This primary is fenced, and serves no clients.",
-            "Another cluster may have taken over. `strongroom operator dr status` shows the cause \
-             and the next command.",
-        )
-    } else if list(dr, "known_secondaries").is_empty() {
-        (
-            Severity::Warning,
-            "This primary has no secondary.",
-            "Issue an activation token, and use it on the other cluster.",
-        )
-    } else if has_disconnected(list(dr, "secondaries")) {
-        (
-            Severity::Error,
-            "A secondary is not connected.",
-            "Check that it is running and can reach this cluster’s cluster port. Its own console \
-             shows the error.",
-        )
-    } else if list(dr, "secondaries").iter().any(lacks_copy) {
-        (
-            Severity::Warning,
-            "A secondary is receiving a full copy.",
-            "Wait until the copy is complete.",
-        )
-    } else if number(dr.data_field("lag_ms")) > HIGH_LAG_MS {
-        (
-            Severity::Warning,
-            "A secondary is lagging.",
-            "Check the network, and its disks and HSM.",
-        )
+fn assess_primary(dr: &ReplicationStatus) -> DrAssessment {
+    let lacks_copy =
+        |peer: &ReplicationPeer| peer.connection_status == "connected" && peer.last_remote_wal == 0;
+    if dr.fenced {
+        DrAssessment {
+            severity: Severity::Error,
+            heading: "This primary is fenced, and serves no clients.",
+            next_step: "Another cluster may have taken over. `strongroom operator dr status` \
+                shows the cause and the next command.",
+        }
+    } else if dr.known_secondaries.is_empty() {
+        DrAssessment {
+            severity: Severity::Warning,
+            heading: "This primary has no secondary.",
+            next_step: "Issue an activation token, and use it on the other cluster.",
+        }
+    } else if has_disconnected(&dr.secondaries) {
+        DrAssessment {
+            severity: Severity::Error,
+            heading: "A secondary is not connected.",
+            next_step: "Check that it is running and can reach this cluster’s cluster port. Its \
+                own console shows the error.",
+        }
+    } else if dr.secondaries.iter().any(lacks_copy) {
+        DrAssessment {
+            severity: Severity::Warning,
+            heading: "A secondary is receiving a full copy.",
+            next_step: "Wait until the copy is complete.",
+        }
+    } else if dr.lag_ms > HIGH_LAG_MS {
+        DrAssessment {
+            severity: Severity::Warning,
+            heading: "A secondary is lagging.",
+            next_step: "Check the network, and its disks and HSM.",
+        }
     } else {
-        (
-            Severity::Success,
-            "Every secondary is connected.",
-            "No action is needed. For a planned switchover, run `strongroom operator dr \
-             switchover`.",
-        )
+        DrAssessment {
+            severity: Severity::Success,
+            heading: "Every secondary is connected.",
+            next_step: "No action is needed. For a planned switchover, run `strongroom operator \
+                dr switchover`.",
+        }
     }
 }
 
-/// The summary for a secondary.
-fn of_secondary(dr: &ApiResponse) -> Verdict {
-    let has_primary = !list(dr, "primaries").is_empty();
-    if !has_primary && dr.data_field("superseded") == true {
-        (
-            Severity::Error,
-            "Another cluster has been promoted.",
-            "Issue an activation token on the new primary, and choose “Update primary” here.",
-        )
+fn assess_secondary(dr: &ReplicationStatus) -> DrAssessment {
+    let has_primary = !dr.primaries.is_empty();
+    if !has_primary && dr.superseded {
+        DrAssessment {
+            severity: Severity::Error,
+            heading: "Another cluster has been promoted.",
+            next_step: "Issue an activation token on the new primary, and choose “Update primary” \
+                here.",
+        }
     } else if !has_primary {
-        (
-            Severity::Error,
-            "This secondary has no primary.",
-            "Promote another secondary and then choose “Update primary” here, or promote this \
-             cluster.",
-        )
-    } else if word(dr, "state") == "merkle-sync" {
-        (
-            Severity::Warning,
-            "This secondary is receiving a full copy.",
-            "Wait until the copy is complete.",
-        )
-    } else if dr.data_field("superseded") == true {
-        (
-            Severity::Error,
-            "This secondary lacks the data of the promoted cluster.",
-            "If it follows the new primary, wait until it receives changes. Otherwise, choose \
-             “Update primary”.",
-        )
-    } else if dr.data_field("drained") == true {
-        (
-            Severity::Warning,
-            "The primary has been demoted.",
-            "Promote this cluster. If another cluster has been promoted, choose “Update primary” \
-             instead.",
-        )
-    } else if has_disconnected(list(dr, "primaries")) {
-        (
-            Severity::Error,
-            "The primary is not connected.",
-            "Check the primary and the network to its cluster port. Promote this cluster only if \
-             the primary is lost.",
-        )
-    } else if word(dr, "state") != "stream-wals" {
-        (
-            Severity::Warning,
-            "This secondary is not receiving changes.",
-            "It retries automatically. If that takes long, check the last error and the server \
-             log.",
-        )
-    } else if number(dr.data_field("lag_ms")) > HIGH_LAG_MS {
-        (
-            Severity::Warning,
-            "This secondary is lagging.",
-            "Check the network, this cluster’s disks and HSM, and the clocks of both clusters.",
-        )
+        DrAssessment {
+            severity: Severity::Error,
+            heading: "This secondary has no primary.",
+            next_step: "Promote another secondary and then choose “Update primary” here, or \
+                promote this cluster.",
+        }
+    } else if dr.state == "merkle-sync" {
+        DrAssessment {
+            severity: Severity::Warning,
+            heading: "This secondary is receiving a full copy.",
+            next_step: "Wait until the copy is complete.",
+        }
+    } else if dr.superseded {
+        DrAssessment {
+            severity: Severity::Error,
+            heading: "This secondary lacks the data of the promoted cluster.",
+            next_step: "If it follows the new primary, wait until it receives changes. Otherwise, \
+                choose “Update primary”.",
+        }
+    } else if dr.drained {
+        DrAssessment {
+            severity: Severity::Warning,
+            heading: "The primary has been demoted.",
+            next_step: "Promote this cluster. If another cluster has been promoted, choose \
+                “Update primary” instead.",
+        }
+    } else if has_disconnected(&dr.primaries) {
+        DrAssessment {
+            severity: Severity::Error,
+            heading: "The primary is not connected.",
+            next_step: "Check the primary and the network to its cluster port. Promote this \
+                cluster only if the primary is lost.",
+        }
+    } else if dr.state != "stream-wals" {
+        DrAssessment {
+            severity: Severity::Warning,
+            heading: "This secondary is not receiving changes.",
+            next_step: "It retries automatically. If that takes long, check the last error and \
+                the server log.",
+        }
+    } else if dr.lag_ms > HIGH_LAG_MS {
+        DrAssessment {
+            severity: Severity::Warning,
+            heading: "This secondary is lagging.",
+            next_step: "Check the network, this cluster’s disks and HSM, and the clocks of both \
+                clusters.",
+        }
     } else {
-        (
-            Severity::Success,
-            "This secondary is following its primary.",
-            "No action is needed.",
-        )
+        DrAssessment {
+            severity: Severity::Success,
+            heading: "This secondary is following its primary.",
+            next_step: "No action is needed.",
+        }
     }
 }
 
-fn verdict(dr: &ApiResponse) -> Verdict {
-    match word(dr, "mode") {
-        "primary" => of_primary(dr),
-        "secondary" => of_secondary(dr),
-        "disabled" => (
-            Severity::Warning,
-            "DR replication is disabled.",
-            "To keep a copy at another site, enable the cluster that has the data as the primary, \
-             and a new cluster as its secondary.",
-        ),
-        _ => (
-            Severity::Error,
-            "The replication status is unknown.",
-            "Unseal this node, or use another one.",
-        ),
+fn assess(dr: &ReplicationStatus) -> DrAssessment {
+    match dr.mode.as_str() {
+        "primary" => assess_primary(dr),
+        "secondary" => assess_secondary(dr),
+        "disabled" => DrAssessment {
+            severity: Severity::Warning,
+            heading: "DR replication is disabled.",
+            next_step: "To keep a copy at another site, enable the cluster that has the data as \
+                the primary, and a new cluster as its secondary.",
+        },
+        _ => DrAssessment {
+            severity: Severity::Error,
+            heading: "The replication status is unknown.",
+            next_step: "Unseal this node, or use another one.",
+        },
     }
 }
 
 /// The heading, what is wrong, and what to do next.
-pub(super) fn summary(dr: &ApiResponse, now_ms: u64) -> Markup {
-    let (mood, heading, next) = verdict(dr);
-    let error = word(dr, "last_error");
-    let verification_error = word(dr, "verification_error");
+pub(super) fn render_summary(dr: &ReplicationStatus, now_ms: u64) -> Markup {
+    let assessment = assess(dr);
+    let error = &dr.last_error;
+    let verification_error = &dr.verification_error;
     html! {
-        div.head {
-            div { h1 { (heading) } p.soft { "Disaster recovery, " (text::render_unix_ms(now_ms)) } }
+        div.page-header {
+            div {
+                h1 { (assessment.heading) }
+                p.muted { "Disaster recovery, " (text::render_unix_ms(now_ms)) }
+            }
         }
-        @if dr.data_field("former_primary_unconfirmed") == true {
+        @if dr.former_primary_unconfirmed {
             (page::alert(Severity::Error, &html! {
                 b { "The former primary has not confirmed its demotion. " }
                 "If it is running, it may still accept writes. Stop it, or keep clients away from \
@@ -208,13 +192,13 @@ pub(super) fn summary(dr: &ApiResponse, now_ms: u64) -> Markup {
         @if !verification_error.is_empty() {
             (page::alert(Severity::Error, &html! { b { "Not verified: " } (verification_error) }))
         }
-        (page::alert(mood, &page::inline_code(next)))
+        (page::alert(assessment.severity, &page::inline_code(assessment.next_step)))
     }
 }
 
 /// An alert that says what a promotion would lose.
-pub(super) fn loss(dr: &ApiResponse) -> Markup {
-    let (mood, content) = if dr.data_field("superseded") == true {
+pub(super) fn render_promotion_loss(dr: &ReplicationStatus) -> Markup {
+    let (severity, content) = if dr.superseded {
         (
             Severity::Error,
             html! {
@@ -222,19 +206,19 @@ pub(super) fn loss(dr: &ApiResponse) -> Markup {
                  accepted since, so only a forced promotion is possible."
             },
         )
-    } else if dr.data_field("promotable") != true {
+    } else if !dr.promotable {
         (
             Severity::Error,
             html! { "This cluster has no complete copy, so it cannot be promoted." },
         )
-    } else if dr.data_field("drained") == true {
+    } else if dr.drained {
         (
             Severity::Success,
             html! {
                 "This cluster has every write of the demoted primary. A promotion loses nothing."
             },
         )
-    } else if list(dr, "primaries").is_empty() {
+    } else if dr.primaries.is_empty() {
         (
             Severity::Warning,
             html! {
@@ -245,23 +229,23 @@ pub(super) fn loss(dr: &ApiResponse) -> Markup {
         (
             Severity::Warning,
             html! {
-                "This copy is " (lag(dr.data_field("lag_ms")))
+                "This copy is " (format_lag(dr.lag_ms))
                 " behind. If the primary cannot be reached, a promotion loses its later writes."
             },
         )
     };
-    page::alert(mood, &content)
+    page::alert(severity, &content)
 }
 
 /// Renders the mode, state and addresses of replication.
-pub(super) fn facts(dr: &ApiResponse) -> Markup {
-    let mode = match word(dr, "mode") {
+pub(super) fn render_details(dr: &ReplicationStatus) -> Markup {
+    let mode = match dr.mode.as_str() {
         "primary" => "Primary",
         "secondary" => "Secondary",
         "disabled" => "Disabled",
         _ => "Unknown",
     };
-    let state = match word(dr, "state") {
+    let state = match dr.state.as_str() {
         "running" => "Running",
         "idle" => "Idle",
         "connecting" => "Connecting",
@@ -269,21 +253,21 @@ pub(super) fn facts(dr: &ApiResponse) -> Markup {
         "stream-wals" => "Receiving changes",
         other => other,
     };
-    let records = number(dr.data_field("synced_records"));
-    let verified = word(dr, "last_verified");
-    let tokens = number(dr.data_field("operation_tokens"));
-    let addresses = json_strings(dr.data_field("known_primary_cluster_addrs")).join(", ");
+    let records = dr.synced_records;
+    let verified = &dr.last_verified;
+    let tokens = dr.operation_tokens;
+    let addresses = dr.known_primary_cluster_addrs.join(", ");
     let optional = [
-        ("Replication set", word(dr, "cluster_id")),
-        ("Secondary ID", word(dr, "secondary_id")),
-        ("Address for secondaries", word(dr, "primary_cluster_addr")),
-        ("Addresses of the primary", addresses.as_str()),
+        ("Replication set", &dr.cluster_id),
+        ("Secondary ID", &dr.secondary_id),
+        ("Address for secondaries", &dr.primary_cluster_addr),
+        ("Addresses of the primary", &addresses),
     ];
 
     html! {
         section {
             h2 { "Replication" }
-            dl.facts {
+            dl.properties {
                 dt { "Mode" } dd { (mode) }
                 @if !state.is_empty() {
                     dt { "State" }
@@ -291,9 +275,9 @@ pub(super) fn facts(dr: &ApiResponse) -> Markup {
                         (state)
                         @if records > 0 { ": " (text::format_number(records)) " records" }
                     }
-                    dt { "Epoch" } dd { (number(dr.data_field("epoch"))) }
+                    dt { "Epoch" } dd { (dr.epoch) }
                     dt { "Last log index" }
-                    dd { (text::format_number(number(dr.data_field("last_wal")))) }
+                    dd { (text::format_number(dr.last_wal)) }
                     dt { "Data last verified" }
                     dd {
                         @if verified.is_empty() { "Unknown" } @else { (text::render_time(verified)) }
@@ -303,17 +287,17 @@ pub(super) fn facts(dr: &ApiResponse) -> Markup {
                     dt { "Operation tokens" } dd { (tokens) }
                 }
                 @for (label, value) in optional {
-                    @if !value.is_empty() { dt { (label) } dd.path { (value) } }
+                    @if !value.is_empty() { dt { (label) } dd.mono { (value) } }
                 }
             }
-            @if is_secondary(dr) { (loss(dr)) }
+            @if dr.mode == "secondary" { (render_promotion_loss(dr)) }
         }
     }
 }
 
 /// The table of the primary and the secondaries; nothing if there are none.
-pub(super) fn peers(dr: &ApiResponse, may_revoke: bool) -> Markup {
-    let peers = list(dr, "primaries").iter().chain(list(dr, "secondaries"));
+pub(super) fn render_peers(dr: &ReplicationStatus, may_revoke: bool) -> Markup {
+    let peers = dr.primaries.iter().chain(&dr.secondaries);
     let peers: Vec<_> = peers.collect();
     html! {
         @if !peers.is_empty() {
@@ -321,7 +305,7 @@ pub(super) fn peers(dr: &ApiResponse, may_revoke: bool) -> Markup {
                 h2 { "Peers" }
                 div.scroll #peers tabindex="0" role="region" aria-label="Peer status" {
                     table.listing {
-                        caption.unseen { "Status of each peer" }
+                        caption.sr-only { "Status of each peer" }
                         thead {
                             tr {
                                 @for title in [
@@ -334,10 +318,10 @@ pub(super) fn peers(dr: &ApiResponse, may_revoke: bool) -> Markup {
                                 ] {
                                     th scope="col" { (title) }
                                 }
-                                @if may_revoke { th scope="col" { span.unseen { "Action" } } }
+                                @if may_revoke { th scope="col" { span.sr-only { "Action" } } }
                             }
                         }
-                        tbody { @for peer in peers { (row(peer, may_revoke)) } }
+                        tbody { @for peer in peers { (render_peer_row(peer, may_revoke)) } }
                     }
                 }
             }
@@ -345,31 +329,31 @@ pub(super) fn peers(dr: &ApiResponse, may_revoke: bool) -> Markup {
     }
 }
 
-fn row(peer: &Value, may_revoke: bool) -> Markup {
-    let id = json_str(peer, "node_id");
-    let connection = json_str(peer, "connection_status");
+fn render_peer_row(peer: &ReplicationPeer, may_revoke: bool) -> Markup {
+    let id = peer.node_id.as_str();
+    let connection = &peer.connection_status;
     html! {
         tr {
-            @if id.is_empty() { td { "Primary" } } @else { td.path { (id) } }
+            @if id.is_empty() { td { "Primary" } } @else { td.mono { (id) } }
             td {
                 @if connection == "connected" {
                     "Connected"
                 } @else if connection == "pending" {
-                    b.look { "Not activated" }
+                    b.warning { "Not activated" }
                 } @else {
-                    b.act { "Disconnected" }
+                    b.error { "Disconnected" }
                 }
             }
-            td { @if connection != "pending" { (lag(json_field(peer, "lag_ms"))) } }
-            td { (text::format_number(number(json_field(peer, "last_remote_wal")))) }
-            td { (text::render_time(json_str(peer, "last_heartbeat"))) }
-            td.path { (json_str(peer, "api_address")) }
+            td { @if connection != "pending" { (format_lag(peer.lag_ms)) } }
+            td { (text::format_number(peer.last_remote_wal)) }
+            td { (text::render_time(&peer.last_heartbeat)) }
+            td.mono { (peer.api_address) }
             @if may_revoke {
-                td.num {
-                    a.button.slim.danger id={ "revoke-" (id) }
-                        href=(with_query(ADDRESS, &[("do", "revoke"), ("id", id)]))
+                td.numeric {
+                    a.button.compact.danger id={ "revoke-" (id) }
+                        href=(with_query(PRIMARY_PAGE_URL, &[("do", "revoke"), ("id", id)]))
                     {
-                        "Revoke" span.unseen { " " (id) }
+                        "Revoke" span.sr-only { " " (id) }
                     }
                 }
             }

@@ -86,7 +86,7 @@ fn render_filtered_list(task: &TaskRequest, inventory: &CertificateInventory) ->
             (pagination)
         }
         @if let Some(after) = &inventory.next_cursor {
-            p.after {
+            p.gap-above {
                 a href=(with_query(
                     &task.current_url(),
                     &[("find", raw_search_term), ("show", filter), ("after", after.as_str())],
@@ -123,7 +123,7 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
         @if may_revoke { a.button.danger href=(task.action_url("revoke")) { "Revoke" } }
     };
     let content = html! {
-        dl.facts {
+        dl.properties {
             dt { "Status" }
             dd { (x509::render_status(certificate.not_after_ms, is_revoked, now_ms)) }
             @if is_revoked { dt { "Revoked" } dd { (text::render_time(revoked_at)) } }

@@ -170,7 +170,7 @@ pub(super) fn render_table(task: &TaskRequest, entries: &[&CertificateInventoryE
     let rows = html! {
         @for entry in entries {
             tr {
-                td.path {
+                td.mono {
                     a href=(task.section_url("certificates", &entry.serial)) {
                         @if entry.common_name.is_empty() {
                             (entry.serial)
@@ -179,13 +179,13 @@ pub(super) fn render_table(task: &TaskRequest, entries: &[&CertificateInventoryE
                         }
                     }
                 }
-                td.path {
+                td.mono {
                     @for name in entry.dns_names.iter().take(MAX_SHOWN_NAMES) { div { (name) } }
                     @if entry.dns_names.len() > MAX_SHOWN_NAMES {
-                        div.soft { "and " (entry.dns_names.len() - MAX_SHOWN_NAMES) " more" }
+                        div.muted { "and " (entry.dns_names.len() - MAX_SHOWN_NAMES) " more" }
                     }
                 }
-                td.path.soft title=(entry.serial) {
+                td.mono.muted title=(entry.serial) {
                     (entry.serial.get(..11).unwrap_or(&entry.serial)) "…"
                 }
                 td { (text::render_unix_ms(entry.not_after_ms)) }

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     client::{
         api::{ApiResponse, json_field, json_strings},
-        responses::{engines::IssuedCertificate, envelope::Envelope},
+        responses::{engines::IssuedCertificate, envelope::ResponseEnvelope},
     },
     layout::{
         page::{self, Severity},
@@ -63,7 +63,7 @@ pub(super) fn issue_url(task: &TaskRequest, role: &str) -> String {
 /// The button that leads to the form. It is shown to everyone: permission depends on the role,
 /// which is chosen there.
 pub(super) fn render_issue_button(task: &TaskRequest) -> Markup {
-    html! { a.button.main href=(issue_url(task, "")) { "Issue certificate" } }
+    html! { a.button.primary href=(issue_url(task, "")) { "Issue certificate" } }
 }
 
 pub(super) async fn serve(task: &TaskRequest) -> PageResult {
@@ -88,8 +88,9 @@ pub(super) async fn serve(task: &TaskRequest) -> PageResult {
 
 fn render_issued_certificate(task: &TaskRequest, response: &ApiResponse, role: &str) -> PageResult {
     let issued: IssuedCertificate<'_> = response.parse_data()?;
-    let Envelope { lease_id, .. } = response.parse_body()?;
-    let (pem, private_key) = (issued.certificate, issued.private_key);
+    let ResponseEnvelope { lease_id, .. } = response.parse_body()?;
+    let pem = issued.certificate;
+    let private_key = issued.private_key;
     let chain = issued.ca_chain.join("\n");
     // The key must reach the user even if the certificate cannot be parsed.
     let certificate = CertificateSummary::parse(pem).unwrap_or_default();
@@ -107,7 +108,7 @@ fn render_issued_certificate(task: &TaskRequest, response: &ApiResponse, role: &
             }))
         }
         (page::warnings(&response.body))
-        div.actions.about {
+        div.actions.intro {
             (output::render_download_button(task, "Download certificate", name, pem))
             @if !private_key.is_empty() {
                 (output::render_download_button(
@@ -124,7 +125,7 @@ fn render_issued_certificate(task: &TaskRequest, response: &ApiResponse, role: &
                 &chain,
             ))
         }
-        dl.facts {
+        dl.properties {
             (certificate.render_fields())
             dt { "Certificate" } dd { (x509::render_pem(pem)) }
             @if !private_key.is_empty() {

@@ -35,12 +35,12 @@ pub(super) async fn render_table(
             @let issuer = response.parse_data::<IssuerCertificate>()?;
             @let certificate = CertificateSummary::parse(&issuer.certificate);
             tr {
-                td.path {
+                td.mono {
                     a href=(task.section_url("issuers", id)) {
                         (certificate.as_ref().map_or(id.as_str(), CertificateSummary::name))
                     }
                 }
-                td.path { (info.issuer_name) }
+                td.mono { (info.issuer_name) }
                 td { @if let Some(certificate) = &certificate { (certificate.ca_type()) } }
                 td {
                     @if let Some(certificate) = &certificate {
@@ -49,8 +49,8 @@ pub(super) async fn render_table(
                     }
                 }
                 td {
-                    @if info.is_default { span.badge.sound { "Default" } " " }
-                    @if info.key_id.is_empty() { span.badge.soft { "No private key" } }
+                    @if info.is_default { span.badge.success { "Default" } " " }
+                    @if info.key_id.is_empty() { span.badge.muted { "No private key" } }
                 }
             }
         }

@@ -29,7 +29,8 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
         .user
         .require_success(task.get(&format!("issuer/{}/json", task.item_name)).await)?;
     let issuer: IssuerCertificate = response.parse_data()?;
-    let (id, pem) = (&issuer.issuer_id, &issuer.certificate);
+    let id = &issuer.issuer_id;
+    let pem = &issuer.certificate;
     let certificate = CertificateSummary::parse(pem).ok_or_else(|| task.not_found())?;
     let chain: Vec<_> = issuer.ca_chain.iter().map(|pem| pem.trim()).collect();
 
@@ -53,7 +54,7 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
         @if may_make_default { a.button href=(task.action_url("default")) { "Make default" } }
     };
     let content = html! {
-        dl.facts {
+        dl.properties {
             dt { "Type" }
             dd {
                 (certificate.ca_type()) " CA "

@@ -38,7 +38,9 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
     let inventory = CertificateInventory::load(task, "").await?;
     let actions = html! {
         @if needs_role {
-            a.button.main href=(with_query(&task.section_url("roles", ""), &[("do", "create")])) {
+            a.button.primary
+                href=(with_query(&task.section_url("roles", ""), &[("do", "create")]))
+            {
                 "Create role"
             }
         } @else {
@@ -72,7 +74,7 @@ fn render_expiring_certificates(task: &TaskRequest, inventory: &CertificateInven
                 None => { p { "None found." } },
             }
             @if expiring_entries.len() > MAX_EXPIRING_ROWS || inventory.next_cursor.is_some() {
-                p.after { a href=(all_expiring_url) { "All expiring certificates" } }
+                p.gap-above { a href=(all_expiring_url) { "All expiring certificates" } }
             }
         }
     }

@@ -120,7 +120,7 @@ pub(super) async fn render_add_ca_choices(task: &TaskRequest) -> Option<Markup> 
     let allowed: Vec<_> = allowed.collect();
     let choices = html! {
         @for (action, _, label, description) in &allowed {
-            div.choice.setup {
+            div.action-row.setup {
                 p { (description) }
                 a.button href=(setup_url(task, action)) { (label) }
             }
@@ -132,7 +132,7 @@ pub(super) async fn render_add_ca_choices(task: &TaskRequest) -> Option<Markup> 
 /// A progress indicator, at the step with index `current`.
 pub(super) fn render_steps(labels: &[&str], current: usize) -> Markup {
     html! {
-        ol.steps.about {
+        ol.steps.intro {
             @for (index, label) in labels.iter().enumerate() {
                 li.done[index < current] aria-current=[(index == current).then_some("step")] {
                     "Step " (index + 1)
@@ -223,7 +223,7 @@ fn render_external_signing(task: &TaskRequest, csr: &str, response: &Value) -> M
                 (output::render_download_button(task, "Download CSR", "intermediate-csr", csr))
                 a.button href=(setup_url(task, "set-signed")) { "Import the signed certificate" }
             }
-            div.after { (super::x509::render_pem(csr)) }
+            div.gap-above { (super::x509::render_pem(csr)) }
         }
     }
 }

@@ -85,7 +85,7 @@ impl CertificateSummary {
         html! {
             dt { "Subject" } dd { (self.subject) }
             @if !self.alt_names.is_empty() {
-                dt { "SANs" } dd { span.path.lines { (self.alt_names.join("\n")) } }
+                dt { "SANs" } dd { span.mono.multiline { (self.alt_names.join("\n")) } }
             }
             dt { "Issuer" } dd { (self.issuer) }
             dt { "Valid from" } dd { (text::render_unix_ms(self.not_before_ms)) }
@@ -102,13 +102,13 @@ pub(super) fn render_status(not_after_ms: u64, is_revoked: bool, now_ms: u64) ->
     let remaining_seconds = not_after_ms.saturating_sub(now_ms) / 1_000;
     html! {
         @if is_revoked {
-            span.badge.act { "Revoked" }
+            span.badge.error { "Revoked" }
         } @else if not_after_ms < now_ms {
-            span.badge.soft { "Expired" }
+            span.badge.muted { "Expired" }
         } @else if remaining_seconds <= EXPIRY_WARNING_DAYS * SECONDS_PER_DAY {
-            span.badge.look { "Expires in " (text::format_rounded_duration(remaining_seconds)) }
+            span.badge.warning { "Expires in " (text::format_rounded_duration(remaining_seconds)) }
         } @else {
-            span.badge.sound { "Valid" }
+            span.badge.success { "Valid" }
         }
     }
 }
@@ -124,7 +124,7 @@ pub(super) fn render_expiry_warning(not_after_ms: u64, now_ms: u64) -> Markup {
 
 /// Public PEM text, collapsed.
 pub(super) fn render_pem(text: &str) -> Markup {
-    html! { details.opens { summary { "PEM" } (output::render_copyable(text)) } }
+    html! { details.collapsible { summary { "PEM" } (output::render_copyable(text)) } }
 }
 
 fn colon_hex(bytes: &[u8]) -> String {
