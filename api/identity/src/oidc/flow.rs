@@ -550,7 +550,7 @@ struct OidcIdTokenClaims<'a> {
     auth_time: Option<u64>,
     /// The claims of the requested scopes.
     #[serde(flatten)]
-    more: Map<String, Value>,
+    extra_claims: Map<String, Value>,
 }
 
 /// The claims of an access token.
