@@ -71,6 +71,19 @@ fn serves(status: &DrStatus) -> bool {
     status.mode == DrMode::Primary && !status.fenced
 }
 
+/// What to do if both addresses report a serving primary, given the clusters' own IDs.
+fn two_primaries_advice(own_ids: Option<(String, String)>) -> String {
+    match own_ids {
+        Some((old, new)) if old != new => format!(
+            "Both clusters are primaries and serve clients. Demote the one that clients do not \
+             use at {}; its writes since the split leave service.",
+            site::DEMOTE
+        ),
+        _ => "The roles are unchanged. Check that the addresses lead to different clusters."
+            .to_owned(),
+    }
+}
+
 /// One run. Errors are complete messages for the operator.
 pub(super) struct SwitchoverSession<'s, 'c> {
     pub(super) cx: &'s mut CommandContext<'c>,
@@ -170,11 +183,8 @@ impl SwitchoverSession<'_, '_> {
             self.warn(warning);
         }
         let unchanged = if serves(old) && serves(new) && old.cluster_id == new.cluster_id {
-            format!(
-                "Both clusters are primaries and serve clients. Demote the one that clients do not \
-                 use at {}; its writes since the split leave service.",
-                site::DEMOTE
-            )
+            let own_ids = self.old.own_cluster_id().zip(self.new.own_cluster_id());
+            two_primaries_advice(own_ids)
         } else if serves(old) {
             format!(
                 "The roles are unchanged: {} serves clients.",
@@ -558,5 +568,18 @@ impl SwitchoverSession<'_, '_> {
 
     fn warn(&mut self, warning: &str) {
         self.cx.print_stderr(&format!("Warning: {warning}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_demotion_is_advised_only_if_there_are_two_clusters() {
+        let advice = |old: &str, new: &str| two_primaries_advice(Some((old.into(), new.into())));
+        assert!(advice("a", "b").contains("Demote"));
+        assert!(!advice("a", "a").contains("Demote"));
+        assert!(!two_primaries_advice(None).contains("Demote"));
     }
 }

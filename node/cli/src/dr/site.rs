@@ -191,6 +191,12 @@ impl SiteClient {
         parse_status(&response)
             .map_err(|why| SiteError::unknown(format!("{}: {why}", self.address)))
     }
+
+    /// The ID of this cluster. The one in the DR status is that of the replication set.
+    pub(super) fn own_cluster_id(&mut self) -> Option<String> {
+        let response = self.get(None, SEAL_STATUS).ok()?;
+        text(&response, "/cluster_id").ok().map(str::to_owned)
+    }
 }
 
 /// The status in a response from [`STATUS`].
