@@ -91,6 +91,8 @@ pub async fn validate_mfa(
     passcodes: &MfaPasscodes,
     now: u64,
 ) -> Result<MfaOutcome, Failure> {
+    // Enforcements may share a method, and checking its passcode again would count as a replay.
+    let mut outcomes: BTreeMap<&str, Result<(), String>> = BTreeMap::new();
     for (name, MfaConstraintAny { any }) in constraints {
         let mut errors = Vec::new();
         let mut is_satisfied = false;
@@ -99,13 +101,17 @@ pub async fn validate_mfa(
             if codes.is_none() && !method.name.is_empty() {
                 codes = passcodes.get(&method.name);
             }
-            let outcome = match codes {
-                None => Err(format!(
+            let outcome = match (outcomes.get(method.id.as_str()), codes) {
+                (Some(earlier), _) => earlier.clone(),
+                (None, None) => Err(format!(
                     "the request has no passcode for the MFA method with ID {} and name {}",
                     method.id, method.name
                 )),
-                Some(codes) => validate_passcode(store, method, entity_id, codes, now).await?,
+                (None, Some(codes)) => {
+                    validate_passcode(store, method, entity_id, codes, now).await?
+                }
             };
+            outcomes.insert(&method.id, outcome.clone());
             match outcome {
                 Ok(()) => {
                     is_satisfied = true;

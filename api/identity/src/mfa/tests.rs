@@ -383,3 +383,14 @@ async fn an_enforcement_by_entity_id_follows_a_merge() {
     assert_ne!(lab.check("app", "x").await, MfaOutcome::Right);
     assert_eq!(lab.check("app", &lab.code(0)).await, MfaOutcome::Right);
 }
+
+#[tokio::test]
+async fn one_code_satisfies_every_enforcement_of_its_method() {
+    let lab = MfaFixture::new();
+    let body = json!({"mfa_method_ids": lab.method, "identity_entity_ids": lab.entity});
+    let path = "mfa/login-enforcement/second";
+    lab.mount.data(Operation::Write, path, body).unwrap();
+
+    assert_eq!(lab.check("app", &lab.code(0)).await, MfaOutcome::Right);
+    assert_ne!(lab.check("app", &lab.code(0)).await, MfaOutcome::Right);
+}
