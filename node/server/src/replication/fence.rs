@@ -82,7 +82,7 @@ pub(crate) fn exchange(dr: &Replication, theirs: VersionedFence) -> VersionedFen
 fn update(dr: &Replication, next: impl FnOnce(VersionedFence) -> VersionedFence) -> bool {
     let dir = &dr.host.config.storage.path;
     // Before any change, because a member may call before `run` has started.
-    dr.links.fence.load_once.call_once(|| {
+    dr.links.fence.load_once.get_or_init(|| {
         dr.links.fence.current.send_replace(load(dir));
     });
     let before = cause(dr);

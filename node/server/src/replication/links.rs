@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, MutexGuard, Once, OnceLock, PoisonError},
+    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -44,7 +44,7 @@ pub(crate) struct Links {
 pub(super) struct NodeFence {
     pub(super) current: watch::Sender<VersionedFence>,
     /// Reads the stored fence into `current`.
-    pub(super) load_once: Once,
+    pub(super) load_once: OnceLock<()>,
     /// When this node, while fenced, first saw that its cluster has a replication CA and a leader.
     pub(super) waiting_since: OnceLock<Instant>,
 }
