@@ -6,6 +6,9 @@
 //!
 //! A canary is a random value that is encrypted as a core parameter at [`CANARY_PATH`]. The key's
 //! fingerprint is SHA-256 over the canary's plaintext and blob.
+//!
+//! A *whole* blob is encrypted by the seal key itself, an *enveloped* one by a data key that the
+//! seal key wraps.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use cryptoki::error::Error as Pkcs11Error;
@@ -38,7 +41,7 @@ pub(crate) trait SealCipher {
 
     /// The suite with which the key encrypts core parameters directly, or `None` if it can encrypt
     /// only data keys.
-    fn whole_suite(&self) -> Option<EnvelopeSuite>;
+    fn suite_without_dek(&self) -> Option<EnvelopeSuite>;
 
     /// Encrypts `plaintext` and authenticates it together with `aad`. OAEP without an HMAC key
     /// authenticates nothing.
@@ -54,11 +57,11 @@ pub(crate) trait SealCipher {
 
 /// Returns the suite for encrypting a core parameter of `len` bytes directly, or `None` if it needs
 /// a data key.
-fn whole_suite_for_len(key: &dyn SealCipher, len: usize) -> Option<EnvelopeSuite> {
+fn suite_without_dek_for_len(key: &dyn SealCipher, len: usize) -> Option<EnvelopeSuite> {
     if len > MAX_WHOLE_VALUE_BYTES {
         return None;
     }
-    key.whole_suite()
+    key.suite_without_dek()
 }
 
 pub(crate) fn unexpected_length(subject: &str) -> HsmFault {
@@ -98,7 +101,7 @@ pub(crate) fn encrypt_core_parameter(
     if plaintext.len() > MAX_CORE_PARAMETER_BYTES {
         return Err(unexpected_length("core parameter"));
     }
-    match whole_suite_for_len(key, plaintext.len()) {
+    match suite_without_dek_for_len(key, plaintext.len()) {
         Some(suite) => {
             let header = BlobHeader::new(suite, key.version()).encode();
             let encrypted = key.encrypt(
@@ -128,7 +131,7 @@ pub(crate) fn decrypt_core_parameter(
     blob: &SealBlob<'_>,
 ) -> Result<SecretBytes, HsmFault> {
     match blob {
-        SealBlob::Whole(whole) => {
+        SealBlob::WithoutDataKey(whole) => {
             validate_header(key, whole.header)?;
             key.decrypt(
                 &associated_data(whole.aad_prefix, DataKeyPurpose::CoreParameter, path),
@@ -136,7 +139,7 @@ pub(crate) fn decrypt_core_parameter(
             )
         }
         SealBlob::Enveloped(enveloped)
-            if whole_suite_for_len(key, enveloped.body.ciphertext.len()).is_some() =>
+            if suite_without_dek_for_len(key, enveloped.body.ciphertext.len()).is_some() =>
         {
             Err(HsmFault::Classified(HsmError::Rejected))
         }
@@ -158,7 +161,7 @@ pub(crate) fn decrypt_core_parameter(
 /// it reaches the key.
 pub(crate) fn validate_header(key: &dyn SealCipher, header: BlobHeader) -> Result<(), HsmFault> {
     let has_expected_suite =
-        header.suite == key.dek_suite() || Some(header.suite) == key.whole_suite();
+        header.suite == key.dek_suite() || Some(header.suite) == key.suite_without_dek();
     let same_hmac_key = header
         .hmac_key_version
         .is_none_or(|version| version == key.version());

@@ -569,7 +569,7 @@ impl SealConfig {
         Self::new(self.recovery, keys.collect())
     }
 
-    /// Returns a copy in which each part is replaced by the record in `changed` with the same
+    /// Returns a copy in which each part is replaced by the record in `updated_parts` with the same
     /// fingerprint, if there is one.
     pub(crate) fn with_updated_parts(&self, updated_parts: &[SealKey]) -> Self {
         let updated_part = |key: &SealKey| {

@@ -133,7 +133,7 @@ mod tests {
     fn open(key: &DataKey, blob: &[u8], purpose: DataKeyPurpose, path: &str) -> Option<Vec<u8>> {
         match envelope::parse(blob)? {
             SealBlob::Enveloped(e) => key.decrypt(&e.body, purpose, path).map(|p| p.to_vec()),
-            SealBlob::Whole(_) => None,
+            SealBlob::WithoutDataKey(_) => None,
         }
     }
 

@@ -9,6 +9,9 @@
 //! - No data key exists: every byte passes through the HSM.
 //! - A chunk authenticates the random ID of its value, its position, the path and the number of
 //!   chunks. So chunks cannot be reordered, dropped, appended, or taken from another value.
+//!
+//! A *whole* blob is one that the seal key encrypted itself, without a data key. Its *suite*
+//! identifies the algorithms.
 
 use std::sync::Arc;
 
@@ -61,7 +64,7 @@ pub(crate) fn encrypt_chunk(
     position: &ChunkPosition,
     plaintext: &[u8],
 ) -> Result<Vec<u8>, HsmFault> {
-    let suite = key.whole_suite();
+    let suite = key.suite_without_dek();
     let suite = suite.ok_or_else(|| misconfigured_fault("the key is not an AES key".to_owned()))?;
     let header = BlobHeader::new(suite, key.version()).encode();
     let encrypted = key.encrypt(&position.associated_data(&header), plaintext)?;
@@ -73,7 +76,7 @@ pub(crate) fn decrypt_chunk(
     position: &ChunkPosition,
     chunk: &[u8],
 ) -> Result<SecretBytes, HsmFault> {
-    let Some(SealBlob::Whole(whole)) = envelope::parse(chunk) else {
+    let Some(SealBlob::WithoutDataKey(whole)) = envelope::parse(chunk) else {
         return Err(HsmError::Rejected.into());
     };
     blob::validate_header(key, whole.header)?;
@@ -97,7 +100,7 @@ pub(crate) fn parse(slot: &[u8]) -> Option<([u8; ID_LEN], Vec<&[u8]>)> {
     loop {
         let (len, tail) = rest.split_first_chunk()?;
         let (chunk, tail) = tail.split_at_checked(u16::from_be_bytes(*len).into())?;
-        if !matches!(envelope::parse(chunk), Some(SealBlob::Whole(_))) {
+        if !matches!(envelope::parse(chunk), Some(SealBlob::WithoutDataKey(_))) {
             return None;
         }
         chunks.push(chunk);

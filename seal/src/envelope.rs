@@ -244,14 +244,14 @@ impl<'a> EnvelopeBody<'a> {
 /// A parsed blob.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum SealBlob<'a> {
-    Whole(WholeBlob<'a>),
+    WithoutDataKey(WholeBlob<'a>),
     Enveloped(EnvelopedBlob<'a>),
 }
 
 impl SealBlob<'_> {
     pub(crate) fn header(&self) -> BlobHeader {
         match self {
-            Self::Whole(whole) => whole.header,
+            Self::WithoutDataKey(whole) => whole.header,
             Self::Enveloped(enveloped) => enveloped.header,
         }
     }
@@ -299,7 +299,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<SealBlob<'_>> {
     if header.suite.has_dek() {
         parse_enveloped(bytes, header, rest).map(SealBlob::Enveloped)
     } else {
-        parse_whole(bytes, header, rest).map(SealBlob::Whole)
+        parse_whole(bytes, header, rest).map(SealBlob::WithoutDataKey)
     }
 }
 
@@ -416,7 +416,7 @@ mod tests {
             let parsed = parse(&bytes).unwrap();
             assert_eq!(parsed.header(), BlobHeader::new(suite, 7));
             let back = match &parsed {
-                SealBlob::Whole(w) => w.encrypted.to_owned(),
+                SealBlob::WithoutDataKey(w) => w.encrypted.to_owned(),
                 SealBlob::Enveloped(e) => {
                     assert_eq!(e.dek_id, &[9; DEK_ID_LEN]);
                     assert_eq!(e.body.ciphertext.len(), 5);
@@ -457,7 +457,7 @@ mod tests {
         for suite in SUITES {
             let bytes = blob(suite);
             let least = match parse(&bytes).unwrap() {
-                SealBlob::Whole(w) => bytes.len() - w.encrypted.ciphertext.len() + 16,
+                SealBlob::WithoutDataKey(w) => bytes.len() - w.encrypted.ciphertext.len() + 16,
                 SealBlob::Enveloped(e) => e.body.prefix.len() + NONCE_LEN + TAG_LEN,
             };
             for at in 0..least {
@@ -481,7 +481,7 @@ mod tests {
             bytes.extend_from_slice(&tail);
             match parse(&bytes) {
                 None => {}
-                Some(SealBlob::Whole(w)) => {
+                Some(SealBlob::WithoutDataKey(w)) => {
                     prop_assert_eq!(encode_whole(w.aad_prefix, &w.encrypted.to_owned()).unwrap(), bytes.clone());
                     prop_assert_eq!(w.header.encode(), w.aad_prefix);
                 }

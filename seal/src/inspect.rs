@@ -115,7 +115,7 @@ pub fn describe(value: &[u8]) -> ValueLayer {
                 dek_id: *enveloped.dek_id,
                 inner_len: enveloped.body.ciphertext.len(),
             },
-            Some(SealBlob::Whole(whole)) => ValueLayer::HsmWhole {
+            Some(SealBlob::WithoutDataKey(whole)) => ValueLayer::HsmWhole {
                 suite: whole.header.suite as u8,
                 key_version: whole.header.key_version,
                 ciphertext_len: whole.encrypted.ciphertext.len(),
@@ -137,7 +137,7 @@ pub fn describe(value: &[u8]) -> ValueLayer {
 #[must_use]
 pub fn describe_key(key: &[u8]) -> StoredKeyName {
     match key.split_first() {
-        Some((&barrier::CORE_KEY_TAG, name)) if name.is_ascii() => {
+        Some((&barrier::PLAINTEXT_KEY_TAG, name)) if name.is_ascii() => {
             StoredKeyName::Core(String::from_utf8_lossy(name).into_owned())
         }
         Some((&barrier::ENCRYPTED_KEY_TAG, segments)) => {

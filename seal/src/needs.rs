@@ -130,13 +130,13 @@ impl NeededKey {
     /// The label in the HSM, or the name of the static, transit or cloud key.
     #[must_use]
     pub fn label(&self) -> &str {
-        physical_label(&self.key)
+        physical_key_label(&self.key)
     }
 }
 
 /// Returns the name of the key that currently protects `part`. The record's `label` is not updated
 /// when another static or cloud key takes over.
-pub(crate) fn physical_label(part: &SealKey) -> &str {
+pub(crate) fn physical_key_label(part: &SealKey) -> &str {
     let protected = part
         .protected_key()
         .filter(|protected| !protected.id.is_empty());

@@ -136,7 +136,7 @@ impl ConfiguredKey {
         }
     }
 
-    pub(crate) fn add_secondary(&mut self, label: &str) {
+    pub(crate) fn add_hmac_or_previous_key(&mut self, label: &str) {
         self.secondary.push(PhysicalKeyName {
             is_hmac: self.key.is_in_hsm(),
             ..PhysicalKeyName::new(&self.key.seal, &self.key.seal_type, label, "")
@@ -175,11 +175,11 @@ impl ConfiguredKey {
                 && key.label == format!("{}-{}", self.key.label, key.version)
         };
         let name = physical_key_name(part, config.rekeys());
-        let is_resolved = |protected: &ProtectedSealKey| {
+        let is_named_cloud_key = |protected: &ProtectedSealKey| {
             self.key.cloud_service() == Some(protected.by) && protected.is_named(&self.key.label)
         };
         self.selects(&name)
-            || part.protected_key().is_some_and(is_resolved)
+            || part.protected_key().is_some_and(is_named_cloud_key)
             || (self.key.is_in_hsm()
                 && name.is_in_hsm()
                 && config.parts().chain([part]).any(is_successor))

@@ -95,7 +95,7 @@ fn filled_slot_mask(slots: &[&[u8]]) -> u8 {
 
 fn outermost_layer(blob: &SealBlob<'_>) -> OutermostLayer {
     match blob {
-        SealBlob::Whole(_) => OutermostLayer::Whole,
+        SealBlob::WithoutDataKey(_) => OutermostLayer::Whole,
         SealBlob::Enveloped(enveloped)
             if matches!(
                 enveloped.header.suite,

@@ -22,6 +22,9 @@
 //! - When the HSM becomes unavailable, [`SealWrapper::wrap`] works until the current data key
 //!   reaches one of its limits, and then fails. The other methods of wrapping need the HSM for
 //!   every value. Nothing is written unwrapped.
+//!
+//! The `core` in `unwrap_core` and its relatives means a *core parameter*: a small, critical value
+//! that shares no data key.
 
 use std::{
     sync::{Arc, Mutex as StdMutex, Weak},
@@ -285,7 +288,7 @@ pub fn is_direct(stored: &[u8]) -> bool {
 fn parse_body(stored: &[u8]) -> Option<EnvelopeBody<'_>> {
     match envelope::parse(stored) {
         Some(SealBlob::Enveloped(enveloped)) => Some(enveloped.body),
-        Some(SealBlob::Whole(_)) => None,
+        Some(SealBlob::WithoutDataKey(_)) => None,
         None => slots::parse(stored)?.body,
     }
 }

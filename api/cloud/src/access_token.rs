@@ -5,6 +5,9 @@
 //! - A token is cached under a hash of the settings that obtained it: the secrets, or the path of a
 //!   certificate or token file. Only a caller with the same settings gets it.
 //! - No error holds a key, a token, or free text of a response.
+//!
+//! In `CacheMaxAges`, a token older than `fresh` is fetched again; if that fails, it still serves
+//! until it is older than `usable`.
 
 use std::{
     io,

@@ -3,6 +3,11 @@
 //!
 //! A new password is stored before it is set in the database. Until it is known whether the
 //! database has the old or the new one, both are tried.
+//!
+//! A username template is *extended* if it has syntax that version 0.1.0 rejects.
+//!
+//! `spellings` keeps the JSON form in which a client wrote each setting, so that reads return that
+//! form.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,7 @@
 //! Stores the connections and static roles of another server, without calling a database.
+//!
+//! `spellings` keeps the JSON form in which a client wrote each setting, so that reads return that
+//! form.
 
 use strongroom_kit::{
     Cx, Failure, Params, PartialUpdate, RequestFields, Secret,

@@ -198,7 +198,7 @@ pub(crate) async fn issue_credentials(
     Ok(response.with_lease(lease))
 }
 
-/// Creates a user under a pending lease: a provisional one, committed in advance, which revokes
+/// Creates a user under a provisional lease, committed in advance, which revokes
 /// whatever a failure or a crash leaves behind.
 async fn create_leased_user(
     cx: Cx<'_>,

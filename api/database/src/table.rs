@@ -19,18 +19,19 @@ use crate::{
 /// How often the leader polls for rotations that are due.
 const ROTATION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-const NO_ROOT_ROTATION: &str = "root credentials are not rotated automatically; use rotate-root";
-const ALWAYS_ROTATED: &str = "a static role's password is rotated when the role is created";
+const NO_AUTO_ROOT_ROTATION: &str =
+    "root credentials are not rotated automatically; use rotate-root";
+const ROTATED_ON_CREATION: &str = "a static role's password is rotated when the role is created";
 const NO_CLOUD_LOGIN: &str = "cloud IAM authentication is not available";
 const NO_SNAPSHOTS: &str = "reading or recovering from a loaded snapshot is not supported";
 
 #[rustfmt::skip]
 const UNSUPPORTED_CONNECTION_FIELDS: &[UnsupportedField] = &[
-    UnsupportedField::refused("rotation_period", NO_ROOT_ROTATION),
-    UnsupportedField::refused("rotation_policy", NO_ROOT_ROTATION),
-    UnsupportedField::refused("rotation_schedule", NO_ROOT_ROTATION),
-    UnsupportedField::refused("rotation_window", NO_ROOT_ROTATION),
-    UnsupportedField::refused("skip_static_role_import_rotation", ALWAYS_ROTATED),
+    UnsupportedField::refused("rotation_period", NO_AUTO_ROOT_ROTATION),
+    UnsupportedField::refused("rotation_policy", NO_AUTO_ROOT_ROTATION),
+    UnsupportedField::refused("rotation_schedule", NO_AUTO_ROOT_ROTATION),
+    UnsupportedField::refused("rotation_window", NO_AUTO_ROOT_ROTATION),
+    UnsupportedField::refused("skip_static_role_import_rotation", ROTATED_ON_CREATION),
     UnsupportedField::refused("self_managed", "a connection needs a username and password of its own"),
     UnsupportedField::refused("auth_type", NO_CLOUD_LOGIN),
     UnsupportedField::ignored("service_account_json", NO_CLOUD_LOGIN),
@@ -38,9 +39,9 @@ const UNSUPPORTED_CONNECTION_FIELDS: &[UnsupportedField] = &[
     UnsupportedField::ignored("use_psc", NO_CLOUD_LOGIN),
 ];
 const UNSUPPORTED_STATIC_ROLE_FIELDS: &[UnsupportedField] = &[
-    UnsupportedField::refused("skip_import_rotation", ALWAYS_ROTATED),
-    UnsupportedField::ignored("password", ALWAYS_ROTATED),
-    UnsupportedField::ignored("self_managed_password", ALWAYS_ROTATED),
+    UnsupportedField::refused("skip_import_rotation", ROTATED_ON_CREATION),
+    UnsupportedField::ignored("password", ROTATED_ON_CREATION),
+    UnsupportedField::ignored("self_managed_password", ROTATED_ON_CREATION),
     UnsupportedField::refused("recover_snapshot_id", NO_SNAPSHOTS),
 ];
 const UNSUPPORTED_SNAPSHOT_READ: &[UnsupportedField] =

@@ -3,7 +3,7 @@
 use strongroom_kit::{Failure, table::is_generic_name};
 
 /// Checks a name that may also contain `@`, like Vault's "generic name with at" path pattern.
-pub(crate) fn check_name_with_at(name: &str) -> Result<(), Failure> {
+pub(crate) fn check_name_allowing_at_sign(name: &str) -> Result<(), Failure> {
     if is_generic_name(&name.replace('@', "-")) {
         Ok(())
     } else {

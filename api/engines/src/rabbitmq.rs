@@ -9,6 +9,8 @@
 //!   `username_template` must generate unique names.
 //! - The administrator's password is never returned, and is seal-wrapped unless `disable_sealwrap`
 //!   suspends that. Every update of the connection must supply it again.
+//!
+//! A username template is *extended* if it has syntax that version 0.1.0 rejects.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
 //! Registers the built-in secrets engines and auth methods with the core's catalog.
+//!
+//! *Monotonic records* hold counters, such as CRL numbers, that a restore must not move back.
 
 use strongroom_core::catalog::{
     CatalogRegistration, EngineCatalog, MonotonicRecords, MountOptions,

@@ -9,7 +9,9 @@ const MAX_VALUE_BYTES: usize = 512;
 
 /// Normalizes policy names: trimmed, in lowercase, sorted and without duplicates. Rejects `root`.
 pub(crate) fn policies(names: Vec<String>, feature_level: u32) -> Result<Vec<String>, Failure> {
-    let names = names.iter().map(|name| name.trim().fold_at(feature_level));
+    let names = names
+        .iter()
+        .map(|name| name.trim().lowercase_at_level(feature_level));
     let mut names: Vec<_> = names.filter(|name| !name.is_empty()).collect();
     names.sort();
     names.dedup();

@@ -94,9 +94,10 @@ pub async fn refresh_groups(
         None => {
             let login_group_aliases: BTreeSet<_> = login_group_aliases
                 .iter()
-                .map(|name| name.loose_case())
+                .map(|name| name.case_insensitive_key())
                 .collect();
-            let was_at_login = |name: &str| login_group_aliases.contains(&name.loose_case());
+            let was_at_login =
+                |name: &str| login_group_aliases.contains(&name.case_insensitive_key());
             let mut names = Vec::new();
             for id in &old.groups {
                 let group = store.get_cached::<Group>(id).await?;

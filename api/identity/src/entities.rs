@@ -84,7 +84,7 @@ pub(crate) async fn write_entity(
         // A policy that grants the path of one name must not reach another entity through `id`.
         params.id.clear();
     }
-    let with_id = match params.id.as_str() {
+    let selected_by_id = match params.id.as_str() {
         "" => None,
         id => {
             let existing = find_by_id::<Entity>(store, id).await?;
@@ -97,16 +97,16 @@ pub(crate) async fn write_entity(
     };
     let external_id_owner = with_external_id.as_ref().map(|entity| entity.id.clone());
     // Nor must such a policy reach another entity through `external_id`.
-    let with_id = if is_by_name {
-        with_id
+    let selected_by_id = if is_by_name {
+        selected_by_id
     } else {
-        with_id.or(with_external_id)
+        selected_by_id.or(with_external_id)
     };
     let with_name = match params.name.as_str() {
         "" => None,
         name => find_by_name::<Entity>(store, name).await?,
     };
-    let old = match (with_id, with_name) {
+    let old = match (selected_by_id, with_name) {
         (Some(selected), Some(named)) if selected.id != named.id => {
             return Err(Failure::bad_request("entity name is already in use"));
         }

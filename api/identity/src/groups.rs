@@ -1,4 +1,7 @@
 //! `group/…`: entities that share policies, and groups of groups.
+//!
+//! At feature level 1 a group's record lists its subgroups *inline*; from level 2 on they move to
+//! an index outside it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,8 +72,7 @@ pub(crate) async fn write_group(
 ) -> Result<Option<Data<CreateGroupResponse>>, Failure> {
     for attempt in 0..=MAX_RETRIES {
         let mut update = prepare_update(cx, params.clone()).await?;
-        if attempt == 0 && subgroups::convert_list_to_link_entries(cx.store, &update.new.id).await?
-        {
+        if attempt == 0 && subgroups::move_inline_list_to_index(cx.store, &update.new.id).await? {
             update = prepare_update(cx, params.clone()).await?;
         }
         let GroupUpdate {
@@ -80,7 +82,7 @@ pub(crate) async fn write_group(
         } = update;
 
         let is_atomic = attempt == 0 && member_changes.is_worth_atomic_attempt();
-        if !is_atomic && member_changes.commit_removals_first(cx.store).await? {
+        if !is_atomic && member_changes.commit_removals_if_batched(cx.store).await? {
             continue;
         }
         save_records(cx.store, old.as_slice(), std::slice::from_ref(&new))?;
@@ -316,7 +318,7 @@ async fn unlink_and_delete(cx: Cx<'_>, mut current: Option<Group>) -> Result<(),
     if let Some(group) = &current {
         let mut is_stale = false;
         for id in group.parents.iter().chain([&group.id]) {
-            is_stale |= subgroups::convert_list_to_link_entries(cx.store, id).await?;
+            is_stale |= subgroups::move_inline_list_to_index(cx.store, id).await?;
         }
         if is_stale {
             current = find_by_id(cx.store, &group.id).await?;
@@ -333,7 +335,7 @@ async fn unlink_and_delete(cx: Cx<'_>, mut current: Option<Group>) -> Result<(),
             if changes.try_delete_atomically(cx.store, &group).await? {
                 return Ok(());
             }
-        } else if !changes.commit_removals_first(cx.store).await? {
+        } else if !changes.commit_removals_if_batched(cx.store).await? {
             return changes.delete_group(cx.store, &group).await;
         }
         current = find_by_id(cx.store, &group.id).await?;

@@ -145,11 +145,11 @@ fn subgroups_that_exceed_an_entry_join_or_leave_in_steps_but_not_both() {
     now(joining.apply(&store)).unwrap();
     assert!(steps.writes.lock().unwrap().len() <= 5);
 
-    let refused = now(plan(&inner[700..]).commit_removals_first(&store)).unwrap_err();
+    let refused = now(plan(&inner[700..]).commit_removals_if_batched(&store)).unwrap_err();
     assert!(matches!(refused, Failure::EntryTooLarge(_)), "{refused}");
     assert_eq!(stored(&mount, outer).inline_subgroup_ids.len(), 800);
 
-    assert!(now(plan(&[]).commit_removals_first(&store)).unwrap());
+    assert!(now(plan(&[]).commit_removals_if_batched(&store)).unwrap());
     assert!(stored(&mount, outer).inline_subgroup_ids.is_empty());
     check(&mount.data);
 }

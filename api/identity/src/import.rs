@@ -3,6 +3,8 @@
 //!
 //! Nothing here reads storage. The caller ensures that names, aliases and external IDs are unique,
 //! and that every group membership refers to an existing group.
+//!
+//! `has_subgroup_rows` means that a group's subgroups are in an index outside its record.
 
 use std::collections::BTreeSet;
 

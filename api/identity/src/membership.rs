@@ -53,8 +53,9 @@ pub(super) struct GroupMembershipChanges {
     /// Whether the group's record would outgrow an entry, so that a batch before the last would
     /// fail.
     exceeds_entry_size: bool,
-    /// Whether subgroups that join get link entries, instead of being listed in the group's record.
-    uses_link_entries: bool,
+    /// Whether subgroups that join get an entry in the subgroup index (`has_subgroup_rows`),
+    /// instead of being listed in the group's record.
+    uses_subgroup_index: bool,
     /// Removals come before additions.
     changes: Vec<GroupMemberChange>,
 }
@@ -81,7 +82,7 @@ impl GroupMembershipChanges {
             now_ms,
             available_bytes: RAFT_ENTRY_BUDGET_BYTES,
             exceeds_entry_size: false,
-            uses_link_entries: false,
+            uses_subgroup_index: false,
             changes: Vec::new(),
         }
     }
@@ -141,8 +142,8 @@ impl GroupMembershipChanges {
         }
 
         // Each batch rewrites the group too.
-        self.uses_link_entries = subgroups::uses_link_entries(store, group);
-        let inline_count = if self.uses_link_entries {
+        self.uses_subgroup_index = subgroups::uses_subgroup_index(store, group);
+        let inline_count = if self.uses_subgroup_index {
             0
         } else {
             desired.len()
@@ -299,7 +300,7 @@ impl GroupMembershipChanges {
     /// If the changes need several batches, commits the removals. Returns whether it has: the
     /// request's earlier reads are then no longer preconditions of its writes, so the caller must
     /// start over.
-    pub(super) async fn commit_removals_first(
+    pub(super) async fn commit_removals_if_batched(
         &self,
         store: &Transaction<'_>,
     ) -> Result<bool, Failure> {
@@ -344,7 +345,7 @@ impl GroupMembershipChanges {
                 bytes += change.estimated_bytes + LINK_BYTES;
                 let limit = match change.kind {
                     GroupMemberKind::Entity => self.available_bytes.min(BATCH_BYTES),
-                    GroupMemberKind::Subgroup if self.uses_link_entries => {
+                    GroupMemberKind::Subgroup if self.uses_subgroup_index => {
                         available_bytes.min(BATCH_BYTES)
                     }
                     GroupMemberKind::Subgroup => available_bytes,
@@ -464,8 +465,8 @@ impl GroupMembershipChanges {
             after.push(new);
         }
 
-        // Write the group even if it is unchanged: requests that have listed its link entries have
-        // its record as a precondition.
+        // Write the group even if it is unchanged: requests that have listed its subgroup index
+        // have its record as a precondition.
         store.put(&self.group_id, &group)?;
         save_records(store, &before, &after)
     }
@@ -509,9 +510,9 @@ async fn check_no_cycle(
     let mut descendant_stack: Vec<_> = joining.iter().map(|id| ((*id).to_owned(), *id)).collect();
     let mut seen_ancestors = BTreeSet::new();
     let mut seen_descendants = BTreeSet::new();
-    let mut with_unlisted_subgroups = Vec::new();
+    let mut groups_to_expand = Vec::new();
     while let Some(parent) = ancestor_stack.pop() {
-        if descendant_stack.is_empty() && with_unlisted_subgroups.is_empty() {
+        if descendant_stack.is_empty() && groups_to_expand.is_empty() {
             break;
         }
 
@@ -534,10 +535,10 @@ async fn check_no_cycle(
                 && let Some(record) = store.get_cached::<Group>(&member).await?
                 && (record.has_subgroup_rows || !record.inline_subgroup_ids.is_empty())
             {
-                with_unlisted_subgroups.push((record, joining_id));
+                groups_to_expand.push((record, joining_id));
             }
         } else if seen_ancestors.len() > ANCESTORS_BEFORE_DESCENT
-            && let Some((record, joining_id)) = with_unlisted_subgroups.pop()
+            && let Some((record, joining_id)) = groups_to_expand.pop()
         {
             let ids = subgroups::list_ids(store, &record).await?;
             descendant_stack.extend(ids.into_iter().map(|id| (id, joining_id)));

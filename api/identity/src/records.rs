@@ -3,13 +3,15 @@
 //! Invariants
 //! - Each record has index entries: paths that hold its ID. Only [`save_records`] writes them, by
 //!   comparing a record's old entries with its new ones. Entities and groups have nothing else in
-//!   storage, except the link entries of `subgroups.rs`.
+//!   storage, except the subgroup index of `subgroups.rs`.
 //! - An entity's record lists its groups, with an index entry for each. So joining a group does not
 //!   rewrite a member list that may be long, and concurrent joins do not conflict.
 //! - An entity may name a deleted group until its next login. IDs are never reused, so this has no
 //!   effect.
 //! - Names are compared without regard to case: [`case`] defines the *folded* and the *legacy*
 //!   lower-case form. Paths contain their hashes, so a name may have any characters.
+//!
+//! A *link entry* is an entry of the index from a group to its subgroups.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -234,7 +236,7 @@ pub(crate) fn alias_id_folder<R: IdentityRecord>() -> String {
 }
 
 fn hash_name(name: &str) -> String {
-    hex::encode(Sha256::digest(name.legacy_case()))
+    hex::encode(Sha256::digest(name.legacy_lowercase()))
 }
 
 /// A record's own name, or with a mount accessor the name of an alias.
@@ -289,14 +291,14 @@ impl IdentityNameKey<'_> {
     ) -> Result<Option<String>, Failure> {
         let folded = self.name.fold_case();
         let mut id = store.read(&self.index_path::<R>(), false).await?;
-        if id.is_none() && folded != self.name.legacy_case() {
+        if id.is_none() && folded != self.name.legacy_lowercase() {
             let folded_key = IdentityNameKey {
                 mount_accessor: self.mount_accessor,
                 name: &folded,
             };
             id = store.read(&folded_key.index_path::<R>(), false).await?;
         }
-        if id.is_some() || !case::has_variants(&folded) {
+        if id.is_some() || !case::has_lowercase_variants(&folded) {
             return Ok(id.map(|id| String::from_utf8_lossy(&id).into_owned()));
         }
         // Version 0.2.0 leaves the folded index entry of an imported record behind when it renames
@@ -325,7 +327,7 @@ fn folded_index_entries<R: IdentityRecord>(records: &[R]) -> Vec<(String, &str)>
     let mut entries = Vec::new();
     for record in records {
         let keys = IdentityNameKey::for_record(record)
-            .filter(|key| key.name.fold_case() != key.name.legacy_case());
+            .filter(|key| key.name.fold_case() != key.name.legacy_lowercase());
         entries.extend(keys.map(|key| (key.folded_index_path::<R>(), record.id())));
     }
     entries
@@ -368,7 +370,7 @@ pub(crate) fn save_records<R: IdentityRecord>(
             store.write(path, None, false);
         }
     }
-    if case::stores_folded(store.feature_level()) {
+    if case::stores_vault_lowercase(store.feature_level()) {
         // Write them even if the name is unchanged: a record from a lower feature level has none.
         for (path, id) in folded {
             store.write(path, Some(ZeroizingVec::new(id.as_bytes().to_vec())), false);

@@ -12,6 +12,8 @@
 //!   grows.
 //! - A commit that adds or removes a link writes the parent's record. A request that reads the
 //!   record and then lists the link entries therefore fails to commit if the listing has changed.
+//!
+//! Together, the link entries are the *subgroup index*.
 
 use std::{
     collections::BTreeSet,
@@ -35,13 +37,13 @@ pub(super) fn link_path(parent: &str, id: &str) -> String {
     [SUBGROUP_FOLDER, parent, id].join("/")
 }
 
-fn allows_link_entries(store: &Transaction<'_>) -> bool {
+fn allows_subgroup_index(store: &Transaction<'_>) -> bool {
     store.feature_level() >= Feature::SubgroupRows.level()
 }
 
 /// Whether new links from `group` are stored as link entries.
-pub(super) fn uses_link_entries(store: &Transaction<'_>, group: &Group) -> bool {
-    group.has_subgroup_rows || allows_link_entries(store)
+pub(super) fn uses_subgroup_index(store: &Transaction<'_>, group: &Group) -> bool {
+    group.has_subgroup_rows || allows_subgroup_index(store)
 }
 
 /// IDs of the direct subgroups. Link entries that this transaction has written are not visible.
@@ -58,7 +60,7 @@ pub(super) async fn list_ids(
 
 /// Adds the parent's side of a link. The caller writes `parent` in the same commit.
 pub(super) fn link(store: &Transaction<'_>, parent: &mut Group, id: &str) {
-    if uses_link_entries(store, parent) {
+    if uses_subgroup_index(store, parent) {
         parent.has_subgroup_rows = true;
         store.write(link_path(&parent.id, id), Some(empty_value()), false);
     } else {
@@ -77,11 +79,11 @@ pub(super) fn unlink(store: &Transaction<'_>, parent: &mut Group, id: &str) {
 /// Moves a long list from the record of the group `id` into link entries, in commits that change no
 /// membership. Returns whether it has tried: the request's earlier reads are then no longer
 /// preconditions of its writes. The request must not have written anything.
-pub(super) async fn convert_list_to_link_entries(
+pub(super) async fn move_inline_list_to_index(
     store: &Transaction<'_>,
     id: &str,
 ) -> Result<bool, Failure> {
-    if !allows_link_entries(store) || !has_long_list(store, id).await? {
+    if !allows_subgroup_index(store) || !has_long_list(store, id).await? {
         return Ok(false);
     }
 

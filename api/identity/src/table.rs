@@ -1,4 +1,7 @@
 //! The table of endpoints.
+//!
+//! `with_side_effects` marks the handlers that may commit batches before the request's final
+//! commit.
 
 use std::sync::LazyLock;
 

@@ -16,27 +16,27 @@ pub trait Case {
     fn fold_case(&self) -> String;
 
     /// Lower case, as in version 0.2.0. Use it only for names that are stored in that form.
-    fn legacy_case(&self) -> String;
+    fn legacy_lowercase(&self) -> String;
 
-    /// A form that is the same for [`Case::fold_case`] and [`Case::legacy_case`] of a name. It also
-    /// merges a few names that Vault distinguishes, such as `οδος` and `οδοσ`.
-    fn loose_case(&self) -> String;
+    /// A form that is the same for [`Case::fold_case`] and [`Case::legacy_lowercase`] of a name. It
+    /// also merges a few names that Vault distinguishes, such as `οδος` and `οδοσ`.
+    fn case_insensitive_key(&self) -> String;
 
     /// Both forms, starting with the one that is stored at `feature_level`.
     fn case_forms(&self, feature_level: u32) -> [String; 2] {
-        if stores_folded(feature_level) {
-            [self.fold_case(), self.legacy_case()]
+        if stores_vault_lowercase(feature_level) {
+            [self.fold_case(), self.legacy_lowercase()]
         } else {
-            [self.legacy_case(), self.fold_case()]
+            [self.legacy_lowercase(), self.fold_case()]
         }
     }
 
     /// The form that is stored at `feature_level`.
-    fn fold_at(&self, feature_level: u32) -> String {
-        if stores_folded(feature_level) {
+    fn lowercase_at_level(&self, feature_level: u32) -> String {
+        if stores_vault_lowercase(feature_level) {
             self.fold_case()
         } else {
-            self.legacy_case()
+            self.legacy_lowercase()
         }
     }
 
@@ -46,7 +46,7 @@ pub trait Case {
 
     /// Whether the names are equal in either form.
     fn eq_ignore_case(&self, other: &str) -> bool {
-        self.fold_case() == other.fold_case() || self.legacy_case() == other.legacy_case()
+        self.fold_case() == other.fold_case() || self.legacy_lowercase() == other.legacy_lowercase()
     }
 }
 
@@ -56,17 +56,17 @@ impl Case for str {
     }
 
     #[expect(clippy::disallowed_methods, reason = "it defines the legacy form")]
-    fn legacy_case(&self) -> String {
+    fn legacy_lowercase(&self) -> String {
         self.to_lowercase()
     }
 
-    fn loose_case(&self) -> String {
-        loose_letters(self).collect()
+    fn case_insensitive_key(&self) -> String {
+        case_insensitive_chars(self).collect()
     }
 
     fn fold_if_unambiguous(&self) -> String {
         let folded = self.fold_case();
-        if folded == self.legacy_case() {
+        if folded == self.legacy_lowercase() {
             folded
         } else {
             self.to_owned()
@@ -76,19 +76,19 @@ impl Case for str {
 
 /// Whether names are stored in Vault's form at `feature_level`.
 #[must_use]
-pub const fn stores_folded(feature_level: u32) -> bool {
+pub const fn stores_vault_lowercase(feature_level: u32) -> bool {
     feature_level >= Feature::FoldedNames.level()
 }
 
-/// Whether another lower-case name may have the same [`Case::loose_case`] as `name`.
+/// Whether another lower-case name may have the same [`Case::case_insensitive_key`] as `name`.
 #[must_use]
-pub fn has_variants(name: &str) -> bool {
+pub fn has_lowercase_variants(name: &str) -> bool {
     name.contains(['i', 'σ', 'ς'])
 }
 
-/// The letters of [`Case::loose_case`]. The mapping preserves prefixes: a prefix of `text` yields a
-/// prefix of the result.
-pub fn loose_letters(text: &str) -> impl Iterator<Item = char> {
+/// The letters of [`Case::case_insensitive_key`]. The mapping preserves prefixes: a prefix of
+/// `text` yields a prefix of the result.
+pub fn case_insensitive_chars(text: &str) -> impl Iterator<Item = char> {
     let mut follows_i = false;
     text.chars()
         .map(simple_lowercase)
@@ -122,7 +122,10 @@ mod tests {
         ] {
             assert_eq!(name.case_forms(3), [folded, legacy]);
             assert_eq!(name.case_forms(2), [legacy, folded]);
-            assert_eq!([name, folded, legacy].map(str::loose_case), [loose; 3]);
+            assert_eq!(
+                [name, folded, legacy].map(str::case_insensitive_key),
+                [loose; 3]
+            );
         }
     }
 }

@@ -78,9 +78,9 @@ pub(crate) mod root {
             pub use crate::cpu_pool::run_on_cpu_pool as aside; "use `run_on_cpu_pool`"
             pub use crate::cpu_pool::run_on_cpu_pool_if as aside_if; "use `run_on_cpu_pool_if`"
             pub use crate::cpu_pool::run_background as background; "use `run_background`"
-            pub use crate::cpu_pool::run_each as each; "use `run_each`"
-            pub use crate::cpu_pool::run_in_place as in_place; "use `run_in_place`"
-            pub use crate::cpu_pool::run_in_place_limited as in_turn; "use `run_in_place_limited`"
+            pub use crate::cpu_pool::map_on_cpu_pool as each; "use `map_on_cpu_pool`"
+            pub use crate::cpu_pool::offload_if_heavy as in_place; "use `offload_if_heavy`"
+            pub use crate::cpu_pool::offload_if_heavy_throttled as in_turn; "use `offload_if_heavy_throttled`"
             pub use crate::cpu_pool::run_long as long; "use `run_long`"
         }
     }

@@ -3,10 +3,10 @@
 //! | Work | Function |
 //! |---|---|
 //! | Up to some tens of milliseconds: an RSA signature, a password hash | [`run_on_cpu_pool`] |
-//! | Many such items: a batch | [`run_each`] |
+//! | Many such items: a batch | [`map_on_cpu_pool`] |
 //! | Longer, and cannot be split: generating an RSA key | [`run_long`] |
 //! | The server's own jobs, and work that must not be rejected | [`run_background`] |
-//! | On borrowed data: parsing or auditing a large request | [`run_in_place_limited`] |
+//! | On borrowed data: parsing or auditing a large request | [`offload_if_heavy_throttled`] |
 //!
 //! Work that takes less than about 200 µs is cheaper inline. Work must never wait for an HSM, a
 //! disk, the network or other work.
@@ -32,13 +32,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub use self::in_place::{run_in_place, run_in_place_limited};
+pub use self::in_place::{offload_if_heavy, offload_if_heavy_throttled};
 use self::{pool::CpuPool, queues::CpuJobClass};
 use super::Failure;
 
 /// Maximum number of waiting jobs per queue.
 const MAX_QUEUED_JOBS: usize = 4096;
-/// How long [`run_each`] occupies a thread before it yields to other jobs.
+/// How long [`map_on_cpu_pool`] occupies a thread before it yields to other jobs.
 const TIME_SLICE: Duration = Duration::from_millis(5);
 /// Hashing, encrypting or generating more bytes than this belongs in the pool.
 pub const MAX_INLINE_BYTES: usize = 128 << 10;
@@ -85,7 +85,7 @@ pub async fn run_background<T: Send + 'static>(
 }
 
 /// Runs `work` on each item in order, a few milliseconds at a time. Stops at the first error.
-pub async fn run_each<I: Send + 'static, T: Send + 'static>(
+pub async fn map_on_cpu_pool<I: Send + 'static, T: Send + 'static>(
     items: Vec<I>,
     mut work: impl FnMut(I) -> Result<T, Failure> + Send + 'static,
 ) -> Result<Vec<T>, Failure> {

@@ -6,13 +6,16 @@
 //! The caller must be allowed those too, unless a policy rule *names* the added endpoint: it spells
 //! out more of the path than the endpoint shares with Vault's paths. The core enforces this; this
 //! module computes the paths.
+//!
+//! In a path template, `{name}` is a path parameter or request field, a final `+` stands for every
+//! entry of the folder, and a final `?name` is a flag that the request would set.
 
 use serde_json::{Map, Value};
 
 use crate::{Operation, RequestFields, Row, row::is_generic_name};
 
 /// A character that occurs in no request path, so only a wildcard matches it. It tests whether a
-/// rule names an endpoint: see [`AddedEndpointRequest::unnamed_path`].
+/// rule names an endpoint: see [`AddedEndpointRequest::wildcard_probe_path`].
 pub const UNNAMED: char = '\0';
 
 /// The declaration that a row makes with
@@ -34,7 +37,7 @@ pub struct AddedEndpointRequest {
     pub path: String,
     /// `path` with [`UNNAMED`] inserted after the shared prefix. A rule that also matches this path
     /// does not name the endpoint.
-    pub unnamed_path: String,
+    pub wildcard_probe_path: String,
     /// The requests that have the same effect in Vault.
     pub equivalents: Vec<EquivalentRequest>,
 }
@@ -94,12 +97,12 @@ impl VaultEquivalents {
 
         AddedEndpointRequest {
             path: path.to_owned(),
-            unnamed_path: self.unnamed_path(path),
+            wildcard_probe_path: self.wildcard_probe_path(path),
             equivalents: self.operations.iter().filter_map(resolve).collect(),
         }
     }
 
-    fn unnamed_path(&self, path: &str) -> String {
+    fn wildcard_probe_path(&self, path: &str) -> String {
         // Whole segments can be parameters, so their lengths come from the path.
         let segment_count = self.shared_prefix.matches('/').count();
         let whole_segments = path.split_inclusive('/').take(segment_count);

@@ -56,8 +56,8 @@ pub enum Feature {
     /// Snapshot schedules and backups record which cluster owns their files, and which data a
     /// restore has superseded.
     BackupRetention,
-    /// DR sites must report their replication set and their seal, and a primary resumes after a
-    /// failed promotion.
+    /// DR sites must report their replication set (a primary and its secondaries) and their seal,
+    /// and a primary resumes after a failed promotion.
     ReplicationGuards,
     /// A stored copy of a response has the seal wrap of the mount that produced it.
     SealWrappedResponses,

@@ -8,6 +8,9 @@
 //!   users exist. They share 65,536 counters, called buckets, by a hash of the name.
 //! - Unauthenticated clients therefore create at most one record per user or bucket, and a
 //!   locked-out login causes no write.
+//!
+//! A name's *folded* form is Vault's lower case, and its *legacy* form is that of version 0.2.0.
+//! They differ only for `İ` and a final `Σ`.
 
 use std::{
     collections::BTreeMap,
@@ -167,7 +170,7 @@ pub fn lock(cx: Cx<'_>, name: &str, last_failure_ms: u64) -> Result<(), Failure>
     let Some(lockout) = mount.lockout else {
         return Ok(());
     };
-    let name = name.legacy_case();
+    let name = name.legacy_lowercase();
     let failures = FailedLogins {
         count: lockout.threshold,
         last_ms: last_failure_ms,
@@ -181,7 +184,7 @@ pub fn lock(cx: Cx<'_>, name: &str, last_failure_ms: u64) -> Result<(), Failure>
 /// are not affected: see [`unlock_with_bucket`].
 pub fn unlock(store: &Transaction<'_>, name: &str) {
     let folded = name.fold_case();
-    let legacy = name.legacy_case();
+    let legacy = name.legacy_lowercase();
     store.remove::<FailedLogins>(&legacy);
     if folded != legacy {
         store.remove::<FailedLogins>(&folded);
@@ -197,7 +200,7 @@ pub fn unlock_with_bucket(
     name: &str,
 ) -> Result<(), Failure> {
     unlock(store, name);
-    store.remove::<FailedLogins>(&unknown_user_bucket(accessor, &name.legacy_case())?);
+    store.remove::<FailedLogins>(&unknown_user_bucket(accessor, &name.legacy_lowercase())?);
     store.remove::<FailedLogins>(&unknown_user_bucket(accessor, &name.fold_case())?);
     Ok(())
 }

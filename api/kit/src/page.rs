@@ -6,6 +6,8 @@
 //!   large folder, or reads a record for each name, uses [`Cx::page`](crate::Cx::page) to do less
 //!   work.
 //! - A page is in byte order, whatever the order of the whole list.
+//!
+//! `take` decodes request fields into a struct.
 
 use std::collections::BTreeSet;
 

@@ -3,6 +3,8 @@
 //!
 //! A field declares constraints that its type does not express with `#[schemars(extend("enum" =
 //! […], "default" = …, "format" = "duration"))]`.
+//!
+//! A row is `listed` if it appears in help and in the OpenAPI document.
 
 mod openapi;
 mod schema;

@@ -13,7 +13,8 @@ pub const UNSUPPORTED: &[UnsupportedField] = &[UnsupportedField::refused(
 )];
 
 /// Converts policy names to lower case, sorts them and removes duplicates, as Vault does for fields
-/// named `policies`.
+/// named `policies`. A name is ambiguous, and keeps its case, if Vault and version 0.2.0 lowercase
+/// it differently.
 pub fn normalize_policies(policies: &mut Vec<String>) {
     for name in policies.iter_mut() {
         *name = name.fold_if_unambiguous();

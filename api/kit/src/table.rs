@@ -3,6 +3,9 @@
 //!
 //! A row is one operation on one path. Routing, authorization, help and documentation all read the
 //! row.
+//!
+//! `start` wraps a handler so that its parameters are decoded first. `E` is the type of the
+//! engine's state, `Cx::engine`.
 
 mod call;
 
@@ -160,8 +163,8 @@ impl<E: Sync + 'static> Endpoint<E> {
     /// see [`equivalent`](crate::equivalent).
     ///
     /// `shared_prefix` is the prefix of the pattern that a policy rule for Vault's paths can also
-    /// start with: `issue` for `issuers`, because of `issue/{role}`. A rule names the endpoint if
-    /// it spells out the next character.
+    /// start with: `issue` for `issuers`, because of `issue/{role}`. A policy rule counts as
+    /// explicit for this endpoint if it spells out the next character.
     ///
     /// In the path of an operation, `{name}` is a path parameter or, as the last segment, a request
     /// field. A final `+` stands for every entry of the folder. A final `?name` is a flag that the
@@ -848,8 +851,8 @@ impl<E: Sync + 'static> Endpoints<E> {
             (AuthRequirement::Sudo, Some(capabilities)) => (capabilities, Capabilities::SUDO),
         };
 
-        // For a write, `has_capability` means `update`. `create` alone passes provisionally, until
-        // the existence check.
+        // For a write, `has_operation_capability` means `update`. `create` alone passes
+        // provisionally, until the existence check.
         let has_operation_capability =
             capabilities.contains(Capabilities::for_operation(request.operation));
         let can_create =

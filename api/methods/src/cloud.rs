@@ -63,14 +63,14 @@ pub(crate) const NUM_USES_ALIAS: &[(&str, &str)] = &[("num_uses", "token_num_use
 
 /// Like `sync_deprecated_fields!`, but the deprecated fields are stored, and therefore returned,
 /// only with `Feature::VaultSettings` and only if they differ from their default.
-macro_rules! sync_gated_deprecated_fields {
+macro_rules! sync_deprecated_fields_at_feature_level {
     ($cx:ident, $change:ident, $settings:ident: $($old:ident => $new:ident),+) => {
         sync_deprecated_fields!($change, $settings: $($old => $new),+);
         let stores_older_names = $crate::cloud::has_vault_settings_feature($cx);
         $($settings.$old.take_if(|value| !stores_older_names || $crate::cloud::is_default(value));)+
     };
 }
-pub(crate) use sync_gated_deprecated_fields;
+pub(crate) use sync_deprecated_fields_at_feature_level;
 
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
@@ -83,7 +83,7 @@ pub(crate) fn has_vault_settings_feature(cx: Cx<'_>) -> bool {
 
 /// Without `Feature::VaultSettings`, clears `value` and adds a warning. Only for settings that
 /// restrict nothing and cannot be stored at feature level 1.
-pub(crate) fn drop_unless_vault_settings_feature<T>(
+pub(crate) fn ignore_below_feature_level_2<T>(
     cx: Cx<'_>,
     name: &str,
     value: &mut Option<T>,

@@ -3,6 +3,8 @@
 //!
 //! Invariant: nothing here calls another system. Each `fields` parameter holds the endpoint's
 //! request fields, and must pass its other checks.
+//!
+//! `take` decodes request fields into a handler's parameters, and collects the unknown names.
 
 use strongroom_kit::{
     Failure, Params, PartialUpdate, RequestFields, case::Case as _, fields::RawField,

@@ -3,8 +3,8 @@
 //! Invariants
 //! - A private key is a separate record, which is declared as seal-wrapped. The key's metadata is
 //!   not secret.
-//! - Issuer names are unique, and so are key names: [`PkiRegistry`] holds all of them, and adding,
-//!   renaming or removing an issuer or key writes it.
+//! - Issuer names are unique, and so are key names: [`IssuerKeyRegistry`] holds all of them, and
+//!   adding, renaming or removing an issuer or key writes it.
 //! - Loading a signing issuer reads three records, however many issuers, keys and certificates
 //!   there are.
 
@@ -29,7 +29,7 @@ use crate::{
 /// The IDs and names of a mount's issuers and keys, and their defaults.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct PkiRegistry {
+pub(crate) struct IssuerKeyRegistry {
     /// ID of the default issuer. Empty if there is none.
     pub(crate) default_issuer: String,
     /// Whether a new issuer becomes the default one.
@@ -42,14 +42,14 @@ pub(crate) struct PkiRegistry {
     pub(crate) keys: BTreeMap<String, String>,
 }
 
-impl StoredRecord for PkiRegistry {
+impl StoredRecord for IssuerKeyRegistry {
     const FOLDER: &str = "register";
 }
 
 /// The reference to the default issuer or key. An empty reference means the same.
 pub(crate) const DEFAULT_REF: &str = "default";
 
-impl PkiRegistry {
+impl IssuerKeyRegistry {
     pub(crate) async fn load(cx: Cx<'_>) -> Result<Self, Failure> {
         Ok(cx.store.get("").await?.unwrap_or_default())
     }
@@ -256,7 +256,7 @@ impl StoredRecord for PkiKeySecret {
 /// Stores a key, unless the mount already has it. Returns its ID, and whether it is new.
 pub(crate) async fn store_key_if_new(
     cx: Cx<'_>,
-    registry: &mut PkiRegistry,
+    registry: &mut IssuerKeyRegistry,
     key: &PkiPrivateKey,
     name: &str,
 ) -> Result<(String, bool), Failure> {
@@ -306,7 +306,7 @@ pub(crate) fn put_key(cx: Cx<'_>, id: &str, key: &PkiPrivateKey) -> Result<(), F
 }
 
 /// Removes the metadata and the private part of a key, and its entry in `registry`.
-pub(crate) fn remove_key(cx: Cx<'_>, registry: &mut PkiRegistry, id: &str) {
+pub(crate) fn remove_key(cx: Cx<'_>, registry: &mut IssuerKeyRegistry, id: &str) {
     cx.store.remove::<PkiKeyMetadata>(id);
     cx.store.remove::<PkiKeySecret>(id);
     registry.keys.remove(id);
@@ -347,7 +347,7 @@ impl SigningIssuer {
     /// Loads the issuer that `issuer_ref` resolves to, if it has `usage` and its key is in this
     /// mount. The errors follow Vault's.
     pub(crate) async fn load(cx: Cx<'_>, issuer_ref: &str, usage: &str) -> Result<Self, Failure> {
-        let registry = PkiRegistry::load(cx).await?;
+        let registry = IssuerKeyRegistry::load(cx).await?;
         let id = registry.resolve_issuer(issuer_ref).map_err(|reason| {
             Failure::bad_request_multierror(&format!(
                 "could not fetch the CA certificate (was one set?): {reason}"
@@ -428,13 +428,13 @@ pub(crate) async fn chain_pem(cx: Cx<'_>, issuer: &PkiIssuer) -> Result<Vec<Stri
 /// Stores an issuer, unless the mount already has it. Returns its ID, and whether it is new.
 pub(crate) async fn store_issuer_if_new(
     cx: Cx<'_>,
-    registry: &mut PkiRegistry,
+    registry: &mut IssuerKeyRegistry,
     der: &[u8],
     name: &str,
 ) -> Result<(String, bool), Failure> {
     let certificate = BASE64_STANDARD.encode(der);
     for id in registry.issuers.keys() {
-        cpu_work::yield_if_busy().await;
+        cpu_work::yield_periodically().await;
         let existing = cx.store.get::<PkiIssuer>(id).await?;
         if existing.is_some_and(|existing| existing.certificate == certificate) {
             return Ok((id.clone(), false));
@@ -463,7 +463,7 @@ pub(crate) async fn store_issuer_if_new(
     }
 
     if registry.issuers.is_empty() {
-        cert_store::skip_backfill_if_empty(cx).await?;
+        cert_store::skip_expiry_index_backfill_if_empty(cx).await?;
     }
     cx.store.put(&id, &issuer)?;
     registry.issuers.insert(id.clone(), name.to_owned());
@@ -474,7 +474,7 @@ pub(crate) async fn store_issuer_if_new(
 /// must already contain the other issuers of the imported PEM bundle.
 pub(crate) async fn apply_existing_revocation(
     cx: Cx<'_>,
-    registry: &PkiRegistry,
+    registry: &IssuerKeyRegistry,
     id: &str,
 ) -> Result<(), Failure> {
     let mut issuer = cx.store.get_or_not_found::<PkiIssuer>(id).await?;
@@ -504,7 +504,7 @@ pub(crate) async fn apply_existing_revocation(
 /// The first of the issuers that share the CRL `crl_id`, and its ID.
 pub(crate) async fn find_issuer_for_crl(
     cx: Cx<'_>,
-    registry: &PkiRegistry,
+    registry: &IssuerKeyRegistry,
     crl_id: &str,
 ) -> Result<Option<(String, PkiIssuer)>, Failure> {
     for id in registry.issuers.keys() {
@@ -535,9 +535,9 @@ pub(crate) fn compute_crl_id(certificate: &X509Certificate<'_>) -> String {
 /// Recomputes the key and the CA chain of every issuer, after issuers or keys were added or
 /// removed. `new_issuer_id` becomes the default issuer if there is none, or if the default follows
 /// the latest issuer.
-pub(crate) async fn relink_issuers(
+pub(crate) async fn recompute_issuer_keys_and_chains(
     cx: Cx<'_>,
-    registry: &mut PkiRegistry,
+    registry: &mut IssuerKeyRegistry,
     new_issuer_id: Option<&str>,
 ) -> Result<(), Failure> {
     let mut key_ids_by_public_key = BTreeMap::new();

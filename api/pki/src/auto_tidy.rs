@@ -83,7 +83,7 @@ pub(crate) async fn run_periodic_tasks(cx: Cx<'_>, (): ()) -> Result<(), Failure
     nonce_result
 }
 
-/// Runs automatic tidy if it is due. A round that reaches the deadline continues [`POLL_INTERVAL`]
+/// Runs automatic tidy if it is due. A run that reaches the deadline continues [`POLL_INTERVAL`]
 /// later.
 async fn tidy_if_due(cx: Cx<'_>, deadline: Instant) -> Result<(), Failure> {
     // The startup backoff counts from this process's first poll, of any mount.

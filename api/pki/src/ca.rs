@@ -1,5 +1,8 @@
 //! Creates CAs: generates roots and the CSRs of intermediates, and signs the certificates of other
 //! CAs.
+//!
+//! A `CertificateTemplate` holds a certificate's subject, SANs and validity; a `CertificateDraft`
+//! adds what is needed to sign it.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,11 +12,12 @@ use x509_parser::{prelude::FromDer as _, x509::SubjectPublicKeyInfo};
 use crate::{
     asn1::{self, DerExtension},
     authorities::{
-        self, LeafNotAfterBehavior, PkiIssuer, PkiRegistry, SigningIssuer, check_name,
-        effective_urls, load_private_key, relink_issuers, store_issuer_if_new, store_key_if_new,
+        self, IssuerKeyRegistry, LeafNotAfterBehavior, PkiIssuer, SigningIssuer, check_name,
+        effective_urls, load_private_key, recompute_issuer_keys_and_chains, store_issuer_if_new,
+        store_key_if_new,
     },
     ca_subject, cert_store, constraints,
-    issue::{self, CertificateDraft, with_names},
+    issue::{self, CertificateDraft, certificate_request_type},
     keys::{PkiKeyType, PkiPrivateKey},
     revocation,
     role::{self, PkiRole},
@@ -22,14 +26,14 @@ use crate::{
     x509::{self, VerifiedCsr},
 };
 
-/// Like `with_names!`, and adds the subject and signature fields. A leaf certificate takes these
+/// Like `certificate_request_type!`, and adds the subject and signature fields. A leaf certificate takes these
 /// from its role, a CA from the request.
-macro_rules! with_subject {
+macro_rules! ca_request_type {
     (
         $(#[$attribute:meta])*
         $name:ident { $($(#[$field_attribute:meta])* $field:ident: $field_type:ty,)* }
     ) => {
-        with_names! {
+        certificate_request_type! {
             $(#[$attribute])*
             $name {
                 $($(#[$field_attribute])* $field: $field_type,)*
@@ -82,13 +86,14 @@ macro_rules! with_subject {
     };
 }
 
-/// Like `with_subject!`, and adds the fields that limit what a new CA certificate can be used for.
-macro_rules! with_ca_extensions {
+/// Like `ca_request_type!`, and adds the fields that limit what a new CA certificate can be used
+/// for.
+macro_rules! ca_certificate_request_type {
     (
         $(#[$attribute:meta])*
         $name:ident { $($(#[$field_attribute:meta])* $field:ident: $field_type:ty,)* }
     ) => {
-        with_subject! {
+        ca_request_type! {
             $(#[$attribute])*
             $name {
                 $($(#[$field_attribute])* $field: $field_type,)*
@@ -157,7 +162,7 @@ macro_rules! with_ca_extensions {
 /// `keyCertSign` and `cRLSign`.
 const CA_KEY_USAGE: u16 = 0x0600;
 
-with_ca_extensions! {
+ca_certificate_request_type! {
     /// A root CA to generate.
     GenerateRootRequest {
         /// Source of the private key: `internal` generates one and never returns it, `exported`
@@ -185,7 +190,7 @@ with_ca_extensions! {
     }
 }
 
-with_subject! {
+ca_request_type! {
     /// The CSR to generate for an intermediate CA.
     GenerateIntermediateRequest {
         /// Source of the private key: `internal` generates one and never returns it, `exported`
@@ -215,7 +220,7 @@ with_subject! {
     }
 }
 
-with_ca_extensions! {
+ca_certificate_request_type! {
     /// The CSR of an intermediate CA to sign.
     SignIntermediateRequest {
         /// CSR of the intermediate CA, in PEM format.
@@ -277,7 +282,7 @@ impl GenerateIntermediateRequest {
 /// whether the response exports it.
 async fn resolve_ca_key(
     cx: Cx<'_>,
-    registry: &mut PkiRegistry,
+    registry: &mut IssuerKeyRegistry,
     request: CaKeyRequest<'_>,
 ) -> Result<(String, PkiPrivateKey, bool), Failure> {
     if let Some(managed_key_ref) = ManagedKeyRef::from_fields_if_required(
@@ -374,7 +379,7 @@ async fn create_root(
     default_name: Option<&str>,
 ) -> Result<Response, Failure> {
     let format = params.output_format()?;
-    let mut registry = PkiRegistry::load(cx).await?;
+    let mut registry = IssuerKeyRegistry::load(cx).await?;
     let issuer_name = match (params.issuer_name.as_str(), default_name) {
         ("", Some(name)) if registry.resolve_issuer(name).is_err() => name,
         (name, _) => name,
@@ -429,7 +434,7 @@ async fn create_root(
     let mut issuer = cx.store.get_or_not_found::<PkiIssuer>(&issuer_id).await?;
     issuer.revocation_signature_algorithm = scheme.name();
     cx.store.put(&issuer_id, &issuer)?;
-    relink_issuers(cx, &mut registry, Some(&issuer_id)).await?;
+    recompute_issuer_keys_and_chains(cx, &mut registry, Some(&issuer_id)).await?;
     registry.save(cx)?;
     revocation::record_crl_rebuild(cx, &issuer.crl_id).await?;
 
@@ -544,12 +549,12 @@ async fn generate_csr(
         LeafNotAfterBehavior::Err,
     )?;
 
-    let mut registry = PkiRegistry::load(cx).await?;
+    let mut registry = IssuerKeyRegistry::load(cx).await?;
     let (key_id, key, is_exported) =
         resolve_ca_key(cx, &mut registry, params.key_request(key_source)).await?;
     // Unlike a generated key, a managed key may belong to issuers that were imported before it.
     if key_source == "kms" {
-        relink_issuers(cx, &mut registry, None).await?;
+        recompute_issuer_keys_and_chains(cx, &mut registry, None).await?;
     }
     registry.save(cx)?;
 
@@ -840,7 +845,7 @@ pub(crate) async fn sign_self_issued(
 
 /// Deletes all issuers and keys.
 pub(crate) async fn delete_all_issuers_and_keys(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
-    let mut registry = PkiRegistry::load(cx).await?;
+    let mut registry = IssuerKeyRegistry::load(cx).await?;
     for id in std::mem::take(&mut registry.issuers).into_keys() {
         cx.store.remove::<PkiIssuer>(&id);
     }

@@ -14,7 +14,7 @@ use x509_parser::{
 
 use crate::{
     asn1::DistinguishedName,
-    authorities::{PkiIssuer, PkiRegistry},
+    authorities::{IssuerKeyRegistry, PkiIssuer},
     cert_store,
     x509::{self, VerifiedCsr},
 };
@@ -110,7 +110,7 @@ impl<'a> PredecessorSearch<'a> {
     }
 
     async fn search_issuers(&mut self, cx: Cx<'_>) -> Result<(), Failure> {
-        let registry = PkiRegistry::load(cx).await?;
+        let registry = IssuerKeyRegistry::load(cx).await?;
         for id in registry.issuers.keys() {
             if let Some(issuer) = cx.store.get::<PkiIssuer>(id).await? {
                 self.consider(&issuer.certificate_der()?, *id == registry.default_issuer)?;

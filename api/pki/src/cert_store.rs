@@ -1,4 +1,7 @@
 //! The issued certificates in storage, by serial number.
+//!
+//! The *backfill* adds certificates from before feature level 2 to the indexes by which tidy finds
+//! expired ones.
 
 use strongroom_kit::{Cx, Failure};
 use zeroize::Zeroizing;
@@ -32,7 +35,7 @@ pub(crate) async fn get(cx: Cx<'_>, serial: &str) -> Result<Option<Vec<u8>>, Fai
 /// Like [`get`], for scans of many certificates: the transaction does not become conditional on the
 /// read.
 pub(crate) async fn get_untracked(cx: Cx<'_>, serial: &str) -> Result<Option<Vec<u8>>, Failure> {
-    crate::cpu_work::yield_if_busy().await;
+    crate::cpu_work::yield_periodically().await;
     let stored = cx
         .store
         .read_untracked(&format!("{FOLDER}/{serial}"), false)
@@ -53,7 +56,7 @@ pub(crate) fn normalize_serial(serial: &str) -> String {
 
 /// Marks the [backfill](crate::time_index) of the expiry indexes as complete if the mount has no
 /// certificates.
-pub(crate) async fn skip_backfill_if_empty(cx: Cx<'_>) -> Result<(), Failure> {
+pub(crate) async fn skip_expiry_index_backfill_if_empty(cx: Cx<'_>) -> Result<(), Failure> {
     if time_index::is_enabled(cx)
         && TimeIndexBackfill::resume(cx, BACKFILL_NAME, 0)
             .await?

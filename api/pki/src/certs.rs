@@ -7,7 +7,7 @@ use strongroom_kit::{Cx, Data, Failure, KeyList, RawResponse, Response, StoredRe
 
 use crate::{
     asn1,
-    authorities::{self, PkiIssuer, PkiRegistry},
+    authorities::{self, IssuerKeyRegistry, PkiIssuer},
     cert_store::{self, FOLDER},
     crl::{self, CrlKind},
     keys::PkiKeyType,
@@ -43,7 +43,7 @@ pub(crate) struct PkiCertificatePath {
 }
 
 async fn load_default_issuer(cx: Cx<'_>) -> Result<PkiIssuer, Failure> {
-    let registry = PkiRegistry::load(cx).await?;
+    let registry = IssuerKeyRegistry::load(cx).await?;
     cx.store
         .get_or_not_found(registry.resolve_issuer("")?)
         .await
@@ -114,7 +114,7 @@ async fn read_stored_certificate(
             .ok_or(Failure::NotFound)?,
     )?;
     if let Some(revocation) = cx.store.get::<CertificateRevocation>(serial).await? {
-        let registry = PkiRegistry::load(cx).await?;
+        let registry = IssuerKeyRegistry::load(cx).await?;
         let issuer = authorities::find_issuer_for_crl(cx, &registry, &revocation.crl_id).await?;
         response.issuer_id = issuer.map(|(id, _)| id);
         response.revocation_time = time::ms_to_secs(revocation.revoked_at_ms);
@@ -161,7 +161,7 @@ pub(crate) async fn read_certificate_pem(
 /// Without a default issuer, `ca`, `ca/pem` and `ca_chain` return an empty body instead of an
 /// error.
 async fn has_default_issuer(cx: Cx<'_>) -> Result<bool, Failure> {
-    Ok(!PkiRegistry::load(cx).await?.default_issuer.is_empty())
+    Ok(!IssuerKeyRegistry::load(cx).await?.default_issuer.is_empty())
 }
 
 /// Returns the default issuer's certificate in DER.

@@ -1,11 +1,13 @@
 //! `config/…`: reads and updates a mount's URLs, its CRL settings, and its default issuer and key.
+//!
+//! A CRL rebuild is only recorded here: the CRL is signed when it is next requested.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Data, Failure, Feature, PartialUpdate, Response};
 
 use crate::{
-    authorities::{DEFAULT_REF, PkiIssuer, PkiRegistry},
+    authorities::{DEFAULT_REF, IssuerKeyRegistry, PkiIssuer},
     revocation,
     settings::{CrlConfig, PkiClusterConfig, PkiUrlsConfig, is_url},
 };
@@ -105,7 +107,7 @@ pub(crate) struct PkiIssuersConfig {
     default_follows_latest_issuer: bool,
 }
 
-fn issuers_config(registry: &PkiRegistry) -> PkiIssuersConfig {
+fn issuers_config(registry: &IssuerKeyRegistry) -> PkiIssuersConfig {
     PkiIssuersConfig {
         default: registry.default_issuer.clone(),
         default_follows_latest_issuer: registry.default_follows_latest_issuer,
@@ -117,7 +119,7 @@ pub(crate) async fn read_issuers_config(
     cx: Cx<'_>,
     (): (),
 ) -> Result<Data<PkiIssuersConfig>, Failure> {
-    Ok(Data(issuers_config(&PkiRegistry::load(cx).await?)))
+    Ok(Data(issuers_config(&IssuerKeyRegistry::load(cx).await?)))
 }
 
 /// Updates the default issuer configuration.
@@ -125,7 +127,7 @@ pub(crate) async fn update_issuers_config(
     cx: Cx<'_>,
     change: PartialUpdate<PkiIssuersConfig>,
 ) -> Result<Response, Failure> {
-    let mut registry = PkiRegistry::load(cx).await?;
+    let mut registry = IssuerKeyRegistry::load(cx).await?;
     let config = change.apply_to(Some(issuers_config(&registry)))?;
     if change.has_field("default") {
         set_default_issuer(cx, &mut registry, &config.default).await?;
@@ -144,7 +146,7 @@ pub(crate) async fn update_issuers_config(
 
 async fn set_default_issuer(
     cx: Cx<'_>,
-    registry: &mut PkiRegistry,
+    registry: &mut IssuerKeyRegistry,
     issuer_ref: &str,
 ) -> Result<(), Failure> {
     if matches!(issuer_ref, "" | DEFAULT_REF) {
@@ -186,7 +188,7 @@ pub(crate) async fn replace_root(
     cx: Cx<'_>,
     params: ReplaceRootRequest,
 ) -> Result<Data<PkiIssuersConfig>, Failure> {
-    let mut registry = PkiRegistry::load(cx).await?;
+    let mut registry = IssuerKeyRegistry::load(cx).await?;
     set_default_issuer(cx, &mut registry, &params.default).await?;
     registry.save(cx)?;
     Ok(Data(issuers_config(&registry)))
@@ -202,7 +204,7 @@ pub(crate) struct PkiKeysConfig {
 
 /// Reads the ID of the default key.
 pub(crate) async fn read_keys_config(cx: Cx<'_>, (): ()) -> Result<Data<PkiKeysConfig>, Failure> {
-    let default = PkiRegistry::load(cx).await?.default_key;
+    let default = IssuerKeyRegistry::load(cx).await?.default_key;
     Ok(Data(PkiKeysConfig { default }))
 }
 
@@ -216,7 +218,7 @@ pub(crate) async fn update_keys_config(
             "default must be the name or ID of a key",
         ));
     }
-    let mut registry = PkiRegistry::load(cx).await?;
+    let mut registry = IssuerKeyRegistry::load(cx).await?;
     registry.default_key = registry.resolve_key(&params.default)?.to_owned();
     registry.save(cx)?;
     let default = registry.default_key;

@@ -29,6 +29,6 @@ pub(crate) async fn run_on_pool_if<T: Send + 'static>(
 
 /// Yields to other tasks periodically. For loops of storage reads, which may all complete without
 /// waiting.
-pub(crate) async fn yield_if_busy() {
+pub(crate) async fn yield_periodically() {
     tokio::task::coop::consume_budget().await;
 }

@@ -9,6 +9,10 @@
 //!   rebuild, and signs with the new number before that is committed.
 //! - A complete CRL lists the revocations up to its own time, and the delta CRL lists the later
 //!   ones. With the setting `disable`, both are empty.
+//!
+//! A *position* is a point in a CRL's history of changes: a sequence number and its time. Recording
+//! a *rebuild* advances the complete CRL to the latest position; `complete_at` is the time of the
+//! last one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,7 +23,8 @@ use strongroom_kit::{Cx, Failure, IntoResponse as _, RawResponse, Response, time
 use crate::{
     asn1::{self, DerExtension},
     authorities::{
-        PkiIssuer, PkiRegistry, SigningIssuer, effective_urls, issuer_in_path, load_private_key,
+        IssuerKeyRegistry, PkiIssuer, SigningIssuer, effective_urls, issuer_in_path,
+        load_private_key,
     },
     cpu_work,
     crl_cache::{self, CrlBuildResult, CrlCacheGuard, CrlVersion, SignedCrl},
@@ -111,7 +116,7 @@ async fn load_state_and_config(
 
 /// Returns the current CRL of the issuer that `issuer_ref` resolves to, from the cache if possible.
 pub(crate) async fn current_crl(cx: Cx<'_>, issuer_ref: &str, kind: CrlKind) -> CrlBuildResult {
-    let registry = PkiRegistry::load(cx).await?;
+    let registry = IssuerKeyRegistry::load(cx).await?;
     let id = registry.resolve_issuer(issuer_ref)?;
     let crl_id = &cx.store.get_or_not_found::<PkiIssuer>(id).await?.crl_id;
     let mut inputs = CrlBuildInputs::load(cx, crl_id, kind).await?;
@@ -136,7 +141,7 @@ pub(crate) async fn current_crl(cx: Cx<'_>, issuer_ref: &str, kind: CrlKind) -> 
 /// Issuers with the same subject and key share a CRL, and any of them may sign it.
 async fn load_crl_signer(
     cx: Cx<'_>,
-    registry: &PkiRegistry,
+    registry: &IssuerKeyRegistry,
     preferred_id: &str,
     crl_id: &str,
 ) -> Result<SigningIssuer, Failure> {
@@ -268,7 +273,7 @@ async fn freshest_crl_extension(
 /// no default.
 async fn crl_for_request_path(cx: Cx<'_>) -> CrlBuildResult {
     let issuer_ref = issuer_in_path(cx).unwrap_or_default();
-    if issuer_ref.is_empty() && PkiRegistry::load(cx).await?.default_issuer.is_empty() {
+    if issuer_ref.is_empty() && IssuerKeyRegistry::load(cx).await?.default_issuer.is_empty() {
         return Ok(Arc::default());
     }
     let is_delta = cx.request.path.contains("crl/delta");

@@ -6,6 +6,8 @@
 //!   others.
 //! - A request gets the version that it has read from storage, or a newer one that was read after
 //!   the request arrived at the cache.
+//!
+//! A *position* is a point in a CRL's history of changes: a sequence number and its time.
 
 use std::{
     collections::BTreeMap,

@@ -1,6 +1,8 @@
 //! The encoded entries of a CRL. A node lists all stored revocations once, and afterwards reads
 //! only the [logged changes](crate::crl_log), unless the log lacks them or another listing is
 //! cheaper.
+//!
+//! A *position* is a point in a CRL's history of changes: a sequence number and its time.
 
 use std::sync::Arc;
 

@@ -388,7 +388,7 @@ pub(crate) async fn changes_between(
     let mut position = from.clone();
     let mut changes = Vec::new();
     while position.number < to.number {
-        cpu_work::yield_if_busy().await;
+        cpu_work::yield_periodically().await;
         let number = position.number + 1;
         let path = format!(
             "{}/{}",

@@ -12,7 +12,10 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use strongroom_kit::{Cx, Failure, RequestFields, fields, pem, time::UnixMillis};
 
 use crate::{
-    authorities::{ISSUER_USAGES, PkiIssuer, PkiRegistry, compute_crl_id, put_key, relink_issuers},
+    authorities::{
+        ISSUER_USAGES, IssuerKeyRegistry, PkiIssuer, compute_crl_id, put_key,
+        recompute_issuer_keys_and_chains,
+    },
     cert_store, crl_log, expiry_index,
     keys::PkiPrivateKey,
     revocation_store,
@@ -82,7 +85,7 @@ struct ImportedCrlState {
 /// then. A call that fails leaves this value unchanged.
 #[derive(Default)]
 pub struct PkiMountImport {
-    registry: PkiRegistry,
+    registry: IssuerKeyRegistry,
     issuers: BTreeMap<String, ImportedIssuerSummary>,
     crls: BTreeMap<String, ImportedCrlState>,
     revoked_serials: BTreeSet<String>,
@@ -250,7 +253,7 @@ impl PkiMountImport {
             }
         }
 
-        relink_issuers(cx, &mut self.registry, None).await?;
+        recompute_issuer_keys_and_chains(cx, &mut self.registry, None).await?;
         self.order_chains(cx).await?;
         expiry_index::skip_backfill(cx)?;
         self.registry.save(cx)

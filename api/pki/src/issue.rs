@@ -26,7 +26,7 @@ use crate::{
 
 /// Declares a certificate request type: the given fields, plus the name, validity and format fields
 /// that all such requests share.
-macro_rules! with_names {
+macro_rules! certificate_request_type {
     (
         $(#[$attribute:meta])*
         $name:ident { $($(#[$field_attribute:meta])* $field:ident: $field_type:ty,)* }
@@ -97,7 +97,7 @@ macro_rules! with_names {
         }
     };
 }
-pub(crate) use with_names;
+pub(crate) use certificate_request_type;
 
 /// How certificates and keys are encoded in a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -217,7 +217,7 @@ pub(crate) struct IssueCertificateResponse {
     serial_number: String,
 }
 
-with_names! {
+certificate_request_type! {
     /// A private key and certificate to generate.
     IssueCertificateRequest {
         /// Name of the role.
@@ -236,7 +236,7 @@ with_names! {
     }
 }
 
-with_names! {
+certificate_request_type! {
     /// A CSR to sign according to a role.
     SignCsrRequest {
         /// Name of the role.
@@ -250,7 +250,7 @@ with_names! {
     }
 }
 
-with_names! {
+certificate_request_type! {
     /// A CSR to sign verbatim.
     SignVerbatimRequest {
         /// Name of a role that provides the issuer, the TTLs, `not_before_duration`, `no_store` and

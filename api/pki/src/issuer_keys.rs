@@ -7,8 +7,8 @@ use strongroom_kit::{Cx, Data, Failure, Response, Secret, managed::ManagedKeyRef
 
 use crate::{
     authorities::{
-        PkiIssuer, PkiKeyMetadata, PkiRegistry, check_name, relink_issuers, remove_key,
-        store_key_if_new,
+        IssuerKeyRegistry, PkiIssuer, PkiKeyMetadata, check_name, recompute_issuer_keys_and_chains,
+        remove_key, store_key_if_new,
     },
     issuers::parse_pem_bundle,
     keys::{PkiKeyType, PkiPrivateKey},
@@ -49,7 +49,7 @@ pub(crate) async fn read_key(
     cx: Cx<'_>,
     params: PkiKeyPath,
 ) -> Result<Data<PkiKeyResponse>, Failure> {
-    let registry = PkiRegistry::load(cx).await?;
+    let registry = IssuerKeyRegistry::load(cx).await?;
     let id = registry.resolve_key(&params.key_ref)?;
     let key = cx.store.get_or_not_found::<PkiKeyMetadata>(id).await?;
     let managed_key_id = crate::authorities::load_managed_key_id(cx, id).await?;
@@ -70,7 +70,7 @@ pub(crate) async fn read_key(
 
 /// Lists the keys with their names.
 pub(crate) async fn list_keys(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
-    let registry = PkiRegistry::load(cx).await?;
+    let registry = IssuerKeyRegistry::load(cx).await?;
     let keys = cx.page()?.select(registry.keys.keys().cloned());
     if keys.is_empty() {
         return Err(Failure::NotFound);
@@ -99,7 +99,7 @@ pub(crate) async fn rename_key(
     cx: Cx<'_>,
     params: RenamePkiKeyRequest,
 ) -> Result<Data<PkiKeyResponse>, Failure> {
-    let mut registry = PkiRegistry::load(cx).await?;
+    let mut registry = IssuerKeyRegistry::load(cx).await?;
     let id = registry.resolve_key(&params.key_ref)?.to_owned();
     check_name(&registry.keys, &params.key_name, &id, "key")?;
     registry.keys.insert(id.clone(), params.key_name.clone());
@@ -115,7 +115,7 @@ pub(crate) async fn rename_key(
 
 /// Permanently deletes a key, unless an issuer uses it.
 pub(crate) async fn delete_key(cx: Cx<'_>, params: PkiKeyPath) -> Result<Response, Failure> {
-    let mut registry = PkiRegistry::load(cx).await?;
+    let mut registry = IssuerKeyRegistry::load(cx).await?;
     let Ok(id) = registry.resolve_key(&params.key_ref).map(str::to_owned) else {
         return Ok(Response::default());
     };
@@ -166,7 +166,7 @@ pub(crate) async fn generate_key(
     params: GeneratePkiKeyRequest,
 ) -> Result<Data<PkiKeyResponse>, Failure> {
     let key_type = PkiKeyType::parse(&params.key_type, params.key_bits)?;
-    let mut registry = PkiRegistry::load(cx).await?;
+    let mut registry = IssuerKeyRegistry::load(cx).await?;
     check_name(&registry.keys, &params.key_name, "", "key")?;
 
     let is_managed = cx.request.path.ends_with("/kms");
@@ -182,7 +182,7 @@ pub(crate) async fn generate_key(
     let (key_id, _) = store_key_if_new(cx, &mut registry, &key, &params.key_name).await?;
     // Unlike a generated key, a managed key may belong to issuers that were imported before it.
     if is_managed {
-        relink_issuers(cx, &mut registry, None).await?;
+        recompute_issuer_keys_and_chains(cx, &mut registry, None).await?;
     }
     registry.save(cx)?;
 
@@ -226,10 +226,10 @@ pub(crate) async fn import_key(
         Failure::bad_request("the key in pem_bundle is malformed or of an unsupported type")
     })?;
 
-    let mut registry = PkiRegistry::load(cx).await?;
+    let mut registry = IssuerKeyRegistry::load(cx).await?;
     check_name(&registry.keys, &params.key_name, "", "key")?;
     let (key_id, _) = store_key_if_new(cx, &mut registry, &key, &params.key_name).await?;
-    relink_issuers(cx, &mut registry, None).await?;
+    recompute_issuer_keys_and_chains(cx, &mut registry, None).await?;
     registry.save(cx)?;
 
     Ok(Data(PkiKeyResponse {

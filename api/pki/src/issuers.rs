@@ -12,8 +12,9 @@ use strongroom_kit::{
 
 use crate::{
     authorities::{
-        ISSUER_USAGES, LeafNotAfterBehavior, PkiIssuer, PkiRegistry, apply_existing_revocation,
-        chain_pem, check_name, relink_issuers, store_issuer_if_new, store_key_if_new,
+        ISSUER_USAGES, IssuerKeyRegistry, LeafNotAfterBehavior, PkiIssuer,
+        apply_existing_revocation, chain_pem, check_name, recompute_issuer_keys_and_chains,
+        store_issuer_if_new, store_key_if_new,
     },
     ca_subject, cpu_work,
     keys::{PkiKeyType, PkiPrivateKey, PkiSignatureScheme},
@@ -102,8 +103,8 @@ fn list_or_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D:
 async fn load_issuer(
     cx: Cx<'_>,
     issuer_ref: &str,
-) -> Result<(PkiRegistry, String, PkiIssuer), Failure> {
-    let registry = PkiRegistry::load(cx).await?;
+) -> Result<(IssuerKeyRegistry, String, PkiIssuer), Failure> {
+    let registry = IssuerKeyRegistry::load(cx).await?;
     let id = registry.resolve_issuer(issuer_ref)?.to_owned();
     let issuer = cx.store.get_or_not_found::<PkiIssuer>(&id).await?;
     Ok((registry, id, issuer))
@@ -111,7 +112,7 @@ async fn load_issuer(
 
 async fn issuer_settings(
     cx: Cx<'_>,
-    registry: &PkiRegistry,
+    registry: &IssuerKeyRegistry,
     id: &str,
     issuer: &PkiIssuer,
 ) -> Result<PkiIssuerSettings, Failure> {
@@ -213,7 +214,7 @@ pub(crate) async fn read_issuer_pem(
 
 /// Lists the issuers with their names, key IDs and serial numbers.
 pub(crate) async fn list_issuers(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
-    let registry = PkiRegistry::load(cx).await?;
+    let registry = IssuerKeyRegistry::load(cx).await?;
     let keys = cx.page()?.select(registry.issuers.keys().cloned());
     if keys.is_empty() {
         return Err(Failure::NotFound);
@@ -405,7 +406,7 @@ pub(crate) async fn delete_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<R
     if was_default {
         registry.default_issuer.clear();
     }
-    relink_issuers(cx, &mut registry, None).await?;
+    recompute_issuer_keys_and_chains(cx, &mut registry, None).await?;
     registry.save(cx)?;
     Ok(if was_default {
         Response::default().with_warning(format!(
@@ -529,7 +530,7 @@ pub(crate) async fn import_issuers(
 
     let accepts_keys = !cx.request.path.ends_with("import/cert")
         && !cx.request.path.ends_with("intermediate/set-signed");
-    let mut registry = PkiRegistry::load(cx).await?;
+    let mut registry = IssuerKeyRegistry::load(cx).await?;
     let mut imported = ImportPkiIssuersResponse::default();
     let mut issuers = Vec::new();
 
@@ -538,7 +539,7 @@ pub(crate) async fn import_issuers(
         parse_pem_bundle(&bundle)
     });
     for PemBlock { label, der } in blocks.await?? {
-        cpu_work::yield_if_busy().await;
+        cpu_work::yield_periodically().await;
         // Vault skips these in a bundle too.
         if matches!(label.as_str(), "X509 CRL" | "CRL") {
             continue;
@@ -572,7 +573,7 @@ pub(crate) async fn import_issuers(
         ids.get_or_insert_default().push(id);
     }
 
-    relink_issuers(cx, &mut registry, None).await?;
+    recompute_issuer_keys_and_chains(cx, &mut registry, None).await?;
     // An import makes only a new issuer that has its key the default.
     let mut first_signing_id = None;
     let mut warnings = Vec::new();
@@ -603,7 +604,7 @@ pub(crate) async fn import_issuers(
 
 async fn import_warnings(
     cx: Cx<'_>,
-    registry: &PkiRegistry,
+    registry: &IssuerKeyRegistry,
     id: &str,
     issuer: &PkiIssuer,
 ) -> Result<Vec<String>, Failure> {
@@ -619,7 +620,7 @@ async fn import_warnings(
 
     let der = issuer.certificate_der()?;
     for other_id in registry.issuers.keys() {
-        cpu_work::yield_if_busy().await;
+        cpu_work::yield_periodically().await;
         let other = cx
             .store
             .get_or_not_found::<PkiIssuer>(other_id)

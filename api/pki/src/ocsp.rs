@@ -18,7 +18,7 @@ use yasna::{ASN1Result, BERReaderSeq, DERWriter, Tag, construct_der, models::Obj
 
 use crate::{
     asn1::{self, StaticOid, sequence, to_oid, write_generalized_time, write_tagged_bytes},
-    authorities::{PkiIssuer, PkiRegistry, SigningIssuer, load_private_key},
+    authorities::{IssuerKeyRegistry, PkiIssuer, SigningIssuer, load_private_key},
     revocation_store::CertificateRevocation,
     settings::{CrlConfig, duration_secs},
     time, x509,
@@ -242,7 +242,7 @@ async fn find_responder(
     cx: Cx<'_>,
     cert_id: &OcspCertId,
 ) -> Result<Option<SigningIssuer>, Failure> {
-    for id in PkiRegistry::load(cx).await?.issuers.keys() {
+    for id in IssuerKeyRegistry::load(cx).await?.issuers.keys() {
         let Some(issuer) = cx.store.get::<PkiIssuer>(id).await? else {
             continue;
         };

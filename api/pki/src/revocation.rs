@@ -2,13 +2,15 @@
 //!
 //! A revocation writes a few small values and raises the issuer's CRL number. The CRL itself is
 //! built when a client requests it.
+//!
+//! A *rebuild* only advances the stored state of the complete CRL to the latest change.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Data, Failure, Feature, Lease, Response, pem, time::UnixMillis};
 
 use crate::{
-    authorities::{PkiIssuer, PkiRegistry},
+    authorities::{IssuerKeyRegistry, PkiIssuer},
     cert_store, crl_lock,
     crl_log::{self, CrlStateRecord},
     expiry_index,
@@ -27,7 +29,7 @@ pub(crate) async fn record_crl_rebuild(cx: Cx<'_>, crl_id: &str) -> Result<(), F
 /// Records a rebuild of the complete CRL of every issuer.
 pub(crate) async fn record_rebuild_of_all_crls(cx: Cx<'_>) -> Result<(), Failure> {
     let mut crl_ids = Vec::new();
-    for id in PkiRegistry::load(cx).await?.issuers.keys() {
+    for id in IssuerKeyRegistry::load(cx).await?.issuers.keys() {
         let issuer = cx.store.get::<PkiIssuer>(id).await?;
         crl_ids.extend(issuer.map(|issuer| issuer.crl_id));
     }
@@ -83,7 +85,7 @@ async fn revoke_certificate(
 
     let certificate = x509::parse_certificate(der)?;
     let mut crl_id = None;
-    for id in PkiRegistry::load(cx).await?.issuers.keys() {
+    for id in IssuerKeyRegistry::load(cx).await?.issuers.keys() {
         let Some(issuer) = cx.store.get::<PkiIssuer>(id).await? else {
             continue;
         };

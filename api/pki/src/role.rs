@@ -9,7 +9,7 @@ use strongroom_kit::{
 
 use crate::{
     asn1::{self, StaticOid},
-    authorities::{DEFAULT_REF, PkiRegistry},
+    authorities::{DEFAULT_REF, IssuerKeyRegistry},
     keys::PkiKeyType,
 };
 
@@ -450,7 +450,7 @@ async fn validate_and_store_role(
     let ignores_generate_lease = role.no_store && std::mem::take(&mut role.generate_lease);
     cx.store.put(name, &role)?;
 
-    let registry = PkiRegistry::load(cx).await?;
+    let registry = IssuerKeyRegistry::load(cx).await?;
     let mut response = Response::from_data(&role.clone().with_response_defaults())?;
     if ignores_generate_lease {
         response = response.with_warning("generate_lease is ignored, because no_store is true");

@@ -16,7 +16,7 @@ use strongroom_kit::{Cx, Data, Failure, Response, StoredRecord};
 
 use crate::{
     acme,
-    authorities::{PkiIssuer, PkiRegistry, relink_issuers},
+    authorities::{IssuerKeyRegistry, PkiIssuer, recompute_issuer_keys_and_chains},
     cert_store,
     expiry::ExpiredCertificateSweep,
     revocation_store::CertificateRevocation,
@@ -344,7 +344,7 @@ async fn remove_expired_issuers(
     cx: Cx<'_>,
     is_expired: impl Fn(i64) -> bool,
 ) -> Result<(), Failure> {
-    let mut registry = PkiRegistry::load(cx).await?;
+    let mut registry = IssuerKeyRegistry::load(cx).await?;
     for id in registry.issuers.clone().into_keys() {
         let issuer = cx.store.get_or_not_found::<PkiIssuer>(&id).await?;
         if is_expired(x509::not_after(&issuer.certificate_der()?)?) && id != registry.default_issuer
@@ -353,7 +353,7 @@ async fn remove_expired_issuers(
             registry.issuers.remove(&id);
         }
     }
-    relink_issuers(cx, &mut registry, None).await?;
+    recompute_issuer_keys_and_chains(cx, &mut registry, None).await?;
     registry.save(cx)
 }
 

@@ -111,7 +111,7 @@ pub(crate) fn cutoff_secs(cx: Cx<'_>, buffer: Seconds) -> i64 {
 // Vault's defaults, in seconds, for settings that are stored only if they are set.
 const DEFAULT_MIN_BACKOFF_SECS: u64 = 300;
 const DEFAULT_MAX_BACKOFF_SECS: u64 = 900;
-const DEFAULT_QUEUE_BUFFER_SECS: u64 = 172_800;
+const DEFAULT_REVOCATION_QUEUE_BUFFER_SECS: u64 = 172_800;
 
 /// Automatic tidy configuration.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -302,7 +302,7 @@ impl PkiAutoTidyConfig {
                 "revocation_queue_safety_buffer",
                 clear_and_was_custom(
                     &mut self.revocation_queue_safety_buffer,
-                    DEFAULT_QUEUE_BUFFER_SECS,
+                    DEFAULT_REVOCATION_QUEUE_BUFFER_SECS,
                 ),
             ),
             (
@@ -328,7 +328,10 @@ impl PkiAutoTidyConfig {
         for (name, default) in [
             ("min_startup_backoff_duration", DEFAULT_MIN_BACKOFF_SECS),
             ("max_startup_backoff_duration", DEFAULT_MAX_BACKOFF_SECS),
-            ("revocation_queue_safety_buffer", DEFAULT_QUEUE_BUFFER_SECS),
+            (
+                "revocation_queue_safety_buffer",
+                DEFAULT_REVOCATION_QUEUE_BUFFER_SECS,
+            ),
         ] {
             data.entry(name).or_insert(default.into());
         }

@@ -82,7 +82,7 @@ pub(crate) struct TimeIndexCursor {
 impl TimeIndexCursor {
     /// The name and time of the next entry.
     pub(crate) async fn next(&mut self, cx: Cx<'_>) -> Result<Option<(String, i64)>, Failure> {
-        cpu_work::yield_if_busy().await;
+        cpu_work::yield_periodically().await;
         let cutoff = self.cutoff;
         while self.entries.is_empty()
             && let Some((folder, depth)) = self.folders.pop()
@@ -178,7 +178,7 @@ impl TimeIndexBackfill {
 
     /// Records that `name` is indexed. Returns `false` if the round has reached its limit.
     pub(crate) async fn advance(&mut self, cx: Cx<'_>, name: &str) -> Result<bool, Failure> {
-        cpu_work::yield_if_busy().await;
+        cpu_work::yield_periodically().await;
         name.clone_into(&mut self.progress.after);
         self.indexed_count += 1;
         let has_room = self.indexed_count < self.limit;

@@ -5,6 +5,9 @@
 //! dump; then the puts of the log entries that are newer than any value in the state (after a
 //! crash, the committed ones are applied at the next start). Raft's own bookkeeping is left out.
 //! Nothing is decrypted, changed or replayed.
+//!
+//! A *core* key is one of the few with a plaintext name, which are read before unseal. A *suite* is
+//! the number of an encryption scheme.
 
 use std::{
     io::{self, Write},

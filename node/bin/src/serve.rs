@@ -1,4 +1,7 @@
 //! `server`, and the commands that work on a server's files instead of calling its API.
+//!
+//! A `kms_library` is a PKCS#11 library for managed keys; its `guards` is the directory of their
+//! PIN guards.
 
 use std::{io::IsTerminal as _, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 

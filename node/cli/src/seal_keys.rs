@@ -40,7 +40,7 @@ impl RunCommand for SealKeysListCommand {
         for key in array_field(&data, "keys") {
             rows.push(columns.map(|(_, name)| display_field(key, name)).to_vec());
             if display_field(key, "state") != "active" {
-                explanations.push_str(&render_verdict(key));
+                explanations.push_str(&render_may_destroy_verdict(key));
                 explanations.push('\n');
             }
         }
@@ -89,7 +89,7 @@ impl RunCommand for SealMayDestroyCommand {
         }
 
         for key in &keys {
-            cx.print(&render_verdict(key))?;
+            cx.print(&render_may_destroy_verdict(key))?;
         }
         if !keys.into_iter().all(may_destroy) {
             return Err(CliError::ExitCode(EXIT_MUST_KEEP));
@@ -151,7 +151,7 @@ fn may_destroy(key: &Value) -> bool {
 }
 
 /// Renders whether a key may be destroyed, with a line for each reason.
-fn render_verdict(key: &Value) -> String {
+fn render_may_destroy_verdict(key: &Value) -> String {
     let id = display_field(key, "id");
     let id_suffix = if id.is_empty() {
         String::new()
@@ -183,11 +183,12 @@ fn render_verdict(key: &Value) -> String {
 mod tests {
     use serde_json::json;
 
-    use super::render_verdict;
+    use super::render_may_destroy_verdict;
 
     #[test]
     fn a_version_of_an_azure_key_is_not_called_destroyable() {
-        let verdict = |kind: &str| render_verdict(&json!({ "type": kind, "may_destroy": true }));
+        let verdict =
+            |kind: &str| render_may_destroy_verdict(&json!({ "type": kind, "may_destroy": true }));
         assert!(verdict("gcpckms").contains("may be destroyed"));
         assert!(verdict("azurekeyvault").contains("do not delete it"));
     }

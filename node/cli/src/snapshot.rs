@@ -12,7 +12,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use strongroom_backup::snapshot::{
     archive::{self, ArchiveError, VerifiedArchive},
-    needs::{SnapshotNeeds, SnapshotNeedsCollector},
+    needs::{KeyRequirementsCollector, SnapshotKeyRequirements},
 };
 use strongroom_base::errors::format_chain;
 use strongroom_seal::inspect::{StoredKeyName, describe_key};
@@ -31,7 +31,7 @@ const SNAPSHOT_PATH: &str = "sys/storage/raft/snapshot";
 const SNAPSHOT_VERIFY_PATH: &str = "sys/storage/raft/snapshot-verify";
 /// The longest reply to the confirmation prompt that is read.
 const MAX_REPLY_BYTES: usize = 64;
-const NOT_COMPARED_WARNING: &str = "the server's version does not report what a restore undoes: all \
+const NO_IMPACT_REPORT_WARNING: &str = "the server's version does not report what a restore undoes: all \
     keys, passwords, leases and revocations since the snapshot may be affected";
 
 /// `operator raft snapshot …`.
@@ -406,7 +406,7 @@ fn is_rejected_snapshot(error: &CliRequestError) -> bool {
 }
 
 /// The report in the body of `response`, with all warnings. Older versions send warnings as
-/// headers, and do not compare.
+/// headers, and do not report what a restore undoes.
 fn parse_report(response: &http::Response<Bytes>) -> Value {
     let mut report: serde_json::Map<String, Value> =
         serde_json::from_slice(response.body()).unwrap_or_default();
@@ -423,7 +423,7 @@ fn parse_report(response: &http::Response<Bytes>) -> Value {
         .and_then(|data| data.get("impact"))
         .is_none()
     {
-        warnings.push(NOT_COMPARED_WARNING.into());
+        warnings.push(NO_IMPACT_REPORT_WARNING.into());
     }
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
     report.insert("warnings".to_owned(), warnings.into());
@@ -539,14 +539,14 @@ impl RunCommand for SnapshotInspectCommand {
             CliError::Local(format!("Failed to read snapshot: {}", format_chain(error)))
         };
         let file = File::open(&self.file).map_err(|error| read_error(&error))?;
-        let mut collector = SnapshotNeedsCollector::new();
+        let mut collector = KeyRequirementsCollector::new();
         let (snapshot, categories) =
             count_entries(file, &mut collector).map_err(|error| read_error(&error))?;
 
         // The needed keys of a newer version's snapshot may be unknown, but the rest is still
         // printed.
         let needs = collector.finish();
-        let keys = json!(needs.as_ref().ok().map(SnapshotNeeds::report));
+        let keys = json!(needs.as_ref().ok().map(SnapshotKeyRequirements::report));
         match needs.map(|collected| collected.needs.without_key(&collected.config)) {
             Ok(0) => {}
             Ok(values) => cx.print_stderr(&format!(
@@ -578,7 +578,7 @@ struct SnapshotEntryCategory {
 /// which seal keys their values need.
 fn count_entries(
     file: File,
-    collector: &mut SnapshotNeedsCollector,
+    collector: &mut KeyRequirementsCollector,
 ) -> Result<(VerifiedArchive, Vec<SnapshotEntryCategory>), ArchiveError> {
     let category = |name| SnapshotEntryCategory {
         name,
@@ -750,7 +750,7 @@ mod tests {
     fn a_server_that_does_not_compare_is_not_taken_for_one_that_found_nothing() {
         let old = http::Response::builder().header(strongroom_core::restore::WARNING_HEADER, "a");
         let report = parse_report(&old.body(Bytes::new()).unwrap());
-        assert_eq!(report["warnings"], json!(["a", NOT_COMPARED_WARNING]));
+        assert_eq!(report["warnings"], json!(["a", NO_IMPACT_REPORT_WARNING]));
         let new = http::Response::new(Bytes::from(r#"{"data": {"impact": []}}"#));
         assert_eq!(parse_report(&new)["warnings"], Value::Null);
     }

@@ -1,4 +1,6 @@
 //! The `operator upgrade` commands: show and raise the cluster's feature level.
+//!
+//! A node's *recorded level* is the feature level that it has saved in its `node.json`.
 
 use clap::{Args, Subcommand};
 use http::{Method, StatusCode};

@@ -80,7 +80,7 @@ pub(super) fn build_config(
     let storage = storage::parse_stanza(&mut top, &mut advertised, report);
     let data_dir = storage.as_ref().map(|storage| storage.path.clone());
     let seals = seals::parse_stanzas(&mut top, data_dir.as_deref(), report);
-    let disable_sealwrap = top.take_flag(DISABLE_SEALWRAP, report);
+    let disable_sealwrap = top.take_bool_or_default(DISABLE_SEALWRAP, report);
     let strict_policies = top.take_bool(STRICT_POLICIES, report);
     reject_ha_storage(&mut top, report);
     let all_seals = || seals.iter().flat_map(SealStanzas::iter);
@@ -120,14 +120,14 @@ pub(super) fn build_config(
     let formats = "standard or json";
     let log_format = take_enum(&mut top, LOG_FORMAT, formats, LogFormat::parse, report);
     let log_file = log::take_log_file_options(&mut top, report);
-    let disable_mlock = top.take_flag(DISABLE_MLOCK, report);
+    let disable_mlock = top.take_bool_or_default(DISABLE_MLOCK, report);
     let parse_wait = |text: &str| match text {
         "unlimited" => Some(None),
         text => crate::values::parse_duration(text).map(Some),
     };
     let expected = "a duration such as \"30s\", or \"unlimited\"";
     let dr_startup_wait = top.take_parsed(DR_STARTUP_WAIT, expected, parse_wait, report);
-    let ui = top.take_flag(UI, report);
+    let ui = top.take_bool_or_default(UI, report);
 
     let has_hsm = seals.is_none() || all_seals().any(|seal| seal.hsm().is_some());
     let augments_entropy = entropy::parse_stanza(&mut top, has_hsm, report);

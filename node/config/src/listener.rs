@@ -177,9 +177,9 @@ fn parse_unix_listener(
 ) -> UnixListenerConfig {
     let mut section = top.subsection("listener \"unix\"", block.origin, block.entries);
     let socket = unix_listener::take_socket_file(&mut section, report);
-    section.take_flag(TLS_DISABLE, report);
-    section.take_flag(TLS_DISABLE_CLIENT_CERTS, report);
-    if section.take_flag(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT, report) {
+    section.take_bool_or_default(TLS_DISABLE, report);
+    section.take_bool_or_default(TLS_DISABLE_CLIENT_CERTS, report);
+    if section.take_bool_or_default(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT, report) {
         let message = "has no TLS, so it cannot require client certificates";
         report.add_error(&section.origin, format!("{} {message}", section.title));
     }
@@ -469,8 +469,10 @@ fn take_forwarded_for(section: &mut ConfigSection, report: &mut ConfigReport) ->
             .take_number(X_FORWARDED_FOR_HOP_SKIPS, 0..=MAX_HOP_SKIPS, report)
             .and_then(|skips| usize::try_from(skips).ok())
             .unwrap_or(X_FORWARDED_FOR_HOP_SKIPS.default),
-        reject_not_authorized: section.take_flag(X_FORWARDED_FOR_REJECT_NOT_AUTHORIZED, report),
-        reject_not_present: section.take_flag(X_FORWARDED_FOR_REJECT_NOT_PRESENT, report),
+        reject_not_authorized: section
+            .take_bool_or_default(X_FORWARDED_FOR_REJECT_NOT_AUTHORIZED, report),
+        reject_not_present: section
+            .take_bool_or_default(X_FORWARDED_FOR_REJECT_NOT_PRESENT, report),
         client_cert_header: take_client_cert_header(section, report),
     };
     if settings.authorized_addrs.is_empty() && settings != ForwardedFor::default() {
@@ -544,7 +546,7 @@ fn take_proxy_protocol(
 )]
 fn take_tls(section: &mut ConfigSection, report: &mut ConfigReport) -> Option<Option<ListenerTls>> {
     let initial_error_count = report.errors.len();
-    let disabled = section.take_flag(TLS_DISABLE, report);
+    let disabled = section.take_bool_or_default(TLS_DISABLE, report);
     let is_tls_disable_invalid = report.errors.len() > initial_error_count;
     let cert_file = take_path(section, TLS_CERT_FILE, report);
     let key_file = take_path(section, TLS_KEY_FILE, report);
@@ -655,9 +657,9 @@ fn take_client_auth(
     tls_disabled: bool,
     report: &mut ConfigReport,
 ) -> TlsClientAuth {
-    let required = section.take_flag(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT, report);
+    let required = section.take_bool_or_default(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT, report);
     let verify_if_given = section.take_bool(TLS_VERIFY_CLIENT_CERT_IF_GIVEN, report);
-    let client_certs_disabled = section.take_flag(TLS_DISABLE_CLIENT_CERTS, report);
+    let client_certs_disabled = section.take_bool_or_default(TLS_DISABLE_CLIENT_CERTS, report);
     let ca = take_path(section, TLS_CLIENT_CA_FILE, report);
     if tls_disabled {
         return TlsClientAuth::Off;

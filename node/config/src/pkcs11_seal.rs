@@ -64,9 +64,9 @@ pub(super) fn parse_stanza(
     let rsa_oaep_hash = take_oaep_hash(&mut reader);
     let rsa_encrypt_local = take_rsa_encrypt_local(&mut reader);
 
-    let generate_key = reader.take_flag(GENERATE_KEY);
-    let force_rw_session = reader.take_flag(FORCE_RW_SESSION);
-    let ignore_pin_flags = reader.take_flag(IGNORE_PIN_FLAGS);
+    let generate_key = reader.take_bool_or_default(GENERATE_KEY);
+    let force_rw_session = reader.take_bool_or_default(FORCE_RW_SESSION);
+    let ignore_pin_flags = reader.take_bool_or_default(IGNORE_PIN_FLAGS);
     let helper_max_memory_bytes = take_helper_memory_limit(&mut reader);
     let max_parallel = reader
         .take_parsed(MAX_PARALLEL, "a number from 1 to 64", |text| {

@@ -53,7 +53,7 @@ impl SealStanzaReader<'_> {
         parsed
     }
 
-    pub(super) fn take_flag(&mut self, setting: Setting<bool>) -> bool {
+    pub(super) fn take_bool_or_default(&mut self, setting: Setting<bool>) -> bool {
         self.take_parsed(setting, "true or false", parse_bool)
             .unwrap_or(setting.default)
     }

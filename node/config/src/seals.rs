@@ -1,6 +1,8 @@
 //! Parses all `seal` stanzas, and validates their names, priorities and combination.
 //!
 //! Source: the settings follow Vault's Seal HA.
+//!
+//! An HSM seal has a `helper_max_memory_bytes` only if it loads its library in a helper process.
 
 use std::{os::unix::fs::MetadataExt as _, path::Path};
 
@@ -82,8 +84,8 @@ pub(super) fn parse_stanzas(
     data_dir: Option<&Path>,
     report: &mut ConfigReport,
 ) -> Option<SealStanzas> {
-    let multiseal = top.take_flag(ENABLE_MULTISEAL, report);
-    let break_glass = top.take_flag(BREAK_GLASS, report);
+    let multiseal = top.take_bool_or_default(ENABLE_MULTISEAL, report);
+    let break_glass = top.take_bool_or_default(BREAK_GLASS, report);
     let mut stanzas = Vec::new();
     for block in top.take_labelled("seal", report) {
         let section = top.subsection(
@@ -144,7 +146,7 @@ fn parse_stanza(
     report: &mut ConfigReport,
 ) -> Option<ParsedSealStanza> {
     let origin = section.origin.clone();
-    let disabled = section.take_flag(DISABLED, report);
+    let disabled = section.take_bool_or_default(DISABLED, report);
     let priority = section.take_number(PRIORITY, 1..=u64::MAX, report);
 
     let name = section
@@ -230,7 +232,7 @@ fn find_conflict(first: &ParsedSealStanza, second: &ParsedSealStanza) -> Option<
         )
     } else if are_enabled && first.priority.is_some() && first.priority == second.priority {
         Some("two seals have the same priority")
-    } else if hsms.is_some_and(|(first, second)| share_a_library(first, second)) {
+    } else if hsms.is_some_and(|(first, second)| share_in_process_library(first, second)) {
         Some(
             "two seals load the same PKCS#11 library, and would close each other's sessions: set \
              isolation = \"process\" in one of them",
@@ -242,7 +244,7 @@ fn find_conflict(first: &ParsedSealStanza, second: &ParsedSealStanza) -> Option<
 
 /// Whether both seals load the same module into the server process. The dynamic loader identifies a
 /// library by its device and inode, regardless of links.
-fn share_a_library(first: &HsmSeal, second: &HsmSeal) -> bool {
+fn share_in_process_library(first: &HsmSeal, second: &HsmSeal) -> bool {
     if first.helper_max_memory_bytes.is_some() || second.helper_max_memory_bytes.is_some() {
         return false;
     }

@@ -286,7 +286,11 @@ impl ConfigSection {
     }
 
     /// Takes a boolean, or returns its default.
-    pub(super) fn take_flag(&mut self, setting: Setting<bool>, report: &mut ConfigReport) -> bool {
+    pub(super) fn take_bool_or_default(
+        &mut self,
+        setting: Setting<bool>,
+        report: &mut ConfigReport,
+    ) -> bool {
         self.take_bool(setting, report).unwrap_or(setting.default)
     }
 

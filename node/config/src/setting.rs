@@ -65,7 +65,7 @@ impl<T: Copy> Setting<T> {
 
     /// Adds a variable that clients also read. The file takes precedence, because the variable may
     /// be meant for a user's CLI on this host.
-    pub(super) const fn fallback_env(mut self, variable: &'static str) -> Self {
+    pub(super) const fn env_if_not_in_file(mut self, variable: &'static str) -> Self {
         self.file_takes_precedence = true;
         self.env(variable)
     }

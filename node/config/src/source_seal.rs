@@ -48,7 +48,7 @@ pub fn load_source_seal(
         let title = format!("seal {:?}", block.label);
         if block.label == seal_type {
             let mut section = top.subsection(title, block.origin, block.entries);
-            stanzas.push((section.take_flag(DISABLED, &mut report), section));
+            stanzas.push((section.take_bool_or_default(DISABLED, &mut report), section));
         } else {
             other_titles.push(title);
         }

@@ -231,9 +231,9 @@ fn parse_raft_storage(
         .take_number(DISK_RESERVE, 0..=u64::MAX, report)
         .filter(|reserve| *reserve != 0);
 
-    let non_voter = section.take_flag(RETRY_JOIN_AS_NON_VOTER, report);
-    let leader_ineligible = section.take_flag(LEADER_INELIGIBLE, report);
-    let leave_on_shutdown = section.take_flag(LEAVE_ON_SHUTDOWN, report);
+    let non_voter = section.take_bool_or_default(RETRY_JOIN_AS_NON_VOTER, report);
+    let leader_ineligible = section.take_bool_or_default(LEADER_INELIGIBLE, report);
+    let leave_on_shutdown = section.take_bool_or_default(LEAVE_ON_SHUTDOWN, report);
     let upgrade_version = take_upgrade_version(&mut section, report);
     let redundancy_zone = take_redundancy_zone(&mut section, report);
     let update_interval = take_autopilot_interval(&mut section, AUTOPILOT_UPDATE_INTERVAL, report);

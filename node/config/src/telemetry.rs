@@ -95,9 +95,9 @@ pub(super) fn parse_stanza(top: &mut ConfigSection, report: &mut ConfigReport) -
         }
     }
 
-    telemetry.enable_hostname_label = section.take_flag(ENABLE_HOSTNAME_LABEL, report);
+    telemetry.enable_hostname_label = section.take_bool_or_default(ENABLE_HOSTNAME_LABEL, report);
     let origin = section.origin.clone();
-    if !section.take_flag(DISABLE_HOSTNAME, report) {
+    if !section.take_bool_or_default(DISABLE_HOSTNAME, report) {
         report.add_warning(
             &origin,
             "telemetry: disable_hostname = false has no effect: metric names never include the \
@@ -150,8 +150,9 @@ pub(super) fn take_metrics_access(
     for block in listener.take_blocks("telemetry", report) {
         let title = format!("{}: telemetry", listener.title);
         let mut section = listener.subsection(title, block.origin, block.value);
-        let allow_unauthenticated = section.take_flag(UNAUTHENTICATED_METRICS_ACCESS, report);
-        let disallow = section.take_flag(DISALLOW_METRICS, report);
+        let allow_unauthenticated =
+            section.take_bool_or_default(UNAUTHENTICATED_METRICS_ACCESS, report);
+        let disallow = section.take_bool_or_default(DISALLOW_METRICS, report);
         if allow_unauthenticated && disallow {
             report.add_error(
                 &section.origin,

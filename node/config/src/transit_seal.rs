@@ -21,28 +21,28 @@ use crate::seal_reader::{SealStanzaReader, read_secret_file};
 settings! {
     table:
     /// Address of the transit server, `https://host:port`
-    ADDRESS = Setting::with_default_text("address", "required").fallback_env("ADDR");
+    ADDRESS = Setting::with_default_text("address", "required").env_if_not_in_file("ADDR");
     /// Token for the transit server, or `file://PATH` or `env://NAME`. A file is reread for every
     /// request
-    TOKEN = Setting::with_default_text("token", "required").fallback_env("TOKEN");
+    TOKEN = Setting::with_default_text("token", "required").env_if_not_in_file("TOKEN");
     /// Name of the transit key
     KEY_NAME = Setting::with_default_text("key_name", "required").env("TRANSIT_SEAL_KEY_NAME");
     /// Mount path of the transit engine
     MOUNT_PATH = Setting::with_default_text("mount_path", "required").env("TRANSIT_SEAL_MOUNT_PATH");
     /// Namespace of the transit engine
-    NAMESPACE = Setting::with_default_text("namespace", "the root namespace").fallback_env("NAMESPACE");
+    NAMESPACE = Setting::with_default_text("namespace", "the root namespace").env_if_not_in_file("NAMESPACE");
     /// Do not renew the token, for example because Vault Agent does
     DISABLE_RENEWAL: bool = Setting::new("disable_renewal", false).env("TRANSIT_SEAL_DISABLE_RENEWAL");
     /// PEM file with the CA certificate to verify the transit server with
-    TLS_CA_CERT = Setting::with_default_text("tls_ca_cert", "the system's CAs").fallback_env("CACERT");
+    TLS_CA_CERT = Setting::with_default_text("tls_ca_cert", "the system's CAs").env_if_not_in_file("CACERT");
     /// PEM file with the client certificate to present to the transit server
-    TLS_CLIENT_CERT = Setting::with_default_text("tls_client_cert", "none").fallback_env("CLIENT_CERT");
+    TLS_CLIENT_CERT = Setting::with_default_text("tls_client_cert", "none").env_if_not_in_file("CLIENT_CERT");
     /// PEM file with the private key of the client certificate
-    TLS_CLIENT_KEY = Setting::with_default_text("tls_client_key", "none").fallback_env("CLIENT_KEY");
+    TLS_CLIENT_KEY = Setting::with_default_text("tls_client_key", "none").env_if_not_in_file("CLIENT_KEY");
     /// Name to verify the transit server's certificate against
-    TLS_SERVER_NAME = Setting::with_default_text("tls_server_name", "the host in `address`").fallback_env("TLS_SERVER_NAME");
+    TLS_SERVER_NAME = Setting::with_default_text("tls_server_name", "the host in `address`").env_if_not_in_file("TLS_SERVER_NAME");
     /// Do not verify the transit server's certificate. Insecure
-    TLS_SKIP_VERIFY: bool = Setting::new("tls_skip_verify", false).fallback_env("SKIP_VERIFY");
+    TLS_SKIP_VERIFY: bool = Setting::new("tls_skip_verify", false).env_if_not_in_file("SKIP_VERIFY");
 }
 
 /// The settings of `seal "transit"`.
@@ -104,7 +104,7 @@ pub(super) fn parse_stanza(mut reader: SealStanzaReader<'_>) -> Option<TransitSe
     let initial_error_count = reader.report.errors.len();
     let key_name = reader.take_required(KEY_NAME);
     let mount_path = reader.take_required(MOUNT_PATH);
-    let disable_renewal = reader.take_flag(DISABLE_RENEWAL);
+    let disable_renewal = reader.take_bool_or_default(DISABLE_RENEWAL);
 
     let address = reader.take_required(ADDRESS);
     let is_url = |text: &str| {
@@ -146,7 +146,7 @@ pub(super) fn parse_stanza(mut reader: SealStanzaReader<'_>) -> Option<TransitSe
         ca: ca.map(|ca| ca.value),
         client_identity,
         server_name: reader.take_string(TLS_SERVER_NAME).map(|name| name.value),
-        skip_verify: reader.take_flag(TLS_SKIP_VERIFY),
+        skip_verify: reader.take_bool_or_default(TLS_SKIP_VERIFY),
         ..ClientTlsSettings::default()
     };
     if let Err(error) = tls.validate() {

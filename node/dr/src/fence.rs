@@ -5,6 +5,9 @@
 //! cluster, which includes every quorum recovery, waits for the secondaries. One fence
 //! [survives a restart](Fence::survives_restart), in a file of each node. So does the record that
 //! it has ended: see [`VersionedFence::after_restart`].
+//!
+//! A fence is *closed* unless it is `Lifted`. Each `Safeguard` is always enabled, except in tests
+//! of the model checker.
 
 use serde::{Deserialize, Serialize};
 
@@ -117,7 +120,7 @@ impl Fence {
             }
             // A primary that has served since may have writes of its own.
             (Self::Starting | Self::DemotionNotStored { .. }, FenceEvent::SecondaryAhead)
-                if Safeguard::KeepBetterCopy.is_enabled() =>
+                if Safeguard::FenceIfSecondaryAhead.is_enabled() =>
             {
                 Self::SecondaryAhead
             }
@@ -177,7 +180,7 @@ impl Fence {
 
     /// Whether a full copy may replace the data of a secondary that is ahead of this site.
     #[must_use]
-    pub fn allows_overwriting(self) -> bool {
+    pub fn allows_overwriting_secondary(self) -> bool {
         self != Self::SecondaryAhead
     }
 }

@@ -1,4 +1,7 @@
 //! What the status of a site reports, and the one command that it recommends.
+//!
+//! A promoted site *calls* its former primary: with `Call::Report`, which announces the promotion,
+//! until that confirms its demotion.
 
 use std::fmt;
 
@@ -47,7 +50,8 @@ pub struct Observation<'a> {
     pub fence: Fence,
     /// On a secondary, whose data it has.
     pub copy: LocalCopy,
-    /// On a secondary: see [`Stream::is_different`](crate::Stream::is_different).
+    /// On a secondary, its data was found to differ from the primary's: see
+    /// [`Stream::is_different`](crate::Stream::is_different).
     pub is_different: bool,
     /// On a secondary, its link.
     pub primary: PrimaryLink,
@@ -129,7 +133,7 @@ pub enum Remedy {
     /// `secondary/promote` with `force` on this site, which is ahead of its primary.
     PromoteAhead,
     /// `secondary/promote` with `force` on this site, whose data differs from its primary's.
-    PromoteDifferent,
+    PromoteDespiteMismatch,
     /// No command: the site must store its demotion, or stop.
     RepairOrStop,
     /// `secondary/update-primary` on this site; failing that, `secondary/promote` with `force`.
@@ -172,7 +176,7 @@ impl fmt::Display for Remedy {
                  discards the writes that only the primary has; otherwise follow the \
                  recommended_action in the primary's status"
             }
-            Self::PromoteDifferent => {
+            Self::PromoteDespiteMismatch => {
                 "wait for the full copy; only if the primary is lost, write force=true to \
                  sys/replication/dr/secondary/promote on this cluster"
             }
@@ -275,7 +279,7 @@ impl<'a> Observation<'a> {
         }
         if health.is_superseded {
             health.problems.push(Problem::Superseded);
-        } else if self.role.is_demoted() && !self.fence.allows_overwriting() {
+        } else if self.role.is_demoted() && !self.fence.allows_overwriting_secondary() {
             health.problems.push(Problem::SecondaryAhead);
         }
         if self.is_different {
@@ -299,7 +303,7 @@ impl<'a> Observation<'a> {
             Problem::Fenced(FenceCause::SecondaryAhead) => Some(Remedy::PromoteSecondary),
             Problem::SecondaryAhead => Some(Remedy::PromoteSecondaryOrSelf),
             Problem::Ahead => Some(Remedy::PromoteAhead),
-            Problem::Different => Some(Remedy::PromoteDifferent),
+            Problem::Different => Some(Remedy::PromoteDespiteMismatch),
             Problem::Fenced(FenceCause::DemotionNotStored)
                 if self.secondaries.iter().any(|link| link.is_promoted) =>
             {
@@ -405,7 +409,7 @@ mod tests {
         assert!(site.health().is_promotable);
         site.is_different = true;
         assert!(!site.health().is_promotable);
-        assert_eq!(site.health().remedy, Some(Remedy::PromoteDifferent));
+        assert_eq!(site.health().remedy, Some(Remedy::PromoteDespiteMismatch));
     }
 
     #[test]

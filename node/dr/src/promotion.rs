@@ -7,6 +7,9 @@
 //!   received.
 //! - A serving primary is asked to step aside only by a secondary that has stored every change from
 //!   before the request. If the promotion then fails, the primary is asked to resume.
+//!
+//! A *probe* asks the primary whether it is demoted. To *drain* is to receive its last changes.
+//! Each `Safeguard` is always enabled, except in tests of the model checker.
 
 use crate::{
     position::HistoryPoint,
@@ -252,7 +255,7 @@ impl<P: HistoryPoint> Promotion<P> {
             {
                 Obstacle::Different
             }
-            Response::Accepted if !Safeguard::DrainServingPrimary.is_enabled() => {
+            Response::Accepted if !Safeguard::AwaitLastWritesOfPrimary.is_enabled() => {
                 return PromotionStep::Promote { is_drained: false };
             }
             Response::Accepted if !progress.has_caught_up() => Obstacle::Behind,

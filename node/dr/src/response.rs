@@ -1,4 +1,6 @@
 //! What a site learns from a request to its primary or its former primary.
+//!
+//! A *probe* is a request that asks whether the site is still a primary.
 
 /// A primary's response to a request. `P` is a point in its history.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

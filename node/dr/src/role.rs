@@ -4,6 +4,9 @@
 //! - Only `force` lowers the epoch of a site that stays in its replication set.
 //! - A superseded site is promoted only with `force`.
 //! - A former primary counts as stopped only when it, or an operator, says so.
+//!
+//! A *probe* asks another site whether it is a primary, and a *report* tells the former primary of
+//! this site's promotion. Each `Safeguard` is always enabled, except in tests of the model checker.
 
 use std::fmt;
 
@@ -158,9 +161,9 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Generates the ID of a new replication set.
-    CreateSet,
+    CreateReplicationSet,
     /// Stores the replication set and the credentials of the activation token.
-    AdoptToken,
+    AdoptActivationToken,
     /// Makes the credentials for the primary those for the former primary.
     KeepPrimaryAsFormer,
     /// Records that the site's own history ends here.
@@ -244,7 +247,7 @@ impl Role {
             Event::EnablePrimary => {
                 self.require(Mode::Disabled)?;
                 Ok(Self::primary(1, None).with(&[
-                    Effect::CreateSet,
+                    Effect::CreateReplicationSet,
                     Effect::RevokeOperatorCredentials,
                     Effect::LiftFence,
                 ]))
@@ -266,7 +269,7 @@ impl Role {
             Event::EnableSecondary { epoch } => {
                 self.require(Mode::Disabled)?;
                 Ok(Self::secondary(epoch).with(&[
-                    Effect::AdoptToken,
+                    Effect::AdoptActivationToken,
                     Effect::DeletePosition,
                     Effect::RevokeOperatorCredentials,
                 ]))
@@ -356,7 +359,7 @@ impl Role {
     #[must_use]
     pub fn call_to_former_primary(self) -> Option<Call> {
         let is_withdrawn = self.is_demoted() && self.superseded_by <= self.epoch;
-        if is_withdrawn && Safeguard::DemotionEndsReports.is_enabled() {
+        if is_withdrawn && Safeguard::DemotionEndsPromotionReports.is_enabled() {
             return None;
         }
         self.former_primary.map(|confirmation| match confirmation {
@@ -460,7 +463,7 @@ impl Role {
         if issuer != Issuer::FormerPrimary && !is_earlier {
             role.former_primary = self.former_primary;
         }
-        Ok(role.with(&[Effect::AdoptToken]))
+        Ok(role.with(&[Effect::AdoptActivationToken]))
     }
 
     fn follow(mut self, epoch: u64, superseded_by: u64) -> Result<Transition, RoleError> {
@@ -490,7 +493,9 @@ impl Call {
         let stopped = Event::FormerPrimaryStopped { keep_probing };
         match (self, response) {
             (Self::Report, Response::Accepted) | (_, Response::Demoted { .. }) => Some(stopped),
-            (_, Response::Refusing(_)) if !Safeguard::RefusalIsNoConfirmation.is_enabled() => {
+            (_, Response::Refusing(_))
+                if !Safeguard::RefusalDoesNotConfirmDemotion.is_enabled() =>
+            {
                 Some(stopped)
             }
             (Self::Probe, Response::Accepted | Response::Refusing(_)) => {

@@ -4,12 +4,12 @@
 /// A rule whose absence violates an invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Safeguard {
-    DrainServingPrimary,
+    AwaitLastWritesOfPrimary,
     StaySupersededUntilCopied,
-    DemotionEndsReports,
-    RefusalIsNoConfirmation,
+    DemotionEndsPromotionReports,
+    RefusalDoesNotConfirmDemotion,
     FenceAtStartup,
-    KeepBetterCopy,
+    FenceIfSecondaryAhead,
 }
 
 #[cfg(test)]

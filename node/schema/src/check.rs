@@ -1,5 +1,9 @@
 //! Compares the schema of the sources with the level files: `level-N.txt` declares how feature
 //! level N differs from the one before.
+//!
+//! A *section* of the schema describes one format, as a map of *items*, such as fields, to their
+//! descriptions. A declaration's *gate* is its `feature:` or `compatible:` line, which says why
+//! older nodes are safe.
 
 use std::collections::BTreeMap;
 

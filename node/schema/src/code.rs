@@ -1,5 +1,8 @@
 //! Extracts the formats that no derive describes: `const` sections for constants, `words` for lists
 //! of names, and `code` for hand-written encodings.
+//!
+//! A *section* of the schema describes one format, as a map of *items*, such as fields, to their
+//! descriptions.
 
 use std::collections::{BTreeMap, BTreeSet};
 

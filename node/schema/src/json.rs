@@ -1,5 +1,8 @@
 //! Extracts the `json` sections: serde types, with their nested types expanded so that no Rust name
 //! is part of the format.
+//!
+//! A *section* of the schema describes one format, as a map of *items*, such as fields, to their
+//! descriptions.
 
 use std::ptr;
 

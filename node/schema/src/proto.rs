@@ -1,4 +1,7 @@
 //! Extracts the `proto` sections: prost messages by tag, with their nested messages expanded.
+//!
+//! A *section* of the schema describes one format, as a map of *items*, such as fields, to their
+//! descriptions.
 
 use syn::Type;
 

@@ -5,6 +5,8 @@
 //! An entry of a list is a path prefix, or `CRATE NAME`. `CRATE` is the last part of the crate's
 //! directory, or the part before any `/` of a name in [`SECTION_OWNERS`]. `NAME` may be
 //! `Type::name`.
+//!
+//! A *level file*, `level-N.txt`, declares the formats that feature level N adds.
 
 /// Workspace members that are not part of the server.
 pub(crate) const NON_SERVER_MEMBERS: &[&str] = &["jepsen-tests", "node/schema"];

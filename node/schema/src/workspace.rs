@@ -1,4 +1,7 @@
 //! Indexes the items of a workspace, except those of tests, and resolves paths to them.
+//!
+//! The *level files*, `level-N.txt`, declare the stored formats of each feature level, one
+//! *section* for each. `Kept` is the former name of `StoredRecord`.
 
 use std::collections::BTreeMap;
 

@@ -187,7 +187,9 @@ impl SharedNodeState {
         KeyProver {
             host: Arc::new(self.host()),
             restore_coordinator: Arc::clone(&self.restore_coordinator),
-            seal_signal: self.unsealed().map(|unsealed| unsealed.seal_signal.clone()),
+            cancelled_on_seal: self
+                .unsealed()
+                .map(|unsealed| unsealed.cancelled_on_seal.clone()),
         }
     }
 

@@ -27,7 +27,7 @@ pub(crate) async fn seal(shared: &SharedNodeState, unsealed: &UnsealedNode) {
     if has_other_voters(unsealed) {
         transfer_leadership(&unsealed.raft).await;
     }
-    unsealed.seal_signal.cancel();
+    unsealed.cancelled_on_seal.cancel();
     loop {
         let changed = shared.core_changed.notified();
         if shared.unsealed().is_none() {

@@ -1,5 +1,9 @@
 //! An unsealed node: its handles, and the state of each of its subsystems (backup, restore,
 //! rotation, DR replication, tasks). The subsystems do not depend on this type.
+//!
+//! The `join_gate` issues and verifies the challenges of joining nodes. The *prover* checks that
+//! this node could decrypt a snapshot, and the *reporter* asks the members which seal keys they
+//! have.
 
 use std::sync::Arc;
 
@@ -53,7 +57,7 @@ pub(crate) struct UnsealedNode {
     pub(crate) join_gate: JoinGate,
     /// Cancelled to seal this node. It then waits for unseal keys or, with auto-unseal, for a
     /// restart.
-    pub(crate) seal_signal: CancellationToken,
+    pub(crate) cancelled_on_seal: CancellationToken,
 }
 
 impl UnsealedNode {
@@ -89,7 +93,7 @@ impl UnsealedNode {
             inventory: ArcSwapOption::empty(),
         });
 
-        let seal_signal = CancellationToken::new();
+        let cancelled_on_seal = CancellationToken::new();
         let restore_context = Arc::new(RestoreContext {
             cluster: Arc::clone(&cluster),
             key_store: Arc::clone(&key_store),
@@ -98,7 +102,7 @@ impl UnsealedNode {
             prover: KeyProver {
                 host: Arc::clone(host),
                 restore_coordinator: Arc::clone(restore_coordinator),
-                seal_signal: Some(seal_signal.clone()),
+                cancelled_on_seal: Some(cancelled_on_seal.clone()),
             },
         });
 
@@ -150,7 +154,7 @@ impl UnsealedNode {
             usage_counts: Arc::default(),
             readiness: Arc::new(readiness),
             join_gate: JoinGate::default(),
-            seal_signal,
+            cancelled_on_seal,
         }
     }
 

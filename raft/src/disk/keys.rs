@@ -54,7 +54,7 @@ pub(crate) const WITNESS_FILE: &str = "DURABLE";
 
 /// Inside [`LOG_DIR`]: marks a log that lacks entries which the node had acknowledged; its text
 /// says which. Such a log is never opened again.
-pub(crate) const ROLLED_BACK_FILE: &str = "SET-BACK";
+pub(crate) const LOST_ENTRIES_MARKER_FILE: &str = "SET-BACK";
 
 /// State database: opaque key → `mod_index u64 BE | value`.
 pub(crate) const CF_KV: &str = "kv";

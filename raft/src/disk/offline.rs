@@ -7,6 +7,8 @@
 //! Invariants
 //! - Nothing in the directory is created, changed or removed.
 //! - Memory grows with the entries that the state had not flushed, not with the state.
+//!
+//! A state's *position* is its last applied entry, with the membership and counters at that entry.
 
 use std::{
     io,
@@ -31,7 +33,7 @@ use crate::{
             idempotency::{self, IdempotencyIndex},
             stored::{
                 StatePosition, applied_index, parse_mod_index, read_position, read_raw,
-                read_staging,
+                read_staged_restore,
             },
         },
     },
@@ -198,7 +200,7 @@ impl ApplyView for OnDiskState {
     }
 
     fn staging(&self) -> io::Result<Option<StagedRestore>> {
-        read_staging(&self.db)
+        read_staged_restore(&self.db)
     }
 
     fn idempotency_record(&self, request: &[u8; 16]) -> io::Result<Option<Applied>> {

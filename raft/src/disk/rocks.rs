@@ -115,8 +115,8 @@ pub(crate) fn prefix_read_options(prefix: &[u8]) -> ReadOptions {
 /// Options for reading one value, which belongs in the value cache and not in the block cache.
 /// Created once, because every request reads.
 pub(crate) fn point_read_options() -> &'static ReadOptions {
-    static ROW: LazyLock<ReadOptions> = LazyLock::new(uncached_read_options);
-    &ROW
+    static OPTIONS: LazyLock<ReadOptions> = LazyLock::new(uncached_read_options);
+    &OPTIONS
 }
 
 fn table_options(family: &str, block_cache: &Cache) -> BlockBasedOptions {

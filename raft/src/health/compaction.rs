@@ -47,9 +47,9 @@ use crate::{
 const MAX_RETAINED_LOG_BYTES: u64 = 1 << 30;
 /// Stands for `None` in [`crate::Raft::hold_changes`]: no consumer of the change stream needs log
 /// entries to be kept.
-pub(crate) const NO_CHANGE_STREAM_HOLD: u64 = u64::MAX;
+pub(crate) const NO_LOG_HOLD: u64 = u64::MAX;
 /// Stands for [`crate::Raft::hold_all_changes`].
-pub(crate) const FULL_CHANGE_STREAM_HOLD: u64 = u64::MAX - 1;
+pub(crate) const WHOLE_LOG_HOLD: u64 = u64::MAX - 1;
 /// No log is kept for a member that has not responded for this many election timeouts. It catches
 /// up by snapshot if necessary.
 const UNREACHABLE_ELECTION_TIMEOUTS: u32 = 5;
@@ -234,7 +234,7 @@ impl CompactionTask {
             self.next_threshold_check = now + with_jitter(self.options.interval);
         }
         if now >= self.no_snapshot_before
-            && self.state.may_snapshot()
+            && self.state.may_replace_snapshot()
             && self
                 .inputs()
                 .is_snapshot_due(&self.options, interval_elapsed)
@@ -305,10 +305,10 @@ impl CompactionTask {
     fn change_consumer_index(&self) -> Option<u64> {
         let purged = self.log.last_purged().map_or(0, |id| id.index);
         let after = match self.change_stream_hold.load(Ordering::Relaxed) {
-            FULL_CHANGE_STREAM_HOLD => purged,
+            WHOLE_LOG_HOLD => purged,
             after => after,
         };
-        let can_continue = (purged..NO_CHANGE_STREAM_HOLD).contains(&after);
+        let can_continue = (purged..NO_LOG_HOLD).contains(&after);
         if can_continue && self.vitals.free_space() == FreeSpace::Sufficient {
             Some(after)
         } else {
@@ -364,7 +364,7 @@ impl CompactionTask {
                     "took a snapshot"
                 );
                 // An error means that Raft has stopped, which is reported to its owner elsewhere.
-                drop(self.cluster.raft_core.trigger().snapshot().await);
+                drop(self.cluster.openraft_handle.trigger().snapshot().await);
             }
             Err(error) => {
                 increment(&counters.build_failures, 1);
@@ -395,7 +395,7 @@ impl CompactionTask {
         self.purged_for_snapshot = inputs.snapshot_index;
         self.next_purge_check = now + self.options.interval.min(MAX_PURGE_INTERVAL);
         // An error means that Raft has stopped, which is reported to its owner elsewhere.
-        drop(self.cluster.raft_core.trigger().purge_log(upto).await);
+        drop(self.cluster.openraft_handle.trigger().purge_log(upto).await);
     }
 }
 

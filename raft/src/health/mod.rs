@@ -1,5 +1,8 @@
 //! This node's health, and its reactions: refusing writes, transferring leadership, compacting the
 //! log.
+//!
+//! A node reports the range of feature levels that it supports, and `recorded_level`, the one in
+//! its `node.json`.
 
 pub(crate) mod compaction;
 pub(crate) mod vitals;

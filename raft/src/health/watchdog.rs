@@ -199,7 +199,13 @@ impl Watchdog {
             to,
             "this node is unfit to lead; another voter takes over"
         );
-        if let Err(error) = self.cluster.raft_core.trigger().transfer_leader(to).await {
+        if let Err(error) = self
+            .cluster
+            .openraft_handle
+            .trigger()
+            .transfer_leader(to)
+            .await
+        {
             tracing::debug!(%error, "leadership transfer failed");
         }
     }

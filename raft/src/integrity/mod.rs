@@ -105,7 +105,10 @@ impl IntegrityMonitor {
         // These tasks sleep on blocking threads, which the simulation does not have.
         if !IS_SIMULATED {
             tasks.spawn_critical("scrub", Arc::clone(&integrity).scrub_periodically());
-            tasks.spawn_critical("damage recheck", Arc::clone(&integrity).recheck_damage());
+            tasks.spawn_critical(
+                "damage recheck",
+                Arc::clone(&integrity).rescrub_damaged_state(),
+            );
             let compare = Arc::clone(&integrity).compare_periodically();
             tasks.spawn_critical("digest comparison", compare);
         }
@@ -164,7 +167,8 @@ impl IntegrityMonitor {
         }
     }
 
-    /// Appends a command that changes nothing, and that every version understands.
+    /// Appends a command that changes nothing, and that every version understands. Its `seen_at` is
+    /// the commit index before the first attempt.
     async fn propose_empty_command(&self, request_id: [u8; 16]) -> Result<Applied, ProposeError> {
         let timing = self.cluster.timing;
         let deadline = Instant::now() + timing.election_max * PROPOSE_ELECTION_TIMEOUTS;

@@ -231,7 +231,7 @@ impl IntegrityMonitor {
 
         let state = Arc::clone(&self.state);
         run_blocking_io(move || snapshot::build(&state)).await?;
-        let trigger = self.cluster.raft_core.trigger();
+        let trigger = self.cluster.openraft_handle.trigger();
         trigger.snapshot().await.map_err(io::Error::other)?;
         if self.cluster.log.damage().is_none() {
             return Ok(());
@@ -258,7 +258,7 @@ impl IntegrityMonitor {
 
     /// Verifies the checksums of a damaged state again while no other member can supply a copy: the
     /// read error may have been transient.
-    pub(super) async fn recheck_damage(self: Arc<Self>) {
+    pub(super) async fn rescrub_damaged_state(self: Arc<Self>) {
         let mut recorded = self.recorded_damage.subscribe();
         let mut delay = self.election_timeouts(FIRST_RECHECK_ELECTION_TIMEOUTS);
         loop {

@@ -1,5 +1,8 @@
 //! The *scrub*: verifies the checksums of all this node's data by reading it from the disk: state,
 //! local snapshot and log.
+//!
+//! Reads are throttled in *slices* of a fixed number of bytes. A *digest* is a hash of the state,
+//! which members compare.
 
 use std::{io, sync::Arc, time::Duration};
 

@@ -162,7 +162,7 @@ impl AutopilotTracker {
             default_settings: RaftAutopilotSettings::default(),
             operator_settings: state.settings.clone(),
             // A new leader waits until it has had time to hear from the other nodes.
-            may_transfer: leader_age >= timing.election_max
+            may_transfer_leadership: leader_age >= timing.election_max
                 && state.no_transfer_before.is_none_or(|until| now >= until),
             is_chosen_by_operator: state.operator_choice_until.is_some_and(|until| now < until),
         };

@@ -14,6 +14,9 @@
 //!   `net/cluster.rs`). A single report from a leader that is just being replaced is not enough.
 //!   The exception is a node that a quorum recovery has left out: one report from the recovered
 //!   cluster suffices.
+//!
+//! A node is *ineligible* if it is marked `leader_ineligible`, and *outdated* if an eligible voter
+//! has a newer version.
 
 use std::time::Duration;
 
@@ -102,7 +105,7 @@ pub(crate) async fn run(members: MembershipManager) {
         if Some(may_campaign) != elections_enabled {
             members
                 .cluster
-                .raft_core
+                .openraft_handle
                 .runtime_config()
                 .elect(may_campaign);
             elections_enabled = Some(may_campaign);

@@ -90,11 +90,11 @@ impl LeaderFailureDetector {
             node = leader,
             "the leader's process has exited; requesting an election"
         );
-        let core = &self.members.cluster.raft_core;
+        let raft_handle = &self.members.cluster.openraft_handle;
         // Naming the leader as its own successor ends its lease on this node, and does nothing
         // else.
         let end_lease = TransferLeaderRequest::new(vote, leader, None);
-        if core.handle_transfer_leader(end_lease).await.is_err() {
+        if raft_handle.handle_transfer_leader(end_lease).await.is_err() {
             // Raft has stopped, which is reported to its owner elsewhere.
             return;
         }
@@ -167,7 +167,7 @@ impl LeaderFailureDetector {
                 if self
                     .members
                     .cluster
-                    .raft_core
+                    .openraft_handle
                     .trigger()
                     .elect(true)
                     .await

@@ -5,6 +5,8 @@
 //!   membership's log ID as its precondition, so it fails if another change came first.
 //! - Only the leader changes the membership. A failed change is planned again from the current
 //!   state.
+//!
+//! The *view* is what the leader knows of the membership and of each member's progress and health.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -190,7 +192,9 @@ async fn change_membership_with_timeout(
 
 /// The view and the log ID of its membership; `None` if this node is not the leader, or a change is
 /// in progress.
-fn committed_view(members: &MembershipManager) -> Option<(AutopilotView, Option<LogId>)> {
+fn view_of_committed_membership(
+    members: &MembershipManager,
+) -> Option<(AutopilotView, Option<LogId>)> {
     members.cluster.metrics(|metrics| {
         let membership = &metrics.membership_config;
         let view = members.tracker.view(metrics, members.cluster.timing)?;
@@ -202,7 +206,7 @@ fn committed_view(members: &MembershipManager) -> Option<(AutopilotView, Option<
 }
 
 fn next_action(members: &MembershipManager) -> Option<(AutopilotAction, Option<LogId>)> {
-    let (view, membership_log_id) = committed_view(members)?;
+    let (view, membership_log_id) = view_of_committed_membership(members)?;
     Some((plan(&view)?, membership_log_id))
 }
 
@@ -275,7 +279,7 @@ pub(crate) async fn change_membership(
     });
     members
         .cluster
-        .raft_core
+        .openraft_handle
         .change_membership_if(change, retain, preconditions)
         .await
         .map(|_| ())
@@ -288,7 +292,7 @@ pub(crate) async fn change_membership(
 /// In the view, only members that have responded since this call count as responsive, so that a
 /// node that has just died is not relied on. A missing quorum is therefore retried for as long as a
 /// healthy node may take to respond.
-async fn retry_on_committed_view<F>(
+async fn retry_on_committed_membership<F>(
     members: &MembershipManager,
     attempt: impl Fn(AutopilotView, Option<LogId>) -> F,
 ) -> Result<(), MembershipError>
@@ -303,7 +307,7 @@ where
                 leader: members.cluster.leader(),
             });
         }
-        if let Some((mut view, membership_log_id)) = committed_view(members) {
+        if let Some((mut view, membership_log_id)) = view_of_committed_membership(members) {
             view.max_ack_age = view.max_ack_age.min(started.elapsed());
             match attempt(view, membership_log_id).await {
                 Err(MembershipError::InProgress) => {}
@@ -332,7 +336,7 @@ pub(crate) async fn remove_members(
     members: &MembershipManager,
     predicate: impl Fn(u64, &PeerInfo) -> bool,
 ) -> Result<(), MembershipError> {
-    retry_on_committed_view(members, |view, membership_log_id| {
+    retry_on_committed_membership(members, |view, membership_log_id| {
         let ids = matching_members(&view, &predicate);
         async move {
             if ids.is_empty() {
@@ -371,7 +375,7 @@ pub(crate) async fn set_non_voter(
     non_voter: bool,
 ) -> Result<(), MembershipError> {
     let proposed = &AtomicBool::new(false);
-    retry_on_committed_view(members, |view, membership_log_id| {
+    retry_on_committed_membership(members, |view, membership_log_id| {
         // If several members have this name, use the newest.
         let id = matching_members(&view, |_, info| info.name == name).pop();
         async move {
@@ -425,7 +429,7 @@ pub(crate) async fn add_node(
 ) -> Result<u64, MembershipError> {
     let blank = members
         .cluster
-        .raft_core
+        .openraft_handle
         .write_blank()
         .await
         .map_err(membership_error)?;
@@ -434,7 +438,7 @@ pub(crate) async fn add_node(
     loop {
         let added = members
             .cluster
-            .raft_core
+            .openraft_handle
             .add_learner(id, info.clone(), false)
             .await;
         match added.map_err(membership_error) {

@@ -9,6 +9,8 @@
 //!   named. In the worst case the voters elect a leader after an election timeout.
 //! - Each target is first queried for its health, and is skipped if it reports that it is stopping
 //!   or damaged. One that does not respond to the query is still tried.
+//!
+//! The *view* is what the leader knows of the membership and of each member's progress and health.
 
 use tokio::{sync::watch, time::timeout_at};
 
@@ -71,7 +73,7 @@ pub(crate) async fn transfer_leadership(
             notify_chosen_leader(members, &view, target).await;
         }
         tracing::info!(to = target, "transferring leadership");
-        let trigger = members.cluster.raft_core.trigger();
+        let trigger = members.cluster.openraft_handle.trigger();
         trigger
             .transfer_leader(target)
             .await

@@ -76,7 +76,7 @@ impl AckedIndex {
 }
 
 /// The error for a member that has lost acknowledged entries. Replication to it keeps failing.
-pub(crate) const ROLLED_BACK_MESSAGE: &str = "the node lacks entries that it has acknowledged: its \
+pub(crate) const LOST_ENTRIES_MESSAGE: &str = "the node lacks entries that it has acknowledged: its \
     disk was rolled back, or loses synced writes; restart it with an empty data directory";
 
 /// The state that outlives a session: the connection, and the sequence number of the last request.
@@ -308,9 +308,9 @@ where
             {
                 this.ended = true;
                 this.channel.connection = None;
-                tracing::error!(index = id.index, "{ROLLED_BACK_MESSAGE}");
+                tracing::error!(index = id.index, "{LOST_ENTRIES_MESSAGE}");
                 Poll::Ready(Some(Err(RPCError::Unreachable(Unreachable::from_string(
-                    ROLLED_BACK_MESSAGE,
+                    LOST_ENTRIES_MESSAGE,
                 )))))
             }
             Poll::Ready(Some(Ok(response))) => {

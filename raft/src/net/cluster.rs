@@ -24,7 +24,7 @@ use crate::{
 pub(crate) struct ClusterHandle {
     pub(crate) raft_id: u64,
     /// openraft's handle.
-    pub(crate) raft_core: OpenraftHandle,
+    pub(crate) openraft_handle: OpenraftHandle,
     /// `None` on a node that runs without a network.
     pub(crate) links: Option<Arc<PeerLinks>>,
     pub(crate) timing: RaftTimeouts,
@@ -44,14 +44,14 @@ const LEADERLESS_ELECTION_TIMEOUTS: u32 = 5;
 impl ClusterHandle {
     pub(crate) fn new(
         raft_id: u64,
-        raft_core: OpenraftHandle,
+        openraft_handle: OpenraftHandle,
         log: LogStore,
         links: Option<Arc<PeerLinks>>,
         timing: RaftTimeouts,
     ) -> Self {
         Self {
             raft_id,
-            raft_core,
+            openraft_handle,
             log,
             links,
             timing,
@@ -137,7 +137,7 @@ impl ClusterHandle {
 
     /// Calls `read` on openraft's metrics, which are borrowed only for that call.
     pub(crate) fn metrics<T>(&self, read: impl FnOnce(&OpenraftMetrics) -> T) -> T {
-        read(&self.raft_core.metrics().borrow_watched())
+        read(&self.openraft_handle.metrics().borrow_watched())
     }
 
     /// Whether this node is the leader by its own knowledge, whether or not its quorum responds.
@@ -165,7 +165,7 @@ impl ClusterHandle {
     pub(crate) async fn reset_backoff(&self, id: u64) {
         if self.is_leading() {
             // An error means that Raft has stopped, which `Raft::wait_for_fatal_error` reports.
-            drop(self.raft_core.trigger().reset_backoff([id]).await);
+            drop(self.openraft_handle.trigger().reset_backoff([id]).await);
         }
     }
 

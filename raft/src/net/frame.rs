@@ -73,8 +73,8 @@ impl FrameKind {
     }
 }
 
-/// Marks the first [`FrameKind::Append`] of a new session (see `append.rs`). The remaining requests
-/// of the previous session get no response.
+/// Marks the first [`FrameKind::Append`] of a new session, one stream of append requests
+/// (`append.rs`). The remaining requests of the previous session get no response.
 pub(crate) const FLAG_SESSION_START: u8 = 1;
 
 /// One frame.

@@ -1,5 +1,7 @@
 //! This node's connections to the other members, and a record of what was sent and acknowledged on
 //! them.
+//!
+//! A *link* is a connection for calls to one member that is dialed on demand.
 
 use std::{
     error::Error,

@@ -25,7 +25,7 @@ use openraft::{
 };
 
 use super::{
-    append::{AppendChannel, AppendClientSession, ROLLED_BACK_MESSAGE},
+    append::{AppendChannel, AppendClientSession, LOST_ENTRIES_MESSAGE},
     control::PeerCallError,
     links::PeerLinks,
     snapshot::{SnapshotSendError, send},
@@ -134,9 +134,9 @@ impl RaftPeerClient {
                 tracing::error!(
                     node = self.peer_id,
                     index = id.index,
-                    "{ROLLED_BACK_MESSAGE}"
+                    "{LOST_ENTRIES_MESSAGE}"
                 );
-                Err(unreachable_error(ROLLED_BACK_MESSAGE))
+                Err(unreachable_error(LOST_ENTRIES_MESSAGE))
             }
             Ok(result) => Ok(result),
             Err(error) => Err(network_error(&error.to_string())),

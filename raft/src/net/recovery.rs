@@ -51,7 +51,7 @@ pub(crate) fn members_digest<'a>(
 }
 
 /// The response to an inquiry on a node that already runs Raft.
-pub(super) async fn running_node_report(
+pub(super) async fn running_node_recovery_report(
     cluster: &ClusterHandle,
     inquiry: &Hello,
 ) -> io::Result<HelloReply> {

@@ -4,8 +4,8 @@
 //! other protocols passed to their handler by ALPN name.
 //!
 //! Invariants
-//! - No frame is read from a peer before TLS has authenticated it as a node of this cluster. Guests
-//!   (`guest.rs`) never reach Raft.
+//! - No frame is read from a peer before TLS has authenticated it as a node of this cluster.
+//!   Guests, such as DR secondaries (`guest.rs`) never reach Raft.
 //! - Handshakes, connections and calls in flight are bounded; a connection of another protocol
 //!   counts only until its handler has it. Each step of a handshake, and each write of a response,
 //!   has a timeout. Unauthenticated clients hold nothing but handshake permits, which
@@ -47,7 +47,7 @@ use super::{
         ALPN, PeerConnection, PeerDirectory, PeerStream, buffer_frame, certificate_identity, flush,
         message_frame, send_frame,
     },
-    recovery::running_node_report,
+    recovery::running_node_recovery_report,
     snapshot::SnapshotReceiver,
     wire::{
         AppendCall, AppendReply, ConnectionPurpose, Hello, HelloReply, PROTOCOL, PeerCall,
@@ -299,7 +299,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         let hello = Hello::decode(hello.body).map_err(io::Error::other)?;
 
         if hello.inquiry {
-            let report = running_node_report(&self.cluster, &hello).await?;
+            let report = running_node_recovery_report(&self.cluster, &hello).await?;
             send_frame(connection, message_frame(FrameKind::Welcome, &report)).await?;
             return Ok(None);
         }
@@ -491,16 +491,16 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         call: Option<PeerCall>,
         from: u64,
     ) -> Result<PeerReply, RaftCallError> {
-        let raft_core = &self.cluster.raft_core;
+        let openraft_handle = &self.cluster.openraft_handle;
         match call {
             None => Err(RaftCallError::UnknownCall),
             Some(PeerCall::Append(append)) => self.handle_heartbeat(append).await,
             Some(PeerCall::Vote(vote)) => {
-                let response = raft_core.vote(vote.try_into()?).await?;
+                let response = openraft_handle.vote(vote.try_into()?).await?;
                 Ok(PeerReply::Vote((&response).into()))
             }
             Some(PeerCall::PreVote(vote)) => {
-                let response = raft_core.pre_vote(vote.try_into()?).await?;
+                let response = openraft_handle.pre_vote(vote.try_into()?).await?;
                 Ok(PeerReply::Vote((&response).into()))
             }
             Some(PeerCall::Transfer(transfer)) => {
@@ -508,7 +508,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                 if *request.to_node_id() == self.identity.raft_id && self.handler.is_stopping() {
                     return Err(RaftCallError::Stopping);
                 }
-                let result = raft_core.handle_transfer_leader(request).await?;
+                let result = openraft_handle.handle_transfer_leader(request).await?;
                 Ok(PeerReply::Transfer((&result).into()))
             }
             Some(call) => Ok(self.handler.handle_call(call, from).await),
@@ -524,7 +524,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         self.cluster.record_contact_from(request.vote.leader_id);
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
-        let response = self.cluster.raft_core.append_entries(request).await?;
+        let response = self.cluster.openraft_handle.append_entries(request).await?;
 
         let result: AppendResult = match response {
             AppendEntriesResponse::Success => Ok(last),
@@ -534,7 +534,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                 // A heartbeat refers to an entry that this node has acknowledged to the same
                 // leader, so this node's disk has lost that entry. That is fatal to this node.
                 Some(prev) => {
-                    self.cluster.log.mark_rolled_back(prev.index);
+                    self.cluster.log.mark_entries_lost(prev.index);
                     Err(StreamAppendError::Conflict(prev))
                 }
                 None => return Err(RaftCallError::ConflictWithoutEntry),
@@ -612,7 +612,7 @@ struct AppendServerSession {
 }
 
 impl AppendServerSession {
-    fn new(core: &OpenraftHandle) -> Self {
+    fn new(raft_handle: &OpenraftHandle) -> Self {
         let (requests, receiver) = mpsc::channel(MAX_IN_FLIGHT_APPENDS);
         let input = stream::unfold(
             receiver,
@@ -622,7 +622,7 @@ impl AppendServerSession {
         );
         Self {
             requests,
-            results: Box::pin(core.stream_append(Box::pin(input))),
+            results: Box::pin(raft_handle.stream_append(Box::pin(input))),
             in_flight: VecDeque::new(),
         }
     }
@@ -651,7 +651,7 @@ fn submit_append(
 
     cluster.record_contact_from(request.vote.leader_id);
     if frame.flags & FLAG_SESSION_START != 0 {
-        *session = Some(AppendServerSession::new(&cluster.raft_core));
+        *session = Some(AppendServerSession::new(&cluster.openraft_handle));
     }
     // Without a session, the request was in flight when the last session ended, and the dialing
     // side expects no response.

@@ -1,4 +1,7 @@
 //! Dispatches the peer calls that are not Raft's own to the component that handles them.
+//!
+//! A member *announces* its addresses and version. `ChosenByOperator` names this node as the next
+//! leader. A *check* is this node's part in verifying the members' data.
 
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use crate::{
-    health::compaction::{FULL_CHANGE_STREAM_HOLD, NO_CHANGE_STREAM_HOLD},
+    health::compaction::{NO_LOG_HOLD, WHOLE_LOG_HOLD},
     net::guest::GuestProtocol,
     node::Raft,
     process::now,
@@ -54,14 +54,14 @@ impl Raft {
     /// for lagging members and while the disk has space; `None` releases this hold. There is only
     /// one hold, and it does not survive a restart.
     pub fn hold_changes(&self, after: Option<u64>) {
-        let after = after.unwrap_or(NO_CHANGE_STREAM_HOLD);
+        let after = after.unwrap_or(NO_LOG_HOLD);
         self.0.change_stream_hold.store(after, Ordering::Relaxed);
     }
 
     /// Like [`Raft::hold_changes`], for all entries that the log still has. For the time after a
     /// start, when the consumers do not know their positions yet.
     pub fn hold_all_changes(&self) {
-        self.hold_changes(Some(FULL_CHANGE_STREAM_HOLD));
+        self.hold_changes(Some(WHOLE_LOG_HOLD));
     }
 
     /// Lets peers that are not members, such as a DR secondary, connect to this node's cluster port

@@ -208,7 +208,7 @@ impl Raft {
         match self
             .0
             .cluster
-            .raft_core
+            .openraft_handle
             .initialize(BTreeMap::from([own_member]))
             .await
         {
@@ -662,7 +662,7 @@ impl Raft {
     /// acknowledged entries, a log entry to apply is damaged, openraft has stopped, or a task has
     /// panicked. The process should then exit. [`Raft::shutdown`] never causes it to resolve.
     pub async fn wait_for_fatal_error(&self) -> String {
-        let mut metrics = self.0.cluster.raft_core.metrics();
+        let mut metrics = self.0.cluster.openraft_handle.metrics();
         let mut log = self.0.cluster.log.progress();
         let mut tasks = self.0.tasks.failure();
 
@@ -719,7 +719,7 @@ impl Raft {
         // Close peer connections first, so that no new work arrives.
         self.0.tasks.closing.cancel();
         wait_for_tasks(&self.0.tasks.tracker, "connections").await;
-        if let Err(error) = self.0.cluster.raft_core.shutdown().await {
+        if let Err(error) = self.0.cluster.openraft_handle.shutdown().await {
             tracing::error!(%error, "stopping Raft failed");
         }
         wait_for_tasks(&self.0.store_tasks, "applying").await;

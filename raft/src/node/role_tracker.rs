@@ -1,4 +1,7 @@
 //! Keeps the node's role and its directory of members up to date.
+//!
+//! The *directory* maps the members' Raft IDs to their addresses. A leader is *ready* once it has
+//! applied an entry of its own term.
 
 use std::{
     collections::BTreeMap,
@@ -34,7 +37,7 @@ pub(super) struct RoleTracker {
 
 impl RoleTracker {
     pub(super) async fn run(self) {
-        let mut metrics = self.cluster.raft_core.server_metrics();
+        let mut metrics = self.cluster.openraft_handle.server_metrics();
         let mut position = self.state.position();
         let mut newest_leader = self.cluster.newest_leader();
         let mut previous_vote = metrics.borrow_watched().vote.leader_id;
@@ -81,7 +84,7 @@ impl RoleTracker {
 
         // Read the same watch that `run` waits on, because openraft updates its watches one after
         // the other.
-        let receiver = self.cluster.raft_core.server_metrics();
+        let receiver = self.cluster.openraft_handle.server_metrics();
         let (role, members) = {
             let metrics = receiver.borrow_watched();
             let is_leading = metrics.state.is_leader() && is_quorum_alive;

@@ -4,6 +4,9 @@
 //! - A failed start closes the stores, so that they can be opened again.
 //! - No connection is accepted before the stored membership has been loaded into the directory of
 //!   members.
+//!
+//! In the options, `pace` holds autopilot's intervals. A *guest* is a peer that is not a member,
+//! such as a DR secondary.
 
 use std::{
     collections::HashMap,
@@ -158,15 +161,15 @@ async fn start(
 
     let store_tasks = TaskTracker::new();
     let created = start_openraft(raft_id, config, &stores, links.clone(), &store_tasks);
-    let raft_core = match created.await {
-        Ok(raft_core) => raft_core,
+    let openraft_handle = match created.await {
+        Ok(openraft_handle) => openraft_handle,
         Err(error) => {
             stores.close().await;
             return Err(error);
         }
     };
 
-    let cluster = ClusterHandle::new(raft_id, raft_core, stores.log, links, timing);
+    let cluster = ClusterHandle::new(raft_id, openraft_handle, stores.log, links, timing);
     let snapshot_receiver = SnapshotReceiver {
         cluster: cluster.clone(),
         state: stores.state,
@@ -259,7 +262,7 @@ impl RaftInner {
             role: role.subscribe(),
             leader_since_ms: Arc::default(),
             guest_protocol: Arc::default(),
-            change_stream_hold: Arc::new(compaction::NO_CHANGE_STREAM_HOLD.into()),
+            change_stream_hold: Arc::new(compaction::NO_LOG_HOLD.into()),
             writes,
             integrity,
             tasks,
@@ -363,7 +366,7 @@ fn spawn_cluster_port(
 /// wait for.
 async fn elect_if_sole_voter(cluster: &ClusterHandle, raft_id: u64) {
     let is_sole_voter = cluster
-        .raft_core
+        .openraft_handle
         .with_raft_state(move |state| {
             let voters: Vec<u64> = state.membership_state.effective().voter_ids().collect();
             voters == [raft_id]
@@ -371,6 +374,6 @@ async fn elect_if_sole_voter(cluster: &ClusterHandle, raft_id: u64) {
         .await;
     if matches!(is_sole_voter, Ok(true)) && !cluster.log.awaits_recovered_membership() {
         // An error means that Raft has stopped, which `Raft::wait_for_fatal_error` reports.
-        drop(cluster.raft_core.trigger().elect(false).await);
+        drop(cluster.openraft_handle.trigger().elect(false).await);
     }
 }

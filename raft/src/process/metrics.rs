@@ -27,8 +27,8 @@ pub(crate) struct RaftInstruments {
     pub(crate) forwarded_command: Histogram,
     /// Forwarded commands whose outcome did not arrive.
     pub(crate) forwarded_command_failed: Counter,
-    /// Read index probes (see `reads/batcher.rs`) in which this node, as the leader, queries its
-    /// quorum.
+    /// Probes (each obtains one read index for a batch of readers) in which this node, as the
+    /// leader, queries its quorum.
     pub(crate) quorum_probe: ReadIndexInstruments,
     /// Read index probes in which this node queries the leader.
     pub(crate) leader_probe: ReadIndexInstruments,

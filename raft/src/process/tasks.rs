@@ -5,6 +5,8 @@
 //!   watching its disk, tracking its role or accepting peers would only appear healthy.
 //! - All tasks spawned here are cancelled when the node shuts down, and shutdown waits up to five
 //!   seconds for them.
+//!
+//! `seeded` gives a task repeatable random numbers in the simulation, and does nothing otherwise.
 
 use std::panic::AssertUnwindSafe;
 

@@ -63,7 +63,7 @@ pub(crate) struct LeadershipConfirmer(Arc<ConfirmerInner>);
 
 struct ConfirmerInner {
     raft_id: u64,
-    raft_core: OpenraftHandle,
+    openraft_handle: OpenraftHandle,
     log: LogStore,
     state: Arc<RaftState>,
     links: Option<Arc<PeerLinks>>,
@@ -120,7 +120,7 @@ impl LeadershipClaim {
 impl LeadershipConfirmer {
     pub(crate) fn new(
         raft_id: u64,
-        raft_core: OpenraftHandle,
+        openraft_handle: OpenraftHandle,
         log: LogStore,
         state: Arc<RaftState>,
         links: Option<Arc<PeerLinks>>,
@@ -128,7 +128,7 @@ impl LeadershipConfirmer {
     ) -> Self {
         Self(Arc::new(ConfirmerInner {
             raft_id,
-            raft_core,
+            openraft_handle,
             log,
             state,
             links,
@@ -253,7 +253,7 @@ impl LeadershipConfirmer {
         let inner = &*self.0;
         let vote = inner.log.vote()?.leader_id;
         let (leading_as, voters) = {
-            let metrics = inner.raft_core.metrics();
+            let metrics = inner.openraft_handle.metrics();
             let metrics = metrics.borrow_watched();
             let leading_as = metrics.state.is_leader().then_some(metrics.vote.leader_id);
             (

@@ -6,6 +6,8 @@
 //! - With a hung disk, these reads block at most the threads of the [`DiskReadPool`].
 //! - Walks (iterations over all keys under a prefix), which may take seconds, leave most of these
 //!   threads to other reads.
+//!
+//! A method whose name ends in `_at` fails unless the state's restore count is `restores`.
 
 use std::{io, ops::ControlFlow, sync::Arc};
 

@@ -1,5 +1,7 @@
 //! Linearizable reads: first a read index, a log index that covers every earlier write; then a read
 //! of the local state once it has applied that index.
+//!
+//! A *probe* obtains one read index for a batch of readers.
 
 pub(crate) mod batcher;
 pub(crate) mod confirm;
@@ -43,7 +45,7 @@ impl ReadIndexProvider {
     ) -> Self {
         let ClusterHandle {
             raft_id,
-            raft_core: core,
+            openraft_handle: raft_handle,
             log,
             links,
             timing,
@@ -51,7 +53,7 @@ impl ReadIndexProvider {
         } = cluster.clone();
         let confirmer = LeadershipConfirmer::new(
             raft_id,
-            core.clone(),
+            raft_handle.clone(),
             log,
             state,
             links.clone(),
@@ -59,22 +61,22 @@ impl ReadIndexProvider {
         );
         let probe_timeout = timing.election_max;
 
-        let leader_core = core.clone();
+        let leader_raft = raft_handle.clone();
         let probe_confirmer = confirmer.clone();
         let leader_reads = ReadBatcher::spawn(
-            move || probe_quorum(leader_core.clone(), probe_confirmer.clone()),
+            move || probe_quorum(leader_raft.clone(), probe_confirmer.clone()),
             probe_timeout,
             &instruments().quorum_probe,
             tasks,
         );
 
-        let follower_core = core.clone();
+        let follower_raft = raft_handle.clone();
         let probe_confirmer = confirmer.clone();
         let probe_links = links.clone();
         let follower_reads = ReadBatcher::spawn(
             move || {
                 fetch_from_leader(
-                    follower_core.clone(),
+                    follower_raft.clone(),
                     probe_confirmer.clone(),
                     probe_links.clone(),
                     probe_timeout,
@@ -129,13 +131,13 @@ impl ReadIndexProvider {
 /// The leader's read index: from the voters' votes if they confirm it, or else from openraft's
 /// round of heartbeats.
 async fn probe_quorum(
-    core: OpenraftHandle,
+    raft_handle: OpenraftHandle,
     confirmer: LeadershipConfirmer,
 ) -> Result<u64, ReadIndexError> {
     if let Some(index) = confirmer.confirm_with_quorum().await {
         return Ok(index);
     }
-    match core.get_read_linearizer(ReadPolicy::ReadIndex).await {
+    match raft_handle.get_read_linearizer(ReadPolicy::ReadIndex).await {
         Ok(linearizer) => Ok(linearizer.read_log_id().index()),
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
             Err(ReadIndexError::NoLeader)
@@ -148,13 +150,13 @@ async fn probe_quorum(
 }
 
 async fn fetch_from_leader(
-    core: OpenraftHandle,
+    raft_handle: OpenraftHandle,
     confirmer: LeadershipConfirmer,
     links: Option<Arc<PeerLinks>>,
     probe_timeout: Duration,
 ) -> Result<u64, ReadIndexError> {
     let (own_id, leader) = {
-        let metrics = core.metrics();
+        let metrics = raft_handle.metrics();
         let metrics = metrics.borrow_watched();
         (metrics.id, metrics.current_leader)
     };

@@ -8,6 +8,9 @@
 //!   copy is sent.
 //! - The leader accepts a forwarded command only if it can decode it: any other would stop the
 //!   nodes that cannot apply it, including the leader.
+//!
+//! Among the outcomes, `Superseded` means that a restore has replaced the data, and `Expired` that
+//! the request is too old to be deduplicated.
 
 use std::time::Duration;
 

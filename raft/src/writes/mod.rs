@@ -64,13 +64,13 @@ impl CommandProposer {
         max_entry_size: usize,
         tasks: TaskSupervisor,
     ) -> Self {
-        let raft_core = cluster.raft_core.clone();
+        let openraft_handle = cluster.openraft_handle.clone();
         let batcher = WriteBatcher::spawn(
             move |command, responder| {
-                let core = raft_core.clone();
+                let raft_handle = openraft_handle.clone();
                 async move {
                     // "Fire and forget": the outcome goes to `responder`.
-                    match core.client_write_ff(command, Some(responder)).await {
+                    match raft_handle.client_write_ff(command, Some(responder)).await {
                         Ok(_) => Submission::Accepted,
                         Err(_) => Submission::RaftStopped,
                     }

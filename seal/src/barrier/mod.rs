@@ -21,8 +21,8 @@ use std::sync::{Arc, RwLock};
 use zeroize::Zeroizing;
 
 use names::NameCipher;
-pub(crate) use names::{CORE_KEY_TAG, ENCRYPTED_KEY_TAG, LEAF_FLAG, MAX_SEGMENT_LEN};
 pub use names::{DecodedChild, core_key};
+pub(crate) use names::{ENCRYPTED_KEY_TAG, LEAF_FLAG, MAX_SEGMENT_LEN, PLAINTEXT_KEY_TAG};
 
 use crate::{
     keyring::{KeyTerm, Keyring, TERM_LIMIT},
@@ -158,7 +158,7 @@ impl Barrier {
     /// # Errors
     /// `Damaged` when a segment does not authenticate.
     pub fn path(&self, stored_key: &[u8]) -> Result<Option<String>, BarrierError> {
-        if stored_key.first() == Some(&CORE_KEY_TAG) {
+        if stored_key.first() == Some(&PLAINTEXT_KEY_TAG) {
             return Ok(None);
         }
         let inner = self.inner();

@@ -22,7 +22,7 @@ use super::BarrierError;
 use crate::sync::{read_lock, write_lock};
 
 /// First byte of a plain core name.
-pub(crate) const CORE_KEY_TAG: u8 = 0x01;
+pub(crate) const PLAINTEXT_KEY_TAG: u8 = 0x01;
 /// First byte of an encrypted name.
 pub(crate) const ENCRYPTED_KEY_TAG: u8 = 0x02;
 /// Set in the length of a path's last segment.
@@ -40,7 +40,7 @@ pub(crate) const MAX_SEGMENT_LEN: u16 = 4096 + 16;
 #[must_use]
 pub fn core_key(name: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + name.len());
-    key.push(CORE_KEY_TAG);
+    key.push(PLAINTEXT_KEY_TAG);
     key.extend_from_slice(name.as_bytes());
     key
 }

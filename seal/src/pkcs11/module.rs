@@ -4,6 +4,9 @@
 //! Opening a seal configuration *pins* its keys: they are found and *proved* (they decrypt their
 //! canaries) now and at every reconnect. An unpinned key, such as a snapshot's, is found and proved
 //! for each call.
+//!
+//! To *plan* a key is to select it without changing the HSM. To *establish* it is to generate or
+//! adopt it, and create its canary.
 
 use std::sync::{Arc, Mutex};
 

@@ -66,12 +66,12 @@ pub(super) struct SealBackend {
     pub(super) location: SealKeyLocation,
     /// Fingerprints of the records that are known to be pinned in the HSM.
     pinned: Arc<Mutex<Vec<Option<String>>>>,
-    /// The last outcome of [`SealBackend::prove_shared`]. Locked while the next proof runs.
-    shared_proof: Arc<tokio::sync::Mutex<Option<SharedProof>>>,
+    /// The last outcome of [`SealBackend::prove_coalesced`]. Locked while the next proof runs.
+    coalesced_proof: Arc<tokio::sync::Mutex<Option<CoalescedProof>>>,
 }
 
-/// See [`SealBackend::prove_shared`].
-struct SharedProof {
+/// See [`SealBackend::prove_coalesced`].
+struct CoalescedProof {
     fingerprint: Option<String>,
     started: Instant,
     outcome: Result<(), HsmError>,
@@ -111,7 +111,7 @@ impl SealBackend {
             disabled,
             location,
             pinned: Arc::default(),
-            shared_proof: Arc::default(),
+            coalesced_proof: Arc::default(),
         }
     }
 
@@ -167,11 +167,11 @@ impl SealBackend {
     }
 
     /// Opens this seal's parts of `config`: pins them in its HSM, or decrypts them into
-    /// `soft_keys`. Returns whether the seal has a part of the active key. Cancel safe.
+    /// `software_keys`. Returns whether the seal has a part of the active key. Cancel safe.
     pub(super) async fn open(
         &self,
         config: &SealConfig,
-        soft_keys: &SoftwareKeys,
+        software_keys: &SoftwareKeys,
         search: KeySearchOptions,
     ) -> Result<bool, HsmError> {
         let seal_keys = config.filter_parts(|part| self.may_open(part));
@@ -194,7 +194,9 @@ impl SealBackend {
                 }
                 pinned?;
             }
-            SealKeyLocation::Software(protector) => soft_keys.open(protector, &seal_keys).await?,
+            SealKeyLocation::Software(protector) => {
+                software_keys.open(protector, &seal_keys).await?
+            }
         }
         Ok(seal_keys.active().is_some())
     }
@@ -269,9 +271,9 @@ impl SealBackend {
 
     /// Returns the outcome of a proof of `part` that starts after this call. One proof runs at a
     /// time, and all waiting callers share the next one.
-    pub(super) async fn prove_shared(&self, part: &SealKey) -> Result<(), HsmError> {
+    pub(super) async fn prove_coalesced(&self, part: &SealKey) -> Result<(), HsmError> {
         let arrived = Instant::now();
-        let mut last_proof = self.shared_proof.lock().await;
+        let mut last_proof = self.coalesced_proof.lock().await;
         if let Some(proof) = &*last_proof
             && proof.started > arrived
             && proof.fingerprint == part.fingerprint
@@ -280,7 +282,7 @@ impl SealBackend {
         }
         let started = Instant::now();
         let outcome = self.prove(part).await;
-        *last_proof = Some(SharedProof {
+        *last_proof = Some(CoalescedProof {
             fingerprint: part.fingerprint.clone(),
             started,
             outcome: outcome.clone(),

@@ -8,6 +8,8 @@
 //! - A new key has one part in each enabled seal. The seals of a version never change.
 //! - A *migration*, in which a cluster leaves all its seals at once, is planned only after
 //!   [`Hsm::allow_migration`], which the server calls when operators have submitted their shares.
+//!
+//! The break-glass *recipient* is the keys with which nodes encrypt for the break-glass key.
 
 use std::sync::atomic::Ordering;
 

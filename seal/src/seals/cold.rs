@@ -12,6 +12,8 @@
 //! - An HSM is queried over its existing login. Only if it does not show the key does a helper
 //!   process log in, under the PIN guard, because some modules hide a key that was imported after
 //!   C_Initialize.
+//!
+//! A `Wrapping` is the set of keys that can decrypt a value, according to its header.
 
 use std::{
     mem::discriminant,
@@ -26,7 +28,7 @@ use super::{
 use crate::{
     config::{SealConfig, SealKey, seal_type_name},
     error::{HsmError, misconfigured, unavailable},
-    needs::{SealKeyRequirements, Wrapping, physical_label},
+    needs::{SealKeyRequirements, Wrapping, physical_key_label},
     pkcs11::{config::HsmConfig, keys::find::KeySearch, module::Pkcs11Module},
     secret::SecretBytes,
     slots::wrapped_by,
@@ -57,7 +59,7 @@ impl SealKeyFailure {
         let Some(part) = &self.part else {
             return format!("seal key version {version}");
         };
-        let label = physical_label(part);
+        let label = physical_key_label(part);
         let kind = seal_type_name(part.protector_kind());
         let name = part.seal_name();
         if name == kind {

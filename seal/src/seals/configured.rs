@@ -66,14 +66,14 @@ impl SealBackend {
                 let config = module.config();
                 let id = config.key_id.as_deref().unwrap_or_default();
                 let mut stanza = new_stanza(&config.key_label, &hex::encode(id));
-                stanza.add_secondary(&config.hmac_label());
+                stanza.add_hmac_or_previous_key(&config.hmac_label());
                 stanza
             }
             SealKeyLocation::Software(protector) => match &**protector {
                 KeyProtector::Static(keys) => {
                     let mut ids = keys.iter().map(|key| key.id());
                     let mut stanza = new_stanza(ids.next().unwrap_or_default(), "");
-                    ids.for_each(|previous| stanza.add_secondary(previous));
+                    ids.for_each(|previous| stanza.add_hmac_or_previous_key(previous));
                     stanza
                 }
                 KeyProtector::Shamir(_) => new_stanza(UNSEAL_KEY_LABEL, ""),

@@ -165,7 +165,7 @@ impl Hsm {
         );
         let encrypted = encrypted.await?;
 
-        backend.prove_shared(part).await?;
+        backend.prove_coalesced(part).await?;
         // A proof on a new connection says nothing about chunks that were encrypted on the old one.
         if health.has_changed().unwrap_or(true) {
             return Err(unavailable(

@@ -1,4 +1,7 @@
 //! The handle to a node's seals, and the state that its methods share.
+//!
+//! An *operator key* is an unseal key or the break-glass key. The break-glass *recipient* is the
+//! keys with which nodes encrypt for the break-glass key.
 
 use std::{
     fmt,

@@ -100,7 +100,8 @@ impl Hsm {
             require_unsealable(&new_backends, &opened.config).await?;
         }
 
-        // The operators' consent applied only to the previously configured seals.
+        // The operators' consent to a seal migration applied only to the previously configured
+        // seals.
         self.0.is_migration_allowed.store(false, Ordering::Relaxed);
         *write_lock(&self.0.backends) = Arc::from(new_backends);
         self.0.keys_or_seals_changed.send_replace(());

@@ -8,6 +8,9 @@
 //! - [`Hsm::wrap_core`] and [`Hsm::wrap_core_with_key_version`] wrap with all seals or not at all.
 //!   The other methods wrap with the seals that respond, and the result shows whether any is
 //!   missing ([`is_partial`](crate::wrap::is_partial)).
+//!
+//! In *break-glass mode* the node is unsealed with the break-glass key. That key's *recipient* is
+//! the keys with which nodes encrypt for it.
 
 use std::{sync::Arc, time::Instant};
 

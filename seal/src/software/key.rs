@@ -48,7 +48,7 @@ impl SealCipher for SoftwareKey {
         EnvelopeSuite::DekGcm
     }
 
-    fn whole_suite(&self) -> Option<EnvelopeSuite> {
+    fn suite_without_dek(&self) -> Option<EnvelopeSuite> {
         Some(EnvelopeSuite::WholeGcm)
     }
 

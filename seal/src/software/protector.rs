@@ -37,10 +37,10 @@ pub(crate) const PROTECTED_KEY_PATH: &str = "core/seal-key";
 /// A 256-bit key and the name that the operator has given to it. Wiped on drop.
 pub struct StaticKey {
     id: String,
-    key: SharedKeyBytes,
+    key: WrappingKeyBytes,
 }
 
-type SharedKeyBytes = Arc<Zeroizing<[u8; 32]>>;
+type WrappingKeyBytes = Arc<Zeroizing<[u8; 32]>>;
 
 impl StaticKey {
     /// Creates a key with the permanent name `id`.
@@ -143,7 +143,7 @@ pub(crate) enum KeyProtector {
     Static(Vec<Arc<StaticKey>>),
     /// The wrapping key derived from operators' shares, or `None` until enough shares have been
     /// submitted.
-    Shamir(RwLock<Option<SharedKeyBytes>>),
+    Shamir(RwLock<Option<WrappingKeyBytes>>),
     /// A key on another server.
     Remote(Arc<dyn RemoteKey>),
 }
@@ -301,7 +301,10 @@ fn current_static_key(keys: &[Arc<StaticKey>]) -> Result<&StaticKey, HsmError> {
     current.ok_or_else(|| misconfigured("no key is configured"))
 }
 
-fn encrypt_seal_key(wrapping_key: &SharedKeyBytes, key: &SoftwareKey) -> Result<String, HsmError> {
+fn encrypt_seal_key(
+    wrapping_key: &WrappingKeyBytes,
+    key: &SoftwareKey,
+) -> Result<String, HsmError> {
     let wrapping_key = SoftwareKey::new(key.version, Arc::clone(wrapping_key));
     let blob = blob::encrypt_core_parameter(&wrapping_key, PROTECTED_KEY_PATH, key.bytes())
         .map_err(into_hsm_error)?;
@@ -309,7 +312,7 @@ fn encrypt_seal_key(wrapping_key: &SharedKeyBytes, key: &SoftwareKey) -> Result<
 }
 
 fn decrypt_seal_key(
-    wrapping_key: &SharedKeyBytes,
+    wrapping_key: &WrappingKeyBytes,
     version: u32,
     protected: &ProtectedSealKey,
 ) -> Result<SoftwareKey, HsmError> {
@@ -324,8 +327,8 @@ fn decrypt_seal_key(
 }
 
 fn require_unseal_key(
-    unseal_key: &RwLock<Option<SharedKeyBytes>>,
-) -> Result<SharedKeyBytes, HsmError> {
+    unseal_key: &RwLock<Option<WrappingKeyBytes>>,
+) -> Result<WrappingKeyBytes, HsmError> {
     let unseal_key = read_lock(unseal_key);
     unseal_key.clone().ok_or(HsmError::Locked)
 }

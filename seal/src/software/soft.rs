@@ -133,7 +133,7 @@ impl SoftwareKeys {
     }
 }
 
-/// See [`crate::hsm::Hsm::plan_key`].
+/// Returns the record of a key that is yet to be generated; see [`crate::hsm::Hsm::plan_key`].
 pub(crate) fn plan(protector: &KeyProtector, version: u32) -> Result<SealKey, HsmError> {
     let label = match protector.current_key_id()? {
         id if id.is_empty() => UNSEAL_KEY_LABEL.to_owned(),

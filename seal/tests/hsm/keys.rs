@@ -409,7 +409,7 @@ fn an_oaep_hash_that_is_not_known_can_be_corrected() {
     });
 }
 
-async fn whole_suite(token: &Token, mechanism: Mechanism, core: u8, wrap: u8) {
+async fn suite_without_dek(token: &Token, mechanism: Mechanism, core: u8, wrap: u8) {
     let mut config = token.config();
     config.mechanism = Some(mechanism);
     let hsm = Hsm::start(config).unwrap();
@@ -469,14 +469,14 @@ async fn whole_suite(token: &Token, mechanism: Mechanism, core: u8, wrap: u8) {
 #[test]
 fn suite_gcm() {
     isolated("suite_gcm", |token| {
-        block_on(whole_suite(&token, Mechanism::AesGcm, 4, 1));
+        block_on(suite_without_dek(&token, Mechanism::AesGcm, 4, 1));
     });
 }
 
 #[test]
 fn suite_cbc_hmac() {
     isolated("suite_cbc_hmac", |token| {
-        block_on(whole_suite(&token, Mechanism::AesCbcPadHmac, 5, 2));
+        block_on(suite_without_dek(&token, Mechanism::AesCbcPadHmac, 5, 2));
         let listed = token.tool(&["--list-objects", "--type", "secrkey"]);
         assert!(listed.contains("seal-hmac"), "{listed}");
     });
@@ -485,7 +485,7 @@ fn suite_cbc_hmac() {
 #[test]
 fn suite_oaep() {
     isolated("suite_oaep", |token| {
-        block_on(whole_suite(&token, Mechanism::RsaOaep, 6, 6));
+        block_on(suite_without_dek(&token, Mechanism::RsaOaep, 6, 6));
     });
 }
 

@@ -198,7 +198,8 @@ impl GoogleCredentials {
     /// that is empty.
     ///
     /// # Errors
-    /// As there, and if there is a `subject` but this is not the key of a service account.
+    /// As for `access_token`, and if there is a `subject` but this is not the key of a service
+    /// account.
     pub async fn delegated_token(
         &self,
         scopes: &str,

@@ -6,6 +6,8 @@
 //! Two kinds of session have no record on the server, and count as open without a lookup:
 //! [`SessionKind::DedicatedToken`], which a logout ends by revoking its token, and, until the
 //! feature level allows stored sessions, [`SessionKind::UserSuppliedTokenWithoutMarker`].
+//!
+//! A session's marker is an entry in its token's cubbyhole, which exists until the logout.
 
 use std::time::Duration;
 

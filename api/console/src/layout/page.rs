@@ -241,7 +241,7 @@ pub(crate) fn inline_code(text: &str) -> Markup {
     }
 }
 
-/// A part of a page that the script keeps up to date with server-sent events from
+/// A part of a page that `console.js` keeps up to date with server-sent events from
 /// `/ui/cluster/live`. `name` selects what that renders.
 pub(crate) fn live_region(name: &str, content: &Markup) -> Markup {
     html! {

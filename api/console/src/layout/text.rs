@@ -25,7 +25,7 @@ pub(crate) fn with_query(url: &str, query: &[(&str, &str)]) -> String {
     format!("{url}?{}", pairs.finish())
 }
 
-/// Renders an RFC 3339 time. The script converts it to the browser's time zone.
+/// Renders an RFC 3339 time. `console.js` converts it to the browser's time zone.
 pub(crate) fn render_time(text: &str) -> Markup {
     let Ok(timestamp) = text.parse::<Timestamp>() else {
         return html! { (text) };

@@ -13,28 +13,30 @@ pub(super) fn visible_tabs(
         (
             "Policies",
             "/ui/access/policies",
-            user.common_capabilities.allows("list", "sys/policies/acl/"),
+            user.preloaded_capabilities
+                .allows("list", "sys/policies/acl/"),
         ),
         (
             "Auth methods",
             "/ui/access/methods",
-            user.common_capabilities.allows("read", "sys/auth"),
+            user.preloaded_capabilities.allows("read", "sys/auth"),
         ),
         (
             "Entities and groups",
             "/ui/access/people",
-            user.common_capabilities
+            user.preloaded_capabilities
                 .allows("list", "identity/entity/id/"),
         ),
         (
             "Namespaces",
             "/ui/at/sys/namespaces/",
-            user.common_capabilities.allows("list", "sys/namespaces/"),
+            user.preloaded_capabilities
+                .allows("list", "sys/namespaces/"),
         ),
         (
             "Capabilities",
             "/ui/access/ask",
-            user.common_capabilities
+            user.preloaded_capabilities
                 .allows_write("sys/capabilities/explain"),
         ),
     ];

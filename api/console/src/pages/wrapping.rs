@@ -3,7 +3,7 @@
 //!
 //! Invariants
 //! - The wrapping token is in the link's fragment, which browsers send to no server, so it appears
-//!   in no log on the way. The script copies it into the form; without JavaScript, the recipient
+//!   in no log on the way. `console.js` copies it into the form; without JavaScript, the recipient
 //!   pastes it.
 //! - Fetching the link unwraps nothing, so programs that generate link previews do not use it up.
 

@@ -113,7 +113,7 @@ pub(crate) struct ConsoleUser {
     pub(crate) auth_methods: Vec<VisibleMount>,
     /// The capabilities at the paths of this file's constants. For other paths, use
     /// [`ConsoleUser::capabilities_at`].
-    pub(crate) common_capabilities: PathCapabilities,
+    pub(crate) preloaded_capabilities: PathCapabilities,
     /// Whether the seal is a PKCS#11 HSM, and the data cannot be decrypted without it.
     pub(crate) has_hsm: bool,
     /// Whether the user is in a namespace, or can enter one.
@@ -264,7 +264,7 @@ impl ConsoleUser {
                 }),
             secrets_engines: visible_mounts(mounts.secret),
             auth_methods: visible_mounts(mounts.auth),
-            common_capabilities: PathCapabilities(capabilities.parse_data()?),
+            preloaded_capabilities: PathCapabilities(capabilities.parse_data()?),
             has_hsm: seal_status.r#type == "pkcs11" && !seal_status.opens_without_hsm,
             has_namespaces: child_namespaces.is_ok() || !api.namespace().is_empty(),
             uri: uri.clone(),
@@ -369,12 +369,12 @@ impl ConsoleUser {
     pub(crate) fn can_see_area(&self, area: NavigationArea) -> bool {
         match area {
             NavigationArea::Secrets => true,
-            NavigationArea::Access => self.common_capabilities.allows_any(&ACCESS_AREA_PATHS),
+            NavigationArea::Access => self.preloaded_capabilities.allows_any(&ACCESS_AREA_PATHS),
             NavigationArea::Cluster => {
                 self.api.namespace().is_empty()
-                    && (self.common_capabilities.allows_any(&CLUSTER_AREA_PATHS)
+                    && (self.preloaded_capabilities.allows_any(&CLUSTER_AREA_PATHS)
                         || self
-                            .common_capabilities
+                            .preloaded_capabilities
                             .allows_any(&DISASTER_RECOVERY_PATHS))
             }
         }

@@ -43,7 +43,7 @@ use metrics::counter;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Failure, RequestFields, Secret, StoredRecord,
-    cpu_pool::{run_in_place, run_in_place_limited},
+    cpu_pool::{offload_if_heavy, offload_if_heavy_throttled},
 };
 use tokio::{sync::oneshot, time::timeout};
 
@@ -78,8 +78,8 @@ pub(crate) const MAX_DEVICES: usize = 16;
 /// Maximum number of audited headers. Each is looked up in every request.
 pub(crate) const MAX_HEADERS: usize = 64;
 
-/// The stored audit configuration. It is one value, so that its log index shows whether a node's
-/// copy is current.
+/// The stored audit configuration. It is one value, so that its Raft log index shows whether a
+/// node's copy is current.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditTable {
     /// Devices by path, without a trailing slash.
@@ -257,7 +257,7 @@ pub struct AuditBroker {
 
 #[derive(Default)]
 struct ActiveAuditDevices {
-    /// Log index of the table that they were built from.
+    /// Raft log index of the table that they were built from.
     version: u64,
     all: Vec<Arc<ActiveAuditDevice>>,
     headers: BTreeMap<String, AuditedHeader>,
@@ -332,7 +332,7 @@ impl AuditBroker {
     }
 
     /// Whether devices are enabled, and all of them write over the network.
-    pub(crate) fn is_only_remote(&self) -> bool {
+    pub(crate) fn has_only_remote_devices(&self) -> bool {
         let devices = self.devices.load();
         let is_remote = |device: &Arc<ActiveAuditDevice>| {
             let output = device.output.as_ref();
@@ -430,9 +430,11 @@ impl AuditBroker {
         for (device_index, device) in devices.matching(record) {
             let formatter = device.formatter(&devices.headers);
             let format = || formatter.map(|formatter| formatter.format_record(record, None, None));
-            let formatted =
-                run_in_place_limited(record.fields.is_some_and(RequestFields::is_large), format)
-                    .await;
+            let formatted = offload_if_heavy_throttled(
+                record.fields.is_some_and(RequestFields::is_large),
+                format,
+            )
+            .await;
             queued.add(device, formatted.as_ref()).await;
 
             let cacheable = formatted.filter(|formatted| {
@@ -476,7 +478,7 @@ impl AuditBroker {
                     formatter.format_record(record, Some(response), request_record)
                 })
             };
-            let formatted = run_in_place(is_large, format);
+            let formatted = offload_if_heavy(is_large, format);
             queued.add(device, formatted.as_ref()).await;
         }
 

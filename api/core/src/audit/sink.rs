@@ -44,7 +44,7 @@ const RECORD_START: &str = r#"{"time":"#;
 const HEAD_SCAN_BYTES: u64 = 64 << 10;
 /// Maximum number of directory entries that are searched for the rotated predecessor of an empty
 /// file.
-const MAX_SIBLINGS: usize = 10_000;
+const MAX_SCANNED_DIR_ENTRIES: usize = 10_000;
 /// After this many bytes have been written to a file, the kernel is advised to drop them from the
 /// page cache.
 const PAGE_CACHE_RELEASE_BYTES: u64 = 2 << 20;
@@ -53,7 +53,8 @@ const PAGE_CACHE_RELEASE_BYTES: u64 = 2 << 20;
 pub(super) struct AuditSink {
     target: AuditTarget,
     output: Option<SinkOutput>,
-    /// The link of the last written line; `None` until the first open has searched for it.
+    /// The number and hash of the last written line; `None` until the first open has searched for
+    /// it.
     last_link: Option<ChainLink>,
     /// Scratch space for assembling lines; empty between writes.
     line_buffer: Vec<u8>,
@@ -477,7 +478,9 @@ fn last_link_of_rotated_file(path: &Path) -> Option<ChainLink> {
         .parent()
         .filter(|folder| !folder.as_os_str().is_empty());
     let siblings = fs::read_dir(folder.unwrap_or_else(|| Path::new("."))).ok()?;
-    let siblings = siblings.take(MAX_SIBLINGS).filter_map(Result::ok);
+    let siblings = siblings
+        .take(MAX_SCANNED_DIR_ENTRIES)
+        .filter_map(Result::ok);
     let (_, newest) = siblings
         .filter(|sibling| {
             let sibling = sibling.file_name();

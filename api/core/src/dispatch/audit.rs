@@ -1,5 +1,8 @@
 //! Stage 4, audit: the request record before the handler runs, and the response record before the
 //! response is returned. [The pipeline](super) lists the exceptions.
+//!
+//! A trail (`AuditTrail`) writes both records of one request; an abbreviated one truncates or omits
+//! long values.
 
 use std::time::Duration;
 
@@ -75,7 +78,7 @@ pub(super) async fn log_request<'a>(
         Some(trail) if can_run_while_record_is_queued(authorized) => {
             queued = Some(Box::pin(trail.queue_request(None)).await);
         }
-        Some(trail) => Box::pin(wait_for_record(routed, trail.log_request(None))).await?,
+        Some(trail) => Box::pin(wait_for_audit_record(routed, trail.log_request(None))).await?,
     }
 
     Ok(AuditedRequest {
@@ -101,7 +104,7 @@ fn can_run_while_record_is_queued(authorized: &AuthorizedRequest<'_>) -> bool {
 
 /// Waits for a record. `sys/metrics` is served even if that fails: it is how operators learn that
 /// no audit device works.
-async fn wait_for_record(
+async fn wait_for_audit_record(
     routed: &RoutedRequest<'_>,
     write: impl Future<Output = Result<(), ApiError>>,
 ) -> Result<(), ApiError> {
@@ -128,7 +131,7 @@ pub(super) async fn log_refusal(refused: RefusedRequest<'_>) -> Result<FinalResp
         None => AuditTrail::unauthenticated(routed.core, subject),
     };
     if let Some(trail) = &trail {
-        wait_for_record(routed, trail.log_request(Some(&error))).await?;
+        wait_for_audit_record(routed, trail.log_request(Some(&error))).await?;
     }
     let token_use = TokenUse::in_request_command(routed, caller);
     let outcome = command::refuse(routed, &token_use, error).await;
@@ -165,7 +168,7 @@ async fn log_response(
     match outcome {
         Ok(RequestOutcome::Handled(mut response, final_response)) => {
             if let Some(trail) = trail {
-                Box::pin(wait_for_record(routed, trail.log_response(&response))).await?;
+                Box::pin(wait_for_audit_record(routed, trail.log_response(&response))).await?;
             }
             let final_response = final_response.map_or_else(
                 || response.take_final_response(&routed.request.request_id),
@@ -180,7 +183,7 @@ async fn log_response(
         }
         Ok(RequestOutcome::Replayed(final_response)) => {
             if let Some(trail) = trail {
-                Box::pin(wait_for_record(
+                Box::pin(wait_for_audit_record(
                     routed,
                     trail.log_replayed(&final_response.response.body),
                 ))
@@ -195,7 +198,7 @@ async fn log_response(
             if let Some(trail) = trail
                 && !matches!(routed.mode, DispatchMode::PrepareOnFollower)
             {
-                Box::pin(wait_for_record(routed, trail.log_error(&error))).await?;
+                Box::pin(wait_for_audit_record(routed, trail.log_error(&error))).await?;
             }
             Err(error)
         }

@@ -1,4 +1,6 @@
 //! The audit records of one request. Costs next to nothing without devices.
+//!
+//! `request.recovery()` is set if the request recovers a secret from a loaded snapshot.
 
 use std::{borrow::Cow, net::SocketAddr, sync::OnceLock};
 
@@ -204,7 +206,7 @@ impl<'a> AuditTrail<'a> {
             }
             record.path = truncate_unauthenticated(record.path);
             record.client_token = truncate_unauthenticated(token);
-            if recorded_len(&request.fields) > MAX_UNAUTHENTICATED_BYTES
+            if estimated_audit_bytes(&request.fields) > MAX_UNAUTHENTICATED_BYTES
                 || self.suppressed_count.is_some()
             {
                 record.fields = None;
@@ -375,7 +377,7 @@ fn truncate_unauthenticated(text: &str) -> &str {
 }
 
 /// Roughly the bytes that `fields` take in a record: names as they are, values as hashes.
-fn recorded_len(fields: &RequestFields) -> usize {
+fn estimated_audit_bytes(fields: &RequestFields) -> usize {
     const HASHED_VALUE_BYTES: usize = 80;
     fn object_len(fields: &Map<String, Value>) -> usize {
         fields

@@ -1,4 +1,6 @@
 //! Stage 2, authenticate: identifies the caller by the request's token.
+//!
+//! On a DR secondary, an operator is a caller with a DR operation token or a batch token.
 
 use strongroom_kit::AuthRequirement;
 

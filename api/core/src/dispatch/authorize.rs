@@ -1,4 +1,9 @@
 //! Stage 3, authorize: the namespace boundary, the policies, `sudo`, and `create` or `update`.
+//!
+//! `request.recovery()` is set if the request recovers a secret from a loaded snapshot.
+//!
+//! Strict policies are the checks that version 0.2.0 lacked; they apply by configuration, after an
+//! import, or from a feature level on.
 
 use strongroom_kit::{AuthRequirement, Capabilities, Operation, Request, Transaction};
 

@@ -1,4 +1,7 @@
 //! Stage 6, commit: everything that a request changes, as one command with its response.
+//!
+//! A response's origin is the mount that produced it, which decides the layer of its stored copies.
+//! A grant is an auth method's description of the token to issue.
 
 use strongroom_kit::Response;
 use zeroize::Zeroizing;

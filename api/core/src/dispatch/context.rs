@@ -1,4 +1,7 @@
 //! Builds the context of a handler: the request, its caller, and access to the rest of the server.
+//!
+//! In `IdentityLookup`, `fill` expands an identity template for an entity, and `inherited` reads a
+//! record from the identity stores of ancestor namespaces.
 
 use std::sync::{Arc, Mutex};
 

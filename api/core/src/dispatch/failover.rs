@@ -60,9 +60,9 @@ pub(super) async fn reroute_if_hsm_may_fail(
         is_seal_wrapped && !(row.only_reads && target.mount.data_layer().may_be_cached());
     // A failure after an external system was changed cannot be retried, so such a request first
     // probes for an outage that has not been detected yet.
-    let is_at_risk = (needs_hsm && changes_external_system(row))
+    let may_fail_without_hsm = (needs_hsm && changes_external_system(row))
         || ((needs_hsm || !row.is_idempotent()) && node.has_lost_seal());
-    if !is_at_risk || is_node_local(request.operation, &request.path, &request.headers) {
+    if !may_fail_without_hsm || is_node_local(request.operation, &request.path, &request.headers) {
         return Ok(());
     }
 

@@ -10,8 +10,8 @@ use crate::{
     message::error::ApiError, ports::replication::DrMode, state::core::Core, sys::LocalNode,
 };
 
-/// Served besides what a secondary serves to its operators. Logins are refused, so an operator
-/// without a token needs to generate one.
+/// Paths served in addition to those that a DR secondary serves to its operators. Logins are
+/// refused, so an operator without a token needs to generate one.
 const OPERATOR_PREFIXES: &[&str] = &["sys/replication/", "sys/generate-root", "sys/decode-token"];
 
 /// Refuses a client's request if the cluster is fenced, after a short wait for the fence to lift.

@@ -1,4 +1,7 @@
 //! Stage 5, handle: runs the endpoint's handler on a transaction.
+//!
+//! A handler's effects (`HandlerEffects`) are what a `sys/` or token handler passes to the commit
+//! stage besides its transaction, such as an issued token.
 
 use std::sync::Arc;
 

@@ -2,10 +2,11 @@
 //!
 //! A read runs the endpoint's usual handler on the snapshot's storage. A recovery is such a read,
 //! followed by an ordinary write of its result. So the engines know nothing of snapshots, and a
-//! recovered secret gets today's keys, seal wrap, version limit and check-and-set.
+//! recovered secret gets the live cluster's keys, seal wrap, version limit and check-and-set.
 //!
 //! Invariants
-//! - Tokens, policies, routing and audit are today's. Only a mount's values come from the snapshot.
+//! - Tokens, policies, routing and audit are the live cluster's. Only a mount's values come from
+//!   the snapshot.
 //! - The request is refused unless its endpoint is [supported](is_supported).
 //! - Data is reached only through the path whose policies guard it today: a mount that has moved is
 //!   not found at its former path.
@@ -202,7 +203,7 @@ impl SnapshotSource<'_> {
         // Created for each request, so that nothing that it decrypts stays in a cache.
         let storage = Storage::from_snapshot(&self.snapshot.opened);
         let response = self.call_engine(&storage, mount, request).await?;
-        if !self.is_destroyed_today(request, &response).await? {
+        if !self.is_destroyed_in_live_data(request, &response).await? {
             return Ok(response);
         }
         const DESTROYED: &str = "this version was destroyed after the snapshot was taken";
@@ -314,7 +315,7 @@ impl SnapshotSource<'_> {
 
     /// Whether `response` has the content of a KV version 2 secret whose live metadata lists that
     /// version as destroyed.
-    async fn is_destroyed_today(
+    async fn is_destroyed_in_live_data(
         &self,
         request: &Request<'_>,
         response: &Response,

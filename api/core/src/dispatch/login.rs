@@ -1,4 +1,6 @@
 //! Turns a grant, an auth method's decision to accept a login, into a token.
+//!
+//! `PendingMfaLogin::until` is the expiry time, which `store_pending_login` sets.
 
 use strongroom_identity::{self as identity, MfaOutcome, PendingMfaLogin};
 use strongroom_kit::{LoginGrant, Transaction, ZeroizingVec};

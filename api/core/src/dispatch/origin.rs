@@ -1,5 +1,7 @@
 //! Determines which mount has produced a response, and so which encryption layer its stored copies
 //! get.
+//!
+//! `effects` are what the handler passes to the commit stage, such as an issued token.
 
 use super::handle::Execution;
 use crate::{

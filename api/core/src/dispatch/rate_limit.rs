@@ -1,4 +1,7 @@
 //! Checks rate-limit quotas before a request is executed.
+//!
+//! A request about a token or a lease is moved: it is executed in the namespace of that token or
+//! lease.
 
 use std::sync::Arc;
 

@@ -36,7 +36,7 @@ pub(crate) struct EndpointProperties {
     pub(crate) is_engine: bool,
     /// It may be called without a token, so its handler may read other credentials: the client's
     /// certificate, address or MFA codes.
-    pub(crate) reads_credentials: bool,
+    pub(crate) reads_non_token_credentials: bool,
 }
 
 impl EndpointProperties {
@@ -51,7 +51,7 @@ impl EndpointProperties {
                 supports_head: row.answers_head,
                 changes_mounts: row.changes_mounts,
                 is_engine: false,
-                reads_credentials: matches!(
+                reads_non_token_credentials: matches!(
                     row.auth,
                     AuthRequirement::None
                         | AuthRequirement::ValidIfPresent
@@ -68,7 +68,7 @@ impl EndpointProperties {
                 supports_head: false,
                 changes_mounts: false,
                 is_engine: false,
-                reads_credentials: false,
+                reads_non_token_credentials: false,
             },
         }
     }
@@ -99,7 +99,7 @@ pub(crate) fn endpoint_properties(
     let Some((mount, relative_path)) = mounts.as_ref().and_then(|table| table.route(path)) else {
         return EndpointProperties {
             // It may be a login to an auth method that is not in this node's table yet.
-            reads_credentials: path.contains(AUTH_PREFIX) && path.contains("/login"),
+            reads_non_token_credentials: path.contains(AUTH_PREFIX) && path.contains("/login"),
             ..EndpointProperties::from_row(None, operation)
         };
     };
@@ -125,7 +125,10 @@ fn trim_trailing_slash<'p>(mount: &Mount, operation: Operation, path: &'p str) -
 
 /// The request after [`trim_trailing_slash`], which is then what policies and audit devices see.
 /// `None` if nothing is trimmed.
-fn trimmed_request(mounts: &MountTable, request: &ApiRequest) -> Option<Box<ApiRequest>> {
+fn request_without_trailing_slash(
+    mounts: &MountTable,
+    request: &ApiRequest,
+) -> Option<Box<ApiRequest>> {
     if !request.path.ends_with('/') {
         return None;
     }
@@ -218,7 +221,7 @@ pub(super) async fn resolve(
         });
     }
 
-    let trimmed = trimmed_request(&mounts, request);
+    let trimmed = request_without_trailing_slash(&mounts, request);
     let request = trimmed.as_deref().unwrap_or(request);
     let mut rewritten = None;
     if !mounts.namespaces.is_empty()
@@ -306,7 +309,7 @@ impl RouteTarget<'_> {
             // waited for the read index before it comes here.
             MountEndpoints::System(_) => row.only_reads,
             // Every login lists the MFA enforcements, and a listing can be a precondition only with
-            // folder versions.
+            // folder versions, which change whenever a folder's entries do.
             MountEndpoints::Engine(_)
                 if self.mount.is_auth() && row.auth == AuthRequirement::None =>
             {

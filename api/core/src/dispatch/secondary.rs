@@ -1,4 +1,4 @@
-//! The gate of a DR secondary: which endpoints it serves, and to which callers.
+//! Access control on a DR secondary: which endpoints it serves, and to which callers.
 //!
 //! Invariants
 //! - An endpoint is refused, whatever the token, unless it is listed here, works on a sealed node,

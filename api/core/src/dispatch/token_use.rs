@@ -4,6 +4,8 @@
 //! handler's only effect is its transaction, the use is in the same command. Otherwise the use is
 //! committed first, under an ID derived from the request's, so that a retry does not take a second
 //! one.
+//!
+//! `Storage::guarded` returns storage whose commits are conditional on what it has read.
 
 use std::{
     iter,
@@ -163,7 +165,7 @@ pub(super) fn storage_from_any_node(routed: &RoutedRequest<'_>) -> Storage {
 
 /// The request IDs under which the use is committed. They stay the same when the request is
 /// executed again, and differ from its own ID, so a use does not count as its command.
-fn use_request_ids(routed: &RoutedRequest<'_>) -> impl Iterator<Item = RequestId> + use<> {
+fn token_use_request_ids(routed: &RoutedRequest<'_>) -> impl Iterator<Item = RequestId> + use<> {
     let request = routed.request;
     let first_id = request.shared.id.get();
     let first_id = first_id
@@ -176,7 +178,7 @@ pub(super) async fn is_use_committed(routed: &RoutedRequest<'_>) -> Result<bool,
     if routed.request.shared.has_used_token.load(Ordering::Relaxed) {
         return Ok(true);
     }
-    for id in use_request_ids(routed) {
+    for id in token_use_request_ids(routed) {
         match routed.core.storage().idempotency_record(&id).await? {
             Some(IdempotencyRecord::Applied { index, .. })
                 if routed.request.has_sent_command_at(index) =>
@@ -210,7 +212,7 @@ async fn commit_use(routed: &RoutedRequest<'_>) -> Result<token::CachedToken, Ap
     let permit = tokio::time::timeout_at(deadline.into(), core.token_use_lock()).await;
     let _permit = permit.map_err(|_| StoreError::Busy)?;
 
-    for id in use_request_ids(routed) {
+    for id in token_use_request_ids(routed) {
         if storage.idempotency_record(&id).await?.is_some() {
             continue;
         }

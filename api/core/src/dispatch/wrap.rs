@@ -1,4 +1,7 @@
 //! Response wrapping.
+//!
+//! A response's origin is the mount that produced it, which decides the encryption layer of the
+//! stored copy.
 
 use serde::Deserialize;
 use strongroom_kit::{Envelope, Response, time::UnixMillis};
@@ -110,7 +113,7 @@ impl Execution<'_> {
             && mount.may_change_seal_wrap()
             && !self.storage.tracks_read_set()
         {
-            batch.check_layer(mount.layer_source());
+            batch.require_same_layer(mount.layer_source());
         }
 
         let original_namespace = self.routed.request.moved_from.as_ref();

@@ -335,7 +335,7 @@ impl HttpServer {
         })
     }
 
-    /// Returns the node's core. Waits for it if the node is about to have one, as during
+    /// Returns the unsealed node's state. Waits for it if the node is about to unseal, as during
     /// auto-unseal.
     pub(super) async fn wait_for_core(&self, deadline: Instant) -> Result<Arc<Core>, ApiError> {
         if let Some(core) = self.node.core() {

@@ -1,4 +1,6 @@
 //! Decodes the head of an API request: everything that is known before its body is read.
+//!
+//! `shares_suffice` lists the operations that recovery key shares authorize without a token.
 
 use std::{sync::Arc, time::Instant};
 

@@ -57,7 +57,7 @@ impl HttpServer {
     }
 }
 
-/// Everything that a client's ID is bound to.
+/// The HMAC input: everything that a client-chosen request ID is bound to.
 ///
 /// Where the token is the only credential, the input is the same as in version 0.1.0, so a retry is
 /// recognized in a mixed cluster, and from another address. The token's own address binding is
@@ -89,7 +89,7 @@ fn id_binding_input(
     }
 
     let address;
-    if endpoint.reads_credentials {
+    if endpoint.reads_non_token_credentials {
         address = head.client.ip().to_string();
         parts.extend([b"address".as_slice(), address.as_bytes()]);
         for certificate in head.certificates.iter() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Map, Value};
-use strongroom_kit::{Feature, Operation, Placement, cpu_pool::run_in_place_limited};
+use strongroom_kit::{Feature, Operation, Placement, cpu_pool::offload_if_heavy_throttled};
 
 use super::{
     ApiConnection, HttpServer, RequestBody,
@@ -158,7 +158,7 @@ impl HttpServer {
             Map::new()
         } else if has_body {
             let parse = || admitted.permit.parse_fields(self, &head.headers, &body);
-            run_in_place_limited(body.len() > LARGE_BODY_BYTES, parse).await?
+            offload_if_heavy_throttled(body.len() > LARGE_BODY_BYTES, parse).await?
         } else {
             request::query_fields(&head.query)
         };

@@ -22,7 +22,7 @@ pub struct HttpSettings {
     pub shares_suffice: UnauthenticatedShareAccess,
     /// The load balancers that are trusted to report a client's address.
     pub forwarded_for: ForwardedFor,
-    /// Whether browsers get the console: `ui`.
+    /// Whether the web console is enabled: the setting `ui`.
     pub has_console: bool,
     /// Limits on requests in flight, shared by all listeners of a node.
     pub limits: RequestLimits,

@@ -9,6 +9,8 @@
 //!   cluster.
 //! - A restore is executed by the leader. Its body can be sent there only once, so it is not
 //!   retried.
+//!
+//! `snapshots().is_empty()` means that this node belongs to no cluster yet.
 
 use std::{
     sync::Arc,

@@ -3,6 +3,8 @@
 //! Invariant: none of them is ever ignored, because the request would then read or overwrite live
 //! data. An empty one, as from a script's unset variable, is an error too, except for
 //! `read_snapshot_id`, which then counts as absent, as in Vault and version 0.2.0.
+//!
+//! A recovery is a write that copies one secret from that snapshot to the live data.
 
 use std::sync::Arc;
 

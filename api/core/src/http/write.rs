@@ -1,4 +1,7 @@
 //! Gets a write executed by the leader, through changes of leader and lost responses.
+//!
+//! An idempotency record is the stored outcome of a request ID. `NoRoom` means that the disk is
+//! nearly full.
 
 use std::{
     sync::{Arc, atomic::Ordering},

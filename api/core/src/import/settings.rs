@@ -1,4 +1,6 @@
 //! Imports the settings of `sys/`, with the validation of the API but without a cluster.
+//!
+//! An `AuditDeviceRecord` is a device's stored configuration, not a record of the audit log.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 

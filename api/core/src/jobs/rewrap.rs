@@ -1,4 +1,7 @@
-//! The leader's steps of a [rewrap](crate::state::rewrap).
+//! The leader's steps of a [rewrap](crate::state::rewrap), which re-encrypts stored values with the
+//! current keys.
+//!
+//! A partial wrap is a write that not all of several seals have wrapped.
 
 use std::time::Instant;
 
@@ -58,13 +61,14 @@ async fn try_step(
     deadline: Instant,
     one_per_command: bool,
 ) -> Result<(), StorageError> {
-    let in_use = storage.barrier().keys_in_use();
+    let current_keys = storage.barrier().keys_in_use();
     let was_secondary = storage.barrier().dr_role().is_secondary();
     let (progress, precondition) = RewrapProgress::load(storage).await?;
     let partial_wrap_index = last_partial_wrap_index(storage).await?;
-    let resumable = progress.filter(|progress| progress.targets(&in_use) && !progress.done);
-    let mut progress = resumable
-        .unwrap_or_else(|| RewrapProgress::new(&in_use, partial_wrap_index, UnixMillis(now_ms)));
+    let resumable = progress.filter(|progress| progress.targets(&current_keys) && !progress.done);
+    let mut progress = resumable.unwrap_or_else(|| {
+        RewrapProgress::new(&current_keys, partial_wrap_index, UnixMillis(now_ms))
+    });
     let keys = progress.keys();
     // The progress record is skipped: this step's command writes it anyway.
     let progress_key = storage.stored_key(PATH)?;

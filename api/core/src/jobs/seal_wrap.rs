@@ -11,6 +11,9 @@
 //! - A value is replaced only if neither it nor the mount has changed since it was read.
 //! - When seal wrap is turned on, all of the mount's values are converted, not just secrets: only
 //!   the engine knows which those are.
+//!
+//! The mode is envelope or direct seal wrap. Suspended means turned off by `disable_sealwrap`;
+//! `always_wrapped` means that only the mode has ever changed.
 
 use std::time::Instant;
 
@@ -111,9 +114,9 @@ impl SealWrapConverter {
                 .await?;
                 return Ok(true);
             }
-            if !mount.has_inherited_mode(default_mode) {
+            if !mount.has_inherited_seal_wrap_mode(default_mode) {
                 let inherit_default = |changed: &mut Mount| {
-                    changed.inherit_mode(default_mode);
+                    changed.inherit_seal_wrap_mode(default_mode);
                     changed.record_seal_wrap_changes_since(mount);
                 };
                 update_mount_if_unchanged(core, mount, deadline, inherit_default).await?;

@@ -164,7 +164,7 @@ impl ExpiryScan {
             );
             let names = self
                 .cursor
-                .remaining_names(storage, &folder, BATCH_SIZE)
+                .next_names_cyclic(storage, &folder, BATCH_SIZE)
                 .await?;
             if names.is_empty() {
                 self.due_buckets.remove(&bucket);

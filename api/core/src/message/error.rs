@@ -5,6 +5,9 @@
 //!   and may quote its request or an external system, so the audit log shows only fixed phrases of
 //!   them.
 //! - Every variant is listed in [`http_mapping`]; there is no default.
+//!
+//! `BehindIndex` means that this node has not applied the log index that the client requires, and
+//! `Removed` that it was removed from the cluster.
 
 use http::{HeaderValue, StatusCode, header};
 use serde_json::json;

@@ -82,7 +82,7 @@ impl PgpKey {
 
     /// Like [`PgpKey::from_text`], for each of `texts`.
     pub(crate) async fn from_texts(texts: &[String], now_ms: u64) -> Result<Vec<Self>, Failure> {
-        cpu_pool::run_each(texts.to_vec(), move |text| Self::parse(&text, now_ms)).await
+        cpu_pool::map_on_cpu_pool(texts.to_vec(), move |text| Self::parse(&text, now_ms)).await
     }
 
     /// The primary key's fingerprint, in hexadecimal.

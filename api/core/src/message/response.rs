@@ -1,4 +1,7 @@
 //! HTTP responses: Vault's envelope, its variants and its headers.
+//!
+//! Here, *envelope* is the JSON object around `data`, not seal wrap's; `Envelope::AlsoAtTop`
+//! repeats the fields of `data` at its top level.
 
 use std::{
     array,

@@ -1,5 +1,8 @@
 //! Disaster recovery (DR) replication: the cluster's role, its status, and the operations that
 //! change them.
+//!
+//! To *open* data is to decrypt it. As in Vault's API, `wal` in a name stands for the Raft log or
+//! an index in it.
 
 use std::{collections::BTreeMap, time::Instant};
 

@@ -59,7 +59,7 @@ pub struct RestoreOutcome {
 }
 
 impl RestoreOutcome {
-    /// The outcome on a node that compares snapshots.
+    /// The outcome on a node that compares the snapshot with its current data.
     #[must_use]
     pub fn new(report: SnapshotReport, impact: RestoreImpact) -> Self {
         Self {

@@ -39,7 +39,8 @@ pub struct ClusterKeys {
     pub waits_for: Option<String>,
 }
 
-/// The result of checking, on an unsealed node, that the seal can still decrypt the cluster's keys.
+/// The result of the unseal trial, which checks, on an unsealed node, that the seal can still
+/// decrypt the cluster's keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnsealCheck {
     /// The error of the last check. `None` if the node could auto-unseal again.

@@ -1,4 +1,6 @@
 //! What the seal report needs from the node: the headers of stored values, and the seal keys.
+//!
+//! The *seal report* shows operators which keys and encryption layers protect the stored data.
 
 use schemars::JsonSchema;
 use serde::Serialize;

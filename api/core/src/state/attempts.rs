@@ -116,7 +116,7 @@ pub(crate) struct GenerateTokenParams {
     /// Whether all other root tokens are revoked.
     pub(crate) revoke_others: bool,
     /// The generation of the cluster's DR role when the attempt started.
-    pub(crate) dr_generation: u64,
+    pub(crate) dr_state_version: u64,
 }
 
 /// How the generated token is protected in the response.

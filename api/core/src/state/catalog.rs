@@ -47,7 +47,8 @@ pub trait EngineCatalog: Sync {
 /// the time in milliseconds since the Unix epoch. `None` if the snapshot's value is malformed.
 pub type AdvanceFn = fn(&[u8], Option<&[u8]>, u64) -> Option<Vec<u8>>;
 
-/// Records with a published counter, which must not decrease when a snapshot is restored.
+/// Records with a published counter, such as a CRL number, which must not decrease when a snapshot
+/// is restored.
 #[derive(Clone, Copy)]
 pub struct MonotonicRecords {
     /// Their folder in the mount. They must not be seal-wrapped.

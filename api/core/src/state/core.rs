@@ -28,7 +28,7 @@ pub struct ClusterIdentity {
     pub id: String,
 }
 
-/// Storage, mount table, tokens and identity of an unsealed node.
+/// Storage, mount table, tokens and cluster identity of an unsealed node.
 pub struct Core {
     storage: Storage,
     mounts: MountTableCache,

@@ -10,6 +10,9 @@
 //!   also bumps the policy version. Cached effective policies are used only while it is unchanged,
 //!   which costs one lookup per request, whatever the number of policies. After a change, an ACL is
 //!   recompiled only if a record that it was compiled from has changed (`acl_cache.rs`).
+//!
+//! A name's *loose* form (`case_insensitive_key`) is the same for Vault's lowercase form of the
+//! name and for the *legacy* one of version 0.2.0.
 
 use std::{
     collections::HashMap,
@@ -145,11 +148,11 @@ impl PolicyCache {
         let exact = self
             .read_exact_policy(storage, namespace, name, sources)
             .await?;
-        if exact.is_some() || !case::has_variants(name) {
+        if exact.is_some() || !case::has_lowercase_variants(name) {
             return Ok(exact);
         }
 
-        let loose_name = name.loose_case();
+        let loose_name = name.case_insensitive_key();
         if loose_name != name
             && StoredPolicy::built_in(&loose_name).is_none()
             && let Some(policy) = self

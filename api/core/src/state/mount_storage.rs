@@ -1,4 +1,8 @@
 //! An engine's view of its mount's storage, and the conversion of a transaction on it into a batch.
+//!
+//! Of the trait methods, `glance` reads without adding a precondition, `written_at` returns a
+//! value's `mod_index`, `withdraw` deletes the provisional lease, and `fill` expands an identity
+//! template.
 
 use std::{
     collections::HashSet,
@@ -330,7 +334,7 @@ pub(crate) fn to_batch(mount_storage: &MountStorage<'_>, changes: ReadWriteSet) 
         && mount_storage.mount.may_change_seal_wrap()
         && !mount_storage.storage.tracks_read_set()
     {
-        batch.check_layer(mount_storage.mount.layer_source());
+        batch.require_same_layer(mount_storage.mount.layer_source());
     }
 
     let mut reads = changes.reads;

@@ -67,7 +67,7 @@ async fn list_legacy_names(
         let path = format!("{folder}/{prefix}");
         for child in storage.list(path.trim_end_matches('/')).await? {
             let name = [prefix.as_str(), &child].concat();
-            let loose_name = name.loose_case();
+            let loose_name = name.case_insensitive_key();
             if name.ends_with('/') {
                 prefixes.push(name);
             } else if loose_name != name {

@@ -82,7 +82,7 @@ impl Quotas {
         }
 
         let (name, rate) = Self::most_specific(
-            (&self.rate_limits, self.rate_index()),
+            (&self.rate_limits, self.rate_quota_index()),
             |rate| (&rate.scope, rate.inheritable),
             (mounts, mounts.namespace_of(path)),
             (mount_accessor, relative_path, role),
@@ -121,7 +121,7 @@ impl Quotas {
     ) -> Result<(), ApiError> {
         let target = (mount.accessor.as_str(), "", "");
         let matched = Self::most_specific(
-            (&self.lease_counts, self.count_index()),
+            (&self.lease_counts, self.lease_quota_index()),
             |count| (&count.scope, count.inheritable),
             (mounts, &mount.namespace),
             target,
@@ -293,7 +293,7 @@ mod tests {
             ..Quotas::default()
         };
         let namespace = Namespace::default().child("n101", "101".to_owned());
-        let (index, mut compared) = (quotas.rate_index(), Vec::new());
+        let (index, mut compared) = (quotas.rate_quota_index(), Vec::new());
         index.visit_candidates(&namespace, ("m100", "102/x", "103"), |name| {
             compared.push(name.to_owned());
         });

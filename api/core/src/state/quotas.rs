@@ -127,8 +127,8 @@ pub(super) struct QuotaCounters {
     /// The lease count of each quota. It is locked during a recount, so that concurrent requests
     /// count only once.
     pub(super) leases: OnceLock<HashMap<String, tokio::sync::Mutex<Option<CachedLeaseCount>>>>,
-    rate_index: OnceLock<QuotaIndex>,
-    count_index: OnceLock<QuotaIndex>,
+    rate_quota_index: OnceLock<QuotaIndex>,
+    lease_quota_index: OnceLock<QuotaIndex>,
 }
 
 /// The quotas of one type, by the accessor of their mount or, if they have none, the path of their
@@ -259,30 +259,30 @@ pub(super) fn matches_path(pattern: &str, path: &str) -> bool {
 }
 
 impl Quotas {
-    pub(super) fn rate_index(&self) -> &QuotaIndex {
+    pub(super) fn rate_quota_index(&self) -> &QuotaIndex {
         let scopes = self
             .rate_limits
             .iter()
             .map(|(name, rate)| (name, &rate.scope));
         self.counters
-            .rate_index
+            .rate_quota_index
             .get_or_init(|| QuotaIndex::new(scopes))
     }
 
-    pub(super) fn count_index(&self) -> &QuotaIndex {
+    pub(super) fn lease_quota_index(&self) -> &QuotaIndex {
         let scopes = self
             .lease_counts
             .iter()
             .map(|(name, count)| (name, &count.scope));
         self.counters
-            .count_index
+            .lease_quota_index
             .get_or_init(|| QuotaIndex::new(scopes))
     }
 
     /// Whether the mount with this accessor has a role-specific rate limit, so that a login's role
     /// must be resolved.
     pub(crate) fn needs_login_role(&self, accessor: &str) -> bool {
-        let entry = self.rate_index().0.get(accessor);
+        let entry = self.rate_quota_index().0.get(accessor);
         entry.is_some_and(|entry| entry.names.keys().any(|role| !role.is_empty()))
     }
 }

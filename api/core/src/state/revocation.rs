@@ -270,7 +270,7 @@ pub(crate) async fn revoke_due(
     let mut cursor = FolderCursor::default();
     loop {
         let mut names = cursor
-            .remaining_names(core.storage(), &due_folder, PAGE_SIZE)
+            .next_names_cyclic(core.storage(), &due_folder, PAGE_SIZE)
             .await?;
         if is_probe && !names.is_empty() {
             // Vary the choice, in case one revocation is the only one that fails.

@@ -83,8 +83,9 @@ impl Batch {
         self
     }
 
-    /// Requires that `source` still prescribes the layer that values of this batch were given.
-    pub(crate) fn check_layer(&mut self, source: LayerSource) {
+    /// Requires that `source`, a mount's table entry, still prescribes the layer that values of
+    /// this batch were given.
+    pub(crate) fn require_same_layer(&mut self, source: LayerSource) {
         self.layer_sources.push(source);
     }
 

@@ -49,7 +49,7 @@ impl FolderCursor {
 
     /// Like [`FolderCursor::next_keys`], for a caller that deletes the keys. Wraps around at the
     /// end, so the result is empty only if the folder is.
-    pub(crate) async fn remaining_keys(
+    pub(crate) async fn next_keys_cyclic(
         &mut self,
         storage: &Storage,
         folder: &str,
@@ -62,14 +62,14 @@ impl FolderCursor {
         Ok(keys)
     }
 
-    /// Like [`FolderCursor::remaining_keys`], for the names in a folder that has no subfolders.
-    pub(crate) async fn remaining_names(
+    /// Like [`FolderCursor::next_keys_cyclic`], for the names in a folder that has no subfolders.
+    pub(crate) async fn next_names_cyclic(
         &mut self,
         storage: &Storage,
         folder: &str,
         limit: usize,
     ) -> Result<Vec<String>, StorageError> {
-        let keys = self.remaining_keys(storage, folder, limit).await?;
+        let keys = self.next_keys_cyclic(storage, folder, limit).await?;
         decrypt_names(storage, folder, &keys)
     }
 }

@@ -42,12 +42,13 @@ impl Layer {
     }
 
     /// Whether values of both layers are stored in the same form.
-    pub(crate) fn has_same_form_as(self, other: Self) -> bool {
+    pub(crate) fn has_same_stored_form_as(self, other: Self) -> bool {
         self == other || (self.is_direct() && other.is_direct())
     }
 }
 
-/// A record that determines the layer of other values, as it was when that layer was chosen.
+/// A record that determines the layer of other values, such as a mount's table entry, as it was
+/// when that layer was chosen.
 pub(crate) struct LayerSource {
     pub(crate) path: String,
     /// The log index of the record's write that was read.

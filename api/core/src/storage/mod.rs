@@ -336,7 +336,7 @@ impl Storage {
         }
     }
 
-    /// See [`SealWrap::direct_refusal`].
+    /// Why the seals do not support direct seal wrap, if so; see [`SealWrap::direct_refusal`].
     pub(crate) fn direct_unsupported_reason(&self) -> Option<String> {
         self.seal_wrap.direct_refusal()
     }

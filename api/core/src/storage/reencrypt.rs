@@ -1,5 +1,8 @@
 //! Re-encryption of stored values: for a rewrap, which moves them to the current barrier key and
 //! seal key, and for the conversion of a mount whose seal wrap setting has changed.
+//!
+//! `hsm_seal` and `hsm_open` encrypt and decrypt a whole value in one HSM call; they do not seal or
+//! unseal the node.
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, future::join_all, stream};
@@ -200,7 +203,7 @@ impl Storage {
         let stored = self.store.get(key).await?;
         let stored_layer = stored.map(|stored| self.layer_of(&stored.value));
         let other_layer = stored_layer.filter(|stored_layer| {
-            !stored_layer.has_same_form_as(layer)
+            !stored_layer.has_same_stored_form_as(layer)
                 && (!only_seal_wrapped || *stored_layer != Layer::Barrier)
         });
         let Some(path) = other_layer.and(self.barrier.path(key)?) else {

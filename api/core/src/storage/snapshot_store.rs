@@ -1,4 +1,7 @@
 //! A read-only [`Store`] on the entries of a loaded snapshot.
+//!
+//! `release` is a hint to evict a cached value, and `outcome` looks up a request's idempotency
+//! record; a snapshot has neither.
 
 use std::{io, ops::ControlFlow, sync::Arc, time::Instant};
 

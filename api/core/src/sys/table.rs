@@ -34,7 +34,8 @@ impl MountEndpoints {
         }
     }
 
-    /// See [`Endpoints::resolve_equivalents`].
+    /// For an *added* endpoint, one that Vault lacks: the equivalent Vault requests, for the policy
+    /// check. See [`Endpoints::resolve_equivalents`].
     pub(crate) fn vault_equivalents(
         self,
         operation: Operation,

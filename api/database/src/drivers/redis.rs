@@ -3,6 +3,9 @@
 //!
 //! Only a small part of the protocol is needed: a command is an array of strings, and of a reply
 //! only the type matters.
+//!
+//! The *candidate passwords* are the new password of an unfinished root rotation, if any, and the
+//! stored one.
 
 use std::{sync::Arc, time::Duration};
 

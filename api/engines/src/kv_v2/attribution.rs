@@ -7,6 +7,8 @@
 //! Invariant: that setting cannot be disabled, so no later write, deletion or undeletion of a
 //! version goes unrecorded. Destroying a version and updating the metadata are not attributed, and
 //! only the newest [`MAX_ATTRIBUTED_VERSIONS`] attributions of each kind are kept.
+//!
+//! `settings_version` counts the updates of a secret's metadata.
 
 use std::collections::BTreeMap;
 

@@ -15,6 +15,9 @@
 //! - A value that KV version 1 stored at `<path>` is the first version of that secret, and is moved
 //!   when the secret first changes. Upgrading a mount is therefore instant, however many secrets it
 //!   holds.
+//!
+//! The first argument of `vault_equivalents` is the prefix that the endpoint's path shares with
+//! Vault's paths; a policy rule must spell out more to name the endpoint.
 
 mod attribution;
 mod config;

@@ -15,6 +15,9 @@
 //! - The issuers' private keys are seal-wrapped regardless of the mount's options, unless
 //!   `disable_sealwrap` suspends seal wrap.
 //! - The engine stores an OTP only as its hash, and deletes it on first use.
+//!
+//! The first argument of `vault_equivalents` is the prefix that the endpoint's path shares with
+//! Vault's paths; a policy rule must spell out more to name the endpoint.
 
 pub(crate) mod import;
 mod issuers;

@@ -3,6 +3,8 @@
 //!
 //! An OTP is stored under its hash, in a folder for the 32-day period in which it expires, so that
 //! unused ones can be found and removed.
+//!
+//! A *zero-address* role issues OTPs for any IP address.
 
 use std::net::IpAddr;
 
@@ -14,7 +16,7 @@ use super::{
     roles::{SshRole, split_commas},
     zero_address::SshZeroAddressConfig,
 };
-use crate::names::check_name_with_at;
+use crate::names::check_name_allowing_at_sign;
 
 /// The host, role and user for which an OTP was issued.
 #[derive(Serialize, Deserialize)]
@@ -97,7 +99,7 @@ pub(super) async fn generate_otp(
     cx: Cx<'_>,
     params: GenerateSshOtpRequest,
 ) -> Result<Response, Failure> {
-    check_name_with_at(&params.role)?;
+    check_name_allowing_at_sign(&params.role)?;
     let host = parse_ip(&params.ip)?;
     let role = cx.store.get::<SshRole>(&params.role).await?;
     let role =

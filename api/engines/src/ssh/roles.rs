@@ -10,7 +10,7 @@ use strongroom_kit::{
     fields::{self, RawField, StringMap, comma_pairs},
 };
 
-use crate::names::check_name_with_at;
+use crate::names::check_name_allowing_at_sign;
 
 /// An SSH role, for certificates or for one-time passwords.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
@@ -271,7 +271,7 @@ pub(super) struct SshRolePath {
 
 /// Creates or replaces a role. Omitted fields get their defaults, not their previous values.
 pub(super) async fn write_role(cx: Cx<'_>, update: PartialUpdate<SshRole>) -> Result<(), Failure> {
-    check_name_with_at(&update.name)?;
+    check_name_allowing_at_sign(&update.name)?;
     let mut role = update.apply_to(None)?;
 
     // These two maps may also be given as strings of comma-separated pairs.
@@ -307,7 +307,7 @@ pub(super) async fn read_role(
     cx: Cx<'_>,
     SshRolePath { role }: SshRolePath,
 ) -> Result<Data<Map<String, Value>>, Failure> {
-    check_name_with_at(&role)?;
+    check_name_allowing_at_sign(&role)?;
     let role: SshRole = cx.store.get_or_not_found(&role).await?;
     let mut response = fields::to_object(&role)?;
     // Neither true nor false describes such a role, and writing either back would change it.
@@ -329,7 +329,7 @@ pub(super) async fn delete_role(
     cx: Cx<'_>,
     SshRolePath { role }: SshRolePath,
 ) -> Result<(), Failure> {
-    check_name_with_at(&role)?;
+    check_name_allowing_at_sign(&role)?;
     super::zero_address::remove_zero_address_role(cx.store, &role).await?;
     cx.store.remove::<SshRole>(&role);
     Ok(())

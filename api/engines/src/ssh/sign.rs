@@ -19,7 +19,7 @@ use super::{
     managed::SshManagedKeySigner,
     roles::{self, SshRole},
 };
-use crate::names::check_name_with_at;
+use crate::names::check_name_allowing_at_sign;
 
 /// A public key to sign, and the contents of its certificate.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -102,7 +102,7 @@ struct SshCertificateResponse {
 }
 
 async fn load_ca_role(cx: Cx<'_>, name: &str) -> Result<SshRole, Failure> {
-    check_name_with_at(name)?;
+    check_name_allowing_at_sign(name)?;
     let role = cx.store.get::<SshRole>(name).await?;
     let role = role.filter(SshRole::is_ca);
     role.ok_or_else(|| Failure::BadRequest(format!("Unknown role: {name}")))

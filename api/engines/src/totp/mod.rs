@@ -18,7 +18,7 @@ use strongroom_kit::{
     UnsupportedField, delete, encoding, fips, list, list_records, random, read, write,
 };
 
-use crate::names::check_name_with_at;
+use crate::names::check_name_allowing_at_sign;
 
 const RESPONSE_ONLY_REASON: &str = "it is a field of the response to a read";
 const VALIDATE_IGNORED_FIELDS: &[UnsupportedField] = &[
@@ -89,7 +89,7 @@ struct TotpKeyResponse {
 }
 
 async fn load_key(cx: Cx<'_>, name: &str) -> Result<TotpKey, Failure> {
-    check_name_with_at(name)?;
+    check_name_allowing_at_sign(name)?;
     let key = cx.store.get::<TotpKey>(name).await?;
     key.ok_or_else(|| Failure::BadRequest(format!("unknown key: {name}")))
 }
@@ -98,7 +98,7 @@ async fn read_key(
     cx: Cx<'_>,
     TotpKeyPath { name }: TotpKeyPath,
 ) -> Result<Data<TotpKeyResponse>, Failure> {
-    check_name_with_at(&name)?;
+    check_name_allowing_at_sign(&name)?;
     let key = cx.store.get_or_not_found::<TotpKey>(&name).await?;
     Ok(Data(TotpKeyResponse {
         account_name: key.account_name,
@@ -110,7 +110,7 @@ async fn read_key(
 }
 
 async fn delete_key(cx: Cx<'_>, TotpKeyPath { name }: TotpKeyPath) -> Result<(), Failure> {
-    check_name_with_at(&name)?;
+    check_name_allowing_at_sign(&name)?;
     cx.store.remove::<TotpKey>(&name);
     cx.store.remove::<TotpUsedSteps>(&name);
     Ok(())
@@ -256,7 +256,7 @@ async fn create_key(
     cx: Cx<'_>,
     mut params: CreateTotpKeyRequest,
 ) -> Result<Option<Data<CreateTotpKeyResponse>>, Failure> {
-    check_name_with_at(&params.name)?;
+    check_name_allowing_at_sign(&params.name)?;
     let empty = Secret::default();
     if params.generate && params.key != empty {
         return Err(Failure::bad_request(

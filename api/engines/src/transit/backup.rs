@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Number;
 use strongroom_kit::{
     Cx, Data, Failure, Feature, Seconds, Secret,
-    cpu_pool::run_each,
+    cpu_pool::map_on_cpu_pool,
     pem, response,
     table::is_generic_name,
     time::{parse_ms, rfc3339},
@@ -663,7 +663,7 @@ impl TransitBackupDocument {
 
         let mut versions = BTreeMap::new();
         let is_derived = key.derived;
-        let decoded = run_each(
+        let decoded = map_on_cpu_pool(
             entries.into_iter().collect(),
             move |(number, entry): (u32, TransitBackupEntry)| {
                 let version = entry

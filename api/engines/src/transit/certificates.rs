@@ -1,5 +1,7 @@
 //! Certificates for transit keys: generates CSRs, and stores the certificate chains that a CA
 //! issues for them.
+//!
+//! `lengths_fit` checks that every DER value ends inside its enclosing value.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

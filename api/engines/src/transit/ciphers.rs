@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Feature, Response, Secret, encoding, random};
 
 use super::{
-    BAD_REQUEST, TransitItemResponse, TransitItems,
+    BAD_REQUEST, TransitBatchItems, TransitItemResponse,
     crypto::ZeroizingBytes,
     decode_base64, keys,
     material::TransitKeyMaterial,
@@ -257,7 +257,7 @@ pub(super) async fn encrypt(
         padding_scheme: params.padding_scheme,
         ..TransitEncryptItem::default()
     };
-    let mut items = TransitItems::new(params.batch_input, single_item, |item| {
+    let mut items = TransitBatchItems::new(params.batch_input, single_item, |item| {
         std::mem::take(&mut item.reference)
     })?;
 
@@ -413,7 +413,7 @@ impl TransitDecryptRequest {
     fn take_items(
         &mut self,
         endpoint: TransitDecryptEndpoint,
-    ) -> Result<(TransitItems<TransitDecryptItem>, Option<&'static str>), Failure> {
+    ) -> Result<(TransitBatchItems<TransitDecryptItem>, Option<&'static str>), Failure> {
         let single_item = TransitDecryptItem {
             ciphertext: self.ciphertext.take(),
             context: std::mem::take(&mut self.context),
@@ -427,7 +427,7 @@ impl TransitDecryptRequest {
         if self.batch_input.is_none() {
             single_item.ciphertext()?;
         }
-        let mut items = TransitItems::new(self.batch_input.take(), single_item, |item| {
+        let mut items = TransitBatchItems::new(self.batch_input.take(), single_item, |item| {
             std::mem::take(&mut item.reference)
         })?;
 
@@ -488,10 +488,10 @@ impl TransitItemResponse for TransitDecryptResponse {}
 /// Returns the key versions named in the items' ciphertexts, skipping invalid ones.
 fn ciphertext_versions(
     key: &TransitKeyMetadata,
-    items: &TransitItems<TransitDecryptItem>,
+    items: &TransitBatchItems<TransitDecryptItem>,
 ) -> Vec<u32> {
     let ciphertexts = items.iter().filter_map(|item| item.ciphertext.as_deref());
-    let parsed = ciphertexts.filter_map(|text| key.parse_versioned(text, "").ok());
+    let parsed = ciphertexts.filter_map(|text| key.split_version_prefix(text, "").ok());
     parsed.map(|(version, _)| version).collect()
 }
 
@@ -501,7 +501,7 @@ fn parse_ciphertext(
     item: &TransitDecryptItem,
 ) -> Result<(u32, ZeroizingBytes), Failure> {
     key.kind.check_padding(item.padding_scheme)?;
-    let (version, body) = key.parse_versioned(item.ciphertext()?, "ciphertext")?;
+    let (version, body) = key.split_version_prefix(item.ciphertext()?, "ciphertext")?;
     let body = encoding::base64(body);
     let body =
         body.map_err(|_| Failure::bad_request("invalid ciphertext: could not decode base64"))?;

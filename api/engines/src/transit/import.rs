@@ -23,7 +23,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Cx, Data, Failure, Seconds, Secret, StoredRecord,
-    cpu_pool::{run_each, run_on_cpu_pool, run_on_cpu_pool_if},
+    cpu_pool::{map_on_cpu_pool, run_on_cpu_pool, run_on_cpu_pool_if},
     pem, random,
 };
 use zeroize::Zeroizing;
@@ -581,7 +581,7 @@ pub(super) async fn byok_export(
         .load_versions(cx, &params.source, versions.clone())
         .await?;
     let type_name = source.metadata.type_name();
-    let keys = run_each(versions, move |version| {
+    let keys = map_on_cpu_pool(versions, move |version| {
         let material = source.underived_material(version)?;
         if !material.has_secret() {
             return Err(Failure::bad_request("this key version has no private key"));

@@ -133,7 +133,7 @@ pub(super) struct TransitKeyMaterial<'k> {
     /// `SubjectPublicKeyInfo`, if the version has no private key.
     pub(super) public_key: &'k [u8],
     /// Cache for the parsed form of an ECDSA `secret`.
-    pub(super) parsed_pairs: Option<&'k ParsedEcdsaKeyPairs>,
+    pub(super) parsed_ecdsa_keys: Option<&'k ParsedEcdsaKeyPairs>,
     /// The derivation context, for derived keys.
     pub(super) context: Option<&'k [u8]>,
     pub(super) derivation: TransitKdf,
@@ -150,7 +150,7 @@ impl<'k> TransitKeyMaterial<'k> {
             kind,
             secret: key,
             public_key: &[],
-            parsed_pairs: None,
+            parsed_ecdsa_keys: None,
             context: None,
             derivation: TransitKdf::default(),
             convergent: false,
@@ -351,11 +351,10 @@ impl<'k> TransitKeyMaterial<'k> {
             }
             TransitKeyFamily::Ec(curve) => {
                 let uncached_pairs = ParsedEcdsaKeyPairs::default();
-                let pair = self.parsed_pairs.unwrap_or(&uncached_pairs).get_or_parse(
-                    curve,
-                    options.jws,
-                    self.secret,
-                )?;
+                let pair = self
+                    .parsed_ecdsa_keys
+                    .unwrap_or(&uncached_pairs)
+                    .get_or_parse(curve, options.jws, self.secret)?;
                 if curve.hashes_in_fips_module(options) {
                     let signature = pair.sign(&SystemRandom::new(), message);
                     return Ok(signature.map_err(crypto_failure)?.as_ref().to_vec());

@@ -27,6 +27,9 @@
 //! - Invalid input in a batch item fails only that item, unless the checks before processing find
 //!   it: for `encrypt`, a missing plaintext or a context in only some items, and for `verify`, a
 //!   signature in only some. Any other error fails the whole request.
+//!
+//! The first argument of `vault_equivalents` is the prefix that the endpoint's path shares with
+//! Vault's paths; a policy rule must spell out more to name the endpoint.
 
 mod agreement;
 mod backup;
@@ -217,12 +220,12 @@ struct TransitBatchResult<T> {
 
 /// The items of a request, each paired with its `reference`. A request without `batch_input` has
 /// one item.
-struct TransitItems<I> {
+struct TransitBatchItems<I> {
     items: Vec<(I, String)>,
     is_batch: bool,
 }
 
-impl<I> TransitItems<I> {
+impl<I> TransitBatchItems<I> {
     fn new(
         batch: Option<Vec<I>>,
         single_item: I,
@@ -255,8 +258,8 @@ impl<I> TransitItems<I> {
         self.items.iter_mut().map(|(item, _)| item)
     }
 
-    /// Like [`TransitItems::process`], for operations in an HSM. Items run one at a time, so that a
-    /// batch leaves HSM sessions free for other requests.
+    /// Like [`TransitBatchItems::process`], for operations in an HSM. Items run one at a time, so
+    /// that a batch leaves HSM sessions free for other requests.
     async fn process_in_hsm<T: TransitItemResponse, F: Future<Output = Result<T, Failure>>>(
         self,
         partial_failure_status: Option<u16>,
@@ -270,7 +273,7 @@ impl<I> TransitItems<I> {
             }
         }
         let is_batch = self.is_batch;
-        TransitItems { items, is_batch }.process(partial_failure_status, |result| result)
+        TransitBatchItems { items, is_batch }.process(partial_failure_status, |result| result)
     }
 
     /// Applies `operation` to each item, and builds the response.

@@ -120,7 +120,7 @@ struct DecodedTransitVersion {
     hmac_key: ZeroizingBytes,
     public_key_der: ZeroizingBytes,
     certificates: Vec<String>,
-    parsed_pairs: ParsedEcdsaKeyPairs,
+    parsed_ecdsa_keys: ParsedEcdsaKeyPairs,
 }
 
 static ECDSA_VERSION_CACHE: KeyVersionCache<TransitKeyMetadata, DecodedTransitVersion> =
@@ -269,7 +269,7 @@ impl TransitKeyMetadata {
 
     /// Splits `vault:vN:…` into the version and the rest, and checks that the version may decrypt
     /// or verify. `value_name` names the value in errors.
-    pub(super) fn parse_versioned<'t>(
+    pub(super) fn split_version_prefix<'t>(
         &self,
         text: &'t str,
         value_name: &str,
@@ -385,8 +385,9 @@ impl LoadedTransitKey {
             .copied()
             .unwrap_or_default();
         let period_ms = key.auto_rotate_period.0.saturating_mul(1000);
-        // `is_import_rehearsal`: the mount belongs to an import that is not yet activated. The
-        // source would lack the new version, and discarding the import would destroy it.
+        // `is_import_rehearsal`: the mount belongs to an import from Vault or OpenBao that is not
+        // yet activated. The source would lack the new version, and discarding the import would
+        // destroy it.
         let may_rotate = (!key.imported || key.allow_rotation) && !cx.store.is_import_rehearsal();
         let is_due = period_ms > 0 && cx.request.now_ms >= created_ms.saturating_add(period_ms);
 
@@ -432,7 +433,7 @@ impl LoadedTransitKey {
                 hmac_key: decode_base64(stored.hmac_key.reveal())?,
                 public_key_der: decode_base64(&stored.public)?,
                 certificates: stored.certificates,
-                parsed_pairs: ParsedEcdsaKeyPairs::default(),
+                parsed_ecdsa_keys: ParsedEcdsaKeyPairs::default(),
             });
             if uses_cache {
                 ECDSA_VERSION_CACHE.insert(&self.metadata, version, &decoded);
@@ -473,7 +474,7 @@ impl LoadedTransitKey {
             kind: self.metadata.kind,
             secret: &decoded.key,
             public_key: &decoded.public_key_der,
-            parsed_pairs: Some(&decoded.parsed_pairs),
+            parsed_ecdsa_keys: Some(&decoded.parsed_ecdsa_keys),
             context: None,
             derivation: self.metadata.derivation,
             convergent: false,

@@ -2,11 +2,11 @@
 
 use strongroom_kit::{
     Failure, Response,
-    cpu_pool::{MAX_INLINE_BYTES, run_each, run_on_cpu_pool, run_on_cpu_pool_if},
+    cpu_pool::{MAX_INLINE_BYTES, map_on_cpu_pool, run_on_cpu_pool, run_on_cpu_pool_if},
 };
 
 use super::{
-    TransitItemResponse, TransitItems, key_type::TransitKeyType, named_key::LoadedTransitKey,
+    TransitBatchItems, TransitItemResponse, key_type::TransitKeyType, named_key::LoadedTransitKey,
 };
 
 /// A request item whose size determines where it is processed.
@@ -55,19 +55,19 @@ impl LoadedTransitKey {
         let loaded_key = self.clone();
         let operation = move |version| Ok((version, operation(&loaded_key, version)?));
         if self.metadata.kind.needs_cpu_pool(versions.len()) {
-            Box::pin(run_each(versions, operation)).await
+            Box::pin(map_on_cpu_pool(versions, operation)).await
         } else {
             versions.into_iter().map(operation).collect()
         }
     }
 
-    /// Like [`TransitItems::process`], but moves expensive work to the CPU pool.
+    /// Like [`TransitBatchItems::process`], but moves expensive work to the CPU pool.
     pub(super) async fn process_items<
         I: TransitItemSize,
         T: TransitItemResponse + Send + 'static,
     >(
         self,
-        items: TransitItems<I>,
+        items: TransitBatchItems<I>,
         partial_failure_status: Option<u16>,
         operation: impl Fn(&Self, I) -> Result<T, Failure> + Send + 'static,
     ) -> Result<Response, Failure> {
@@ -96,17 +96,17 @@ impl LoadedTransitKey {
 /// Processes a batch on the CPU pool a few milliseconds at a time, so that other work runs in
 /// between.
 async fn process_in_time_slices<I: TransitItemSize, T: TransitItemResponse + Send + 'static>(
-    TransitItems { items, is_batch }: TransitItems<I>,
+    TransitBatchItems { items, is_batch }: TransitBatchItems<I>,
     partial_failure_status: Option<u16>,
     operation: impl Fn(I) -> Result<T, Failure> + Send + 'static,
 ) -> Result<Response, Failure> {
-    let items = run_each(items, move |(item, reference)| match operation(item) {
+    let items = map_on_cpu_pool(items, move |(item, reference)| match operation(item) {
         result @ (Ok(_) | Err(Failure::BadRequest(_))) => Ok((result, reference)),
         Err(other) => Err(other),
     });
     let items = items.await?;
     run_on_cpu_pool(move || {
-        TransitItems { items, is_batch }.process(partial_failure_status, |result| result)
+        TransitBatchItems { items, is_batch }.process(partial_failure_status, |result| result)
     })
     .await?
 }

@@ -13,7 +13,7 @@ use strongroom_kit::{
 };
 
 use super::{
-    TransitItemResponse, TransitItems, decode_base64, decode_input, first_non_empty,
+    TransitBatchItems, TransitItemResponse, decode_base64, decode_input, first_non_empty,
     key_type::{TransitKeyFamily, TransitKeyType},
     managed,
     material::compute_hmac,
@@ -178,7 +178,7 @@ impl TransitSignatureRequest {
     fn ignored_field_warnings(
         &self,
         kind: TransitKeyType,
-        items: &TransitItems<TransitSignatureItem>,
+        items: &TransitBatchItems<TransitSignatureItem>,
     ) -> Result<Vec<String>, Failure> {
         check_signature_context(kind, &self.signature_context)?;
         let mut warnings = Vec::new();
@@ -201,7 +201,7 @@ impl TransitSignatureRequest {
         Ok(warnings)
     }
 
-    fn take_items(&mut self) -> Result<TransitItems<TransitSignatureItem>, Failure> {
+    fn take_items(&mut self) -> Result<TransitBatchItems<TransitSignatureItem>, Failure> {
         let single_item = TransitSignatureItem {
             input: Some(self.input.take().unwrap_or_default()),
             context: std::mem::take(&mut self.context),
@@ -210,7 +210,7 @@ impl TransitSignatureRequest {
             signature_context: self.signature_context.clone(),
             reference: String::new(),
         };
-        TransitItems::new(self.batch_input.take(), single_item, |item| {
+        TransitBatchItems::new(self.batch_input.take(), single_item, |item| {
             std::mem::take(&mut item.reference)
         })
     }
@@ -316,7 +316,7 @@ pub(super) async fn sign(
 async fn sign_in_software(
     loaded_key: LoadedTransitKey,
     version: u32,
-    items: TransitItems<TransitSignatureItem>,
+    items: TransitBatchItems<TransitSignatureItem>,
     options: TransitSignatureOptions,
 ) -> Result<Response, Failure> {
     let is_batch = items.is_batch;
@@ -349,7 +349,7 @@ async fn sign_in_software(
 async fn sign_in_hsm(
     key: &ManagedKey,
     version: u32,
-    items: TransitItems<TransitSignatureItem>,
+    items: TransitBatchItems<TransitSignatureItem>,
     options: &TransitSignatureOptions,
 ) -> Result<Response, Failure> {
     let sign_item = |item: TransitSignatureItem| async move {
@@ -430,7 +430,7 @@ pub(super) async fn verify(
 
     let parsed_versions = items.iter().filter_map(|item| {
         let text = item.signature.as_ref().or(item.hmac.as_ref())?;
-        Some(loaded_key.metadata.parse_versioned(text, "").ok()?.0)
+        Some(loaded_key.metadata.split_version_prefix(text, "").ok()?.0)
     });
     let versions: Vec<_> = parsed_versions.collect();
     loaded_key.load_versions(cx, &params.name, versions).await?;
@@ -445,7 +445,7 @@ pub(super) async fn verify(
                 check_signature_context(loaded_key.metadata.kind, &item.signature_context)?;
                 let (version, body) = loaded_key
                     .metadata
-                    .parse_versioned(&signature, "signature")?;
+                    .split_version_prefix(&signature, "signature")?;
                 let body = if options.jws {
                     encoding::base64_url(body)
                 } else {
@@ -461,7 +461,7 @@ pub(super) async fn verify(
                 let hmac = hmac.unwrap_or_default();
                 let (version, body) = loaded_key
                     .metadata
-                    .parse_versioned(&hmac, "HMAC to verify")?;
+                    .split_version_prefix(&hmac, "HMAC to verify")?;
                 let body = decode_base64(body)?;
                 let expected = hmac_with_version(loaded_key, version, &options.hash, &message)?;
                 constant_time::verify_slices_are_equal(&expected, &body).is_ok()

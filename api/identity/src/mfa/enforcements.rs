@@ -1,4 +1,7 @@
 //! Login enforcements, which select the logins that require MFA.
+//!
+//! A `VERSIONED` folder has a version that every change rewrites, so that its listing can be a
+//! precondition of a commit.
 
 use std::collections::BTreeMap;
 

@@ -240,7 +240,7 @@ async fn load_published_key(cx: Cx<'_>, id: &str) -> Result<Option<OidcPublicKey
     }))
 }
 
-/// The claims of an identity token. `more` holds those of the role's template.
+/// The claims of an identity token. `extra_claims` holds those of the role's template.
 #[derive(Serialize, Deserialize)]
 struct IdentityTokenClaims {
     iss: String,

@@ -220,7 +220,7 @@ struct OidcJwsHeader {
 impl OidcPrivateKey {
     /// The left half of the hash of `text`, with this key's hash function: the value of an ID
     /// token's `at_hash` or `c_hash` claim.
-    pub(crate) fn half_hash(&self, text: &str) -> String {
+    pub(crate) fn left_half_hash(&self, text: &str) -> String {
         let algorithm = match self.algorithm {
             OidcSigningAlgorithm::Rs256 | OidcSigningAlgorithm::Es256 => &digest::SHA256,
             OidcSigningAlgorithm::Rs384 | OidcSigningAlgorithm::Es384 => &digest::SHA384,

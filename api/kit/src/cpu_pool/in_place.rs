@@ -28,8 +28,8 @@ static THREADS: LazyLock<Option<ThreadPool>> = LazyLock::new(|| {
 
 /// Runs `work` without waiting in a queue. If it `is_heavy`, it runs on the separate threads, so
 /// that it does not block other tasks. Use it for the later stages of a request that
-/// [`run_in_place_limited`] has already throttled.
-pub fn run_in_place<T: Send>(is_heavy: bool, work: impl FnOnce() -> T + Send) -> T {
+/// [`offload_if_heavy_throttled`] has already throttled.
+pub fn offload_if_heavy<T: Send>(is_heavy: bool, work: impl FnOnce() -> T + Send) -> T {
     let mut work = Some(work);
     let mut result = None;
     run_once(is_heavy, &mut || {
@@ -57,15 +57,18 @@ fn run_once(is_heavy: bool, work: &mut (dyn FnMut() + Send)) {
     }
 }
 
-/// Like [`run_in_place`], but heavy work is limited to the concurrency of one queue of the pool.
+/// Like [`offload_if_heavy`], but heavy work is limited to the concurrency of one queue of the pool.
 /// The server's limits on requests in flight bound the number of waiters.
-pub async fn run_in_place_limited<T: Send>(is_heavy: bool, work: impl FnOnce() -> T + Send) -> T {
+pub async fn offload_if_heavy_throttled<T: Send>(
+    is_heavy: bool,
+    work: impl FnOnce() -> T + Send,
+) -> T {
     let _permit = if is_heavy {
         Box::pin(PERMITS.acquire()).await.ok()
     } else {
         None
     };
-    run_in_place(is_heavy, work)
+    offload_if_heavy(is_heavy, work)
 }
 
 #[cfg(test)]
@@ -76,7 +79,7 @@ mod tests {
     async fn only_heavy_work_leaves_its_thread_and_it_may_borrow() {
         let name = "cpu-pool-large".to_owned();
         let is_moved = || std::thread::current().name() == Some(name.as_str());
-        assert!(run_in_place_limited(true, is_moved).await);
-        assert!(!run_in_place_limited(false, is_moved).await);
+        assert!(offload_if_heavy_throttled(true, is_moved).await);
+        assert!(!offload_if_heavy_throttled(false, is_moved).await);
     }
 }

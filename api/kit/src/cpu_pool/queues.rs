@@ -38,9 +38,10 @@ struct CpuJobQueue {
 impl CpuJobQueue {
     fn is_full(&self, max_queued_jobs: usize, now: Instant) -> bool {
         let oldest = self.jobs.values().next();
-        let is_slow =
+        let has_overdue_job =
             oldest.is_some_and(|(queued_at, _)| now.duration_since(*queued_at) >= MAX_WAIT);
-        self.id.class != CpuJobClass::Background && (is_slow || self.jobs.len() >= max_queued_jobs)
+        self.id.class != CpuJobClass::Background
+            && (has_overdue_job || self.jobs.len() >= max_queued_jobs)
     }
 }
 

@@ -76,7 +76,7 @@ fn a_queue_that_moves_too_slowly_is_full() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn other_tasks_continue_beside_work_in_place() {
     let runtime = tokio::runtime::Handle::current();
-    let work = run_in_place_limited(true, move || {
+    let work = offload_if_heavy_throttled(true, move || {
         let (sender, received) = mpsc::channel();
         runtime.spawn(async move { sender.send(7) });
         received.recv().unwrap()
@@ -129,9 +129,9 @@ async fn all_threads_are_used_and_survive_panics() {
 
 #[tokio::test]
 async fn a_batch_keeps_its_order_and_stops_at_an_error() {
-    let doubled = run_each((0..10_000).collect(), |item: u32| Ok(item * 2)).await;
+    let doubled = map_on_cpu_pool((0..10_000).collect(), |item: u32| Ok(item * 2)).await;
     assert!(doubled.unwrap().into_iter().eq((0..20_000).step_by(2)));
-    let failed = run_each(vec![1, 2, 3], |item| match item {
+    let failed = map_on_cpu_pool(vec![1, 2, 3], |item| match item {
         1 => Ok(()),
         2 => Err(Failure::Denied),
         _ => panic!("after the error"),
@@ -143,7 +143,7 @@ async fn a_batch_keeps_its_order_and_stops_at_an_error() {
 async fn a_batch_gives_up_its_thread_after_a_slice() {
     let ((seen, mut items), (release, released)) =
         (tokio::sync::mpsc::unbounded_channel(), mpsc::channel());
-    let mut batch = Box::pin(run_each(vec![1, 2, 3], move |item| {
+    let mut batch = Box::pin(map_on_cpu_pool(vec![1, 2, 3], move |item| {
         released.recv().unwrap_or(());
         let started = Instant::now();
         while started.elapsed() < TIME_SLICE {

@@ -1,6 +1,8 @@
 //! The inventory behind [`super::outside_module`]. Assessors rely on it: add an entry, here and in
 //! docs/hsm/fips.md, for every new use of cryptography that is not an approved service of the
 //! module.
+//!
+//! *The module* is the FIPS module of AWS-LC.
 
 use super::NonFipsAlgorithm;
 

@@ -1,4 +1,7 @@
 //! Generates the OpenAPI document from endpoint tables.
+//!
+//! Rows that are not `listed` are undocumented, and are omitted. `{*name}` and `{+name}` are
+//! catch-all path parameters.
 
 use std::collections::BTreeMap;
 

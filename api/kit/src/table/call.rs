@@ -12,13 +12,13 @@ use std::{
 
 use crate::{
     Cx, Failure, IntoResponse, Params, Response,
-    cpu_pool::run_in_place,
+    cpu_pool::offload_if_heavy,
     fields::{RawField, is_large},
 };
 
 /// An `async fn(Cx<'_>, A) -> Result<R, Failure>`, where `A` is the parameter type and `R` the
-/// return type. The lifetime is a parameter so that the future can borrow from `Cx`, and nothing is
-/// cloned for a request.
+/// return type. `E` is the engine's state. The lifetime is a parameter so that the future can
+/// borrow from `Cx`, and nothing is cloned for a request.
 pub trait Handler<'a, E, A, R>: Send + Sync + 'static {
     /// Calls the handler and returns its future.
     fn start(
@@ -71,7 +71,7 @@ fn decode_params<A: Params>(
     raw_fields: &[RawField<'_>],
     unknown_fields: &mut Vec<String>,
 ) -> Result<A, Failure> {
-    run_in_place(is_large(raw_fields), || A::take(raw_fields, unknown_fields))
+    offload_if_heavy(is_large(raw_fields), || A::take(raw_fields, unknown_fields))
 }
 
 #[inline(never)]

@@ -1,4 +1,7 @@
 //! Verifies the certificate of a client that connects to a listener.
+//!
+//! `legacy` handles the certificates that webpki rejects and Go accepts: X.509 version 1, and
+//! end-entity certificates with `CA:TRUE`.
 
 use std::sync::Arc;
 

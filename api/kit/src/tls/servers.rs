@@ -1,4 +1,7 @@
 //! Verifies the certificate of a server that we connect to.
+//!
+//! `legacy` handles version 1 and `CA:TRUE` certificates, which webpki rejects. A *relaxed*
+//! certificate is a copy in which the ignored extensions are not marked critical.
 
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,

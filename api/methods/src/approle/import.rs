@@ -1,4 +1,7 @@
 //! Imports AppRole roles and secret IDs from another server.
+//!
+//! An *accessor link* is an empty storage entry whose name maps an imported accessor to its secret
+//! ID's record.
 
 use strongroom_kit::{
     Cx, Failure, RequestFields, Seconds, Secret, StoredRecord, addresses, fields::StringMap,
@@ -52,7 +55,7 @@ pub async fn role(
     let folder = RoleFolder(role.folder.clone());
     let settings = role.settings.with_change(&change)?;
     role.role_id = settings.role_id.clone().unwrap_or_default();
-    // Logins with an imported role get all of Vault's checks.
+    // Marks the role as strict: its logins also get Vault's checks that version 0.2.0 lacked.
     strict_logins::mark(cx, &role.name);
     save_role(cx, role, settings).await?;
     Ok(folder)

@@ -96,7 +96,8 @@ async fn consume_secret_id(
         .ok_or_else(invalid_credentials)?;
 
     // The role may have been narrowed since the secret ID was issued. Version 0.2.0 lacked this
-    // check: see `strict_logins.rs`.
+    // check, so it applies only to roles that were marked as strict when they were created or
+    // imported.
     if !addresses::is_subset(
         &entry.record.cidr_list,
         &role.settings.secret_id_bound_cidrs,

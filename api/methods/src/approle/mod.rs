@@ -6,6 +6,8 @@
 //! Invariants
 //! - A role ID belongs to one role.
 //! - A request to the path of a single setting changes no other setting.
+//!
+//! `strict_logins` marks new roles, whose logins get a CIDR check that version 0.2.0 lacked.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -212,7 +214,6 @@ async fn save_role(
     mut role: AppRole,
     mut settings: AppRoleSettings,
 ) -> Result<Response, Failure> {
-    // Normalize and validate the token settings.
     // Normalize and validate the token settings.
     settings.settle_at(cx.store.feature_level())?;
     addresses::check("secret_id_bound_cidrs", &settings.secret_id_bound_cidrs)?;

@@ -2,6 +2,9 @@
 //!
 //! The leader does it periodically, so that no request for a new secret ID has to clean up old
 //! ones.
+//!
+//! The expiry index has an empty entry for each expiring secret ID, at `<day>/<minute>/<role
+//! folder>.<record name>`.
 
 use std::time::Duration;
 

@@ -4,6 +4,9 @@
 //! Invariant: the host's credentials are used only in the root namespace. The administrator of
 //! another namespace chooses the endpoints, and would receive a session token and signed requests
 //! there.
+//!
+//! A partition is a group of AWS regions; `COMMERCIAL` is the standard one, `aws`. Its
+//! `home_region` hosts its global services.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -121,13 +121,8 @@ pub(super) async fn write_client_config(
     config.max_retries.take_if(|retries| *retries < 0);
 
     let mut response = Response::default();
-    cloud::drop_unless_vault_settings_feature(cx, "endpoint", &mut config.endpoint, &mut response);
-    cloud::drop_unless_vault_settings_feature(
-        cx,
-        "max_retries",
-        &mut config.max_retries,
-        &mut response,
-    );
+    cloud::ignore_below_feature_level_2(cx, "endpoint", &mut config.endpoint, &mut response);
+    cloud::ignore_below_feature_level_2(cx, "max_retries", &mut config.max_retries, &mut response);
 
     let is_url =
         |text: &str| Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));

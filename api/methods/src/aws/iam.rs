@@ -1,4 +1,7 @@
 //! Looks up users, roles and instance profiles in IAM.
+//!
+//! `COMMERCIAL` is AWS's standard partition, `aws`. A partition's `home_region` is the one for
+//! which IAM requests are signed.
 
 use std::{sync::LazyLock, time::Duration};
 

@@ -301,7 +301,7 @@ pub(super) async fn write_role(
     cloud::reject_unknown_bounds(cx, &change)?;
     let old = case_insensitive::find::<AwsAuthRole>(cx, &change.name).await?;
     let mut role = change.apply_to(old.clone())?;
-    cloud::sync_gated_deprecated_fields!(cx, change, role:
+    cloud::sync_deprecated_fields_at_feature_level!(cx, change, role:
         max_ttl => token_max_ttl, period => token_period, policies => token_policies,
         ttl => token_ttl);
     // Normalize and validate the token settings.

@@ -201,7 +201,7 @@ async fn update_credentials(
         cx.store.remove::<AzureClientSecret>("");
     }
     // Version 0.1.0 accepted and ignored `client_secret`.
-    cloud::drop_unless_vault_settings_feature(cx, "client_secret", &mut secret, response);
+    cloud::ignore_below_feature_level_2(cx, "client_secret", &mut secret, response);
     if let Some(secret) = secret {
         if config.client_id.is_empty() {
             response
@@ -243,7 +243,7 @@ pub(super) async fn write_config(
     config
         .root_password_ttl
         .take_if(|ttl| ttl.0 == 0 || *ttl == DEFAULT_ROOT_PASSWORD_TTL);
-    cloud::drop_unless_vault_settings_feature(
+    cloud::ignore_below_feature_level_2(
         cx,
         "root_password_ttl",
         &mut config.root_password_ttl,
@@ -252,12 +252,7 @@ pub(super) async fn write_config(
     config
         .max_retries
         .take_if(|retries| *retries == DEFAULT_MAX_RETRIES);
-    cloud::drop_unless_vault_settings_feature(
-        cx,
-        "max_retries",
-        &mut config.max_retries,
-        &mut response,
-    );
+    cloud::ignore_below_feature_level_2(cx, "max_retries", &mut config.max_retries, &mut response);
     for (name, delay, default) in [
         (
             "max_retry_delay",
@@ -270,7 +265,7 @@ pub(super) async fn write_config(
         // what a read returned.
         let in_seconds = |delay: Seconds| Seconds(Seconds(delay.0 / NANOS_PER_SECOND).or(delay.0));
         *delay = delay.map(in_seconds).filter(|delay| *delay != default);
-        cloud::drop_unless_vault_settings_feature(cx, name, delay, &mut response);
+        cloud::ignore_below_feature_level_2(cx, name, delay, &mut response);
     }
 
     cx.store.put("", &config)?;

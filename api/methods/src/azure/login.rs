@@ -1,4 +1,6 @@
 //! Azure login: verifies an access token, and issues a token for the principal that it names.
+//! *Bounds* are a role's `bound_*` constraints: on who the principal is (identity), or where it
+//! runs (resource).
 
 use serde_json::Value;
 use strongroom_kit::{
@@ -91,7 +93,7 @@ pub(super) async fn login(cx: Cx<'_>, request: AzureLoginRequest) -> Result<Resp
         match AzureApiClient::resource_manager(cx, &config).await? {
             Some(resource_manager) => {
                 let api = resource_manager.api();
-                resource_id = with_external_timeout(Box::pin(lookup::locate_principal(
+                resource_id = with_external_timeout(Box::pin(lookup::confirm_principal_resource(
                     &api,
                     &role,
                     &request,

@@ -92,7 +92,7 @@ impl ArmResource {
 
 /// Fills in the fields of `principal` that Resource Manager confirms, and returns the confirmed
 /// resource ID. `token_resource_id` is the resource ID in the access token.
-pub(super) async fn locate_principal<'a>(
+pub(super) async fn confirm_principal_resource<'a>(
     api: &CloudJsonApi<'_, AzureApiClient>,
     role: &AzureRole,
     request: &'a AzureLoginRequest,

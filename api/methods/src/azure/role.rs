@@ -234,7 +234,7 @@ pub(super) async fn write_role(
 ) -> Result<Response, Failure> {
     cloud::reject_unknown_bounds(cx, &change)?;
     let mut role = change.apply_to(case_insensitive::find(cx, &change.name).await?)?;
-    cloud::sync_gated_deprecated_fields!(cx, change, role:
+    cloud::sync_deprecated_fields_at_feature_level!(cx, change, role:
         max_ttl => token_max_ttl, num_uses => token_num_uses, period => token_period,
         policies => token_policies, ttl => token_ttl);
     // Normalize and validate the token settings.

@@ -5,6 +5,9 @@
 //!
 //! Invariant: a secret is removed from the application only after a newer one has obtained a token
 //! and is stored as the current one.
+//!
+//! `next` is the added secret that is not yet in use. Microsoft Graph calls a client secret a
+//! *password*.
 
 use std::time::Duration;
 

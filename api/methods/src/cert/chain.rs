@@ -145,7 +145,7 @@ pub(super) fn is_ca(certificate: &[u8]) -> bool {
     x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.is_ca())
 }
 
-/// Finds the issuer of a client certificate that a role lists itself, among the `configured`
+/// Finds the issuer of a client certificate that a role trusts directly, among the `configured`
 /// certificates and those `presented` by the client.
 pub(super) fn find_issuer(
     leaf: &[u8],

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strongroom_kit::{Cx, Failure, Feature, PartialUpdate, Response, StoredRecord};
 
-use crate::response::with_defaults;
+use crate::response::response_with_defaults;
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -52,7 +52,7 @@ impl StoredRecord for CertAuthConfig {
 
 pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let config: CertAuthConfig = cx.store.get("").await?.unwrap_or_default();
-    with_defaults(
+    response_with_defaults(
         &config,
         json!({"enable_metadata_on_failures": false, "role_cache_size": 0}),
     )

@@ -2,6 +2,8 @@
 //!
 //! Only the issuer's name and the serial numbers are read. Neither the signature of a CRL nor its
 //! `nextUpdate` is checked.
+//!
+//! CRLs are parsed in the CPU pool, through `run_long` and `run_background`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

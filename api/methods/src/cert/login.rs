@@ -33,7 +33,8 @@ struct CertRoleMatch {
 }
 
 /// Finds the role that trusts the client's certificate and whose constraints it meets: the role
-/// `name` or, if `name` is empty, the first by precedence.
+/// `name` or, if `name` is empty, the first by precedence, which prefers roles that list the
+/// client's own certificate.
 async fn match_role(cx: Cx<'_>, name: &str) -> Result<CertRoleMatch, Failure> {
     let presented = cx.request.certificates;
     let Some(leaf) = presented.first() else {

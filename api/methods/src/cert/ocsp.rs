@@ -5,6 +5,9 @@
 //!   if it is signed by the certificate's issuer or by a responder that the issuer or the operator
 //!   has authorized. The unsigned error `unauthorized` counts as the status unknown.
 //! - Only servers named by the operator, or by a certificate that a role trusts, are queried.
+//!
+//! A cached response is reused while it is younger than `fresh` and, if a new query fails, while it
+//! is younger than `usable`.
 
 use std::{
     sync::{Arc, LazyLock},

@@ -12,7 +12,7 @@ use super::{
     chain::{self, CertificateAttributes},
     ocsp,
 };
-use crate::response::with_defaults;
+use crate::response::response_with_defaults;
 use strongroom_kit::glob;
 
 /// Vault's default for `ocsp_max_retries`.
@@ -290,7 +290,7 @@ pub(super) async fn read_role(
         "ocsp_max_retries": DEFAULT_OCSP_MAX_RETRIES,
         "ocsp_this_update_max_age": 0,
     });
-    with_defaults(&role, defaults)
+    response_with_defaults(&role, defaults)
 }
 
 pub(super) async fn write_role(

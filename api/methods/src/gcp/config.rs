@@ -165,7 +165,7 @@ impl GcpConfig {
                 .push(format!("credentials cannot be used for lookups: {error}"));
         }
         let mut record = Some(GcpCredentialsRecord { json });
-        cloud::drop_unless_vault_settings_feature(
+        cloud::ignore_below_feature_level_2(
             cx,
             "the private key in credentials",
             &mut record,

@@ -1,5 +1,8 @@
 //! Google Cloud login: verifies a JWT signed by Google or by a service account. The signer
 //! determines what the JWT proves.
+//!
+//! A *workload* is the service account or instance that logs in, and *bounds* are a role's
+//! `bound_*` constraints.
 
 use serde_json::Value;
 use strongroom_kit::{

@@ -1,5 +1,8 @@
 //! Looks up what a token does not contain: the labels and group of a Compute Engine (GCE) instance,
 //! and the folders and organization of a project.
+//!
+//! A *workload* is the service account or instance that logs in. `DOMAIN` is `googleapis.com`, and
+//! `CLOUD_PLATFORM` an OAuth scope.
 
 use std::sync::Arc;
 

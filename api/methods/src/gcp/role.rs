@@ -167,7 +167,6 @@ impl GcpRole {
 
     fn save(mut self, cx: Cx<'_>, name: &str) -> Result<Response, Failure> {
         // Normalize and validate the token settings.
-        // Normalize and validate the token settings.
         self.settle_at(cx.store.feature_level())?;
         Feature::VaultSettings.require_for(
             "add_group_aliases",
@@ -291,7 +290,7 @@ pub(super) async fn write_role(
     // Sync the deprecated fields with their replacements.
     sync_deprecated_fields!(change, role: project_id => bound_projects);
     role.project_id = None;
-    cloud::sync_gated_deprecated_fields!(cx, change, role:
+    cloud::sync_deprecated_fields_at_feature_level!(cx, change, role:
         max_ttl => token_max_ttl, period => token_period, policies => token_policies,
         ttl => token_ttl);
     for (legacy_values, name, bound) in [

@@ -125,7 +125,7 @@ fn apply_change(
     old: GitHubConfig,
 ) -> Result<GitHubConfig, Failure> {
     let mut new = change.apply_to(Some(old))?;
-    cloud::sync_gated_deprecated_fields!(cx, change, new:
+    cloud::sync_deprecated_fields_at_feature_level!(cx, change, new:
         max_ttl => token_max_ttl, ttl => token_ttl);
     if !new.base_url.is_empty() && !new.base_url.ends_with('/') {
         new.base_url.push('/');

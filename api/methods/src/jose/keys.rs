@@ -145,7 +145,7 @@ pub(crate) async fn discover_provider(
 
 /// Returns why the keys cannot be fetched now, or `None` if they can. `ages` applies only to the
 /// key sets: a cached discovery document is always used.
-pub(crate) async fn probe_source(
+pub(crate) async fn key_fetch_error(
     source: &JwtKeySource<'_>,
     ages: CacheMaxAges,
 ) -> Option<OutboundError> {

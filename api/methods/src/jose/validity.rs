@@ -28,7 +28,7 @@ pub(crate) struct ExpectedClaims<'a> {
     pub(crate) audiences: &'a [String],
     pub(crate) leeways: JwtLeeways,
     /// Accepts a token without `iat`, `nbf` and `exp`, such as a legacy Kubernetes token.
-    pub(crate) allows_undated: bool,
+    pub(crate) allows_missing_time_claims: bool,
 }
 
 /// The values of the `aud` claim, which is a string or a list of strings.
@@ -83,7 +83,7 @@ pub(crate) fn validate_claims(
     }
 
     let Some(period) = validity_period(claims, expected.leeways)? else {
-        if expected.allows_undated {
+        if expected.allows_missing_time_claims {
             return Ok(());
         }
         return Err("the token has none of the claims iat, nbf and exp");
@@ -213,7 +213,7 @@ mod tests {
             );
         }
         let undated = ExpectedClaims {
-            allows_undated: true,
+            allows_missing_time_claims: true,
             ..ExpectedClaims::default()
         };
         assert_eq!(validate_claims(&json!({}), undated, 1000), Ok(()));
@@ -226,7 +226,7 @@ mod tests {
             issuer: "me",
             subject: "bob",
             audiences: &audiences,
-            allows_undated: true,
+            allows_missing_time_claims: true,
             ..ExpectedClaims::default()
         };
         for (claims, want) in [

@@ -1,4 +1,7 @@
 //! `config`: reads, updates and imports the settings of a mount.
+//!
+//! `strict_logins` marks a new configuration, so that it rejects JWT logins if it has
+//! `oidc_client_id`; version 0.2.0 allowed them.
 
 use serde_json::{Value, json};
 use strongroom_kit::{Cx, Failure, RequestFields, Response, Secret, case::Case as _, fields};
@@ -9,14 +12,14 @@ use super::{
     settings::JwtAuthConfig,
     state::OidcStateKey,
 };
-use crate::{response::with_defaults, strict_logins};
+use crate::{response::response_with_defaults, strict_logins};
 
 /// The discovery document's path, which operators often include in `oidc_discovery_url` by mistake.
 const DISCOVERY_PATH: &str = ".well-known/openid-configuration";
 
 pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let mut config: JwtAuthConfig = cx.store.get_or_not_found("").await?;
-    let fetch_error = keys::probe_source(&config.key_source(), keys::REFETCH_CACHE_AGES).await;
+    let fetch_error = keys::key_fetch_error(&config.key_source(), keys::REFETCH_CACHE_AGES).await;
     config.oidc_client_secret = Secret::default();
     config.uses_implicit_flow = false;
     providers::redact(&mut config.provider_config);
@@ -33,7 +36,7 @@ pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure>
     } else {
         "invalid"
     };
-    let response = with_defaults(
+    let response = response_with_defaults(
         &fields,
         json!({"status": status, "unsupported_critical_cert_extensions": []}),
     )?;
@@ -61,7 +64,7 @@ pub(super) async fn write_config(
         JwtKeySource::StaticPem(_) | JwtKeySource::JwksUrls(_) => "jwks URL",
     };
     // The operator may just have changed the provider.
-    if let Some(reason) = keys::probe_source(&config.key_source(), keys::BYPASS_CACHE).await {
+    if let Some(reason) = keys::key_fetch_error(&config.key_source(), keys::BYPASS_CACHE).await {
         let reason = format!("error checking {source_name}: {reason}");
         if !config.skip_jwks_validation {
             return Err(Failure::BadRequest(reason));

@@ -12,6 +12,8 @@
 //! - The ID token was issued by the provider, for this client and for this login. Its `nonce`
 //!   proves the latter; the device flow has none, and gets the token for the login's own device
 //!   code.
+//!
+//! A pending login's `client` is the HMAC of its `client_nonce`.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -433,7 +435,7 @@ fn check_id_token_claims(
         subject: &role.bound_subject,
         audiences: &client_ids,
         leeways: role.leeways(),
-        allows_undated: false,
+        allows_missing_time_claims: false,
     };
     validity::validate_claims(claims, expected, cx.now())?;
 

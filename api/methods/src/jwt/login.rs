@@ -69,7 +69,8 @@ pub(super) async fn login(
             "role with oidc role_type is not allowed",
         ));
     }
-    // Version 0.2.0 lacked this check: see `strict_logins.rs`.
+    // Version 0.2.0 lacked this check, so it applies only to a configuration that was marked as
+    // strict when it was created or imported.
     if config.is_oidc_enabled() && strict_logins::applies(cx, "config").await? {
         return Err(Failure::bad_request(
             "a mount with oidc_client_id accepts only OIDC logins; use another mount for JWT \
@@ -120,7 +121,7 @@ async fn verify_jwt(
         subject: &role.bound_subject,
         audiences: &role.bound_audiences,
         leeways: role.leeways(),
-        allows_undated: false,
+        allows_missing_time_claims: false,
     };
     validity::validate_claims(&claims, expected, cx.now()).map_err(invalid)?;
     Ok(claims)

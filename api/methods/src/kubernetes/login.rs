@@ -159,7 +159,7 @@ fn validated_claims(
         } else {
             &audience
         },
-        allows_undated: true,
+        allows_missing_time_claims: true,
         ..ExpectedClaims::default()
     };
     validity::validate_claims(&claims, expected, cx.now()).map_err(denied)?;

@@ -3,10 +3,10 @@
 //! Storage: the mount's [`KubernetesAuthConfig`](config::KubernetesAuthConfig) and its roles.
 //!
 //! Invariants
-//! - At every login, the cluster's TokenReview API decides whether a token is valid and whose it
+//! - At every login, the Kubernetes TokenReview API decides whether a token is valid and whose it
 //!   is, so a deleted service account cannot log in after [`review::CACHE_TTL`]. The token's own
 //!   claims must name the same account. A renewal does not call the API.
-//! - The role's names and namespaces are compared with the account that the cluster confirms.
+//! - The role's names and namespaces are compared with the account that Kubernetes confirms.
 
 use strongroom_kit::{Endpoints, delete, list, list_records, read, settings::UNSUPPORTED, write};
 

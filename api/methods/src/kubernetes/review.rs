@@ -46,7 +46,7 @@ pub(super) struct KubernetesObjectMeta {
     pub(super) annotations: StringMap,
 }
 
-/// A cluster's API, and the bearer token for requests to it.
+/// A Kubernetes cluster's API, and the bearer token for requests to it.
 pub(super) struct KubernetesAuthApi<'a> {
     pub(super) host: &'a str,
     pub(super) trust: ServerTrust,

@@ -145,7 +145,7 @@ pub(super) async fn write_role(
     let selector = &role.bound_service_account_namespace_selector;
     Feature::VaultSettings.require_for(
         "bound_service_account_namespace_selector in YAML or with null",
-        !selector.is_empty() && !LabelSelector::is_strict_json(selector),
+        !selector.is_empty() && !LabelSelector::is_parsable_at_level_1(selector),
         cx.store.feature_level(),
     )?;
 

@@ -33,7 +33,7 @@ enum LabelSelectorOperator {
 
 impl LabelSelector {
     /// Whether `text` is in the only form that version 0.1.0 reads.
-    pub(super) fn is_strict_json(text: &str) -> bool {
+    pub(super) fn is_parsable_at_level_1(text: &str) -> bool {
         serde_json::from_str::<Self>(text).is_ok()
     }
 

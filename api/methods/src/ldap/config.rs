@@ -24,7 +24,7 @@ use strongroom_kit::{
 use url::Url;
 
 use super::filter;
-use crate::{check::require, response::with_defaults};
+use crate::{check::require, response::response_with_defaults};
 
 const TLS_VERSIONS: [&str; 4] = ["tls10", "tls11", "tls12", "tls13"];
 const DEFAULT_USER_FILTER: &str = "({{.UserAttr}}={{.Username}})";
@@ -181,11 +181,11 @@ impl LdapAuthConfig {
 
     /// The form of a name that tokens and lockouts use at every feature level: lowercase as in
     /// version 0.2.0, unless names are case-sensitive.
-    pub(super) fn legacy_folded_name(&self, name: &str) -> String {
+    pub(super) fn legacy_lowercase_name(&self, name: &str) -> String {
         if self.case_sensitive_names {
             name.to_owned()
         } else {
-            name.legacy_case()
+            name.legacy_lowercase()
         }
     }
 
@@ -207,7 +207,11 @@ impl LdapAuthConfig {
         if self.case_sensitive_names {
             return vec![name.to_owned()];
         }
-        let mut forms = vec![name.legacy_case(), name.fold_case(), name.loose_case()];
+        let mut forms = vec![
+            name.legacy_lowercase(),
+            name.fold_case(),
+            name.case_insensitive_key(),
+        ];
         forms.dedup();
         forms
     }
@@ -398,7 +402,7 @@ pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure>
         "schema": "openldap",
         "use_pre111_group_cn_behavior": false,
     });
-    with_defaults(&config, defaults)
+    response_with_defaults(&config, defaults)
 }
 
 pub(super) async fn write_config(
@@ -407,7 +411,6 @@ pub(super) async fn write_config(
 ) -> Result<Response, Failure> {
     let mut config = change.apply_to(Some(LdapAuthConfig::load_or_default(cx).await?))?;
     config.normalize();
-    // Normalize and validate the token settings.
     // Normalize and validate the token settings.
     config.settle_at(cx.store.feature_level())?;
     config.validate()?;

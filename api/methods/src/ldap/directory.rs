@@ -1,5 +1,8 @@
 //! Queries the directory about a user: finds the entry for a name, verifies its password, and
 //! fetches its groups.
+//!
+//! *Legacy* lower case is that of version 0.2.0, which differs from Vault's only for `İ` and a
+//! final `Σ`.
 
 use std::{
     collections::BTreeSet,
@@ -192,27 +195,28 @@ impl<'a> LdapUserLookup<'a> {
         // The principal name of the bind may belong to another user, so the password must be valid
         // for this entry too.
         let is_same_user = has_value(&entry, USER_PRINCIPAL_NAME, &principal)
-            || (self.is_account_name(&entry) && self.connection.bind(&entry.dn, password).await?);
+            || (self.is_sam_account_name(&entry)
+                && self.connection.bind(&entry.dn, password).await?);
         Ok(is_same_user.then_some(entry))
     }
 
     /// Whether the username is accepted as the `sAMAccountName` of `user`.
-    fn is_account_name(&self, user: &LdapEntry) -> bool {
+    fn is_sam_account_name(&self, user: &LdapEntry) -> bool {
         let config = self.config;
         config.enable_samaccountname_login
             && !config.upndomain.is_empty()
             && has_value(user, SAM_ACCOUNT_NAME, self.username)
     }
 
-    /// The one name of `user`, whichever of their names was typed: the single value of `userattr`,
-    /// or the principal name without `upndomain`. For a user whose principal is in another domain,
-    /// it is the `sAMAccountName` that they log in with.
+    /// The canonical name of `user`, whichever of their names was typed: the single value of
+    /// `userattr`, or the principal name without `upndomain`. For a user whose principal is in
+    /// another domain, it is the `sAMAccountName` that they log in with.
     pub(super) fn canonical_name(&self, user: &LdapEntry) -> String {
         self.config
-            .legacy_folded_name(&self.unfolded_canonical_name(user))
+            .legacy_lowercase_name(&self.canonical_name_in_original_case(user))
     }
 
-    fn unfolded_canonical_name(&self, user: &LdapEntry) -> String {
+    fn canonical_name_in_original_case(&self, user: &LdapEntry) -> String {
         let LdapAuthConfig {
             upndomain,
             userattr,
@@ -229,7 +233,7 @@ impl<'a> LdapUserLookup<'a> {
         let in_domain = value
             .rsplit_once('@')
             .filter(|(_, domain)| !domain.is_empty() && domain.eq_ignore_ascii_case(upndomain));
-        let fallback = if self.is_account_name(user) {
+        let fallback = if self.is_sam_account_name(user) {
             self.username
         } else {
             value
@@ -252,7 +256,7 @@ impl<'a> LdapUserLookup<'a> {
         if config.use_token_groups {
             return groups::search_by_token_groups(&mut self.connection, config, user).await;
         }
-        let name = config.normalized_name(&self.unfolded_canonical_name(user));
+        let name = config.normalized_name(&self.canonical_name_in_original_case(user));
         groups::search_by_filter(&mut self.connection, config, user, &name).await
     }
 
@@ -346,9 +350,9 @@ impl<'a> LdapUserLookup<'a> {
 /// Ignores case even with `case_sensitive_names`, which concerns only the names that Strongroom
 /// stores.
 fn has_value(entry: &LdapEntry, attribute: &str, value: &str) -> bool {
-    let expected = value.loose_case();
+    let expected = value.case_insensitive_key();
     let values = entry.values(attribute);
     values
         .iter()
-        .any(|candidate| candidate.loose_case() == expected)
+        .any(|candidate| candidate.case_insensitive_key() == expected)
 }

@@ -1,4 +1,6 @@
 //! LDAP login and token renewal.
+//!
+//! The *pending password* is the new `bindpass` of a rotation that has not completed.
 
 use std::collections::BTreeSet;
 
@@ -63,27 +65,27 @@ pub(super) async fn login(
     }
 
     let search_name = config.normalized_name(&name);
-    let folded_name = config.legacy_folded_name(&name);
-    check_username(&folded_name)?;
+    let legacy_lowercased = config.legacy_lowercase_name(&name);
+    check_username(&legacy_lowercased)?;
     check_password_syntax(password)?;
 
     // Directories differ in how they lowercase `İ` and a final `Σ`, so those are sent as typed.
-    // Version 0.2.0 searched for `folded_name`, so that is the fallback.
+    // Version 0.2.0 searched for `legacy_lowercased`, so that is the fallback.
     let mut directory = LdapUserLookup::open(&config, &search_name)
         .await
         .map_err(directory_unavailable)?;
     let discovered = directory
-        .discover_user_with_fallback(&folded_name)
+        .discover_user_with_fallback(&legacy_lowercased)
         .await
         .map_err(directory_unavailable)?;
     let canonical_name = discovered.as_ref().map_or_else(
-        || folded_name.clone(),
+        || legacy_lowercased.clone(),
         |user| directory.canonical_name(user),
     );
     check_username(&canonical_name)?;
 
     let lockout_name = if discovered.is_some() {
-        canonical_name.legacy_case()
+        canonical_name.legacy_lowercase()
     } else {
         // A directory can accept `admİn` for `admin`, which must not give a client more guesses.
         search_name.fold_case()
@@ -130,8 +132,14 @@ pub(super) async fn login(
     } else {
         canonical_name
     };
-    let mut grant =
-        build_grant(cx, &config, (&folded_name, &canonical_name), &user, groups).await?;
+    let mut grant = build_grant(
+        cx,
+        &config,
+        (&legacy_lowercased, &canonical_name),
+        &user,
+        groups,
+    )
+    .await?;
     if config.username_as_alias
         && let Some(alias) = &mut grant.alias
     {

@@ -1,4 +1,7 @@
 //! Local mappings of the directory's groups and users to policies and additional groups.
+//!
+//! A name has several lower-case *forms*, because Vault and version 0.2.0 differ on `İ` and a final
+//! `Σ`. The feature level decides which one is written.
 
 use std::collections::BTreeSet;
 
@@ -73,7 +76,7 @@ async fn storage_key<T: StoredRecord>(cx: Cx<'_>, name: &str) -> Result<String, 
     let name = if config.case_sensitive_names {
         name.to_owned()
     } else {
-        name.fold_at(cx.store.feature_level())
+        name.lowercase_at_level(cx.store.feature_level())
     };
     require(is_storable_name(&name), "invalid name")?;
     Ok(name)

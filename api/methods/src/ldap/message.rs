@@ -3,6 +3,8 @@
 //!
 //! The crate `ldap3` is not used because it panics on malformed responses and does not limit their
 //! size.
+//!
+//! `lengths_fit` checks that every BER value ends inside its enclosing value.
 
 use strongroom_kit::ZeroizingVec;
 use yasna::{ASN1Result, BERReader, BERReaderSeq, DERWriterSeq, Tag};
@@ -89,7 +91,7 @@ impl LdapRequest<'_> {
     }
 
     fn write_fields(&self, out: &mut DERWriterSeq<'_>) {
-        let first_choice = |out: &mut DERWriterSeq<'_>, text: &str| {
+        let write_context_tag_0 = |out: &mut DERWriterSeq<'_>, text: &str| {
             out.next()
                 .write_tagged_implicit(Tag::context(0), |out| out.write_bytes(text.as_bytes()));
         };
@@ -98,9 +100,9 @@ impl LdapRequest<'_> {
                 // The protocol version.
                 out.next().write_u8(3);
                 out.next().write_bytes(dn.as_bytes());
-                first_choice(out, password);
+                write_context_tag_0(out, password);
             }
-            Self::StartTls => first_choice(out, "1.3.6.1.4.1.1466.20037"),
+            Self::StartTls => write_context_tag_0(out, "1.3.6.1.4.1.1466.20037"),
             Self::Modify {
                 dn,
                 attribute,

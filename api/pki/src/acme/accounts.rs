@@ -1,4 +1,6 @@
 //! ACME account endpoints: creation, updates, deactivation and key rollover (RFC 8555 §7.3).
+//!
+//! `tidy_index` lists records by the time from which tidy may remove them.
 
 use serde::Deserialize;
 use serde_json::json;
@@ -7,15 +9,14 @@ use strongroom_kit::{Cx, Failure, Response, random};
 use super::{
     bindings::AcmeEabKey,
     directory::AcmeDirectory,
-    if_vault_settings_enabled,
     jws::{AcmeJwk, AcmeJws},
     problem::{AcmeError, AcmeProblem, AcmeProblemType, AcmeResult},
     records::{AcmeAccountKeyIndex, AcmeAccountRecord},
     request::{
-        account_id_for_key, authenticate_by_account, authenticate_by_jwk, finish_response,
-        json_response, thumbprint_hex,
+        account_id_for_key, authenticate_by_account, authenticate_by_jwk, json_response,
+        thumbprint_hex, to_acme_response,
     },
-    tidy_index,
+    some_from_feature_level_2, tidy_index,
 };
 
 /// The payload of a request that creates or updates an account.
@@ -64,7 +65,7 @@ fn check_contact(contact: &[String]) -> Result<(), AcmeProblem> {
 
 /// Handles `acme/new-account`.
 pub(crate) async fn new_account(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
-    finish_response(cx, find_or_create_account(cx, &jws).await).await
+    to_acme_response(cx, find_or_create_account(cx, &jws).await).await
 }
 
 async fn find_or_create_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
@@ -105,8 +106,8 @@ async fn find_or_create_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
         contact,
         eab: eab_key_id,
         created_ms: cx.request.now_ms,
-        directory: if_vault_settings_enabled(cx, directory.path.clone()),
-        eab_created_ms: if_vault_settings_enabled(cx, eab_created_ms).flatten(),
+        directory: some_from_feature_level_2(cx, directory.path.clone()),
+        eab_created_ms: some_from_feature_level_2(cx, eab_created_ms).flatten(),
         revoked_ms: None,
     };
 
@@ -174,7 +175,7 @@ async fn consume_eab_key(
 
 /// Handles `acme/account/{kid}`.
 pub(crate) async fn update_account(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
-    finish_response(cx, try_update_account(cx, &jws).await).await
+    to_acme_response(cx, try_update_account(cx, &jws).await).await
 }
 
 async fn try_update_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
@@ -214,7 +215,7 @@ async fn try_update_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
 
 /// Handles `acme/key-change` (RFC 8555 §7.3.5).
 pub(crate) async fn change_account_key(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
-    finish_response(cx, try_change_account_key(cx, &jws).await).await
+    to_acme_response(cx, try_change_account_key(cx, &jws).await).await
 }
 
 #[derive(Deserialize)]

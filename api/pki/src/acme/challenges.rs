@@ -8,6 +8,9 @@
 //!   challenge, its authorization or its order makes another attempt. The challenge becomes
 //!   `invalid` only if an attempt fails at least [`RETRY_WINDOW_MS`] after the first failure. A
 //!   full queue is not a failure.
+//!
+//! Despite its name, `validated_ms` is 0 until validation is requested, and then the time of that
+//! request, of the first failure, and finally of the result.
 
 use std::time::Duration;
 
@@ -26,7 +29,7 @@ use super::{
     records::{
         AcmeAccountRecord, AcmeAuthorization, AcmeOrder, find_challenge, load_authorization,
     },
-    request::{authenticate_by_account, finish_response, json_response},
+    request::{authenticate_by_account, json_response, to_acme_response},
     targets::LocalNetworkPolicy,
 };
 use crate::{
@@ -50,7 +53,7 @@ const RETRY_AFTER_SECS: &str = "3";
 
 /// Handles `acme/challenge/{auth_id}/{challenge_type}`.
 pub(crate) async fn respond_to_challenge(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
-    finish_response(cx, try_respond_to_challenge(cx, &jws).await).await
+    to_acme_response(cx, try_respond_to_challenge(cx, &jws).await).await
 }
 
 async fn try_respond_to_challenge(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {

@@ -1,4 +1,7 @@
 //! `config/acme`: reads and updates the ACME settings.
+//!
+//! `LocalNetworkPolicy` says whether challenge validation may connect to loopback, link-local and
+//! cloud metadata addresses.
 
 use strongroom_kit::{Cx, Failure, Feature, PartialUpdate, Response, Seconds};
 
@@ -8,7 +11,7 @@ use super::{
     settings::{AcmeConfig, is_default_max_ttl},
     targets::LocalNetworkPolicy,
 };
-use crate::{authorities::PkiRegistry, role::PkiRole, settings::PkiClusterConfig};
+use crate::{authorities::IssuerKeyRegistry, role::PkiRole, settings::PkiClusterConfig};
 
 /// Reads the ACME settings.
 pub(crate) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
@@ -63,7 +66,7 @@ pub(crate) async fn update_config(
     }
 
     if change.has_field("allowed_issuers") {
-        let registry = PkiRegistry::load(cx).await?;
+        let registry = IssuerKeyRegistry::load(cx).await?;
         for name in config.allowed_issuers.iter().filter(|name| *name != "*") {
             registry.resolve_issuer(name).map_err(|reason| {
                 Failure::bad_request_multierror(&format!(
@@ -98,7 +101,7 @@ pub(crate) async fn update_config(
         ensure_nonce_key(cx).await?;
     }
 
-    LocalNetworkPolicy::restrict_if_unconfigured(cx).await?;
+    LocalNetworkPolicy::restrict_on_first_acme_config(cx).await?;
     cx.store.put("", &config)?;
     let response = config.to_response()?;
     Ok(if is_max_ttl_zero {

@@ -1,5 +1,10 @@
 //! Stores the ACME settings, accounts and external account binding keys that
 //! `strongroom operator import` reads from another server.
+//!
+//! `tidy_index` lists records by the time from which tidy may remove them.
+//!
+//! `LocalNetworkPolicy` says whether challenge validation may connect to loopback, link-local and
+//! cloud metadata addresses.
 
 use strongroom_kit::{Cx, Failure, RequestFields, fields, jose::encode_base64url};
 
@@ -61,7 +66,7 @@ pub async fn acme_settings(cx: Cx<'_>, config_fields: &RequestFields) -> Result<
     challenge_client::check_ip_ranges(&config.challenge_excluded_ip_ranges)?;
     challenge_client::check_ip_ranges(&config.challenge_permitted_ip_ranges)?;
     ensure_nonce_key(cx).await?;
-    LocalNetworkPolicy::restrict_if_unconfigured(cx).await?;
+    LocalNetworkPolicy::restrict_on_first_acme_config(cx).await?;
     cx.store.put("", &config)
 }
 

@@ -6,7 +6,7 @@ use strongroom_kit::{Cx, Data, Failure};
 
 use super::{
     orders::order_status,
-    records::{AcmeAccountRecord, AcmeOrder, account_item_path},
+    records::{AcmeAccountRecord, AcmeOrder, order_or_authorization_path},
 };
 use crate::time;
 
@@ -124,7 +124,7 @@ pub(super) async fn read_account(
     for order_id in cx.store.names::<AcmeOrder>(&keyid).await? {
         let Some(order) = cx
             .store
-            .get::<AcmeOrder>(&account_item_path(&keyid, &order_id))
+            .get::<AcmeOrder>(&order_or_authorization_path(&keyid, &order_id))
             .await?
         else {
             continue;

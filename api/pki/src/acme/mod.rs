@@ -185,6 +185,6 @@ fn now_secs(cx: Cx<'_>) -> i64 {
 
 /// `value`, if the cluster's feature level includes [`Feature::VaultSettings`]. Below that level,
 /// accounts and orders are stored without the fields that it adds.
-fn if_vault_settings_enabled<T>(cx: Cx<'_>, value: T) -> Option<T> {
+fn some_from_feature_level_2<T>(cx: Cx<'_>, value: T) -> Option<T> {
     (cx.store.feature_level() >= Feature::VaultSettings.level()).then_some(value)
 }

@@ -1,4 +1,6 @@
 //! ACME orders and their authorizations, and the issuance and revocation of their certificates.
+//!
+//! `tidy_index` lists records by the time from which tidy may remove them.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -9,16 +11,15 @@ use zeroize::Zeroizing;
 use super::{
     challenges,
     directory::{AcmeDirectory, id_in_path},
-    if_vault_settings_enabled,
     jws::{AcmeJws, decode_base64url},
     now_secs,
     problem::{AcmeError, AcmeProblem, AcmeProblemType, AcmeResult},
     records::{
         AcmeAuthorization, AcmeCertificateOwner, AcmeChallenge, AcmeIdentifier, AcmeOrder,
-        account_item_path, load_authorization,
+        load_authorization, order_or_authorization_path,
     },
-    request::{authenticate_by_account, authenticate_by_jwk, finish_response, json_response},
-    tidy_index,
+    request::{authenticate_by_account, authenticate_by_jwk, json_response, to_acme_response},
+    some_from_feature_level_2, tidy_index,
 };
 use crate::{
     asn1,
@@ -121,7 +122,7 @@ pub(super) async fn order_status(
     for id in &order.authorizations {
         let authorization = cx
             .store
-            .get::<AcmeAuthorization>(&account_item_path(account_id, id))
+            .get::<AcmeAuthorization>(&order_or_authorization_path(account_id, id))
             .await?;
         match authorization.as_ref().map(|record| record.status.as_str()) {
             Some("valid") => {}
@@ -161,7 +162,7 @@ async fn order_response(
 
 /// Handles `acme/new-order`.
 pub(crate) async fn new_order(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
-    finish_response(cx, try_new_order(cx, &jws).await).await
+    to_acme_response(cx, try_new_order(cx, &jws).await).await
 }
 
 #[derive(Deserialize)]
@@ -197,8 +198,10 @@ async fn try_new_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     for identifier in &payload.identifiers {
         let id = random::uuid().map_err(Failure::from)?;
         let authorization = identifier.new_authorization(expires)?;
-        cx.store
-            .put(&account_item_path(&account_id, &id), &authorization)?;
+        cx.store.put(
+            &order_or_authorization_path(&account_id, &id),
+            &authorization,
+        )?;
         authorizations.push(id);
     }
 
@@ -211,7 +214,8 @@ async fn try_new_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
         not_after: None,
     };
     let id = random::uuid().map_err(Failure::from)?;
-    cx.store.put(&account_item_path(&account_id, &id), &order)?;
+    cx.store
+        .put(&order_or_authorization_path(&account_id, &id), &order)?;
     tidy_index::add_order(cx, &account_id, &id, &order)?;
     order_response(cx, directory, 201, (&account_id, &id), &order).await
 }
@@ -298,7 +302,7 @@ async fn load_order_in_path(
     let id = id_in_path(cx).to_owned();
     let order = cx
         .store
-        .get::<AcmeOrder>(&account_item_path(account_id, &id))
+        .get::<AcmeOrder>(&order_or_authorization_path(account_id, &id))
         .await?;
     let order = order.ok_or_else(|| {
         AcmeProblem::new(AcmeProblemType::Malformed, "the account has no such order")
@@ -308,7 +312,7 @@ async fn load_order_in_path(
 
 /// Handles `acme/order/{order_id}`.
 pub(crate) async fn read_order(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
-    finish_response(cx, try_read_order(cx, &jws).await).await
+    to_acme_response(cx, try_read_order(cx, &jws).await).await
 }
 
 async fn try_read_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
@@ -323,7 +327,7 @@ async fn try_read_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
 
 /// Handles `acme/orders`.
 pub(crate) async fn list_orders(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
-    finish_response(cx, try_list_orders(cx, &jws).await).await
+    to_acme_response(cx, try_list_orders(cx, &jws).await).await
 }
 
 async fn try_list_orders(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
@@ -337,7 +341,7 @@ async fn try_list_orders(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
 
 /// Handles `acme/authorization/{auth_id}`.
 pub(crate) async fn update_authorization(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
-    finish_response(cx, try_update_authorization(cx, &jws).await).await
+    to_acme_response(cx, try_update_authorization(cx, &jws).await).await
 }
 
 #[derive(Deserialize)]
@@ -388,7 +392,7 @@ async fn try_update_authorization(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
 
 /// Handles `acme/order/{order_id}/finalize`.
 pub(crate) async fn finalize_order(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
-    finish_response(cx, try_finalize_order(cx, &jws).await).await
+    to_acme_response(cx, try_finalize_order(cx, &jws).await).await
 }
 
 #[derive(Deserialize)]
@@ -445,7 +449,7 @@ async fn try_finalize_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     // A role's `not_after` overrides its TTLs, so the ACME `max_ttl` is applied again.
     let max_not_after = now_secs(cx).saturating_add_unsigned(directory.config.max_ttl.0);
     template.not_after = template.not_after.min(max_not_after);
-    order.not_after = if_vault_settings_enabled(cx, template.not_after);
+    order.not_after = some_from_feature_level_2(cx, template.not_after);
     let not_after = template.not_after;
 
     let draft = CertificateDraft {
@@ -465,7 +469,8 @@ async fn try_finalize_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     tidy_index::mark_issued(cx, &account_id, &id, &order, not_after);
     order.serial = Some(serial);
     order.issuer.clone_from(&signer.id);
-    cx.store.put(&account_item_path(&account_id, &id), &order)?;
+    cx.store
+        .put(&order_or_authorization_path(&account_id, &id), &order)?;
     order_response(cx, directory, 200, (&account_id, &id), &order).await
 }
 
@@ -522,7 +527,7 @@ impl AcmeOrder {
 
 /// Handles `acme/order/{order_id}/cert`.
 pub(crate) async fn download_certificate(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
-    finish_response(cx, try_download_certificate(cx, &jws).await).await
+    to_acme_response(cx, try_download_certificate(cx, &jws).await).await
 }
 
 async fn try_download_certificate(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
@@ -554,7 +559,7 @@ async fn try_download_certificate(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
 
 /// Handles `acme/revoke-cert`.
 pub(crate) async fn revoke_certificate(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
-    finish_response(cx, try_revoke_certificate(cx, &jws).await).await
+    to_acme_response(cx, try_revoke_certificate(cx, &jws).await).await
 }
 
 #[derive(Deserialize)]

@@ -79,7 +79,7 @@ pub(super) struct AcmeIdentifier {
     pub(super) value: String,
 }
 
-/// A request for one certificate, stored under [`account_item_path`].
+/// A request for one certificate, stored under [`order_or_authorization_path`].
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct AcmeOrder {
     pub(super) identifiers: Vec<AcmeIdentifier>,
@@ -199,7 +199,7 @@ impl AcmeChallenge {
 }
 
 /// The record name of an account's order or authorization: `ACCOUNT/ID`.
-pub(super) fn account_item_path(account_id: &str, id: &str) -> String {
+pub(super) fn order_or_authorization_path(account_id: &str, id: &str) -> String {
     [account_id, "/", id].concat()
 }
 
@@ -209,7 +209,7 @@ pub(super) async fn load_authorization(
     account_id: &str,
     id: &str,
 ) -> Result<(String, AcmeAuthorization), AcmeError> {
-    let path = account_item_path(account_id, id);
+    let path = order_or_authorization_path(account_id, id);
     let authorization = cx.store.get::<AcmeAuthorization>(&path).await?;
     let detail = "the account has no such authorization";
     let authorization =

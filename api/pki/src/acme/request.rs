@@ -260,7 +260,7 @@ pub(super) fn json_response(status: u16, body: &Value) -> AcmeResult {
 /// Converts an ACME error into a problem document, and adds the headers of every ACME response: a
 /// new nonce and the link to the directory. A failure other than `BadRequest` is returned
 /// unchanged.
-pub(super) async fn finish_response(cx: Cx<'_>, result: AcmeResult) -> Result<Response, Failure> {
+pub(super) async fn to_acme_response(cx: Cx<'_>, result: AcmeResult) -> Result<Response, Failure> {
     let mut response = match result {
         Ok(response) => response,
         Err(AcmeError::Problem(problem)) => problem_response(&problem)?,
@@ -295,7 +295,7 @@ pub(crate) async fn new_nonce(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
         status: Some(204),
         ..Response::default()
     });
-    finish_response(cx, result).await
+    to_acme_response(cx, result).await
 }
 
 /// Handles `acme/directory`.

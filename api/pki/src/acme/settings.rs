@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Response, Seconds, StoredRecord, fields};
 
-use crate::authorities::PkiRegistry;
+use crate::authorities::IssuerKeyRegistry;
 
 const DEFAULT_MAX_TTL: Seconds = Seconds(90 * 24 * 3600);
 
@@ -85,7 +85,7 @@ impl AcmeConfig {
         if self.allowed_issuers.iter().any(|allowed| allowed == "*") {
             return Ok(true);
         }
-        let registry = PkiRegistry::load(cx).await?;
+        let registry = IssuerKeyRegistry::load(cx).await?;
         let is_allowed = |id| {
             let mut allowed = self.allowed_issuers.iter();
             allowed.any(|allowed| !allowed.is_empty() && registry.resolve_issuer(allowed) == Ok(id))

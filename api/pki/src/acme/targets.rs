@@ -54,7 +54,7 @@ impl LocalNetworkPolicy {
 
     /// Selects [`Self::OnlyIfPermitted`] if ACME has never been configured. Must be called before
     /// the settings are stored.
-    pub(super) async fn restrict_if_unconfigured(cx: Cx<'_>) -> Result<(), Failure> {
+    pub(super) async fn restrict_on_first_acme_config(cx: Cx<'_>) -> Result<(), Failure> {
         if !cx.store.contains::<AcmeConfig>("").await? {
             cx.store.write(marker_path(), Some(empty_value()), false);
         }

@@ -3,6 +3,9 @@
 //! Invariant: an account stays until `acme_account_safety_buffer` has passed since it was created,
 //! since it was revoked, and since its last certificate expired. A client could not replace a
 //! removed account by itself, because its external account binding key is single-use.
+//!
+//! `OPEN_ORDERS` indexes orders by their own expiry, and `ISSUED_ORDERS` by their certificate's. An
+//! *owner* record names the account that ordered a certificate.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +15,7 @@ use super::{
     now_secs,
     records::{
         AcmeAccountKeyIndex, AcmeAccountRecord, AcmeAuthorization, AcmeCertificateOwner, AcmeOrder,
-        account_item_path, stored_certificate_expiry,
+        order_or_authorization_path, stored_certificate_expiry,
     },
     request::thumbprint_hex,
     tidy_index::{self, ACCOUNTS, CERTIFICATE_OWNERS, ISSUED_ORDERS, OPEN_ORDERS},
@@ -25,7 +28,8 @@ use crate::{
 /// Approximate number of records that one command removes.
 const BATCH_SIZE: usize = 200;
 
-/// One [round](crate::tidy) of ACME tidy, and the counts of what it has removed.
+/// One [round](crate::tidy), a bounded part of an ACME tidy operation, and the counts of what it
+/// has removed.
 #[derive(Default)]
 pub(crate) struct AcmeTidyRound {
     pub(crate) removed_orders: u64,
@@ -57,7 +61,8 @@ impl AcmeTidyRound {
             return Ok(self.removed_orders.max(self.removed_accounts) < limits.max_removals);
         }
 
-        // Until the backfill is complete, the index may lack an account's certificates.
+        // Until the backfill has indexed the records from before feature level 2, the index may
+        // lack an account's certificates.
         if !tidy_index::backfill(cx, limits.max_backfill).await? {
             return Ok(false);
         }
@@ -141,7 +146,7 @@ impl AcmeTidyRound {
             ACCOUNTS.add(cx, id, unused_since);
         } else if !tidy_index::has_orders(cx, id).await? {
             remove_account(cx, id, &account);
-            tidy_index::remove_account_summaries(cx, id);
+            tidy_index::remove_recent_order_and_last_expiry(cx, id);
             self.removed_accounts += 1;
         }
         Ok(4)
@@ -210,7 +215,7 @@ async fn remove_order_if_expired(
     id: &str,
     cutoff: i64,
 ) -> Result<Option<AcmeOrder>, Failure> {
-    let path = account_item_path(account_id, id);
+    let path = order_or_authorization_path(account_id, id);
     let order = cx.store.get::<AcmeOrder>(&path).await?;
     let Some(order) = order.filter(|order| order.expires < now_secs(cx)) else {
         return Ok(None);
@@ -223,7 +228,7 @@ async fn remove_order_if_expired(
 
     for id in &order.authorizations {
         cx.store
-            .remove::<AcmeAuthorization>(&account_item_path(account_id, id));
+            .remove::<AcmeAuthorization>(&order_or_authorization_path(account_id, id));
     }
     if let Some(serial) = &order.serial {
         cx.store.remove::<AcmeCertificateOwner>(serial);

@@ -11,7 +11,7 @@ use strongroom_kit::{Cx, Failure, StoredRecord};
 use super::{
     now_secs,
     records::{
-        AcmeAccountRecord, AcmeCertificateOwner, AcmeOrder, account_item_path,
+        AcmeAccountRecord, AcmeCertificateOwner, AcmeOrder, order_or_authorization_path,
         stored_certificate_expiry,
     },
 };
@@ -88,7 +88,7 @@ pub(super) fn mark_issued(
 pub(super) async fn reindex_order(cx: Cx<'_>, account_id: &str, id: &str) -> Result<(), Failure> {
     let Some(order) = cx
         .store
-        .get::<AcmeOrder>(&account_item_path(account_id, id))
+        .get::<AcmeOrder>(&order_or_authorization_path(account_id, id))
         .await?
     else {
         return Ok(());
@@ -107,7 +107,7 @@ pub(super) async fn has_orders(cx: Cx<'_>, account_id: &str) -> Result<bool, Fai
     if let Some(recent) = cx.store.get::<AcmeRecentOrder>(account_id).await?
         && cx
             .store
-            .contains::<AcmeOrder>(&account_item_path(account_id, &recent.id))
+            .contains::<AcmeOrder>(&order_or_authorization_path(account_id, &recent.id))
             .await?
     {
         return Ok(true);
@@ -115,7 +115,7 @@ pub(super) async fn has_orders(cx: Cx<'_>, account_id: &str) -> Result<bool, Fai
     for id in cx.store.names::<AcmeOrder>(account_id).await? {
         if cx
             .store
-            .contains::<AcmeOrder>(&account_item_path(account_id, &id))
+            .contains::<AcmeOrder>(&order_or_authorization_path(account_id, &id))
             .await?
         {
             cx.store.put(account_id, &AcmeRecentOrder { id })?;
@@ -137,7 +137,7 @@ pub(super) fn set_last_expiry(cx: Cx<'_>, account_id: &str, not_after: i64) -> R
 }
 
 /// Removes the account's [`AcmeRecentOrder`] and [`AcmeLastExpiry`].
-pub(super) fn remove_account_summaries(cx: Cx<'_>, account_id: &str) {
+pub(super) fn remove_recent_order_and_last_expiry(cx: Cx<'_>, account_id: &str) {
     cx.store.remove::<AcmeRecentOrder>(account_id);
     cx.store.remove::<AcmeLastExpiry>(account_id);
 }
@@ -177,7 +177,7 @@ async fn backfill_accounts(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
         }
 
         for id in cx.store.names::<AcmeOrder>(&account_id).await? {
-            let name = account_item_path(&account_id, &id);
+            let name = order_or_authorization_path(&account_id, &id);
             if name.as_str() > backfill.last_indexed_name() {
                 reindex_order(cx, &account_id, &id).await?;
                 if !backfill.advance(cx, &name).await? {

@@ -3,6 +3,12 @@
 //! Invariants
 //! - The header needs no key, and is authentic only once the body has been decrypted.
 //! - Reading allocates in proportion to the input, which is bounded.
+//!
+//! `put_count` is an upper bound on the cluster's count of written values, which measures the use
+//! of the barrier key.
+//!
+//! *Rows* are the stored values in the changes. To *open* the body is to decrypt it, with `bound`
+//! as associated data.
 
 use std::{
     collections::BTreeSet,
@@ -71,9 +77,9 @@ pub fn sha256_of_stream(mut input: impl io::Read) -> io::Result<String> {
     Ok(hex::encode(hash.finalize()))
 }
 
-/// What the body is bound to.
-fn path(head: &[u8]) -> String {
-    format!("core/backup/{}", sha256(head))
+/// The path that is the body's associated data, and so binds the body to the header.
+fn path(encoded_header: &[u8]) -> String {
+    format!("core/backup/{}", sha256(encoded_header))
 }
 
 fn put(out: &mut Vec<u8>, bytes: &[u8]) {

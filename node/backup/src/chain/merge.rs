@@ -2,6 +2,8 @@
 //!
 //! Invariant: memory holds the changes since the last [`Overlay::spill`], and one row of each
 //! spilled run.
+//!
+//! A *row* is a stored key with its `mod_index` and value.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +14,7 @@ use std::{
 use strongroom_raft::{AppliedChange, KeyEffect};
 
 use crate::snapshot::{
-    archive::PutRow,
+    archive::KeyValueSink,
     rows::{Reader, Row, Writer},
 };
 
@@ -71,7 +73,7 @@ impl Overlay {
     pub fn apply(
         &self,
         base: impl FnOnce(&mut dyn FnMut(Row) -> io::Result<()>) -> io::Result<()>,
-        put: &mut PutRow<'_>,
+        put: &mut KeyValueSink<'_>,
     ) -> io::Result<()> {
         let mut runs = Runs::default();
         for (run, mut file) in self.runs.iter().enumerate() {

@@ -1,16 +1,19 @@
 //! File names, and the selection of a chain's files from a listing. Needs no key and reads no file.
+//!
+//! A *link* is the parsed name of a change file, which holds the changes with log indexes in
+//! `(after, through]`, the last of them at `last_ms`.
 
 use std::collections::{HashMap, HashSet};
 
 use crate::timeline::TimelineId;
 
 /// Hex digits of a SHA-256 in the name of a change file.
-const LINK: usize = 16;
+const SHORT_DIGEST_LEN: usize = 16;
 /// How far the clocks of two machines may differ before a time counts as wrong.
 const MAX_CLOCK_SKEW_MS: u64 = 5000;
 
 /// Whether a time in a backup is in the future, and so does not tell when its change was made.
-pub fn is_ahead(time_ms: u64, now_ms: u64) -> bool {
+pub fn is_future_dated(time_ms: u64, now_ms: u64) -> bool {
     time_ms > now_ms.saturating_add(MAX_CLOCK_SKEW_MS)
 }
 
@@ -38,10 +41,10 @@ pub struct ChainLink {
 
 /// The part of a SHA-256 that a [`ChainLink`] holds.
 pub fn short_digest(sha256: &str) -> String {
-    sha256.chars().take(LINK).collect()
+    sha256.chars().take(SHORT_DIGEST_LEN).collect()
 }
 
-fn hex_of(text: Option<&str>, digits: usize) -> Option<String> {
+fn parse_hex_part(text: Option<&str>, digits: usize) -> Option<String> {
     let is_hex = |text: &&str| text.len() == digits && text.bytes().all(|b| b.is_ascii_hexdigit());
     text.filter(is_hex).map(str::to_owned)
 }
@@ -83,11 +86,11 @@ impl BaseSnapshot {
             .strip_suffix(".snap")?
             .split('-');
         let base = Self {
-            cluster: hex_of(parts.next(), 32)?,
+            cluster: parse_hex_part(parts.next(), 32)?,
             time_ms: parts.next()?.parse().ok()?,
-            timeline: TimelineId::from_stored(hex_of(parts.next(), 32)?),
+            timeline: TimelineId::from_stored(parse_hex_part(parts.next(), 32)?),
             index: parts.next()?.parse().ok()?,
-            sha256: hex_of(parts.next(), 64)?,
+            sha256: parse_hex_part(parts.next(), 64)?,
         };
         (base.name() == name).then_some(base)
     }
@@ -97,11 +100,11 @@ impl BaseSnapshot {
     pub fn parse_change(name: &str) -> Option<(Self, ChainLink)> {
         let mut parts = name.strip_prefix("backup-changes-")?.split('-');
         let base = Self {
-            cluster: hex_of(parts.next(), 32)?,
+            cluster: parse_hex_part(parts.next(), 32)?,
             time_ms: parts.next()?.parse().ok()?,
             timeline: TimelineId::default(),
             index: 0,
-            sha256: hex_of(parts.next(), LINK)?,
+            sha256: parse_hex_part(parts.next(), SHORT_DIGEST_LEN)?,
         };
         let link = base.parse_link(name)?;
         Some((base, link))
@@ -147,8 +150,8 @@ impl BaseSnapshot {
             after: parts.next()?.parse().ok()?,
             through: parts.next()?.parse().ok()?,
             last_ms: parts.next()?.parse().ok()?,
-            previous: hex_of(parts.next(), LINK)?,
-            own: hex_of(parts.next(), LINK)?,
+            previous: parse_hex_part(parts.next(), SHORT_DIGEST_LEN)?,
+            own: parse_hex_part(parts.next(), SHORT_DIGEST_LEN)?,
         };
         (link.after < link.through && self.name_of(&link) == name).then_some(link)
     }
@@ -204,8 +207,8 @@ mod tests {
             after,
             through,
             last_ms: 7,
-            previous: previous.repeat(LINK),
-            own: own.repeat(LINK),
+            previous: previous.repeat(SHORT_DIGEST_LEN),
+            own: own.repeat(SHORT_DIGEST_LEN),
         }
     }
 

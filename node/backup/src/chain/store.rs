@@ -1,4 +1,7 @@
 //! One cluster's chains in a destination.
+//!
+//! A *link* is the parsed name of a change file; its `own` and `previous` are the starts of the
+//! digests of that file and of its predecessor.
 
 use std::{collections::BTreeMap, io, time::Duration};
 

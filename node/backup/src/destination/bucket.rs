@@ -30,7 +30,7 @@ use super::{
 };
 
 /// Of a multipart upload, and the most that is in memory.
-const PART: usize = 8 << 20;
+const UPLOAD_PART_BYTES: usize = 8 << 20;
 const MAX_PAGES: usize = 1000;
 
 pub(super) struct Bucket {
@@ -239,7 +239,10 @@ impl Bucket {
 
 async fn next_part(content: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
     let mut part = Vec::new();
-    content.take(PART as u64).read_to_end(&mut part).await?;
+    content
+        .take(UPLOAD_PART_BYTES as u64)
+        .read_to_end(&mut part)
+        .await?;
     Ok(part.into())
 }
 
@@ -250,7 +253,7 @@ async fn start_upload(
     part: Bytes,
 ) -> object_store::Result<UnfinishedUpload> {
     let mut unfinished = UnfinishedUpload(None);
-    if part.len() < PART {
+    if part.len() < UPLOAD_PART_BYTES {
         store.put(path, part.into()).await?;
     } else {
         let upload = unfinished.0.insert(store.put_multipart(path).await?);

@@ -1,5 +1,5 @@
-//! Credentials for a bucket: those of the destination, or the host's from the chains that the cloud
-//! seals use.
+//! Credentials for a bucket: those of the destination, or the host's from the credential providers
+//! that the cloud seals use.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -158,7 +158,7 @@ fn azure_variable(
     environment: Environment<'_>,
     name: &str,
 ) -> Option<String> {
-    const APPLICATION: [&str; 3] = [
+    const APP_CREDENTIAL_VARIABLES: [&str; 3] = [
         "AZURE_CLIENT_SECRET",
         "AZURE_CLIENT_CERTIFICATE_PATH",
         "AZURE_FEDERATED_TOKEN_FILE",
@@ -167,9 +167,11 @@ fn azure_variable(
         return environment(name);
     }
     // On its own, `AZURE_CLIENT_ID` names a user-assigned identity.
-    let names_application = APPLICATION.iter().any(|name| environment(name).is_some());
+    let names_application = APP_CREDENTIAL_VARIABLES
+        .iter()
+        .any(|name| environment(name).is_some());
     let hides_client_id = names_application || !destination.client_id.is_empty();
-    if APPLICATION.contains(&name) || (name == "AZURE_CLIENT_ID" && hides_client_id) {
+    if APP_CREDENTIAL_VARIABLES.contains(&name) || (name == "AZURE_CLIENT_ID" && hides_client_id) {
         return None;
     }
     environment(name)

@@ -9,6 +9,9 @@
 //!   [`MAX_READING_TIME`]. If they need more, the deletion waits for a later pass.
 //! - Until the current chain has caught up, the one before it is kept, because it may reach
 //!   further.
+//!
+//! A *pass* is one run of this work. A chain is *closed* once it has been listed after a newer one
+//! began, so that all its files are known.
 
 mod ranges;
 #[cfg(test)]
@@ -180,18 +183,18 @@ impl ChainMaintenance {
             .rev()
             .filter(|(_, chain)| chain.is_closed);
         let Some((base, chain)) =
-            closed.min_by_key(|(_, chain)| (!chain.has_backlog(), chain.visited_at))
+            closed.min_by_key(|(_, chain)| (!chain.has_backlog(), chain.last_turn_at))
         else {
             return;
         };
-        chain.visited_at = Some(pass.now);
+        chain.last_turn_at = Some(pass.now);
         let base = base.clone();
         // The chain's summary reports the error. It need not stop the retention.
         let _ = self.verify(pass, &base, MAX_FILES_PER_CHAIN).await;
     }
 
     /// Whether the chain has been read back in full, or is known to be damaged.
-    fn is_assessed(&self, base: &BaseSnapshot) -> bool {
+    fn is_verified_or_damaged(&self, base: &BaseSnapshot) -> bool {
         self.chains
             .get(base)
             .is_some_and(|chain| chain.summary.is_verified || chain.summary.damage.is_some())
@@ -220,13 +223,13 @@ impl ChainMaintenance {
                 Box::pin(self.advance(pass, &base, 0))
                     .await
                     .map_err(MaintenanceError::List)?;
-                if !self.is_assessed(&base) {
+                if !self.is_verified_or_damaged(&base) {
                     if first_read_at.is_some_and(|at| at.elapsed() >= max_reading_time) {
                         return Ok(None);
                     }
                     first_read_at.get_or_insert_with(Instant::now);
                     self.verify(pass, &base, MAX_FILES_PER_CHAIN).await?;
-                    if !self.is_assessed(&base) {
+                    if !self.is_verified_or_damaged(&base) {
                         return Ok(None);
                     }
                 }
@@ -265,12 +268,12 @@ impl ChainMaintenance {
                 .get(base)
                 .is_some_and(|chain| chain.summary.damage.is_some())
         };
-        let counts = |base: &BaseSnapshot| {
+        let counts_for_retention = |base: &BaseSnapshot| {
             pass.retention.ownership(base, is_damaged(base)) == Ownership::Own
                 && pass.current.is_none_or(|current| *base <= current.base)
         };
         let all: Vec<_> = self.chains.keys().cloned().collect();
-        let Some(newest) = all.iter().rfind(|base| counts(base)) else {
+        let Some(newest) = all.iter().rfind(|base| counts_for_retention(base)) else {
             return (Vec::new(), Vec::new());
         };
 
@@ -287,7 +290,7 @@ impl ChainMaintenance {
         };
         let retained = all
             .iter()
-            .filter(|base| base > last_expired && counts(base))
+            .filter(|base| base > last_expired && counts_for_retention(base))
             .cloned()
             .collect();
         (expired.into_iter().cloned().collect(), retained)

@@ -55,7 +55,7 @@ pub(super) struct ChainVerifier {
     /// It has been listed since it got a successor.
     pub(super) is_closed: bool,
     /// When it last had its turn among the older chains.
-    pub(super) visited_at: Option<Instant>,
+    pub(super) last_turn_at: Option<Instant>,
     /// The number of files that were read back intact, the base included.
     verified_files: usize,
     /// Of the names and versions of those files.

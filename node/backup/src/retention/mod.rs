@@ -7,7 +7,7 @@
 //! - A file is deleted only if it is provably the caller's own, and `retain` intact files of its
 //!   own are newer.
 //! - The newest file is never deleted, nor is one with a later state, nor one that a restore has
-//!   made history.
+//!   left on an earlier timeline.
 
 pub mod chains;
 #[cfg(test)]

@@ -51,7 +51,7 @@ fn events() -> impl Strategy<Value = Vec<Event>> {
 struct StoredFile {
     /// The order of creation, and the log index.
     serial: u64,
-    named_ms: u64,
+    name_time_ms: u64,
     cluster: &'static str,
     timeline: u32,
     is_damaged: bool,
@@ -79,7 +79,7 @@ impl World {
             meta.strongroom.schedule_timeline = file.timeline.to_string();
             SnapshotFile {
                 name: file.serial.to_string(),
-                named_at: file.named_ms * 1_000_000,
+                name_time_ns: file.name_time_ms * 1_000_000,
                 content: if file.is_damaged {
                     SnapshotContent::Unreadable(String::new())
                 } else {
@@ -103,7 +103,7 @@ impl World {
 
     fn expired_chains(&self) -> Vec<u64> {
         let base = |file: &StoredFile| BaseSnapshot {
-            time_ms: file.named_ms,
+            time_ms: file.name_time_ms,
             cluster: file.cluster.to_owned(),
             timeline: TimelineId::from_stored(file.timeline.to_string()),
             index: file.serial,
@@ -169,7 +169,7 @@ fn simulate(kind: FileKind, events: &[Event]) {
         world.now_ms += 1000;
         let mut file = StoredFile {
             serial,
-            named_ms: world.now_ms,
+            name_time_ms: world.now_ms,
             cluster: "own",
             timeline: world.timeline,
             is_damaged: false,
@@ -194,8 +194,8 @@ fn simulate(kind: FileKind, events: &[Event]) {
             Event::Save { failures } => {
                 if kind == FileKind::Chain {
                     let own = world.files.iter().filter(|file| file.cluster == "own");
-                    let newest_ms = own.map(|file| file.named_ms).max();
-                    file.named_ms = BaseSnapshot::next_time_ms(world.now_ms, newest_ms);
+                    let newest_ms = own.map(|file| file.name_time_ms).max();
+                    file.name_time_ms = BaseSnapshot::next_time_ms(world.now_ms, newest_ms);
                 }
                 world.files.push(file);
                 let expired = match kind {

@@ -14,7 +14,7 @@ const TIME_DIGITS: usize = 19;
 pub struct SnapshotFile {
     pub name: String,
     /// The time in its name, in nanoseconds since the Unix epoch.
-    pub named_at: u64,
+    pub name_time_ns: u64,
     pub content: SnapshotContent,
 }
 
@@ -86,10 +86,10 @@ impl ScheduleRetention {
     }
 
     fn ownership_by_name(&self, file: &SnapshotFile) -> Ownership {
-        let named_ms = file.named_at / 1_000_000;
+        let name_time_ms = file.name_time_ns / 1_000_000;
         // A time in the future does not show on which side of the restore the file was written.
-        let may_predate = |restored_ms| !(restored_ms..=self.now_ms).contains(&named_ms);
-        if file.named_at.to_string().len() != TIME_DIGITS {
+        let may_predate = |restored_ms| !(restored_ms..=self.now_ms).contains(&name_time_ms);
+        if file.name_time_ns.to_string().len() != TIME_DIGITS {
             Ownership::Foreign
         } else if self.is_location_shared {
             Ownership::Ambiguous
@@ -105,7 +105,7 @@ impl ScheduleRetention {
     pub fn superseded<'f>(&self, files: &'f [SnapshotFile], newest: &str) -> Vec<&'f str> {
         let candidate = |file: &'f SnapshotFile| {
             // Of files with the same state, the one that was just saved is the newest.
-            let order = (file.name == newest, file.named_at);
+            let order = (file.name == newest, file.name_time_ns);
             Some(RetentionCandidate {
                 file,
                 ownership: self.ownership(file),
@@ -144,7 +144,7 @@ mod tests {
     fn file(name: &str, ms: u64, content: SnapshotContent) -> SnapshotFile {
         SnapshotFile {
             name: name.to_owned(),
-            named_at: (START_MS + ms) * 1_000_000,
+            name_time_ns: (START_MS + ms) * 1_000_000,
             content,
         }
     }
@@ -199,7 +199,7 @@ mod tests {
             assert_eq!(found, want, "{file:?}");
         }
         let named_by_date = SnapshotFile {
-            named_at: 20_260_131,
+            name_time_ns: 20_260_131,
             ..file("a", 0, snapshot("c", 1))
         };
         assert_eq!(retention(1).ownership(&named_by_date), Foreign);

@@ -13,6 +13,9 @@
 //!
 //! The layout and names are Vault's, so that its tools can save the file; what is in `state.bin` is
 //! our own.
+//!
+//! A *row* is one stored key with its value and `mod_index`. The *sealed* sums are encrypted by the
+//! seal, which authenticates the file.
 
 use std::io::{self, Read, Write};
 
@@ -30,10 +33,10 @@ const META: &str = "meta.json";
 const STATE: &str = "state.bin";
 const SUMS: &str = "SHA256SUMS";
 const SEALED: &str = "SHA256SUMS.sealed";
-/// What the sealed sums are bound to.
+/// The associated data with which the sums are encrypted.
 pub const SUMS_PATH: &str = "core/snapshot/SHA256SUMS";
 /// Largest `meta.json`, and largest file of sums.
-const MAX_SMALL: u64 = 1 << 20;
+const MAX_META_OR_SUMS_BYTES: u64 = 1 << 20;
 /// Ciphertext does not compress: gzip is only the form that tools expect.
 const LEVEL: Compression = Compression::none();
 
@@ -171,14 +174,14 @@ pub struct VerifiedArchive {
 }
 
 /// Takes one row after the other: key, log index of its last write, value.
-pub type PutRow<'a> = dyn FnMut(&[u8], u64, &[u8]) -> io::Result<()> + 'a;
+pub type KeyValueSink<'a> = dyn FnMut(&[u8], u64, &[u8]) -> io::Result<()> + 'a;
 
 /// Writes a snapshot of `size` bytes of rows (see [`rows::Length`]), which `each` hands out one
 /// after the other; `seal` encrypts the sums.
 pub fn write<W: Write>(
     out: W,
     meta: &Meta,
-    each: impl FnOnce(&mut PutRow<'_>) -> io::Result<()>,
+    each: impl FnOnce(&mut KeyValueSink<'_>) -> io::Result<()>,
     seal: impl FnOnce(&[u8]) -> io::Result<Vec<u8>>,
 ) -> io::Result<W> {
     let mut tar = Builder::new(GzEncoder::new(out, LEVEL));
@@ -209,7 +212,7 @@ pub fn write<W: Write>(
 /// Bytes written, and their SHA-256.
 fn write_rows(
     out: impl Write,
-    each: impl FnOnce(&mut PutRow<'_>) -> io::Result<()>,
+    each: impl FnOnce(&mut KeyValueSink<'_>) -> io::Result<()>,
 ) -> io::Result<(u64, Vec<u8>)> {
     let mut state = HashingStream::new(io::BufWriter::with_capacity(256 << 10, out));
     let mut writer = rows::Writer::new(&mut state)?;
@@ -251,7 +254,7 @@ pub fn read(
     // Raw: extensions of the format could claim memory, and nothing we write needs them.
     let mut entries = tar.entries().map_err(ArchiveError::Broken)?.raw(true);
 
-    let meta_json = small(&mut entries, META)?;
+    let meta_json = read_metadata_file(&mut entries, META)?;
     let meta = parse_meta(&meta_json)?;
 
     let (rows, state_sum) = {
@@ -263,22 +266,26 @@ pub fn read(
         (reader.sum(), state.hash.finalize())
     };
 
-    let given = small(&mut entries, SUMS)?;
-    let sealed = small(&mut entries, SEALED)?;
+    let given = read_metadata_file(&mut entries, SUMS)?;
+    let sealed = read_metadata_file(&mut entries, SEALED)?;
     if let Some(more) = entries.next() {
         more.map_err(ArchiveError::Broken)?;
         return Err(ArchiveError::Layout(
             "it contains unexpected files".to_owned(),
         ));
     }
-    conclude(tar.into_inner())?;
+    verify_end_of_gzip(tar.into_inner())?;
     let expected = sums(&Sha256::digest(&meta_json), &state_sum);
     if given != expected {
         let meta_line = format!("{}  {META}", hex::encode(Sha256::digest(&meta_json)));
-        let meta_fits = given
+        let meta_sum_matches = given
             .split(|byte| *byte == b'\n')
             .any(|line| line == meta_line.as_bytes());
-        return Err(ArchiveError::Hash(if meta_fits { STATE } else { META }));
+        return Err(ArchiveError::Hash(if meta_sum_matches {
+            STATE
+        } else {
+            META
+        }));
     }
     Ok(VerifiedArchive {
         meta,
@@ -293,7 +300,7 @@ pub fn read_meta(mut start: &[u8]) -> Result<Meta, ArchiveError> {
     is_gzip(&mut start)?;
     let mut tar = tar::Archive::new(GzDecoder::new(start));
     let mut entries = tar.entries().map_err(ArchiveError::Broken)?.raw(true);
-    parse_meta(&small(&mut entries, META)?)
+    parse_meta(&read_metadata_file(&mut entries, META)?)
 }
 
 fn parse_meta(json: &[u8]) -> Result<Meta, ArchiveError> {
@@ -334,18 +341,18 @@ fn next<'a, R: Read + 'a>(
     Ok(entry)
 }
 
-fn small<'a, R: Read + 'a>(
+fn read_metadata_file<'a, R: Read + 'a>(
     entries: &mut impl Iterator<Item = io::Result<tar::Entry<'a, R>>>,
     name: &'static str,
 ) -> Result<Vec<u8>, ArchiveError> {
     let entry = next(entries, name)?;
     let size = entry.size();
-    if size > MAX_SMALL {
+    if size > MAX_META_OR_SUMS_BYTES {
         return Err(ArchiveError::Layout(format!("{name} is too large")));
     }
     let mut content = Vec::new();
     entry
-        .take(MAX_SMALL)
+        .take(MAX_META_OR_SUMS_BYTES)
         .read_to_end(&mut content)
         .map_err(ArchiveError::Broken)?;
     if content.len() as u64 != size {
@@ -356,13 +363,13 @@ fn small<'a, R: Read + 'a>(
 
 /// Reads on to the end of the gzip stream, whose checksum is verified there; only the tar's own
 /// padding may follow.
-fn conclude(mut gzip: impl Read) -> Result<(), ArchiveError> {
+fn verify_end_of_gzip(mut gzip: impl Read) -> Result<(), ArchiveError> {
     let mut rest = Vec::new();
     (&mut gzip)
-        .take(MAX_SMALL)
+        .take(MAX_META_OR_SUMS_BYTES)
         .read_to_end(&mut rest)
         .map_err(ArchiveError::Broken)?;
-    if rest.len() as u64 == MAX_SMALL || rest.iter().any(|byte| *byte != 0) {
+    if rest.len() as u64 == MAX_META_OR_SUMS_BYTES || rest.iter().any(|byte| *byte != 0) {
         return Err(ArchiveError::Layout("it has trailing data".to_owned()));
     }
     Ok(())
@@ -436,7 +443,7 @@ mod tests {
             size: length.0,
             ..Meta::default()
         };
-        let each = |put: &mut PutRow<'_>| {
+        let each = |put: &mut KeyValueSink<'_>| {
             (0..count)
                 .map(row)
                 .try_for_each(|row| put(&row.key, row.mod_index, &row.value))

@@ -7,7 +7,7 @@ use std::io::{Read as _, Write as _};
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 
 use super::{
-    archive::{self, Meta, PutRow, VerifiedArchive},
+    archive::{self, KeyValueSink, Meta, VerifiedArchive},
     rows::{self, Row},
 };
 
@@ -56,7 +56,7 @@ fn state_of(rows: &[Row]) -> Vec<u8> {
 }
 
 fn write(meta: &Meta) -> std::io::Result<Vec<u8>> {
-    let each = |put: &mut PutRow<'_>| {
+    let each = |put: &mut KeyValueSink<'_>| {
         let mut rows = valid_rows().into_iter();
         rows.try_for_each(|row| put(&row.key, row.mod_index, &row.value))
     };

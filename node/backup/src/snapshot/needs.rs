@@ -2,6 +2,8 @@
 //! configuration lists.
 //!
 //! Invariant: nothing is decrypted, and memory does not grow with the snapshot.
+//!
+//! A *row* is one stored key with its value.
 
 use strongroom_core::restore::SnapshotKey;
 use strongroom_seal::{
@@ -13,26 +15,26 @@ use strongroom_seal::{
 use super::SEAL_CONFIG;
 
 /// Takes the rows of a snapshot, one at a time.
-pub struct SnapshotNeedsCollector {
+pub struct KeyRequirementsCollector {
     config_key: Vec<u8>,
     config: Option<Vec<u8>>,
     needs: SealKeyRequirements,
 }
 
 /// What the rows of one snapshot need.
-pub struct SnapshotNeeds {
+pub struct SnapshotKeyRequirements {
     /// The snapshot's own seal configuration.
     pub config: SealConfig,
     pub needs: SealKeyRequirements,
 }
 
-impl Default for SnapshotNeedsCollector {
+impl Default for KeyRequirementsCollector {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl SnapshotNeedsCollector {
+impl KeyRequirementsCollector {
     pub fn new() -> Self {
         Self {
             config_key: core_key(SEAL_CONFIG),
@@ -49,20 +51,20 @@ impl SnapshotNeedsCollector {
     }
 
     /// Fails if the rows had no seal configuration that this version can read.
-    pub fn finish(self) -> Result<SnapshotNeeds, String> {
+    pub fn finish(self) -> Result<SnapshotKeyRequirements, String> {
         let json = self
             .config
             .ok_or_else(|| format!("the snapshot contains no {SEAL_CONFIG}"))?;
         let config = SealConfig::from_json(&json)
             .map_err(|error| format!("the snapshot's seal configuration: {error}"))?;
-        Ok(SnapshotNeeds {
+        Ok(SnapshotKeyRequirements {
             config,
             needs: self.needs,
         })
     }
 }
 
-impl SnapshotNeeds {
+impl SnapshotKeyRequirements {
     /// The keys that open at least one row.
     pub fn keys(&self) -> Vec<NeededKey> {
         self.needs.keys(&self.config)

@@ -126,7 +126,7 @@ impl<R: Read> Reader<R> {
         })
     }
 
-    /// The next row; `None` after the last one, when the trailer has been read and fits.
+    /// The next row; `None` after the last one, when the trailer has been read and matches.
     pub(crate) fn next(&mut self) -> Result<Option<Row>, RowsError> {
         if self.done {
             return Ok(None);

@@ -208,8 +208,8 @@ async fn check_seal(
     }
 }
 
-/// Waits for the seal to connect, and has it decrypt the keys in `bundle`. Without a bundle, tests
-/// the seal without creating a key.
+/// Waits for the seal to connect, and has it decrypt the keys in `bundle`. Without stored keys,
+/// tests the seal without creating a key.
 async fn test_seal(
     hsm: &Hsm,
     seal: &SealSettings,

@@ -12,7 +12,7 @@ use std::{
 
 use strongroom_backup::snapshot::{
     SEAL_CONFIG,
-    archive::{self, PutRow, SUMS_PATH},
+    archive::{self, KeyValueSink, SUMS_PATH},
     rows::Length,
 };
 use strongroom_base::VERSION;
@@ -127,7 +127,7 @@ impl<'a> ConvertedRecords<'a> {
         };
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(true).mode(0o600);
-        let write_pairs = |put: &mut PutRow<'_>| self.for_each_pair(put);
+        let write_pairs = |put: &mut KeyValueSink<'_>| self.for_each_pair(put);
         let file = archive::write(options.open(path)?, &meta, write_pairs, seal_checksums)?;
         file.sync_all()?;
         Ok(file)
@@ -135,7 +135,7 @@ impl<'a> ConvertedRecords<'a> {
 
     /// Visits the key-value pairs of the source with the changes merged in, in key order. New
     /// values get the log index 0, because a restore assigns new indexes.
-    fn for_each_pair(&self, visit: &mut PutRow<'_>) -> io::Result<()> {
+    fn for_each_pair(&self, visit: &mut KeyValueSink<'_>) -> io::Result<()> {
         let changes = &self.conversion.changes;
         let puts = changes.puts.iter().map(|(key, value)| (&key[..], value));
         let puts: BTreeMap<&[u8], _> = puts.collect();

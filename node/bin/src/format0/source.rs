@@ -7,7 +7,7 @@ use std::{
 };
 
 use strongroom_backup::snapshot::archive::{
-    self, ArchiveError, Meta, PutRow, StrongroomMeta, VerifiedArchive,
+    self, ArchiveError, KeyValueSink, Meta, StrongroomMeta, VerifiedArchive,
 };
 use strongroom_raft::format0::Format0Cluster;
 
@@ -70,7 +70,7 @@ impl ConvertSource {
     }
 
     /// Visits every key-value pair in key order. Blocks.
-    pub(super) fn for_each_pair(&self, visit: &mut PutRow<'_>) -> io::Result<()> {
+    pub(super) fn for_each_pair(&self, visit: &mut KeyValueSink<'_>) -> io::Result<()> {
         let (mut file, first_read) = match self {
             Self::Directories(cluster) => return cluster.for_each_row(visit),
             Self::Snapshot { file, verified, .. } => (file, verified),

@@ -1,4 +1,7 @@
 //! Prints the report of an import, and the state of the import in a cluster.
+//!
+//! A source record is *converted*, *unneeded* here, or *reported* in a finding. A *rehearsal* is an
+//! import that is tried out and never activated.
 
 use serde::Serialize;
 use strongroom_cli::{

@@ -1,4 +1,7 @@
 //! What a switchover checks before the demotion. No check changes anything.
+//!
+//! A *switchover* swaps the roles of a DR primary (`old`) and its secondary (`new`). The *operator
+//! token* is a batch token that both clusters accept.
 
 use std::time::Duration;
 
@@ -193,18 +196,18 @@ impl SwitchoverChecks {
         self.problems.len() == before
     }
 
-    /// Checks that the secondary accepts and audits requests with `operator`, whose policy may take
-    /// `max_lag` to arrive. Returns whether it does.
+    /// Checks that the secondary accepts and audits requests with `operator_token`, whose policy
+    /// may take `max_lag` to arrive. Returns whether it does.
     pub(super) fn access(
         &mut self,
         secondary: &mut SiteClient,
-        operator: &str,
+        operator_token: &str,
         max_lag: Duration,
     ) -> bool {
         let accepted = poll(
             ELECTION_TIMEOUT + max_lag,
             |_| false,
-            || probe(secondary, operator),
+            || probe(secondary, operator_token),
         );
         if let Err(error) = &accepted {
             let hint = if error.is_denied() {
@@ -255,7 +258,7 @@ impl SwitchoverChecks {
             if error.is_some_and(|error| error.ends_with("status 403")) {
                 self.skipped.push(format!(
                     "a check of the {role}'s node {id:?} was skipped: it requires read on {}",
-                    site::EACH_NODE
+                    site::SINGLE_NODE_PATH_PATTERN
                 ));
             } else if flag(node, "/unsealed") != Some(true) {
                 let error = error.unwrap_or("the node is sealed");
@@ -320,12 +323,12 @@ impl SwitchoverChecks {
         old: (&mut SiteClient, &str),
         new: (&mut SiteClient, &str),
     ) {
-        let ((primary, reader), (secondary, operator)) = (old, new);
+        let ((primary, primary_token), (secondary, operator_token)) = (old, new);
         let names = retry(ELECTION_TIMEOUT, || {
-            primary.list(reader, site::MANAGED_KEYS)
+            primary.list(primary_token, site::MANAGED_KEYS)
         });
         for name in self.optional("primary", names).unwrap_or_default() {
-            let Err(error) = test_managed_key(secondary, operator, &name) else {
+            let Err(error) = test_managed_key(secondary, operator_token, &name) else {
                 continue;
             };
             // Version 0.2.0 does not serve the tests on a secondary.
@@ -333,7 +336,9 @@ impl SwitchoverChecks {
                 self.skipped.push(format!(
                     "the test of the managed key {name:?} on the secondary was skipped: {error}"
                 ));
-            } else if test_managed_key(primary, reader, &name).is_err_and(|it| !it.is_denied()) {
+            } else if test_managed_key(primary, primary_token, &name)
+                .is_err_and(|it| !it.is_denied())
+            {
                 self.warnings.push(format!(
                     "the managed key {name:?} works on neither cluster: {error}"
                 ));
@@ -409,10 +414,10 @@ impl SwitchoverChecks {
     }
 }
 
-/// Whether a secondary accepts `operator`. The leader rejects an empty request only after it has
-/// authorized and audited it.
-pub(super) fn probe(secondary: &mut SiteClient, operator: &str) -> Result<(), SiteError> {
-    match secondary.put(operator, site::UPDATE_PRIMARY, &json!({})) {
+/// Whether a secondary accepts `operator_token`. The leader rejects an empty request only after it
+/// has authorized and audited it.
+pub(super) fn probe(secondary: &mut SiteClient, operator_token: &str) -> Result<(), SiteError> {
+    match secondary.put(operator_token, site::UPDATE_PRIMARY, &json!({})) {
         Err(error)
             if error.outcome == FailureEffect::Rejected(StatusCode::BAD_REQUEST)
                 && error.to_string().contains("update_primary_addrs") =>

@@ -25,7 +25,7 @@ const RULES: &[(&str, &[&str])] = &[
     (site::FEATURE_LEVEL, &["read"]),
     (site::HA_STATUS, &["read"]),
     (site::NODES, &["read"]),
-    (site::EACH_NODE, &["read"]),
+    (site::SINGLE_NODE_PATH_PATTERN, &["read"]),
     (site::REWRAP, &["read", "sudo"]),
     (site::MANAGED_KEYS, &["list"]),
     (site::TEST_SIGN, &["update"]),
@@ -46,7 +46,7 @@ pub(super) fn policy_path(name: &str) -> String {
 /// Writes the policy, and returns an orphan batch token that has only that policy.
 pub(super) fn create(
     primary: &mut SiteClient,
-    caller: &str,
+    caller_token: &str,
     name: &str,
     ttl: Duration,
 ) -> Result<Zeroizing<String>, SiteError> {
@@ -56,7 +56,9 @@ pub(super) fn create(
         .collect();
     let policy = json!({ "policy": json!({ "path": rules }).to_string() });
     let path = policy_path(name);
-    retry(ELECTION_TIMEOUT, || primary.put(caller, &path, &policy))?;
+    retry(ELECTION_TIMEOUT, || {
+        primary.put(caller_token, &path, &policy)
+    })?;
     let request = json!({
         "type": "batch",
         "policies": [name],
@@ -65,7 +67,7 @@ pub(super) fn create(
         "ttl": format!("{}s", ttl.as_secs()),
     });
     let created = retry(ELECTION_TIMEOUT, || {
-        primary.put(caller, CREATE_TOKEN, &request)
+        primary.put(caller_token, CREATE_TOKEN, &request)
     })?;
     Ok(text(&created, "/auth/client_token")?.to_owned().into())
 }
@@ -73,9 +75,9 @@ pub(super) fn create(
 /// The policies of earlier runs. Empty if the caller may not list policies.
 pub(super) fn leftover_policies(
     primary: &mut SiteClient,
-    caller: &str,
+    caller_token: &str,
 ) -> Result<Vec<String>, SiteError> {
-    let mut names = match retry(ELECTION_TIMEOUT, || primary.list(caller, POLICIES)) {
+    let mut names = match retry(ELECTION_TIMEOUT, || primary.list(caller_token, POLICIES)) {
         Err(error) if error.is_denied() => Vec::new(),
         names => names?,
     };

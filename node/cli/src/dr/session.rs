@@ -10,6 +10,13 @@
 //!   same replication set.
 //! - After the demotion, neither a first signal nor a closed output ends the process: only it has
 //!   the temporary token.
+//!
+//! The steps: demote `old`, *drain* (wait until `new` has every write), promote `new`, and *attach*
+//! `old` as its secondary. A *replication set* is a primary and its secondaries; a cluster is
+//! *superseded* if another one has been promoted whose data it lacks.
+//!
+//! The *reverse link* is the connection from `old` to the cluster port of `new`, which replication
+//! needs afterwards.
 
 use std::{
     sync::{
@@ -33,7 +40,7 @@ use super::{
 use crate::CommandContext;
 
 /// How many times a switchover can wait for `-timeout`.
-const STEPS: u32 = 6;
+const MAX_TIMED_WAITS: u32 = 6;
 /// Added to the TTL of the temporary token, for the checks and for requests that hang.
 const TTL_MARGIN: Duration = Duration::from_secs(600);
 const UPDATE: &[&str] = &["update"];
@@ -67,7 +74,7 @@ fn phase(old: &DrStatus, new: &DrStatus) -> SwitchoverPhase {
     }
 }
 
-fn serves(status: &DrStatus) -> bool {
+fn serves_clients(status: &DrStatus) -> bool {
     status.mode == DrMode::Primary && !status.fenced
 }
 
@@ -151,10 +158,10 @@ impl SwitchoverSession<'_, '_> {
         let old = retry(ELECTION_TIMEOUT, || self.old.status());
         let new = retry(ELECTION_TIMEOUT, || self.new.status());
         let serving = match (&old, &new) {
-            (Ok(status), _) if serves(status) => {
+            (Ok(status), _) if serves_clients(status) => {
                 format!("{} serves clients.", self.old.address)
             }
-            (_, Ok(status)) if serves(status) => {
+            (_, Ok(status)) if serves_clients(status) => {
                 format!("{} serves clients.", self.new.address)
             }
             _ => "It is unknown which cluster serves clients.".to_owned(),
@@ -182,17 +189,18 @@ impl SwitchoverSession<'_, '_> {
         for warning in warnings.iter().chain(&skipped) {
             self.warn(warning);
         }
-        let unchanged = if serves(old) && serves(new) && old.cluster_id == new.cluster_id {
-            let own_ids = self.old.own_cluster_id().zip(self.new.own_cluster_id());
-            two_primaries_advice(own_ids)
-        } else if serves(old) {
-            format!(
-                "The roles are unchanged: {} serves clients.",
-                self.old.address
-            )
-        } else {
-            "The roles are unchanged; \"strongroom operator dr status\" shows them.".to_owned()
-        };
+        let unchanged =
+            if serves_clients(old) && serves_clients(new) && old.cluster_id == new.cluster_id {
+                let own_ids = self.old.own_cluster_id().zip(self.new.own_cluster_id());
+                two_primaries_advice(own_ids)
+            } else if serves_clients(old) {
+                format!(
+                    "The roles are unchanged: {} serves clients.",
+                    self.old.address
+                )
+            } else {
+                "The roles are unchanged; \"strongroom operator dr status\" shows them.".to_owned()
+            };
         let operator = self.operator.clone().filter(|_| problems.is_empty());
         let Some(operator) = operator else {
             return Err(format!(
@@ -249,21 +257,21 @@ impl SwitchoverSession<'_, '_> {
         if old.mode != DrMode::Primary {
             return findings;
         }
-        let lifetime = self.flags.timeout * STEPS;
+        let lifetime = self.flags.timeout * MAX_TIMED_WAITS;
         let needed = [site::DEMOTE, site::SECONDARY_TOKEN, site::REVOKE_SECONDARY];
         let needed = needed.map(|path| (path, SUDO));
         let caller = ("your token", self.caller.as_str());
         findings.token(&mut self.old, caller, &needed, lifetime);
         // The token for the checks of the primary.
-        let mut reader = self.caller.clone();
+        let mut primary_check_token = self.caller.clone();
         if self.operator.is_none() {
-            self.operator = self.create_operator(&mut findings, lifetime + TTL_MARGIN);
-            reader = self.operator.clone().unwrap_or(reader);
+            self.operator = self.create_operator_token(&mut findings, lifetime + TTL_MARGIN);
+            primary_check_token = self.operator.clone().unwrap_or(primary_check_token);
         }
         if !self.flags.direct_address {
-            findings.direct_address(&mut self.old, &reader);
+            findings.direct_address(&mut self.old, &primary_check_token);
         }
-        let level = findings.health(&mut self.old, "primary", &reader);
+        let level = findings.health(&mut self.old, "primary", &primary_check_token);
         if !old.primary_cluster_addr.is_empty() && self.flags.primary_cluster_addr.is_none() {
             let warning = "the primary has a primary_cluster_addr; without -primary-cluster-addr, it must be able to reach the cluster_addr of \
                 the secondary's nodes";
@@ -287,7 +295,10 @@ impl SwitchoverSession<'_, '_> {
             ));
         }
         if let Some(token) = accepted {
-            findings.managed_keys((&mut self.old, &reader), (&mut self.new, token));
+            findings.managed_keys(
+                (&mut self.old, &primary_check_token),
+                (&mut self.new, token),
+            );
             let mut addresses = match &self.flags.primary_cluster_addr {
                 Some(address) => vec![address.clone()],
                 None => findings.cluster_addresses(&mut self.new, token),
@@ -298,19 +309,23 @@ impl SwitchoverSession<'_, '_> {
                 let own = peers.filter(|peer| peer.node_id == new.secondary_id);
                 addresses.extend(own.map(|peer| peer.cluster_address.clone()));
             }
-            findings.reverse_link((&mut self.old, &reader), &new.secondary_id, &addresses);
+            findings.reverse_link(
+                (&mut self.old, &primary_check_token),
+                &new.secondary_id,
+                &addresses,
+            );
         }
         if !self.flags.allow_without_hsm {
             findings.break_glass(old, new);
             findings.hsm(
-                (&mut self.old, Some(reader.as_str())),
+                (&mut self.old, Some(primary_check_token.as_str())),
                 (&mut self.new, accepted),
             );
         }
         findings
     }
 
-    fn create_operator(
+    fn create_operator_token(
         &mut self,
         findings: &mut SwitchoverChecks,
         ttl: Duration,

@@ -32,7 +32,7 @@ pub(super) const AUTOPILOT: &str = "sys/storage/raft/autopilot/state";
 pub(super) const FEATURE_LEVEL: &str = "sys/storage/raft/feature-level";
 pub(super) const NODES: &str = "sys/nodes";
 /// `sys/nodes` asks each of the other nodes at this path, with the caller's token.
-pub(super) const EACH_NODE: &str = "sys/nodes/+";
+pub(super) const SINGLE_NODE_PATH_PATTERN: &str = "sys/nodes/+";
 pub(super) const HA_STATUS: &str = "sys/ha-status";
 pub(super) const REWRAP: &str = "sys/sealwrap/rewrap";
 pub(super) const MANAGED_KEYS: &str = "sys/managed-keys/pkcs11";
@@ -41,7 +41,7 @@ pub(super) const TEST_ENCRYPT: &str = "sys/managed-keys/pkcs11/+/test/encrypt";
 pub(super) const SEAL_STATUS: &str = "sys/seal-status";
 
 /// The usual cause of a 404 from [`STATUS`].
-pub(super) const HIDDEN_STATUS: &str =
+pub(super) const STATUS_DISABLED_HINT: &str =
     "use a listener without disable_replication_status_endpoints";
 
 /// How long a check waits for a leader election.
@@ -184,7 +184,7 @@ impl SiteClient {
     pub(super) fn status(&mut self) -> Result<DrStatus, SiteError> {
         let response = self.get(None, STATUS).map_err(|mut error| {
             if error.outcome == FailureEffect::Rejected(StatusCode::NOT_FOUND) {
-                error.text = format!("{}; {HIDDEN_STATUS}", error.text);
+                error.text = format!("{}; {STATUS_DISABLED_HINT}", error.text);
             }
             error
         })?;

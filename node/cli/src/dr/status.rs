@@ -5,7 +5,7 @@ use http::StatusCode;
 use serde_json::Value;
 use strongroom_core::ports::replication::{DrConnection, DrMode, DrStatus};
 
-use super::site::{HIDDEN_STATUS, STATUS, parse_status};
+use super::site::{STATUS, STATUS_DISABLED_HINT, parse_status};
 use crate::{
     CliError, CommandContext,
     options::RunCommand,
@@ -27,7 +27,7 @@ const SUMMARY: &[(&str, &str)] = &[
     ("Last Mismatch", "last_mismatch"),
     ("Verifying", "verifying"),
 ];
-const OF_SECONDARY: &[(&str, &str)] = &[
+const SECONDARY_STATUS_FIELDS: &[(&str, &str)] = &[
     ("Secondary ID", "secondary_id"),
     ("Last Remote WAL", "last_remote_wal"),
     ("Promotable", "promotable"),
@@ -36,7 +36,7 @@ const OF_SECONDARY: &[(&str, &str)] = &[
     ("Synced Records", "synced_records"),
     ("Operation Tokens", "operation_tokens"),
 ];
-const OF_PEER: &[(&str, &str)] = &[
+const PEER_COLUMNS: &[(&str, &str)] = &[
     ("ID", "node_id"),
     ("API Address", "api_address"),
     ("Connection", "connection_status"),
@@ -60,7 +60,7 @@ impl RunCommand for Status {
         let response = api.get(STATUS).map_err(|error| {
             if error.status() == Some(StatusCode::NOT_FOUND) {
                 CliError::Remote(format!(
-                    "{CONTEXT}: the server returned 404; {HIDDEN_STATUS}"
+                    "{CONTEXT}: the server returned 404; {STATUS_DISABLED_HINT}"
                 ))
             } else {
                 error.with_context(CONTEXT)
@@ -115,20 +115,24 @@ fn render(mode: DrMode, data: &Value) -> String {
     let more: &[(&str, &str)] = match mode {
         DrMode::Disabled => return "DR replication is disabled.\n".to_owned(),
         DrMode::Primary => &[("Fenced", "fenced")],
-        DrMode::Secondary => OF_SECONDARY,
+        DrMode::Secondary => SECONDARY_STATUS_FIELDS,
     };
     let summary = SUMMARY.iter().chain(more);
     let summary: Vec<_> = summary
         .map(|(heading, name)| ((*heading).to_owned(), field(data, name)))
         .collect();
     let mut header = vec!["Peer".to_owned()];
-    header.extend(OF_PEER.iter().map(|(heading, _)| (*heading).to_owned()));
+    header.extend(
+        PEER_COLUMNS
+            .iter()
+            .map(|(heading, _)| (*heading).to_owned()),
+    );
     let mut rows = vec![header];
     for (role, list) in [("primary", "primaries"), ("secondary", "secondaries")] {
         let peers = data.get(list).and_then(Value::as_array);
         for peer in peers.into_iter().flatten() {
             let mut row = vec![role.to_owned()];
-            row.extend(OF_PEER.iter().map(|(_, name)| field(peer, name)));
+            row.extend(PEER_COLUMNS.iter().map(|(_, name)| field(peer, name)));
             rows.push(row);
         }
     }

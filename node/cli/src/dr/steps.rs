@@ -2,6 +2,9 @@
 //! that it leads to.
 //!
 //! Invariant: no promotion is forced.
+//!
+//! `old` is the primary before the switchover, and `new` the one after it. The *operator token* is
+//! one that a secondary accepts.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -89,7 +92,7 @@ pub(super) fn drain(
 /// Makes `old` a secondary of the primary `new`. The whole sequence can be repeated.
 pub(super) fn attach(
     (old, new): (&mut SiteClient, &mut SiteClient),
-    (operator, caller): (&str, &str),
+    (operator_token, caller_token): (&str, &str),
     allow_without_hsm: bool,
     timeout: Duration,
 ) -> Result<(), SiteError> {
@@ -98,14 +101,14 @@ pub(super) fn attach(
         let seal_status = old.get(None, site::SEAL_STATUS)?;
         let cluster_id = text(&seal_status, "/cluster_id")?;
         let id = format!("cluster-{}", cluster_id.get(..8).unwrap_or(cluster_id));
-        let key = old.put(operator, site::PUBLIC_KEY, &json!({}))?;
+        let key = old.put(operator_token, site::PUBLIC_KEY, &json!({}))?;
         let primary = new.status()?;
         if primary.mode != DrMode::Primary {
             let why = format!("{} is not the primary", new.address);
             return Err(SiteError::unknown(why));
         }
         if primary.secondaries.iter().any(|peer| peer.node_id == id) {
-            new.put(caller, site::REVOKE_SECONDARY, &json!({ "id": id }))?;
+            new.put(caller_token, site::REVOKE_SECONDARY, &json!({ "id": id }))?;
         }
         let request = json!({
             "id": id,
@@ -113,9 +116,10 @@ pub(super) fn attach(
             "secondary_public_key": text(&key, "/data/secondary_public_key")?,
             "allow_without_hsm": allow_without_hsm,
         });
-        let issued = new.put(caller, site::SECONDARY_TOKEN, &request)?;
+        let issued = new.put(caller_token, site::SECONDARY_TOKEN, &request)?;
         let request = json!({ "token": text(&issued, "/data/token")? });
-        old.put(operator, site::UPDATE_PRIMARY, &request).map(drop)
+        old.put(operator_token, site::UPDATE_PRIMARY, &request)
+            .map(drop)
     })
 }
 

@@ -146,7 +146,7 @@ impl ServerMigration {
             self.report_target_only_roles(mount, &folder)?;
             let is_copied = self.migrate_each(&folder, |this, path| {
                 let mapping = this.read_for_target(path)?;
-                this.policies.check_references(&mapping)?;
+                this.policies.check_policy_references(&mapping)?;
                 this.write_and_verify(path, mapping)
             })?;
             if !is_copied {
@@ -263,7 +263,7 @@ impl ServerMigration {
             }
         }
 
-        self.policies.check_references(&desired)?;
+        self.policies.check_policy_references(&desired)?;
         self.write_and_verify(path, desired)
     }
 
@@ -329,7 +329,7 @@ impl ServerMigration {
 
     fn copy_role(&mut self, mount: &MigratedMount, path: &str) -> Result<(), MigrateError> {
         let role = self.read_for_target(path)?;
-        self.policies.check_references(&role)?;
+        self.policies.check_policy_references(&role)?;
         match mount.kind.as_str() {
             "approle" => self.copy_approle_role(path, role),
             "userpass" => self.copy_userpass_user(path, role),

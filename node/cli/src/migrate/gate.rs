@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::{
     MigrateError, ServerMigration,
-    mfa::{ENFORCEMENTS_PATH, GATE_NAME, TOTP_METHOD_PATH},
+    mfa::{ENFORCEMENTS_PATH, LOGIN_BLOCK_NAME, TOTP_METHOD_PATH},
     mounts::TOKEN_STORE_PATH,
     server::{MigratedFields, parse_field},
 };
@@ -100,7 +100,7 @@ impl ServerMigration {
     pub(super) fn blocked_accessors(&mut self) -> Result<BTreeSet<String>, MigrateError> {
         let enforcement = self
             .target
-            .read(&format!("{ENFORCEMENTS_PATH}{GATE_NAME}"))?;
+            .read(&format!("{ENFORCEMENTS_PATH}{LOGIN_BLOCK_NAME}"))?;
         parse_field(&enforcement.unwrap_or_default(), "auth_method_accessors")
     }
 
@@ -131,11 +131,11 @@ impl ServerMigration {
             return self.set_blocked_accessors(accessors);
         }
 
-        let path = format!("{ENFORCEMENTS_PATH}{GATE_NAME}");
+        let path = format!("{ENFORCEMENTS_PATH}{LOGIN_BLOCK_NAME}");
         if self.target.read(&path)?.is_some() {
             self.target.delete(&path)?;
         }
-        match self.find_target_mfa_method(GATE_NAME)? {
+        match self.find_target_mfa_method(LOGIN_BLOCK_NAME)? {
             Some((id, _)) => self.target.delete(&format!("{TOTP_METHOD_PATH}/{id}")),
             None => Ok(()),
         }
@@ -145,10 +145,10 @@ impl ServerMigration {
         if self.blocked_accessors()? == accessors {
             return Ok(());
         }
-        let id: String = match self.find_target_mfa_method(GATE_NAME)? {
+        let id: String = match self.find_target_mfa_method(LOGIN_BLOCK_NAME)? {
             Some((id, _)) => id,
             None => {
-                let method = json!({"method_name": GATE_NAME, "issuer": GATE_NAME});
+                let method = json!({"method_name": LOGIN_BLOCK_NAME, "issuer": LOGIN_BLOCK_NAME});
                 parse_field(
                     &self.target.write_with_response(TOTP_METHOD_PATH, method)?,
                     "method_id",
@@ -156,7 +156,7 @@ impl ServerMigration {
             }
         };
         self.target.write(
-            &format!("{ENFORCEMENTS_PATH}{GATE_NAME}"),
+            &format!("{ENFORCEMENTS_PATH}{LOGIN_BLOCK_NAME}"),
             json!({"mfa_method_ids": [id], "auth_method_accessors": accessors}),
         )
     }

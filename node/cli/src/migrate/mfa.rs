@@ -13,7 +13,7 @@ use super::{
 };
 
 /// Name of the enforcement that blocks logins during a migration, and of its method.
-pub(super) const GATE_NAME: &str = "strongroom-migrate";
+pub(super) const LOGIN_BLOCK_NAME: &str = "strongroom-migrate";
 pub(super) const ENFORCEMENTS_PATH: &str = "identity/mfa/login-enforcement/";
 pub(super) const TOTP_METHOD_PATH: &str = "identity/mfa/method/totp";
 const METHODS_PATH: &str = "identity/mfa/method/";
@@ -55,7 +55,7 @@ impl ServerMigration {
     fn copy_mfa_method(&mut self, path: &str, source_id: &str) -> Result<(), MigrateError> {
         let method = self.source.read_required(path)?;
         let name: String = parse_field(&method, "name")?;
-        if name == GATE_NAME {
+        if name == LOGIN_BLOCK_NAME {
             return Err(MigrateError::ItemFailed(
                 "it belongs to an unfinished migration to the source".to_owned(),
             ));
@@ -126,7 +126,7 @@ impl ServerMigration {
             };
 
             stores.mfa_groups.extend(enforcement.groups.iter().cloned());
-            if name != GATE_NAME
+            if name != LOGIN_BLOCK_NAME
                 && self
                     .migrate_item(&path, |this| this.copy_mfa_enforcement(&path, &enforcement))?
             {

@@ -113,7 +113,8 @@ impl ServerMigration {
         let source = read_mounts(|path| self.source.read_required(path))?;
         let target_mounts = read_mounts(|path| self.target.read_required(path))?;
 
-        // Register the target's existing auth methods with the gate before the first write.
+        // Register the target's existing auth methods with the gate, which blocks logins, before
+        // the first write.
         let blocked = self.blocked_accessors()?;
         for target_mount in target_mounts
             .iter()

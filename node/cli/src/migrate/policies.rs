@@ -32,7 +32,10 @@ pub(super) struct MigratedPolicies {
 impl MigratedPolicies {
     /// Fails if a role, mapping, entity or group attaches an incomplete policy, or a token role
     /// allows an incomplete or target-only one.
-    pub(super) fn check_references(&self, item: &MigratedFields) -> Result<(), MigrateError> {
+    pub(super) fn check_policy_references(
+        &self,
+        item: &MigratedFields,
+    ) -> Result<(), MigrateError> {
         let allowed = policy_names_in(item, "allowed_policies");
         let patterns = policy_names_in(item, "allowed_policies_glob");
         let is_allowed =

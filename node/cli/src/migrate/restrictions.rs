@@ -101,7 +101,7 @@ impl ServerMigration {
         for record in stores.source.values() {
             let reason = match (
                 stores.missing_restrictions.get(&record.id),
-                self.policies.check_references(&record.settings),
+                self.policies.check_policy_references(&record.settings),
             ) {
                 (Some(reason), _) => reason.clone(),
                 (None, Err(reason)) => format!("{}: {reason}", record.report_name()),

@@ -3,7 +3,7 @@
 //! Times in a backup never decrease. After a clock was ahead, changes keep its time until that is
 //! reached, so a restore to a time in between would omit changes that were made before it.
 
-use strongroom_backup::chain::names::is_ahead;
+use strongroom_backup::chain::names::is_future_dated;
 use strongroom_base::clock::rfc3339;
 
 /// How far a destination's clock may be behind the cluster's.
@@ -43,7 +43,7 @@ pub(super) fn check(
         files.split_at(files.partition_point(|file| file.recorded_ms <= until_ms));
     let in_the_future = later
         .first()
-        .filter(|next| is_ahead(next.recorded_ms, now_ms));
+        .filter(|next| is_future_dated(next.recorded_ms, now_ms));
     // When the clock has reached that time, this remains: a file repeats a time that had not come
     // when it was stored.
     let oldest_ms = files.first().map_or(0, |file| file.recorded_ms);

@@ -1,5 +1,8 @@
 //! `operator raft snapshot restore -from`: lists a continuous backup, selects files and uploads
 //! them. Needs no key.
+//!
+//! A *link* is the parsed name of a change file: it covers the log indexes `(after, through]`, and
+//! `own` is the start of its digest.
 
 mod misdated;
 mod orphans;
@@ -22,7 +25,7 @@ use serde_json::{Value, json};
 use strongroom_backup::{
     chain::{
         bundle::Until,
-        names::{BaseSnapshot, is_ahead},
+        names::{BaseSnapshot, is_future_dated},
     },
     destination::{DestinationClient, ListedFile},
     timeline::TimelineId,
@@ -206,7 +209,7 @@ impl PointInTime {
         }
         let until = self.until.unwrap_or(Until::End);
         if let Until::TimeMs(ms) = until
-            && is_ahead(ms, clock::now_ms())
+            && is_future_dated(ms, clock::now_ms())
         {
             return Err(CliError::Local(format!(
                 "-until is {}, which is in the future: it is now {}. Check the time zone, or omit \

@@ -1,5 +1,7 @@
 //! Finds change files whose base is missing. They cannot be restored, but show that the backup went
 //! further.
+//!
+//! A *link* is the parsed name of a change file, whose changes follow the log index `after`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -3,6 +3,9 @@
 //! Invariants
 //! - An ambiguous point is an error, and so is one that may lie in a gap.
 //! - Only a tail that nothing in the listing refers to can be missing unnoticed.
+//!
+//! A *link* is the parsed name of a change file, which holds the changes with log indexes in
+//! `(after, through]`.
 
 use std::collections::BTreeSet;
 
@@ -152,7 +155,7 @@ impl ListedChain {
         self.max_index > self.end_index()
     }
 
-    fn starts_by(&self, until: Until) -> bool {
+    fn starts_at_or_before(&self, until: Until) -> bool {
         match until {
             Until::End => true,
             Until::Index(index) => self.base.index <= index,
@@ -221,7 +224,7 @@ fn select_timeline<'a>(
     let (mut started, mut not_ended) = (BTreeSet::new(), BTreeSet::new());
     for chain in chains {
         let timeline = &chain.base.timeline;
-        if chain.starts_by(until) {
+        if chain.starts_at_or_before(until) {
             started.insert(timeline);
         }
         let reaches_point = match until {
@@ -241,7 +244,10 @@ fn select_timeline<'a>(
             timelines: join_ids(&covering),
             newest: newest.clone(),
         }),
-        None => match chains.iter().rfind(|chain| chain.starts_by(until)) {
+        None => match chains
+            .iter()
+            .rfind(|chain| chain.starts_at_or_before(until))
+        {
             Some(last) if !started.contains(newest) => {
                 Err(between_timelines(chains, &last.base.timeline))
             }
@@ -276,7 +282,7 @@ fn select_chain<'a>(
     let (mut started, later): (Vec<&ListedChain>, Vec<&ListedChain>) = chains
         .iter()
         .copied()
-        .partition(|chain| chain.starts_by(until));
+        .partition(|chain| chain.starts_at_or_before(until));
     let orphan = started.iter().copied().rfind(|chain| !chain.has_base);
     started.retain(|chain| chain.has_base);
     let Some(furthest) = started.iter().max_by_key(|chain| chain.end_index()) else {

@@ -83,7 +83,7 @@ async fn send(out: &Sender<io::Result<Bytes>>, bytes: Bytes) -> Result<(), Uploa
     sent.map_err(|_| UploadError::RequestEnded)
 }
 
-fn marker(len: usize) -> Bytes {
+fn length_prefix(len: usize) -> Bytes {
     Bytes::copy_from_slice(&bundle::piece(u32::try_from(len).unwrap_or(u32::MAX)))
 }
 
@@ -122,7 +122,7 @@ impl ChainUpload {
                 hash.update(&bytes);
                 while !bytes.is_empty() {
                     let len = bytes.len().min(MAX_PIECE_BYTES);
-                    send(out, marker(len)).await?;
+                    send(out, length_prefix(len)).await?;
                     send(out, bytes.split_to(len)).await?;
                     self.sent_bytes.fetch_add(len as u64, Ordering::Relaxed);
                 }
@@ -133,7 +133,7 @@ impl ChainUpload {
                     fallback_index: file.fallback_index,
                 });
             }
-            send(out, marker(0)).await?;
+            send(out, length_prefix(0)).await?;
         }
         Ok(())
     }
@@ -170,7 +170,11 @@ mod tests {
         while let Ok(piece) = pieces.recv().await.unwrap() {
             sent.extend_from_slice(&piece);
         }
-        let (head, three, end) = (bundle::head(Until::End, 1), marker(3), marker(0));
+        let (head, three, end) = (
+            bundle::head(Until::End, 1),
+            length_prefix(3),
+            length_prefix(0),
+        );
         let want = [
             &head[..],
             &three[..],

@@ -1,4 +1,6 @@
 //! Checks that sites which can reach each other end with exactly one that serves.
+//!
+//! `heal` repairs the network and the seals, and `settle` runs the protocol until nothing changes.
 
 use super::world::{Command, SiteId, World};
 use crate::{LocalCopy, Mode, Remedy};
@@ -16,7 +18,7 @@ pub(super) fn converges(world: &World) -> bool {
 
 /// Every recommended command that a site accepts must get there, and there must be one.
 fn group_converges(world: &World, id: SiteId, commands: usize) -> bool {
-    let group = world.group_of(id);
+    let group = world.linked_sites_of(id);
     let serving = group.iter().filter(|id| world.serves(**id)).count();
     let has_copy =
         |id: &SiteId| world.mode(*id) == Mode::Primary || world.copy(*id) != LocalCopy::Missing;
@@ -52,7 +54,7 @@ fn commands_for(
     remedy: Remedy,
     is_last_resort: bool,
 ) -> Vec<(SiteId, Command)> {
-    let group = world.group_of(id);
+    let group = world.linked_sites_of(id);
     let none_serves = !group.iter().any(|id| world.serves(*id));
     let others = group.iter().copied().filter(|other| *other != id);
     let forced = Command::Promote { force: true };

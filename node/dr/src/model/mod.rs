@@ -96,12 +96,12 @@ fn longer_sequences_keep_the_invariants() {
 #[test]
 fn the_checker_notices_each_missing_safeguard() {
     for sabotage in [
-        (Safeguard::DrainServingPrimary, LOSSLESS),
+        (Safeguard::AwaitLastWritesOfPrimary, LOSSLESS),
         (Safeguard::StaySupersededUntilCopied, TRUTHFUL),
-        (Safeguard::DemotionEndsReports, LOSSLESS),
-        (Safeguard::RefusalIsNoConfirmation, TRUTHFUL),
+        (Safeguard::DemotionEndsPromotionReports, LOSSLESS),
+        (Safeguard::RefusalDoesNotConfirmDemotion, TRUTHFUL),
         (Safeguard::FenceAtStartup, LOSSLESS),
-        (Safeguard::KeepBetterCopy, LOSSLESS),
+        (Safeguard::FenceIfSecondaryAhead, LOSSLESS),
     ] {
         let violations = violations(Sites {
             count: 2,

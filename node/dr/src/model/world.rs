@@ -1,4 +1,7 @@
 //! The sites' storage, sessions and network, and what has really happened to them.
+//!
+//! A field marked *Truth* records what really happened; only the invariants depend on it. An
+//! *incident* is an operator command or a fault, of which a run has a limited number.
 
 use std::ops::Range;
 
@@ -104,11 +107,11 @@ pub(super) enum Action {
     LoseSeal(SiteId),
     LoseResponse(SiteId),
     Restore(SiteId),
-    /// A quorum recovery from a node that has missed the writes and, if `is_ancient`, all changes
-    /// of the role.
+    /// A quorum recovery from a node that has missed the writes and, if `missed_role_changes`, all
+    /// changes of the role.
     Recover {
         site: SiteId,
-        is_ancient: bool,
+        missed_role_changes: bool,
     },
 }
 
@@ -188,7 +191,10 @@ impl World {
                 Action::LoseResponse(site),
                 Action::Restore(site),
             ]);
-            actions.extend(both.map(|is_ancient| Action::Recover { site, is_ancient }));
+            actions.extend(both.map(|missed_role_changes| Action::Recover {
+                site,
+                missed_role_changes,
+            }));
             let mut commands = vec![
                 Command::EnablePrimary,
                 Command::DisablePrimary,
@@ -225,7 +231,10 @@ impl World {
             Action::LoseSeal(id) => next.incident().lose_seal(id)?,
             Action::LoseResponse(id) => next.incident().call_former_primary(id, false)?,
             Action::Restore(id) => next.incident().restore(id)?,
-            Action::Recover { site, is_ancient } => next.incident().recover(site, is_ancient),
+            Action::Recover {
+                site,
+                missed_role_changes,
+            } => next.incident().recover(site, missed_role_changes),
         }
         next.supervise();
         (next.sites != self.sites).then_some(next)
@@ -304,7 +313,7 @@ impl World {
     }
 
     /// `id` and the sites that it can reach, directly or not.
-    pub(super) fn group_of(&self, id: SiteId) -> Vec<SiteId> {
+    pub(super) fn linked_sites_of(&self, id: SiteId) -> Vec<SiteId> {
         let are_linked = |a, b| self.has_credential(a, b) || self.has_credential(b, a);
         let is_member = |other: &SiteId| {
             let is_between = |via| are_linked(id, via) && are_linked(via, *other);
@@ -404,8 +413,8 @@ impl World {
         }
         for effect in transition.effects {
             match effect {
-                Effect::CreateSet => disk.set = self.serial,
-                Effect::AdoptToken => {
+                Effect::CreateReplicationSet => disk.set = self.serial,
+                Effect::AdoptActivationToken => {
                     let issuer = token?;
                     let ca = self.disk(issuer).ca;
                     disk.primary = Some(Credential { issuer, ca });
@@ -579,7 +588,7 @@ impl World {
         let is_from_primary = position.is_some_and(|(site, _)| site == primary);
         if has_diverged && is_from_primary && self.disk(primary).is_recovered {
             self.fence(primary, FenceEvent::SecondaryAhead);
-            if !self.sites[primary].fence.allows_overwriting() {
+            if !self.sites[primary].fence.allows_overwriting_secondary() {
                 return Some(());
             }
         }
@@ -863,8 +872,8 @@ impl World {
         Some(())
     }
 
-    fn recover(&mut self, id: SiteId, is_ancient: bool) {
-        if is_ancient {
+    fn recover(&mut self, id: SiteId, missed_role_changes: bool) {
+        if missed_role_changes {
             self.sites[id].disk = initial_disk(id, self.count);
             self.withdrawn.take_if(|withdrawn| *withdrawn == id);
             if self.mode(id) != Mode::Primary {

@@ -37,7 +37,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             let permissions: Map<String, Value> = role.take(field)?;
             role.set(field, Value::from(permissions).to_string());
         }
-        job.write_endpoint_uncached(&format!("roles/{name}"), &role.into_request()?)?;
+        job.write_endpoint_without_readback(&format!("roles/{name}"), &role.into_request()?)?;
         Ok(())
     })?;
     Ok(())

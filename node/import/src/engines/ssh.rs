@@ -48,8 +48,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 /// Returns whether the mount has, or had before OpenBao's migration, a single CA with an RSA key.
 fn convert_issuers(job: &MountJob<'_, '_>) -> Result<bool, ImportError> {
     let has_rsa_ca = job.convert_atomically("config/ca", || {
-        let public_key = take_ca_key(job, CA_PUBLIC_KEY_PATHS)?;
-        let private_key = take_ca_key(job, CA_PRIVATE_KEY_PATHS)?;
+        let public_key = consume_ca_key(job, CA_PUBLIC_KEY_PATHS)?;
+        let private_key = consume_ca_key(job, CA_PRIVATE_KEY_PATHS)?;
         let is_configured = !public_key.reveal().is_empty() || !private_key.reveal().is_empty();
         // After the migration these keys are only copies, and their issuer may have been deleted.
         if is_configured && !job.source.contains(MIGRATION_LOG_PATH) {
@@ -87,7 +87,7 @@ fn convert_issuers(job: &MountJob<'_, '_>) -> Result<bool, ImportError> {
 
 /// In an [atomic conversion](MountJob::convert_atomically): returns the key at the first of `paths`
 /// that exists, or an empty key if neither does.
-fn take_ca_key(job: &MountJob<'_, '_>, paths: [&str; 2]) -> Result<Secret, ConversionError> {
+fn consume_ca_key(job: &MountJob<'_, '_>, paths: [&str; 2]) -> Result<Secret, ConversionError> {
     let [current, legacy] = paths.map(|path| job.consume_record(path));
     let Some(stored) = current?.or(legacy?) else {
         return Ok(Secret::default());
@@ -137,13 +137,14 @@ fn convert_roles(job: &MountJob<'_, '_>, has_rsa_ca: bool) -> Result<(), ImportE
             return Ok(());
         };
         match imported.get_mut(name) {
-            // These writes are cached, because the `config/zeroaddress` endpoint reads the roles.
+            // These writes stay readable in memory, because the `config/zeroaddress` endpoint reads
+            // the roles.
             Some(is_imported) => {
                 job.write_endpoint(&path, &fields)?;
                 *is_imported = true;
             }
             None => {
-                job.write_endpoint_uncached(&path, &fields)?;
+                job.write_endpoint_without_readback(&path, &fields)?;
             }
         }
         Ok(())

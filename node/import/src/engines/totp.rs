@@ -13,7 +13,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         let algorithm =
             algorithm.ok_or_else(|| ConversionError::skipped("its algorithm is not supported"))?;
         key.set("algorithm", *algorithm);
-        job.write_endpoint_uncached(&format!("keys/{name}"), &key.into_request()?)?;
+        job.write_endpoint_without_readback(&format!("keys/{name}"), &key.into_request()?)?;
         Ok(())
     })?;
     Ok(())

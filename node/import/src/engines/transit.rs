@@ -71,13 +71,14 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 fn convert_key(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<(), ConversionError> {
     let backup = build_backup(job, name, stored)?;
     if name == WRAPPING_KEY_NAME {
-        return job
-            .run_in_engine_uncached(async |cx: Cx<'_>| transit_wrapping_key(cx, &backup).await);
+        return job.run_in_engine_without_readback(async |cx: Cx<'_>| {
+            transit_wrapping_key(cx, &backup).await
+        });
     }
     let mut request = JsonRecord::default();
     request.set("name", name);
     request.set("backup", BASE64_STANDARD.encode(backup.as_slice()));
-    job.write_endpoint_uncached("restore", &request.into_request()?)
+    job.write_endpoint_without_readback("restore", &request.into_request()?)
         .map(drop)
 }
 

@@ -4,6 +4,9 @@
 //! The source tolerates duplicates that Strongroom cannot distinguish. If several entities have the
 //! same alias of an imported mount, all of them are disabled: a login could otherwise reach another
 //! user's entity.
+//!
+//! A *restrictive* policy is an ACL policy that may deny or limit access. A *bucket* is a record
+//! into which the source packs many entities.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 

@@ -1,5 +1,8 @@
 //! Converts groups. The source stores a group's members in the group; Strongroom stores an entity's
 //! groups in the entity.
+//!
+//! A *restrictive* policy is an ACL policy that may deny or limit access. A *bucket* is a record
+//! into which the source packs many groups.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -203,7 +206,7 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
         if !group.parents.is_empty()
             || group.policies.iter().any(is_restrictive)
             || restrictive_policies.use_group_names
-            || mfa.is_group_enforced(&group.id)
+            || mfa.is_required_for_group(&group.id)
         {
             return Err(cross_namespace_error(member));
         }

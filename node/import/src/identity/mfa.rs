@@ -228,7 +228,7 @@ impl MfaConverter<'_, '_> {
     }
 
     /// Whether an enforcement selects this group.
-    pub(super) fn is_group_enforced(&self, id: &str) -> bool {
+    pub(super) fn is_required_for_group(&self, id: &str) -> bool {
         self.enforced_group_ids.contains(id)
     }
 

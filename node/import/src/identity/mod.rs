@@ -83,7 +83,7 @@ fn run_in_transaction(
     job: &MountJob<'_, '_>,
     work: impl FnOnce(&Transaction<'_>) -> Result<(), Failure>,
 ) -> Result<(), ConversionError> {
-    job.run_in_engine_uncached(async move |cx: Cx<'_>| work(cx.store))
+    job.run_in_engine_without_readback(async move |cx: Cx<'_>| work(cx.store))
 }
 
 /// Runs an atomic conversion that stops the import if it fails.
@@ -133,9 +133,9 @@ fn convert_alias(alias: messages::AliasProto) -> import::ImportedAlias {
 }
 
 /// Returns the key by which Strongroom looks up an alias: the mount's accessor, and the name in the
-/// lower case of stored names (`legacy_case`).
+/// lower case of stored names (`legacy_lowercase`).
 fn alias_key(alias: &messages::AliasProto) -> String {
-    format!("{}/{}", alias.mount_accessor, alias.name.legacy_case())
+    format!("{}/{}", alias.mount_accessor, alias.name.legacy_lowercase())
 }
 
 /// Whether the mount of `alias` is imported, so that a client can log in with the alias.
@@ -162,7 +162,7 @@ fn without_root_policy(
 /// first. Returns whether it was renamed.
 fn make_unique(used_names: &mut HashSet<String>, name: &mut String, id: &str) -> bool {
     let mut renamed = false;
-    while !used_names.insert(name.legacy_case()) {
+    while !used_names.insert(name.legacy_lowercase()) {
         *name = format!("{name}-{id}");
         renamed = true;
     }

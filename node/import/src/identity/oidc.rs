@@ -201,7 +201,7 @@ fn convert_assignment(
         }
         record.set(field, ids);
     }
-    job.write_endpoint_uncached(&path, &record.into_request()?)
+    job.write_endpoint_without_readback(&path, &record.into_request()?)
         .map(|_| ())
 }
 
@@ -273,5 +273,6 @@ fn convert_provider(
                       clients use this provider, set issuer to that address";
         job.report_difference(&path, reason);
     }
-    job.write_endpoint_uncached(&path, &fields).map(|_| ())
+    job.write_endpoint_without_readback(&path, &fields)
+        .map(|_| ())
 }

@@ -1,4 +1,7 @@
 //! Runs a mount's own engine in memory, so that imported settings pass the same checks as requests.
+//!
+//! *Readback* means that later calls can read a write, because it is cached in memory. The server
+//! gets the write either way.
 
 use std::{cell::RefCell, collections::HashMap, net::Ipv4Addr};
 
@@ -34,7 +37,7 @@ impl MountJob<'_, '_> {
 
     /// Like [`MountJob::write_endpoint`], for objects that can be numerous. Its writes are not
     /// cached.
-    pub(crate) fn write_endpoint_uncached(
+    pub(crate) fn write_endpoint_without_readback(
         &self,
         path: &str,
         fields: &RequestFields,
@@ -53,7 +56,7 @@ impl MountJob<'_, '_> {
 
     /// Like [`MountJob::run_in_engine`], for objects that can be numerous. Its writes are not
     /// cached.
-    pub(crate) fn run_in_engine_uncached<T>(
+    pub(crate) fn run_in_engine_without_readback<T>(
         &self,
         work: impl AsyncFnOnce(Cx<'_>) -> Result<T, Failure>,
     ) -> Result<T, ConversionError> {

@@ -232,7 +232,8 @@ impl<'j, 'a> MountJob<'j, 'a> {
     }
 
     /// In an atomic conversion: queues a write to the mount's storage, as an [`ImportItem::Row`],
-    /// which is one stored key-value pair. The job's engine cannot read it.
+    /// which is one stored key-value pair (`wrapped` if the engine asks for seal wrap). The job's
+    /// engine cannot read it.
     pub(crate) fn put(&self, write: StorageWrite) {
         self.send(ImportItem::Row(ImportedRow {
             mount: self.mount.target.uuid.clone(),

@@ -1,5 +1,7 @@
 //! The in-memory storage that a job's engine reads and writes. It also collects all writes, which
 //! the job sends to the server if the atomic conversion of their object succeeds.
+//!
+//! It has no entities, so `fill`, which expands an identity template, returns nothing.
 
 use std::{
     collections::BTreeMap,

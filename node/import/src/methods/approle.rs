@@ -16,7 +16,7 @@ use crate::{
 const SECRET_ID_PREFIX: &str = "secret_id/";
 const LOCAL_SECRET_ID_PREFIX: &str = "secret_id_local/";
 
-/// An imported role.
+/// An imported role. `target` is where Strongroom stores its secret IDs.
 struct ConvertedAppRole {
     target: RoleFolder,
     /// The source's storage prefix of its secret IDs.
@@ -145,7 +145,7 @@ fn convert_role(
         .is_some();
 
     let fields = role.into_request()?;
-    let target = job.run_in_engine_uncached(async |cx: Cx<'_>| {
+    let target = job.run_in_engine_without_readback(async |cx: Cx<'_>| {
         approle::role(cx, name, &fields, key, has_secret_ids).await
     })?;
     Ok(ConvertedAppRole {
@@ -195,7 +195,7 @@ fn convert_secret_ids(
         job.convert_atomically(&path, || {
             job.mark_consumed(&path);
             let parsed = parsed?;
-            job.run_in_engine_uncached(async |cx: Cx<'_>| {
+            job.run_in_engine_without_readback(async |cx: Cx<'_>| {
                 approle::secret_id(cx, &role.target, parsed)
             })
         })?;

@@ -5,8 +5,9 @@ use strongroom_kit::{Cx, Secret, encoding};
 use strongroom_methods::import::{self, AwsRole, ImportedInstance};
 
 use super::{
-    convert_each_lowercase_name, convert_if_present, report_as_disabled,
+    convert_each_lowercase_name, convert_if_present,
     settings::{copy_alias_metadata_selection, drop_rotation_settings, parse_with_token_settings},
+    skip_records_to_block_logins,
 };
 use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
 
@@ -20,7 +21,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let copy = |path: String, json: &[u8], fields: &[&str]| -> Result<(), ConversionError> {
         let mut object = JsonRecord::parse(json)?;
         object.copy(fields);
-        job.write_endpoint_uncached(&path, &object.into_request()?)
+        job.write_endpoint_without_readback(&path, &object.into_request()?)
             .map(drop)
     };
     job.convert_each("config/certificate/", |name, json| {
@@ -60,7 +61,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         })?,
     ];
     if restrictions_imported.contains(&false) {
-        report_as_disabled(job, "role/");
+        skip_records_to_block_logins(job, "role/");
     } else {
         convert_each_lowercase_name(job, "role/", |name, json| convert_role(job, name, json))?;
     }
@@ -123,7 +124,7 @@ fn convert_instance(job: &MountJob<'_, '_>, id: &str, json: &[u8]) -> Result<(),
         expires_ms: entry.take_unix_ms("expiration_time")?,
     };
     entry.reject_unhandled_fields()?;
-    job.run_in_engine_uncached(async |cx: Cx<'_>| import::aws_instance(cx, id, instance))
+    job.run_in_engine_without_readback(async |cx: Cx<'_>| import::aws_instance(cx, id, instance))
 }
 
 fn convert_denied_tag(
@@ -138,7 +139,7 @@ fn convert_denied_tag(
     let created_ms = entry.take_unix_ms("creation_time")?;
     let expires_ms = entry.take_unix_ms("expiration_time")?;
     entry.reject_unhandled_fields()?;
-    job.run_in_engine_uncached(async |cx: Cx<'_>| {
+    job.run_in_engine_without_readback(async |cx: Cx<'_>| {
         import::aws_denied_tag(cx, tag, created_ms, expires_ms)
     })
 }
@@ -181,7 +182,7 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
     ]);
 
     let fields = role.into_request()?;
-    job.run_in_engine_uncached(async |cx: Cx<'_>| {
+    job.run_in_engine_without_readback(async |cx: Cx<'_>| {
         import::aws_role(cx, name, &fields, imported).await
     })
 }

@@ -26,7 +26,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             "bound_service_principal_ids",
             "bound_subscription_ids",
         ]);
-        let response = job.write_endpoint_uncached(&path, &role.into_request()?)?;
+        let response = job.write_endpoint_without_readback(&path, &role.into_request()?)?;
         report_login_warnings(job, &path, &response);
         Ok(())
     })?;

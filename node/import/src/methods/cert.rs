@@ -7,8 +7,8 @@ use strongroom_kit::Cx;
 use strongroom_methods::import;
 
 use super::{
-    convert_each_lowercase_name, convert_if_present, report_as_disabled, report_login_warnings,
-    settings::parse_with_token_settings,
+    convert_each_lowercase_name, convert_if_present, report_login_warnings,
+    settings::parse_with_token_settings, skip_records_to_block_logins,
 };
 use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
 
@@ -27,7 +27,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     if is_config_imported && all_crls_imported {
         convert_each_lowercase_name(job, "cert/", |name, json| convert_role(job, name, json))?;
     } else {
-        report_as_disabled(job, "cert/");
+        skip_records_to_block_logins(job, "cert/");
     }
     Ok(())
 }
@@ -53,7 +53,7 @@ fn convert_crl(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), Co
     let url: String = crl.take_object("cdp")?.take("url")?;
     let serials: BTreeMap<String, IgnoredAny> = crl.take("serials")?;
     crl.reject_unhandled_fields()?;
-    job.run_in_engine_uncached(async |cx: Cx<'_>| {
+    job.run_in_engine_without_readback(async |cx: Cx<'_>| {
         import::cert_crl(cx, name, url, serials.into_keys().collect())
     })
 }
@@ -83,7 +83,8 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
     role.copy(&["OcspMaxRetries=ocsp_max_retries"]);
     role.copy_durations(&["OcspThisUpdateMaxAge=ocsp_this_update_max_age"])?;
 
-    let response = job.write_endpoint_uncached(&format!("certs/{name}"), &role.into_request()?)?;
+    let response =
+        job.write_endpoint_without_readback(&format!("certs/{name}"), &role.into_request()?)?;
     report_login_warnings(job, &subject, &response);
     Ok(())
 }

@@ -7,10 +7,12 @@ use strongroom_kit::{Cx, RequestFields};
 use strongroom_methods::import;
 
 use super::{
-    convert_each_lowercase_name, convert_if_present, report_as_disabled, report_login_warnings,
+    convert_each_lowercase_name, convert_if_present, report_login_warnings,
     settings::{
-        copy_alias_metadata_selection, copy_flag, drop_rotation_settings, parse_with_token_settings,
+        copy_alias_metadata_selection, copy_flag_or_default, drop_rotation_settings,
+        parse_with_token_settings,
     },
+    skip_records_to_block_logins,
 };
 use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
 
@@ -18,7 +20,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     if convert_if_present(job, "config", |json| convert_config(job, json))? {
         convert_each_lowercase_name(job, "role/", |name, json| convert_role(job, name, json))?;
     } else {
-        report_as_disabled(job, "role/");
+        skip_records_to_block_logins(job, "role/");
     }
     Ok(())
 }
@@ -63,7 +65,7 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
     )?;
     let role_id: String = role.take("role_id")?;
     if role.peek("role_type").and_then(Value::as_str) == Some("iam") {
-        copy_flag(&mut role, "allow_gce_inference", false)?;
+        copy_flag_or_default(&mut role, "allow_gce_inference", false)?;
     }
 
     // Old versions stored one value, which applies unless the list is set.
@@ -94,7 +96,7 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
     }
 
     let fields = role.into_request()?;
-    let response = job.run_in_engine_uncached(async |cx: Cx<'_>| {
+    let response = job.run_in_engine_without_readback(async |cx: Cx<'_>| {
         import::gcp_role(cx, name, &fields, role_id).await
     })?;
     report_login_warnings(job, &subject, &response);

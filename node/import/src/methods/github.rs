@@ -4,7 +4,9 @@
 use strongroom_kit::{Cx, case::Case as _};
 use strongroom_methods::import;
 
-use super::{convert_each_lowercase_name, report_as_disabled, settings::parse_with_token_settings};
+use super::{
+    convert_each_lowercase_name, settings::parse_with_token_settings, skip_records_to_block_logins,
+};
 use crate::{ImportError, job::MountJob, source::json_record::JsonRecord};
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
@@ -22,14 +24,17 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
                 // The source stores whatever a request contains, and uses only `value`.
                 let mut request = JsonRecord::default();
                 request.set("value", mapping.take::<String>("value")?);
-                job.write_endpoint_uncached(&format!("map/{kind}/{name}"), &request.into_request()?)
-                    .map(drop)
+                job.write_endpoint_without_readback(
+                    &format!("map/{kind}/{name}"),
+                    &request.into_request()?,
+                )
+                .map(drop)
             })?;
     }
 
     // A mapping that was not imported may have had a policy that denies access.
     if !all_mappings_imported {
-        report_as_disabled(job, "config");
+        skip_records_to_block_logins(job, "config");
         return Ok(());
     }
     job.convert_record("config", |json| {

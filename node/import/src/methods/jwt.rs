@@ -7,7 +7,7 @@ use strongroom_methods::import;
 
 use super::{
     convert_each_lowercase_name,
-    settings::{copy_flag, parse_with_token_settings},
+    settings::{copy_flag_or_default, parse_with_token_settings},
 };
 use crate::{
     FindingEffect, ImportError,
@@ -40,7 +40,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 
 fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
     let mut config = JsonRecord::parse(json)?;
-    copy_flag(&mut config, "namespace_in_state", false)?;
+    copy_flag_or_default(&mut config, "namespace_in_state", false)?;
     config.copy_nonzero(&[
         "bound_issuer",
         "default_role",
@@ -108,6 +108,6 @@ fn convert_role(job: &MountJob<'_, '_>, path: &str, json: &[u8]) -> Result<(), C
             i64::try_from(time::nanos_to_seconds(leeway.unsigned_abs())).unwrap_or(i64::MAX);
         role.set(field, seconds * leeway.signum());
     }
-    job.write_endpoint_uncached(path, &role.into_request()?)
+    job.write_endpoint_without_readback(path, &role.into_request()?)
         .map(drop)
 }

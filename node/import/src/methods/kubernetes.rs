@@ -7,7 +7,7 @@ use strongroom_methods::import;
 
 use super::{
     convert_each_lowercase_name,
-    settings::{copy_flag, parse_with_token_settings},
+    settings::{copy_flag_or_default, parse_with_token_settings},
 };
 use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
 
@@ -32,7 +32,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             "bound_service_account_namespace_selector",
             "bound_service_account_namespaces",
         ]);
-        job.write_endpoint_uncached(&path, &role.into_request()?)
+        job.write_endpoint_without_readback(&path, &role.into_request()?)
             .map(drop)
     })?;
     Ok(())
@@ -40,7 +40,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 
 fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
     let mut config = JsonRecord::parse(json)?;
-    copy_flag(&mut config, "disable_iss_validation", false)?;
+    copy_flag_or_default(&mut config, "disable_iss_validation", false)?;
     config.copy_nonzero(&[
         "ca_cert=kubernetes_ca_cert",
         "disable_local_ca_jwt",

@@ -5,8 +5,9 @@ use strongroom_kit::Cx;
 use strongroom_methods::import;
 
 use super::{
-    convert_if_present, report_as_disabled,
-    settings::{copy_flag, drop_rotation_settings, parse_with_token_settings},
+    convert_if_present,
+    settings::{copy_flag_or_default, drop_rotation_settings, parse_with_token_settings},
+    skip_records_to_block_logins,
 };
 use crate::{
     FindingEffect, ImportError, error::ConversionError, job::MountJob,
@@ -22,19 +23,23 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         let mut group = JsonRecord::parse(json)?;
         let policies: Vec<String> = group.take("Policies")?;
         group.reject_unhandled_fields()?;
-        job.run_in_engine_uncached(async |cx: Cx<'_>| import::ldap_group(cx, name, policies))
+        job.run_in_engine_without_readback(async |cx: Cx<'_>| {
+            import::ldap_group(cx, name, policies)
+        })
     })?;
     let all_users_imported = job.convert_each("user/", |name, json| {
         let mut user = JsonRecord::parse(json)?;
         let groups: Vec<String> = user.take("Groups")?;
         let policies: Vec<String> = user.take("Policies")?;
         user.reject_unhandled_fields()?;
-        job.run_in_engine_uncached(async |cx: Cx<'_>| import::ldap_user(cx, name, groups, policies))
+        job.run_in_engine_without_readback(async |cx: Cx<'_>| {
+            import::ldap_user(cx, name, groups, policies)
+        })
     })?;
 
     // A mapping that was not imported may have had a policy that denies access.
     if !(all_groups_imported && all_users_imported) {
-        report_as_disabled(job, "config");
+        skip_records_to_block_logins(job, "config");
     } else if convert_if_present(job, "config", |json| convert_config(job, json))? {
         return Ok(());
     } else {
@@ -57,8 +62,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
     let mut config = parse_with_token_settings(job, "config", json, &[])?;
     drop_rotation_settings(job, "config", &mut config);
-    copy_flag(&mut config, "CaseSensitiveNames=case_sensitive_names", true)?;
-    copy_flag(&mut config, "use_pre111_group_cn_behavior", true)?;
+    copy_flag_or_default(&mut config, "CaseSensitiveNames=case_sensitive_names", true)?;
+    copy_flag_or_default(&mut config, "use_pre111_group_cn_behavior", true)?;
     if config.peek("schema").and_then(Value::as_str) == Some("racf") {
         config.ignore(&["schema"]);
         job.report_difference(

@@ -78,7 +78,7 @@ fn check_name(name: &str) -> Result<(), ConversionError> {
 }
 
 /// Leaves out the records below `prefix`, because a record that restricts them was not imported.
-fn report_as_disabled(job: &MountJob<'_, '_>, prefix: &str) {
+fn skip_records_to_block_logins(job: &MountJob<'_, '_>, prefix: &str) {
     let reason = "it is left out, because a record of this mount that restricts logins was not \
                   imported; correct that record in the source and repeat the import";
     job.report_unhandled_records(prefix, FindingEffect::Disabled, reason);

@@ -115,7 +115,7 @@ pub(super) fn copy_alias_metadata_selection(
 
 /// Moves a flag to the request. `mapping` is `"field"` or `"Stored=field"`. `default` is its value
 /// in the records of old versions, which did not store it.
-pub(super) fn copy_flag(
+pub(super) fn copy_flag_or_default(
     object: &mut JsonRecord,
     mapping: &str,
     default: bool,

@@ -22,7 +22,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             // The first versions stored the password in plaintext.
             user.copy_nonzero(&["Password=password"]);
             return job
-                .write_endpoint_uncached(&format!("users/{name}"), &user.into_request()?)
+                .write_endpoint_without_readback(&format!("users/{name}"), &user.into_request()?)
                 .map(drop);
         }
 
@@ -31,7 +31,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         let hash = hash.map_err(|_| ConversionError::skipped("the password hash is not base64"))?;
         let hash = Secret::from(String::from_utf8_lossy(&hash).into_owned());
         let fields = user.into_request()?;
-        let is_hash_usable = job.run_in_engine_uncached(async |cx: Cx<'_>| {
+        let is_hash_usable = job.run_in_engine_without_readback(async |cx: Cx<'_>| {
             import::userpass_user(cx, name, &fields, hash)
         })?;
         if !is_hash_usable {

@@ -1,5 +1,8 @@
 //! Reads the snapshot's container: a gzipped tar of `meta.json`, `state.bin`, `SHA256SUMS` and
 //! `SHA256SUMS.sealed`.
+//!
+//! `SpooledState` is the content of `state.bin`: its paths in memory, and its values in a temporary
+//! file.
 
 use std::io::{self, BufRead as _, BufReader, Read};
 

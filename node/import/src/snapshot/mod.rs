@@ -9,6 +9,9 @@
 //! - Every record of a [`SourceSnapshot`] has been decrypted once, so reading it later can fail
 //!   only with an I/O error of the temporary file.
 //! - Only bytes that the file itself contains are written to disk, never decrypted values.
+//!
+//! The *spool* is the temporary file that holds the snapshot's values; a `SpoolIndexEntry` is a
+//! record's path and its position there.
 
 mod archive;
 mod barrier;

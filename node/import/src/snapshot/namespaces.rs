@@ -1,5 +1,7 @@
 //! Removes OpenBao namespaces that have their own seal. The server's keys decrypt neither their
 //! records nor those of their child namespaces.
+//!
+//! A `SpoolIndexEntry` is a record's path and the position of its value in a temporary file.
 
 use std::collections::{HashMap, HashSet};
 

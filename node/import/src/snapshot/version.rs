@@ -2,6 +2,8 @@
 //!
 //! `core/versions/` lists every version that has run on the data. The highest counts, because a
 //! downgrade does not undo its changes.
+//!
+//! A `SpoolIndexEntry` is a record's path and the position of its value in a temporary file.
 
 use serde::Deserialize;
 

@@ -5,7 +5,7 @@ use strongroom_kit::ZeroizingVec;
 use super::{ConversionStatus, SourceProduct, SourceRecord, SourceSnapshot};
 use crate::ImportError;
 
-/// A part of a [`SourceSnapshot`]. Reading a record does not mark it:
+/// A part of a [`SourceSnapshot`]. Reading a record does not mark it with a conversion status:
 /// [`MountJob`](crate::job::MountJob) does.
 #[derive(Clone)]
 pub(crate) struct SourceFolder<'s> {

@@ -43,7 +43,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
                         );
                     } else if !name.split('/').any(str::is_empty) {
                         let last_failure_ms = last_failure_seconds.saturating_mul(1000);
-                        method_job.run_in_engine_uncached(async |cx: Cx<'_>| {
+                        method_job.run_in_engine_without_readback(async |cx: Cx<'_>| {
                             lockout::lock(cx, name, last_failure_ms)
                         })?;
                     }

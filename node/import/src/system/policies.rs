@@ -72,7 +72,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     job.convert_each("password_policy/", |name, value| {
         let mut policy = JsonRecord::parse(value)?;
         policy.copy_nonzero(&["policy", "entropy_source"]);
-        job.write_endpoint_uncached(
+        job.write_endpoint_without_readback(
             &format!("policies/password/{name}"),
             &policy.into_request()?,
         )?;
@@ -109,7 +109,7 @@ fn convert_policy(job: &MountJob<'_, '_>, path: &str, name: &str) -> Result<(), 
 
     job.convert_atomically(path, || {
         job.mark_consumed(path);
-        job.run_in_engine_uncached(async |cx: Cx<'_>| cx.store.put(name, &policy))
+        job.run_in_engine_without_readback(async |cx: Cx<'_>| cx.store.put(name, &policy))
             .map_err(|cause| ConversionError::Fatal(into_fatal_error(path, cause)))
     })?;
     Ok(())

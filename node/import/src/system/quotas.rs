@@ -60,7 +60,7 @@ pub(super) fn convert(
     })?;
 
     job.convert_atomically("quotas", || {
-        job.run_in_engine_uncached(async |cx: Cx<'_>| quotas.save(cx.store))
+        job.run_in_engine_without_readback(async |cx: Cx<'_>| quotas.save(cx.store))
             .map_err(|error| ConversionError::Fatal(into_fatal_error("quotas", error)))
     })?;
     Ok(())

@@ -1,4 +1,7 @@
 //! Converts cubbyholes, which also hold wrapped responses.
+//!
+//! A token's `links` are its identifiers, such as its ID, accessor and `cubbyhole_id`; its
+//! `salted_id` is the hash that names its record.
 
 use std::collections::HashMap;
 
@@ -8,7 +11,7 @@ use strongroom_api::import::{CubbyholeSecret, ImportedCredential};
 use super::{
     TokenConverter,
     cubbyhole_folder::{WRAP_INFO_NAME, hashed_folder},
-    entry::SourceTokenLinks,
+    entry::SourceTokenIdentifiers,
     is_storable_path,
     tree::{SourceTokenTree, TokenImportStatus},
 };
@@ -104,7 +107,7 @@ fn hashed_folders(
 fn send_secret(
     converter: &TokenConverter<'_, '_>,
     mount: &SourceMount,
-    owner: &SourceTokenLinks,
+    owner: &SourceTokenIdentifiers,
     path: &str,
     value: &[u8],
 ) -> Result<ConversionStatus, ImportError> {

@@ -17,7 +17,7 @@ const WRAPPING_POLICY: &str = "response-wrapping";
 const SERVICE_TOKEN_TYPE: u8 = 1;
 
 /// The identifiers that link a token to other records.
-pub(super) struct SourceTokenLinks {
+pub(super) struct SourceTokenIdentifiers {
     pub(super) id: Secret,
     /// The parent's ID; empty for an orphan.
     pub(super) parent: Secret,
@@ -55,12 +55,18 @@ pub(super) struct ValidSourceToken {
 }
 
 /// Reads the token stored under `name`, the salted hash of its ID. Fails if its
-/// [`SourceTokenLinks`], such as its ID, cannot be read.
+/// [`SourceTokenIdentifiers`], such as its ID, cannot be read.
 pub(super) fn read(
     converter: &TokenConverter<'_, '_>,
     namespace: &SourceNamespace,
     name: &str,
-) -> Result<(SourceTokenLinks, SourceTokenValidity<ValidSourceToken>), ConversionError> {
+) -> Result<
+    (
+        SourceTokenIdentifiers,
+        SourceTokenValidity<ValidSourceToken>,
+    ),
+    ConversionError,
+> {
     let value = converter.folder(namespace, TOKENS_PREFIX).get(name)?;
     let mut stored = JsonRecord::parse(&value.unwrap_or_default())?;
     let mut entry = TokenEntry::default();
@@ -80,7 +86,7 @@ pub(super) fn read(
     if !namespace.path.is_empty() {
         lease_id = format!("{lease_id}.{}", namespace.id);
     }
-    let links = SourceTokenLinks {
+    let links = SourceTokenIdentifiers {
         id: stored.take("id")?,
         parent: stored.take("parent")?,
         accessor: entry.accessor.clone(),
@@ -115,7 +121,7 @@ fn validate_and_complete(
     converter: &TokenConverter<'_, '_>,
     namespace: &SourceNamespace,
     name: &str,
-    links: &SourceTokenLinks,
+    links: &SourceTokenIdentifiers,
     mut stored: JsonRecord,
     mut entry: TokenEntry,
 ) -> Result<Option<ValidSourceToken>, ConversionError> {

@@ -1,4 +1,7 @@
 //! Converts the leases of secrets. The credentials in their `data` are not copied.
+//!
+//! The *tree* holds the source's tokens with their parents and import status. A token's `links` are
+//! its identifiers; its `salted_id` is the hash that names its record.
 
 use std::collections::HashMap;
 

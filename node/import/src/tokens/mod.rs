@@ -21,7 +21,7 @@ use serde_json::Value;
 use strongroom_api::import::{ImportedCredential, ImportedToken};
 
 use self::{
-    entry::{SourceTokenLinks, SourceTokenValidity},
+    entry::{SourceTokenIdentifiers, SourceTokenValidity},
     tree::{SourceTokenTree, TokenImportStatus},
 };
 use crate::{
@@ -51,7 +51,7 @@ struct SourceToken<'j> {
     namespace: &'j SourceNamespace,
     /// The name of its record: a salted hash of its ID.
     salted_id: &'j str,
-    links: SourceTokenLinks,
+    links: SourceTokenIdentifiers,
     /// The token's entry is dropped here, and read again when the token is sent.
     validity: SourceTokenValidity<()>,
 }

@@ -1,5 +1,7 @@
 //! Decides which tokens are imported, given their ancestors. It takes linear time, and does not
 //! recurse.
+//!
+//! A token's `links` are its identifiers, among them its own ID and its parent's.
 
 use std::collections::HashMap;
 

@@ -7,9 +7,12 @@
 //! - Nothing is sent before the HSM has shown that it can seal the checksums.
 //! - They are sealed by the key that was active at the start, which the snapshot has on record. A
 //!   restore that drops it makes the save fail.
-//! - Packing takes half a processor at most for each snapshot, so that requests keep theirs.
+//! - Writing the archive takes half a CPU at most for each snapshot, so that requests keep theirs.
 //! - A client that reads nothing for [`STALL_TIMEOUT`] is disconnected, which releases the
 //!   checkpoint.
+//!
+//! A *row* here is one stored key-value pair. `facts` is the metadata that does not come from the
+//! rows, such as the cluster ID. `Meta::stamp` sets the format version.
 
 use std::{
     fs::File,
@@ -23,7 +26,7 @@ use strongroom_backup::{
     snapshot::{
         SEAL_CONFIG,
         archive::{
-            self, Configuration, Meta, PutRow, SUMS_PATH, SealKeyName, Server, StrongroomMeta,
+            self, Configuration, KeyValueSink, Meta, SUMS_PATH, SealKeyName, Server, StrongroomMeta,
         },
         rows,
     },
@@ -52,7 +55,7 @@ const MAX_QUEUED_CHUNKS: usize = 4;
 const MAX_PAUSE: Duration = Duration::from_millis(10);
 
 /// Names the schedule that saves a snapshot. Needs `Feature::BackupRetention`.
-pub(crate) struct ScheduleStamp {
+pub(crate) struct OwningSchedule {
     pub(crate) name: String,
     pub(crate) timeline: ScheduleTimeline,
 }
@@ -94,7 +97,7 @@ impl Snapshot {
         let taken = tokio::task::spawn_blocking(move || {
             let checkpoint = state.checkpoint().map_err(|error| format_chain(&error))?;
             let meta = describe(&checkpoint, facts).map_err(|error| error.to_string())?;
-            // The slot too: a client that goes away meanwhile makes no room before the checkpoint
+            // The slot too: a client that goes away meanwhile frees no slot before the checkpoint
             // is gone.
             Ok((checkpoint, meta, slot))
         });
@@ -117,7 +120,7 @@ impl Snapshot {
     }
 
     /// Records in the file which schedule owns it.
-    pub(crate) fn stamped(mut self, stamp: Option<ScheduleStamp>) -> Self {
+    pub(crate) fn stamped(mut self, stamp: Option<OwningSchedule>) -> Self {
         if let Some(stamp) = stamp {
             self.meta.strongroom.schedule = stamp.name;
             stamp
@@ -135,7 +138,7 @@ impl Snapshot {
 
     /// Writes the file. Blocks, and needs the runtime for the HSM.
     pub(crate) fn write<W: Write>(&self, out: W, runtime: &Handle) -> io::Result<W> {
-        let each = |put: &mut PutRow<'_>| self.checkpoint.each_row(put);
+        let each = |put: &mut KeyValueSink<'_>| self.checkpoint.each_row(put);
         let seal = |sums: &[u8]| {
             runtime
                 .block_on(self.hsm.wrap_core_with_available_seals_and_key_version(
@@ -167,7 +170,7 @@ impl Snapshot {
             let written = self.write(out, &runtime).and_then(|mut out| out.flush());
             if let Err(error) = written {
                 tracing::warn!(%error, "a snapshot download did not complete");
-                // The reader must not take what it has for the whole.
+                // The reader must not mistake a partial snapshot for a complete one.
                 let _ =
                     runtime.block_on(tokio::time::timeout(STALL_TIMEOUT, chunks.send(Err(error))));
             }
@@ -206,7 +209,7 @@ impl Throttle {
             return None;
         }
         self.bytes = 0;
-        // Longer, it has waited for its reader or the disk.
+        // Any longer time was spent waiting for its reader or the disk.
         Some((now - self.since).min(MAX_PAUSE))
     }
 }
@@ -220,7 +223,7 @@ pub trait Source {
     fn membership(&self) -> (Vec<(PeerInfo, bool)>, u64);
 
     /// Visits every row in key order. Blocks.
-    fn each_row(&self, put: &mut PutRow<'_>) -> io::Result<()>;
+    fn each_row(&self, put: &mut KeyValueSink<'_>) -> io::Result<()>;
 }
 
 impl Source for Checkpoint {
@@ -232,7 +235,7 @@ impl Source for Checkpoint {
         self.members()
     }
 
-    fn each_row(&self, put: &mut PutRow<'_>) -> io::Result<()> {
+    fn each_row(&self, put: &mut KeyValueSink<'_>) -> io::Result<()> {
         let mut throttle = Throttle::new();
         for row in self.rows()? {
             let (key, mod_index, value) = row?;
@@ -252,7 +255,7 @@ impl Source for OfflineState {
         self.members()
     }
 
-    fn each_row(&self, put: &mut PutRow<'_>) -> io::Result<()> {
+    fn each_row(&self, put: &mut KeyValueSink<'_>) -> io::Result<()> {
         self.for_each_row(put)
     }
 }

@@ -11,7 +11,7 @@ use strongroom_kit::time::UnixMillis;
 use tokio::runtime::Handle;
 
 use super::{
-    save::{ScheduleStamp, Snapshot},
+    save::{OwningSchedule, Snapshot},
     state::Snapshots,
 };
 
@@ -25,7 +25,7 @@ pub(super) struct SpooledSnapshot {
 
 pub(super) async fn spool(
     snapshots: &Snapshots,
-    stamp: Option<ScheduleStamp>,
+    stamp: Option<OwningSchedule>,
 ) -> io::Result<SpooledSnapshot> {
     let snapshot = Snapshot::take(snapshots).await;
     let snapshot = snapshot.map_err(io::Error::other)?.stamped(stamp);
@@ -38,7 +38,7 @@ pub(super) async fn spool(
         Handle::current(),
     );
     let write = move || -> io::Result<File> {
-        check_room(
+        check_disk_reserve(
             strongroom_raft::free_bytes_above_reserve(&data, reserve)?,
             snapshot.meta().size,
         )?;
@@ -68,7 +68,7 @@ pub(super) async fn spool(
 }
 
 /// On the disk of the data directory: a snapshot must not take the room that the node itself needs.
-pub(super) fn check_room(room: u64, size: u64) -> io::Result<()> {
+pub(super) fn check_disk_reserve(room: u64, size: u64) -> io::Result<()> {
     if size > room {
         return Err(io::Error::other(format!(
             "the snapshot needs about {size} bytes, but the data directory's disk has only {room} free above its reserve (`disk_reserve`)"

@@ -1,5 +1,8 @@
 //! Verifies an uploaded chain of a continuous backup, and merges it into a snapshot. Needs no key:
 //! `restore/upload.rs` decrypts the change files. Every function here blocks.
+//!
+//! `spool_error` reports an I/O error of a temporary file. A `RestoreCandidate` is a snapshot whose
+//! plaintext checksums match; its *rows* are its key-value pairs.
 
 use std::{
     collections::BTreeSet,
@@ -378,7 +381,11 @@ impl Chain {
 }
 
 /// Calls `put` for each key-value pair of `base` with the changes of `overlay` applied.
-fn merge(overlay: &Overlay, mut base: &File, put: &mut archive::PutRow<'_>) -> io::Result<()> {
+fn merge(
+    overlay: &Overlay,
+    mut base: &File,
+    put: &mut archive::KeyValueSink<'_>,
+) -> io::Result<()> {
     base.rewind()?;
     overlay.apply(
         |visit| match archive::read(base, |_, row| visit(row)) {

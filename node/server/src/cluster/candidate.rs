@@ -18,7 +18,7 @@ use hyper::body::Body as _;
 use strongroom_backup::snapshot::{
     SEAL_CONFIG,
     archive::{self, SUMS_PATH, VerifiedArchive},
-    needs::{SnapshotNeeds, SnapshotNeedsCollector},
+    needs::{KeyRequirementsCollector, SnapshotKeyRequirements},
 };
 use strongroom_base::errors::format_chain;
 use strongroom_config::RaftStorageConfig;
@@ -56,7 +56,7 @@ pub struct RestoreCandidate {
     pub(super) core_parameters: HashMap<&'static str, Bytes>,
     pub bundle: SealBundle,
     /// The seal keys that the snapshot's values are wrapped with.
-    pub(crate) required_keys: SnapshotNeeds,
+    pub(crate) required_keys: SnapshotKeyRequirements,
     /// Set if it was merged from a backup chain.
     pub(crate) point_in_time: Option<RestoredPointInTime>,
     /// Warnings for the report of the restore.
@@ -91,7 +91,7 @@ impl RestoreCandidate {
                 .map(|name| (core_key(name), name))
                 .collect();
         let mut core_parameters = HashMap::new();
-        let mut collector = SnapshotNeedsCollector::new();
+        let mut collector = KeyRequirementsCollector::new();
         let copy = file.try_clone().map_err(spool_error)?;
         let verified = archive::read(copy, |_, pair| {
             collector.add(&pair.key, &pair.value);

@@ -1,5 +1,8 @@
 //! Recognizes a snapshot file of format 0, the storage format of early builds. The file's layout
 //! and metadata are those of format 1, so only its encrypted names distinguish it.
+//!
+//! `spool_error` reports an I/O error of a temporary file, and `ArchiveError::Caller` is an error
+//! that the archive itself did not cause.
 
 use std::{
     fs::File,

@@ -1,4 +1,6 @@
 //! Constructors of the errors that a restore returns to its client.
+//!
+//! `ArchiveError::Caller` is an I/O error that the archive itself did not cause.
 
 use std::io;
 

@@ -1,6 +1,9 @@
 //! Stages a snapshot, and commits it. Staging replicates its key-value pairs (`rows` in the
 //! snapshot format) through the Raft log in chunks, without making them visible. One command then
 //! replaces the data with them.
+//!
+//! A *candidate* is the verified snapshot, spooled to a temporary file. Its *amendments* are pairs
+//! that the restore adds or replaces, such as CRL numbers.
 
 use std::{
     fs::File,

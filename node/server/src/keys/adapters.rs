@@ -1,4 +1,8 @@
 //! The traits of `api` implemented on the types of `raft` and `seal`.
+//!
+//! `commit_anywhere` also works on a follower, which forwards the command. A value `is_partial` if
+//! only some of the seals have wrapped it. `direct_refusal` says why direct seal wrap cannot be
+//! used.
 
 use std::{sync::Arc, time::Instant};
 

@@ -10,6 +10,8 @@
 //!   which replaces the data too.
 //! - A node whose HSM cannot decrypt the newest keys lets other nodes serve its reads, and
 //!   transfers leadership if another voter can decrypt them.
+//!
+//! `KeysInUse::since` and `keyring_at` are the log index at which the keyring was written.
 
 pub(crate) mod adapters;
 pub(crate) mod bundle;
@@ -71,7 +73,7 @@ impl NodeKeys {
         let in_use = keys_in_use(&keyring, bundle);
         Self {
             replication: ArcSwap::from_pointee(VersionedReplicationState {
-                state: Arc::new(ReplicationState::or_fenced(&keyring)),
+                state: Arc::new(ReplicationState::parse_or_secondary(&keyring)),
                 generation: 0,
             }),
             barrier: Arc::new(Barrier::new(keyring)),
@@ -138,7 +140,7 @@ impl NodeKeys {
     /// Switches to `keyring`, the decrypted keyring of `bundle`.
     pub(crate) fn replace(&self, keyring: Keyring, bundle: &SealBundle) {
         let in_use = keys_in_use(&keyring, bundle);
-        let state = Arc::new(ReplicationState::or_fenced(&keyring));
+        let state = Arc::new(ReplicationState::parse_or_secondary(&keyring));
         let generation = self.dr_role().generation + u64::from(!keyring.replication().is_empty());
         self.barrier.replace_keyring(keyring);
         self.replication

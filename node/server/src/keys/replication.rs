@@ -117,7 +117,7 @@ impl ReplicationState {
 
     /// Like [`ReplicationState::of`], but a cluster whose state is unreadable counts as a
     /// secondary, which serves and changes nothing.
-    pub(crate) fn or_fenced(keyring: &Keyring) -> Self {
+    pub(crate) fn parse_or_secondary(keyring: &Keyring) -> Self {
         Self::of(keyring).unwrap_or_else(|error| {
             tracing::error!(%error, "this node serves no clients");
             Self {

@@ -1,4 +1,7 @@
 //! Creates a cluster, by init or from a snapshot, and replies once it serves.
+//!
+//! A *candidate* is an uploaded snapshot whose plaintext checksums match. `SealHealth::Locked`
+//! means that the seal lacks operators' unseal keys.
 
 use std::{
     sync::Arc,

@@ -56,13 +56,13 @@ async fn initialize_and_mount(
         ..InitRequest::default()
     };
     let init_result = shared.init(request, root_token).await?;
-    mount_secret(shared, &init_result.root_token, kv_version).await?;
+    mount_kv_engine(shared, &init_result.root_token, kv_version).await?;
     on_ready(&init_result);
     Ok(())
 }
 
 /// Mounts the KV engine at `secret/` through the API, as a client would.
-async fn mount_secret(
+async fn mount_kv_engine(
     shared: &Arc<SharedNodeState>,
     token: &str,
     version: &str,

@@ -1,4 +1,7 @@
 //! Tries the nodes that an uninitialized node may join.
+//!
+//! A *challenge* is a secret that the cluster's seal has encrypted; decrypting it authenticates
+//! this node.
 
 use strongroom_base::errors::format_chain;
 use strongroom_config::RetryJoin;

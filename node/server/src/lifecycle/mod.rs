@@ -18,6 +18,9 @@
 //!   up, `seal-status` reports the reason, and no operator is needed when the cause goes away.
 //! - Before unseal, no connection on the cluster port is made or accepted. A join uses the other
 //!   nodes' API port.
+//!
+//! `Hsm::lock` wipes operators' unseal keys from memory, and `SealHealth::Locked` means that the
+//! seal lacks them.
 
 pub(crate) mod create;
 mod critical;
@@ -437,7 +440,7 @@ async fn run_unsealed(
             shut_down_raft(&running).await;
             Ok(LifecycleStage::Removed { bundle: Box::new(bundle), reason })
         }
-        () = running.seal_signal.cancelled() => {
+        () = running.cancelled_on_seal.cancelled() => {
             // The newest bundle that this node has decrypted.
             let bundle = SealBundle::clone(&running.key_store.bundle.load());
             let can_unseal_again = shared.hsm.lock(&bundle.config);

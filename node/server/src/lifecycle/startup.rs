@@ -1,4 +1,7 @@
 //! Starts Raft and the tasks of an unsealed node.
+//!
+//! The *recorded level* is the feature level in this node's `node.json`. `follower_api` serves the
+//! requests that followers forward to this node.
 
 use std::{
     collections::HashMap,
@@ -109,8 +112,8 @@ pub(super) async fn start_unsealed_node(
             .await
             .map_err(|error| fatal(error.into()))?,
     };
-    let recorded_level = feature_level::record(dir, bundle.config.level()).await;
-    let recorded_level = recorded_level.map_err(|error| fatal(error.into()))?;
+    let feature_level_on_disk = feature_level::record(dir, bundle.config.level()).await;
+    let feature_level_on_disk = feature_level_on_disk.map_err(|error| fatal(error.into()))?;
 
     let options = raft_options(config, identity.clone());
     let stores = recover(shared, bundle, stores, &options, &transport, stop).await?;
@@ -119,7 +122,7 @@ pub(super) async fn start_unsealed_node(
         .map_err(|error| fatal(error.into()))?;
     // Until `LogHold` knows what backup and DR replication need.
     raft.hold_all_changes();
-    raft.set_recorded_level(recorded_level);
+    raft.set_recorded_level(feature_level_on_disk);
     raft.set_scrub_options(config.storage.scrub);
 
     let host = Arc::new(shared.host());

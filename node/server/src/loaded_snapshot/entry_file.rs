@@ -3,6 +3,9 @@
 //!
 //! The file is a sequence of blocks in key order. Only each block's last key, position and checksum
 //! are in memory, so the file is meaningless to any other process.
+//!
+//! An entry, or `Row`, is one stored key-value pair. `spool_error` reports an I/O error of a
+//! temporary file.
 
 use std::{
     fs::File,

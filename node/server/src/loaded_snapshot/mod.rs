@@ -5,6 +5,9 @@
 //! - The data stays as it is in the snapshot, ciphertext under encrypted names, in an unlinked
 //!   file. It never reaches Raft.
 //! - The snapshot's keys are opened on a handle of their own. The node's keys are not touched.
+//!
+//! A *candidate* is an upload whose plaintext checksums match. Its *wrappings* name the seal keys
+//! that its values need, and the `KeyProver` tests that this node can use them.
 
 mod entry_file;
 

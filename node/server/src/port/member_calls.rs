@@ -1,4 +1,7 @@
 //! Routes the [calls](member_call) that other members send over the cluster port to their handlers.
+//!
+//! `key_proof` checks that this node can decrypt a snapshot; `takeover::supersede` demotes this DR
+//! primary because a secondary takes over.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -52,10 +55,10 @@ async fn route(
             member_call::handle_json(body, |()| status::local(&unsealed.replication)).await
         }
         fence::CALL => {
-            member_call::handle_json(body, |theirs| {
+            member_call::handle_json(body, |member_fence| {
                 std::future::ready(Ok::<_, Infallible>(fence::exchange(
                     &unsealed.replication,
-                    theirs,
+                    member_fence,
                 )))
             })
             .await

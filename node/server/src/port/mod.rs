@@ -3,7 +3,7 @@
 //! to their modules.
 //!
 //! The traits document their methods. On a node that is not unsealed, most fail with `NotLeader` or
-//! `Superseded`.
+//! `Superseded`, the storage error for data that a restore has replaced.
 
 mod gauges;
 mod integrity;

@@ -1,4 +1,7 @@
 //! Implements the API's trait for DR replication.
+//!
+//! An `Operation` is one operator request on the leader; an *operation token* is Vault's DR
+//! operation token.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 

@@ -8,6 +8,8 @@
 //!   submitted again.
 //! - Shares are zeroized once their key has been checked and passed to the seal, before the request
 //!   waits for the node to serve.
+//!
+//! A seal is *locked* while it waits for unseal keys or break-glass shares.
 
 use std::{
     sync::Arc,

@@ -1,5 +1,7 @@
 //! This node's *vitals* for `sys/nodes`: its state, and recent counts and latencies of requests,
 //! HSM calls and disk syncs.
+//!
+//! The `slow_` latencies are 99th percentiles, and the others medians.
 
 use strongroom_base::clock;
 use strongroom_core::ports::{DiskVitals, HsmVitals, NodeVitals};

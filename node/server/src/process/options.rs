@@ -41,12 +41,12 @@ pub(crate) fn shared_limits(config: &ServerConfig) -> RequestLimits {
 /// The settings for requests forwarded by other nodes: for each limit, the most permissive of the
 /// default and this node's listeners.
 pub(crate) fn forwarded_settings(config: &ServerConfig, limits: &RequestLimits) -> HttpSettings {
-    let narrowest = HttpSettings {
+    let defaults = HttpSettings {
         limits: limits.clone(),
         ..HttpSettings::default()
     };
     let listeners = config.all_listeners();
-    listeners.fold(narrowest, |widest, listener| {
+    listeners.fold(defaults, |widest, listener| {
         let settings = listener_settings(config, listener, limits);
         HttpSettings {
             max_request_size: widest.max_request_size.max(settings.max_request_size),

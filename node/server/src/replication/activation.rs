@@ -1,4 +1,7 @@
 //! Gives a secondary its primary: redeems an activation token, or replaces the primary's addresses.
+//!
+//! *Pinned* addresses were set by an operator, so the primary's own list does not replace them.
+//! `pending_key` is the private key that awaits a token issued for its public key.
 
 use std::time::{Duration, Instant};
 
@@ -76,8 +79,8 @@ impl Operation {
         }
     }
 
-    /// Has the primary of a redeemed token prove its membership. `None`: this cluster already
-    /// follows it.
+    /// Has the primary of a redeemed token prove that it has this cluster's data and replication
+    /// set. `None`: this cluster already follows it.
     async fn request_proof(
         &self,
         upstream: &Upstream,
@@ -185,7 +188,7 @@ impl Operation {
                 ReplicationError::from(Refusal::from(error))
             })
         };
-        let ops = self.reopen_position().await?;
+        let ops = self.clear_final_flag_ops().await?;
         let context = EventContext {
             token: Some(&token),
             precondition: Some(&is_member),
@@ -199,7 +202,7 @@ impl Operation {
 
     /// The operations that let the new primary continue from a final position. Any other position
     /// may be advancing, and must not be a condition.
-    async fn reopen_position(&self) -> Result<Vec<Op>, ReplicationError> {
+    async fn clear_final_flag_ops(&self) -> Result<Vec<Op>, ReplicationError> {
         let raft = &self.dr.cluster.raft;
         let Some(position) = Position::load(raft).await?.filter(|it| it.point.is_final) else {
             return Ok(Vec::new());

@@ -5,6 +5,9 @@
 //!   before it: a change is applied once.
 //! - A barrier key is retired only when the primary's values no longer need it, and neither do this
 //!   cluster's own.
+//!
+//! `Layers` adds this cluster's seal wrap in the `Form` that a value had on the primary. A value is
+//! *partial* if only some of several seals have wrapped it.
 
 use std::{sync::Arc, time::Instant};
 
@@ -17,7 +20,7 @@ use super::{
     operation_tokens,
     position::{self, Position},
     primary_keys::{PrimaryKeys, terms},
-    rows::{Layers, LocalKeys, into_op, is_partial, size_of},
+    rows::{Layers, UnreplicatedPrefixes, into_op, is_partial, size_of},
     state::Replication,
     transition::change,
     wire::{BATCH_BYTES, Changes, Form, Point},
@@ -33,7 +36,7 @@ pub(super) struct ChangeApplier<'a> {
     dr: &'a Replication,
     active: Arc<ActiveCore>,
     upstream: &'a Upstream,
-    local: LocalKeys,
+    local: UnreplicatedPrefixes,
     position: Position,
     keys: Option<PrimaryKeys>,
 }
@@ -46,7 +49,7 @@ impl<'a> ChangeApplier<'a> {
         position: Position,
     ) -> Result<Self, ReplicationError> {
         Ok(Self {
-            local: LocalKeys::new(&active.keys.barrier)?,
+            local: UnreplicatedPrefixes::new(&active.keys.barrier)?,
             dr,
             active,
             upstream,
@@ -55,21 +58,21 @@ impl<'a> ChangeApplier<'a> {
         })
     }
 
-    /// Takes over what is new in the primary's keys.
+    /// Adopts the primary's new barrier keys, recovery key, epoch and addresses.
     pub(super) async fn apply_keys(&mut self, keys: PrimaryKeys) -> Result<(), ReplicationError> {
         let dr = self.dr;
-        let opened = {
+        let decrypted = {
             let _guard = dr.key_store.update_lock.lock().await;
             rotation::decrypt_stored_keys(&dr.cluster.raft, &dr.host.hsm).await
         };
-        let (_, _, mut own) = opened.map_err(internal)?;
-        let before = terms(&own);
-        if !own.adopt_terms(keys.keyring()?) {
+        let (_, _, mut local_keys) = decrypted.map_err(internal)?;
+        let before = terms(&local_keys);
+        if !local_keys.adopt_terms(keys.keyring()?) {
             return Err(FullCopyReason::KeysDiverged.into());
         }
-        let recovery = keys.recovery_ops(&dr.key_store).await?;
+        let recovery = keys.recovery_key_ops(&dr.key_store).await?;
         let mut state = (*self.active.keys.replication()).clone();
-        if keys.update(&mut state)? || terms(&own) != before || !recovery.is_empty() {
+        if keys.update(&mut state)? || terms(&local_keys) != before || !recovery.is_empty() {
             let changed = change(dr, Instant::now() + COMMIT_TIMEOUT, |state, keyring| {
                 if !state.follows(self.upstream) {
                     return Err(ReplicationError::NotFollowing);
@@ -135,15 +138,15 @@ impl<'a> ChangeApplier<'a> {
         let (mut batch, mut bytes, mut last) = (Vec::new(), 0, None);
         for (count, command_end) in commands {
             let command: Vec<_> = effects.by_ref().take(count).collect();
-            let more: usize = command.iter().map(size_of).sum();
+            let command_bytes: usize = command.iter().map(size_of).sum();
             if let Some(point) = last
-                && bytes + more > 2 * BATCH_BYTES
+                && bytes + command_bytes > 2 * BATCH_BYTES
             {
                 self.commit(layers, std::mem::take(&mut batch), point, in_use.since)
                     .await?;
                 bytes = 0;
             }
-            bytes += more;
+            bytes += command_bytes;
             batch.extend(command);
             last = Some(command_end);
         }
@@ -164,7 +167,7 @@ impl<'a> ChangeApplier<'a> {
         layers: Layers<'_>,
         effects: Vec<KeyEffect>,
         point: Point,
-        keyring_at: u64,
+        keyring_index: u64,
     ) -> Result<(), ReplicationError> {
         let raft = &self.dr.cluster.raft;
         let level = self.active.core.storage().feature_level();
@@ -172,12 +175,12 @@ impl<'a> ChangeApplier<'a> {
             self.position.unchanged(),
             Op::Check {
                 key: core_key(KEYRING).into(),
-                expect: KeyPrecondition::ModIndex(keyring_at),
+                expect: KeyPrecondition::ModIndex(keyring_index),
             },
             position::put(&point, raft.state().last_restore(), level)?,
         ];
         if effects.iter().any(is_partial) {
-            ops.push(layers.partly_wrapped()?);
+            ops.push(layers.partial_wrap_marker_op()?);
         }
         ops.extend(effects.into_iter().map(into_op));
         let command = Command {
@@ -214,8 +217,8 @@ impl<'a> ChangeApplier<'a> {
         else {
             return Ok(());
         };
-        let own = self.active.keys.barrier.terms();
-        let retired: Vec<_> = own
+        let local_keys = self.active.keys.barrier.terms();
+        let retired: Vec<_> = local_keys
             .iter()
             .map(|it| it.term)
             .filter(|term| !keys.terms.contains(term))

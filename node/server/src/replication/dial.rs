@@ -1,4 +1,7 @@
 //! Connects to the leader of a primary.
+//!
+//! The secondary sends a `Hello`, and the primary accepts it with a `Welcome`. `Down` is any
+//! message from the primary; a *probe* asks whether it is demoted.
 
 use std::{
     sync::{
@@ -78,11 +81,11 @@ pub(super) async fn dial(
     upstream: &Upstream,
     hello: &Hello,
 ) -> Result<(Connection, Welcome), ReplicationError> {
-    dial_observed(upstream, hello, &AtomicBool::new(false)).await
+    dial_noting_handshake(upstream, hello, &AtomicBool::new(false)).await
 }
 
 /// As [`dial`]. Sets `has_connected` as soon as a node of the primary has authenticated itself.
-pub(super) async fn dial_observed(
+pub(super) async fn dial_noting_handshake(
     upstream: &Upstream,
     hello: &Hello,
     has_connected: &AtomicBool,

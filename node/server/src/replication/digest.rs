@@ -7,6 +7,8 @@
 //! - A value that cannot be read or unwrapped fails the scan; none is skipped.
 //! - So does a seal that is unavailable, even if the data keys of all values are cached.
 //! - Memory does not grow with the data.
+//!
+//! `Layers::open` removes a value's seal wrap.
 
 use std::{io, sync::Arc};
 
@@ -22,7 +24,7 @@ use tracing::Instrument as _;
 
 use super::{
     error::ReplicationError,
-    rows::{Layers, LocalKeys, read_batches},
+    rows::{Layers, UnreplicatedPrefixes, read_batches},
     state::Replication,
     wire::{DataDigest, Row},
 };
@@ -39,7 +41,7 @@ pub(super) enum ScanError {
     #[error("reading the data failed")]
     Read(#[from] io::Error),
     #[error("deriving the names of the local values failed")]
-    LocalKeys(#[source] ReplicationError),
+    UnreplicatedPrefixes(#[source] ReplicationError),
     #[error("using the seal failed")]
     Seal(#[source] StorageError),
     #[error("unwrapping a value failed")]
@@ -90,7 +92,8 @@ async fn scan(checkpoint: Checkpoint, active: Arc<ActiveCore>) -> Result<DataDig
         barrier: &active.keys.barrier,
         wrapper: &active.keys.seal_wrapper,
     };
-    let local = LocalKeys::new(layers.barrier).map_err(ScanError::LocalKeys)?;
+    let local =
+        UnreplicatedPrefixes::new(layers.barrier).map_err(ScanError::UnreplicatedPrefixes)?;
     let (mut batches, reader) = read_batches(checkpoint, Arc::new(local));
     let mut hasher = RowHasher::default();
     loop {

@@ -1,5 +1,8 @@
 //! A secondary's leader: keeps a session with the primary, and passes its messages to
 //! [`apply`](super::apply) or [`full_copy`](super::full_copy).
+//!
+//! `Down` is a message from the primary to the secondary. The *transit key* is exported from the
+//! TLS session and encrypts the keyring that is sent; it is unrelated to the transit engine.
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,7 +35,7 @@ const MAX_COPY_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Several [heartbeats](wire::HEARTBEAT).
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Clears the status when the task is stopped.
+/// The secondary's side of replication, not a Raft follower. Dropping it clears the status.
 struct Follower<'f> {
     dr: &'f Replication,
     /// Identifies the primary; the addresses are those in the current state.
@@ -85,7 +88,7 @@ impl Follower<'_> {
                 tracing::warn!("DR replication needs a full copy: {}", format_chain(reason));
                 self.wants_full_copy = true;
             }
-            // The keys of a full copy are being opened.
+            // The keys of a full copy are being decrypted.
             Err(_) if self.dr.serving.active_core().is_none() => {}
             Err(error) => {
                 let why = format_chain(error);

@@ -7,6 +7,9 @@
 //! - All values of a copy are wrapped by the seal key that is active when it is committed: a rewrap
 //!   does not see staged values.
 //! - Memory does not grow with the data.
+//!
+//! `Layers` removes (`open`) and adds this cluster's seal wrap. A value is *partly wrapped* if only
+//! some of several seals have wrapped it.
 
 use std::sync::Arc;
 
@@ -21,7 +24,7 @@ use super::{
     operation_tokens,
     position::{self, Position},
     primary_keys::PrimaryKeys,
-    rows::{Layers, LocalKeys, into_op, is_partial, size_of},
+    rows::{Layers, UnreplicatedPrefixes, into_op, is_partial, size_of},
     state::Replication,
     transition::active_core,
     wire::{BATCH_BYTES, Copied, Point, Row},
@@ -39,7 +42,7 @@ use crate::{
 };
 
 /// Local values that describe the replaced data.
-const NOT_CARRIED: [&str; 4] = [
+const DISCARDED_LOCAL_PATHS: [&str; 4] = [
     "core/replication",
     "sys/rewrap",
     "sys/rewrap-unreadable",
@@ -55,15 +58,15 @@ pub(super) struct FullCopy<'c> {
     active: Arc<ActiveCore>,
     upstream: &'c Upstream,
     keys: PrimaryKeys,
-    /// By the primary's keys.
+    /// Encrypts with the primary's keys.
     barrier: Barrier,
-    local: LocalKeys,
+    local: UnreplicatedPrefixes,
     /// Version of the seal key that was active at the beginning.
     seal_key: u32,
     permit: RestorePermit,
     chunks: u64,
     sum: RowSum,
-    has_partial: bool,
+    has_partly_wrapped: bool,
 }
 
 impl<'c> FullCopy<'c> {
@@ -77,7 +80,7 @@ impl<'c> FullCopy<'c> {
         let copy = Self {
             seal_key: active.keys.in_use().seal_key,
             active,
-            local: LocalKeys::new(&barrier)?,
+            local: UnreplicatedPrefixes::new(&barrier)?,
             permit: dr
                 .restorer
                 .try_acquire(RestoreKind::Restore)
@@ -88,7 +91,7 @@ impl<'c> FullCopy<'c> {
             barrier,
             chunks: 0,
             sum: RowSum::default(),
-            has_partial: false,
+            has_partly_wrapped: false,
         };
         copy.step(RestoreStep::Begin { id: copy.permit.id }, Vec::new())
             .await?;
@@ -128,7 +131,7 @@ impl<'c> FullCopy<'c> {
         let effects = self.layers().wrap_all(rows, self.seal_key).await?;
         let (mut chunk, mut bytes) = (Vec::new(), 0);
         for effect in effects {
-            self.has_partial |= is_partial(&effect);
+            self.has_partly_wrapped |= is_partial(&effect);
             let more = size_of(&effect);
             let KeyEffect::Put { key, value } = effect else {
                 return Err(ProtocolError::DeletionInCopy.into());
@@ -185,7 +188,7 @@ impl<'c> FullCopy<'c> {
     /// The core parameters of the new data, on the condition that the current ones stay.
     async fn core_parameters(&self, at: &Point) -> Result<Vec<Op>, ReplicationError> {
         let dr = self.dr;
-        // First: whatever is read later is as old, or the command fails.
+        // Read first, so that the command fails if any of them changes during the later reads.
         let rows = CoreParameters::read(&dr.cluster.raft).map_err(internal)?;
         self.active.keys.catch_up().await.map_err(internal)?;
         self.check_seal_key()?;
@@ -195,7 +198,7 @@ impl<'c> FullCopy<'c> {
             puts.extend(rows.require(name).ok().map(|value| (name, value.to_vec())));
         }
         // A later put replaces an earlier one.
-        let recovery = self.keys.recovery_rows(&dr.key_store, &rows).await?;
+        let recovery = self.keys.recovery_key_puts(&dr.key_store, &rows).await?;
         let is_rekeyed = !recovery.is_empty();
         puts.extend(recovery);
         let _guard = dr.key_store.update_lock.lock().await;
@@ -245,7 +248,7 @@ impl<'c> FullCopy<'c> {
         let mut keys: Vec<Bytes> = Vec::new();
         for path in LOCAL_PATHS
             .into_iter()
-            .filter(|path| !NOT_CARRIED.contains(path))
+            .filter(|path| !DISCARDED_LOCAL_PATHS.contains(path))
         {
             keys.push(old.barrier.key(path).map_err(internal)?.into());
             let prefix = old.barrier.prefix(path).map_err(internal)?;
@@ -281,8 +284,8 @@ impl<'c> FullCopy<'c> {
             });
         }
         let effects = self.layers().wrap_all(rows, self.seal_key).await?;
-        if self.has_partial || effects.iter().any(is_partial) {
-            ops.push(self.layers().partly_wrapped()?);
+        if self.has_partly_wrapped || effects.iter().any(is_partial) {
+            ops.push(self.layers().partial_wrap_marker_op()?);
         }
         ops.extend(effects.into_iter().map(into_op));
         Ok(ops)

@@ -52,7 +52,9 @@ fn stream_of<M: Message>(messages: impl IntoIterator<Item = M>) -> Vec<u8> {
 fn check_stream<M: Message + Default + PartialEq>(input: &[u8], check: impl Fn(M)) -> bool {
     let mut connection = wire::framed(Cursor::new(input.to_vec()));
     let mut is_accepted = false;
-    while let Ok(message) = wire::message_in::<M>(connection.next().now_or_never().unwrap()) {
+    while let Ok(message) =
+        wire::decode_received_frame::<M>(connection.next().now_or_never().unwrap())
+    {
         assert!(M::decode(message.encode_to_vec().as_slice()).unwrap() == message);
         check(message);
         is_accepted = true;

@@ -63,7 +63,7 @@ fn log_covers(
         Ok(timeline) => point.is_on(&timeline),
         // The next entry starts a timeline.
         Err(ChangesError::Forked) => true,
-        // A recovery purges nothing, so this cluster has many later entries.
+        // A quorum recovery purges nothing, so this cluster has many later entries.
         Err(ChangesError::Unavailable) => return Ok(true),
         Err(error @ ChangesError::Failed(_)) => return Err(error),
     };

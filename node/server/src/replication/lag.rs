@@ -31,7 +31,7 @@ use crate::{
 
 const PATH: &str = "core/replication/confirmed";
 /// A position is stored again when it has advanced by this many log entries.
-const STORED_EVERY: u64 = 4096;
+const STORE_INTERVAL_ENTRIES: u64 = 4096;
 /// How long the log is held after a promotion, so that the other clusters can follow without a full
 /// copy.
 const FORK_HOLD: Duration = Duration::from_secs(3600);
@@ -70,7 +70,7 @@ impl Confirmed {
         }
     }
 
-    /// Gives a link without a session its stored position, unless it has a later one.
+    /// Gives a disconnected secondary its stored position, unless it has a later one.
     fn restore(&self, certificate: &str, link: &mut LinkToSecondary) {
         link.set_timeline(&self.timeline);
         if link.is_connected() {
@@ -91,7 +91,7 @@ impl Confirmed {
         self.indexes.iter().any(|(certificate, &index)| {
             let old = stored.index(certificate);
             old == 0
-                || index >= old.saturating_add(STORED_EVERY)
+                || index >= old.saturating_add(STORE_INTERVAL_ENTRIES)
                 || (old < recovery_key_index && recovery_key_index <= index)
                 || self.is_copying(certificate) != stored.is_copying(certificate)
         })
@@ -191,7 +191,7 @@ pub(super) async fn update(
             .secondary(certificate, |link| link.backlog = backlog);
     }
 
-    let held = current.indexes.values().copied().chain(fork).min();
+    let hold_index = current.indexes.values().copied().chain(fork).min();
     if is_leader && current.must_replace(&stored, recovery_key_index(raft).await?) {
         let mut batch = Batch::default();
         batch.put(
@@ -204,7 +204,7 @@ pub(super) async fn update(
             .await
             .map_err(internal)?;
     }
-    Ok(held)
+    Ok(hold_index)
 }
 
 /// The time of the first change after `index`, or now if that is unknown; `None`: there is none.

@@ -61,7 +61,7 @@ pub(super) struct LinkToSecondary {
     pub(super) last_message_at: UnixMillis,
     /// When it last asked to replicate; 0: never.
     pub(super) last_request_at: UnixMillis,
-    /// When it last called as a primary; 0: never.
+    /// When it last reported that it has been promoted; 0: never.
     pub(super) promotion_reported_at: UnixMillis,
     /// The timeline that `confirmed` and `full_copy_index` belong to.
     pub(super) timeline: TimelineId,
@@ -101,7 +101,7 @@ impl LinkToSecondary {
         (is_streaming || is_recent(self.last_request_at)) && !self.is_promoted(now)
     }
 
-    /// Whether it has recently called as a primary.
+    /// Whether it has recently reported that it has been promoted.
     pub(super) fn is_promoted(&self, now: UnixMillis) -> bool {
         now.saturating_duration_since(self.promotion_reported_at) < RECENT
     }

@@ -6,6 +6,9 @@
 //!
 //! Invariant: a secondary stores the CA of another primary only after this check. TLS authenticates
 //! every later session by that CA.
+//!
+//! `Down` is a message from the primary to the secondary. The *transit key* is exported from the
+//! TLS session and encrypts the keyring that is sent; it is unrelated to the transit engine.
 
 use strongroom_seal::keyring::Keyring;
 

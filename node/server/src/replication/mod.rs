@@ -103,10 +103,10 @@ fn reap(tasks: &mut JoinSet<()>) {
 /// Runs as long as the node.
 pub(crate) async fn run(dr: Arc<Replication>) {
     measure::describe();
-    let (guests, incoming) = mpsc::channel(MAX_SESSIONS);
+    let (dr_connections, incoming) = mpsc::channel(MAX_SESSIONS);
     tokio::join!(
         accept(&dr, incoming),
-        supervise(&dr, &guests),
+        supervise(&dr, &dr_connections),
         observe(&dr),
         Box::pin(fence::run(&dr)),
         operation_tokens::expire(&dr)
@@ -124,8 +124,9 @@ async fn accept(dr: &Arc<Replication>, mut incoming: mpsc::Receiver<PeerStream>)
     }
 }
 
-async fn supervise(dr: &Arc<Replication>, guests: &mpsc::Sender<PeerStream>) {
-    let (mut follower, mut announcer) = (UpstreamTask::default(), UpstreamTask::default());
+async fn supervise(dr: &Arc<Replication>, dr_connections: &mpsc::Sender<PeerStream>) {
+    let (mut follower, mut former_primary_caller) =
+        (UpstreamTask::default(), UpstreamTask::default());
     let mut accepted_ca = None;
     loop {
         // Whichever comes first.
@@ -137,24 +138,25 @@ async fn supervise(dr: &Arc<Replication>, guests: &mpsc::Sender<PeerStream>) {
             None if is_leader => continue,
             None => Arc::default(),
         };
-        listen(&dr.cluster.raft, &state, guests, &mut accepted_ca);
+        listen(&dr.cluster.raft, &state, dr_connections, &mut accepted_ca);
         follower.reconcile(state.upstream.as_ref().filter(|_| is_leader), |upstream| {
             follow::run(Arc::clone(dr), upstream)
         });
-        let is_called = is_leader && state.role().call_to_former_primary().is_some();
-        let former = state.former.as_ref().filter(|_| is_called);
-        announcer.reconcile(former.map(|former| &former.upstream), |upstream| {
+        let must_call_former_primary = is_leader && state.role().call_to_former_primary().is_some();
+        let former = state.former.as_ref().filter(|_| must_call_former_primary);
+        former_primary_caller.reconcile(former.map(|former| &former.upstream), |upstream| {
             takeover::call_former_primary(Arc::clone(dr), upstream)
         });
     }
 }
 
-/// Has the cluster port accept the secondaries of the cluster's CA, if it has one, or else its
-/// primary's [check](reverse_link). `current`: the certificate that it uses for that.
+/// Sets the *guest protocol*, the one for non-members. Has the cluster port accept the secondaries
+/// of the cluster's CA, if it has one, or else its primary's [check](reverse_link). `current`: the
+/// certificate that it uses for that.
 fn listen(
     raft: &Raft,
     state: &ReplicationState,
-    guests: &mpsc::Sender<PeerStream>,
+    dr_connections: &mpsc::Sender<PeerStream>,
     current: &mut Option<String>,
 ) {
     let (authority, upstream) = (state.authority.as_ref(), state.upstream.as_ref());
@@ -177,7 +179,7 @@ fn listen(
         tls.inspect_err(|error| tracing::error!(%error, "DR peers cannot connect to this node"));
     raft.set_guest_protocol(
         tls.ok()
-            .map(|tls| GuestProtocol::new(alpn, tls, guests.clone())),
+            .map(|tls| GuestProtocol::new(alpn, tls, dr_connections.clone())),
     );
 }
 

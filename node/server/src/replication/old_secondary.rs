@@ -2,6 +2,8 @@
 //!
 //! That version promotes itself at once unless the response to its probe has a demotion, and it
 //! probes only without `force`. So the primary decides in its place.
+//!
+//! A *probe* asks the primary whether it is demoted, and at which point of its log.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +25,7 @@ impl Operation {
     /// The point that the secondary must reach: this cluster's demotion, if the secondary keeps up.
     /// Otherwise this cluster keeps serving, and returns a point on no timeline, so that the
     /// promotion fails.
-    pub(super) async fn end_for_old_secondary(
+    pub(super) async fn demotion_point_for_old_secondary(
         &self,
         certificate: &str,
     ) -> Result<Point, ReplicationError> {

@@ -36,7 +36,7 @@ use crate::{
 
 /// The keyring holds them all.
 pub(super) const MAX_SECONDARIES: usize = 16;
-const MAX_ID: usize = 128;
+const MAX_SECONDARY_ID_BYTES: usize = 128;
 
 /// One request on the leader.
 pub(crate) struct Operation {
@@ -181,7 +181,7 @@ impl Operation {
         Ok(())
     }
 
-    /// The ID of a secondary that has recently called as a primary.
+    /// The ID of a secondary that has recently reported its promotion.
     fn promoted_secondary(&self) -> Option<String> {
         let state = self.active.keys.replication();
         let now = wall_time();
@@ -206,8 +206,8 @@ impl Operation {
         request: SecondaryTokenRequest,
     ) -> Result<Zeroizing<String>, ClusterError> {
         let id = &request.id;
-        if id.is_empty() || id.len() > MAX_ID || id.contains(char::is_control) {
-            return Err(Refusal::InvalidId(MAX_ID).into());
+        if id.is_empty() || id.len() > MAX_SECONDARY_ID_BYTES || id.contains(char::is_control) {
+            return Err(Refusal::InvalidId(MAX_SECONDARY_ID_BYTES).into());
         }
         let mut token = Zeroizing::default();
         self.change(Mode::Primary, |state, _| {

@@ -51,7 +51,7 @@ fn key() -> Bytes {
     core_key(PATH).into()
 }
 
-fn restore_name(id: Option<[u8; 16]>) -> String {
+fn restore_id_hex(id: Option<[u8; 16]>) -> String {
     id.map(hex::encode).unwrap_or_default()
 }
 
@@ -59,7 +59,7 @@ impl Position {
     /// `None`: the cluster has no complete copy.
     pub(super) async fn load(raft: &Raft) -> Result<Option<Self>, ReplicationError> {
         let state = raft.state();
-        let (restores, restore) = (state.restores(), restore_name(state.last_restore()));
+        let (restores, restore) = (state.restores(), restore_id_hex(state.last_restore()));
         let Some((mod_index, json)) = raft.get_at(restores, &key()).await.map_err(internal)? else {
             return Ok(None);
         };
@@ -122,7 +122,7 @@ pub(super) fn put(
         index: Some(point.index),
         time_ms: point.time_ms,
         is_final: point.is_final,
-        restore: restore_name(restore),
+        restore: restore_id_hex(restore),
         log_hash: if has_hash {
             point.log_hash.clone()
         } else {
@@ -139,7 +139,7 @@ pub(super) fn put_demotion(raft: &Raft) -> Result<Op, ReplicationError> {
         index: None,
         time_ms: clock::now_ms(),
         is_final: true,
-        restore: restore_name(state.last_restore()),
+        restore: restore_id_hex(state.last_restore()),
         log_hash: String::new(),
     })
 }

@@ -3,6 +3,10 @@
 //!
 //! Seal keys, the root key and the CAs never leave a cluster. Neither does an unseal key: a Shamir
 //! primary sends a digest of it.
+//!
+//! The *transit key* is exported from the TLS session and encrypts the keyring that is sent; it is
+//! unrelated to the transit engine. `kept.by` is the key protector of a seal key, and *pinned*
+//! addresses were set by an operator.
 
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_client::address::host_and_port;
@@ -93,7 +97,7 @@ pub(super) fn terms(keyring: &Keyring) -> Vec<u32> {
 }
 
 /// Whether the cluster's shares unseal it, or will when a seal migration has ended.
-fn needs_own_shares(config: &SealConfig) -> bool {
+fn is_unsealed_by_shares(config: &SealConfig) -> bool {
     let keys = config.active().into_iter().chain(config.prepared());
     keys.flat_map(SealKey::parts)
         .filter_map(|part| part.kept.as_ref())
@@ -167,13 +171,13 @@ impl PrimaryKeys {
 
     /// The core parameters that make the primary's shares this cluster's; none if they are, if the
     /// primary has none, or if its own shares unseal it.
-    pub(super) async fn recovery_rows(
+    pub(super) async fn recovery_key_puts(
         &self,
         key_store: &KeyStore,
         rows: &CoreParameters,
     ) -> Result<Vec<(&'static str, Vec<u8>)>, ReplicationError> {
         let config = rows.config().map_err(internal)?;
-        if self.message.shares == 0 || needs_own_shares(&config) {
+        if self.message.shares == 0 || is_unsealed_by_shares(&config) {
             return Ok(Vec::new());
         }
         let recovery = ShareConfig {
@@ -203,13 +207,13 @@ impl PrimaryKeys {
         ])
     }
 
-    /// [`PrimaryKeys::recovery_rows`] as conditional operations.
-    pub(super) async fn recovery_ops(
+    /// [`PrimaryKeys::recovery_key_puts`] as conditional operations.
+    pub(super) async fn recovery_key_ops(
         &self,
         key_store: &KeyStore,
     ) -> Result<Vec<Op>, ReplicationError> {
         let rows = CoreParameters::read(&key_store.raft).map_err(internal)?;
-        let puts = self.recovery_rows(key_store, &rows).await?;
+        let puts = self.recovery_key_puts(key_store, &rows).await?;
         let checks = puts.iter().map(|(name, _)| *name).collect();
         Ok(rows.to_raft_ops(CoreParameterChange {
             checks,

@@ -1,5 +1,8 @@
 //! Requests to a primary or a former primary. Each uses a new connection, because the stream may be
 //! interrupted or behind.
+//!
+//! A *probe* asks whether the primary is demoted; a *report* tells it that this cluster has been
+//! promoted.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -72,7 +75,7 @@ async fn attempt(
     hello: &Hello,
     has_connected: &AtomicBool,
 ) -> Result<Response<LogPosition>, ReplicationError> {
-    match dial::dial_observed(upstream, hello, has_connected).await {
+    match dial::dial_noting_handshake(upstream, hello, has_connected).await {
         Ok((_, welcome)) => Ok(match &welcome.demotion {
             None => Response::Accepted,
             Some(end) => Response::Demoted {

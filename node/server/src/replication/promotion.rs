@@ -1,6 +1,9 @@
 //! Makes a secondary serve clients: as the primary, or without replication.
 //!
 //! [`PromotionPlan`] and [`Promotion`] decide each step; this module sends the requests.
+//!
+//! To *drain* is to fetch the primary's remaining writes, and to *reinstate* is to promote a
+//! demoted primary again. A *probe* asks whether the primary is demoted.
 
 use std::{
     sync::Arc,
@@ -100,7 +103,10 @@ impl Operation {
     }
 
     /// On a primary that has stepped aside at `epoch`: the secondary's promotion has failed.
-    pub(super) async fn end_step_aside(&self, epoch: u64) -> Result<(), ReplicationError> {
+    pub(super) async fn resume_after_failed_promotion(
+        &self,
+        epoch: u64,
+    ) -> Result<(), ReplicationError> {
         self.require_feature(Feature::ReplicationGuards)?;
         // Another secondary may have been promoted meanwhile.
         if self.active.keys.replication().activated().count() > 1 {

@@ -1,4 +1,4 @@
-//! Compares what opens the data of a secondary with what opens that of its primary.
+//! Compares the strength of a DR secondary's seal with that of its primary's.
 //!
 //! The secondary reports its own seal, so this prevents mistakes, not attacks.
 
@@ -11,7 +11,7 @@ use super::{
     wire::{Hello, Purpose},
 };
 
-/// Whether all of the cluster's seals are HSMs.
+/// Whether all of the cluster's seals are HSMs: only a software key has stored material (`kept`).
 pub(super) fn has_hsm(config: &SealConfig) -> bool {
     config.active_parts().all(|part| part.kept.is_none())
 }

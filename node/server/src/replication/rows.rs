@@ -26,9 +26,9 @@ use crate::cluster::candidate::is_transient;
 const CONCURRENT_HSM_CALLS: usize = 16;
 
 /// Recognizes the stored keys that are not replicated, without decrypting names.
-pub(super) struct LocalKeys(Vec<Vec<u8>>);
+pub(super) struct UnreplicatedPrefixes(Vec<Vec<u8>>);
 
-impl LocalKeys {
+impl UnreplicatedPrefixes {
     pub(super) fn new(barrier: &Barrier) -> Result<Self, ReplicationError> {
         let mut prefixes = vec![core_key("")];
         for path in LOCAL_PATHS {
@@ -48,7 +48,7 @@ pub(super) fn is_unreadable(error: &ReplicationError) -> bool {
     !matches!(error, ReplicationError::Unwrap(cause) if is_transient(cause))
 }
 
-/// The keys that name values and wrap them.
+/// The barrier, which encrypts names, and the seal wrap, which `open` removes and `wrap` adds.
 #[derive(Clone, Copy)]
 pub(super) struct Layers<'k> {
     pub(super) barrier: &'k Barrier,
@@ -62,7 +62,7 @@ impl Layers<'_> {
     }
 
     /// The rows to send for `effects`, in order.
-    pub(super) async fn open_all(
+    pub(super) async fn unwrap_effects(
         self,
         effects: Vec<KeyEffect>,
     ) -> Result<Vec<Row>, ReplicationError> {
@@ -147,8 +147,9 @@ impl Layers<'_> {
         })
     }
 
-    /// The note that has a later rewrap complete the values that only some seals have wrapped.
-    pub(super) fn partly_wrapped(self) -> Result<Op, ReplicationError> {
+    /// Writes the marker that makes a later rewrap complete the values that only some seals have
+    /// wrapped.
+    pub(super) fn partial_wrap_marker_op(self) -> Result<Op, ReplicationError> {
         Ok(Op::Put {
             key: self.barrier.key(PARTLY_WRAPPED).map_err(internal)?.into(),
             value: self
@@ -165,7 +166,7 @@ impl Layers<'_> {
 /// dropped.
 pub(super) fn read_batches(
     checkpoint: Checkpoint,
-    local: Arc<LocalKeys>,
+    local: Arc<UnreplicatedPrefixes>,
 ) -> (mpsc::Receiver<Vec<KeyEffect>>, JoinHandle<io::Result<()>>) {
     let (sender, batches) = mpsc::channel(1);
     let task = tokio::task::spawn_blocking(move || {
@@ -230,7 +231,7 @@ mod tests {
     #[test]
     fn core_parameters_and_local_paths_are_recognized_by_their_stored_keys() {
         let barrier = Barrier::new(Keyring::generate(0, b"", b"").unwrap());
-        let local = LocalKeys::new(&barrier).unwrap();
+        let local = UnreplicatedPrefixes::new(&barrier).unwrap();
         assert!(local.contains(&core_key("core/keyring")));
         for (path, is_local) in [
             ("sys/rewrap", true),

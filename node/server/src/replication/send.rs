@@ -7,6 +7,9 @@
 //!   full copy does not need it.
 //! - A demoted primary sends nothing past its demotion.
 //! - A point's time is not before that of its last change; see [`history`].
+//!
+//! `Down` is a message from the primary to the secondary. The *transit key* is exported from the
+//! TLS session and encrypts the keyring that is sent; it is unrelated to the transit engine.
 
 use std::{
     sync::Arc,
@@ -30,7 +33,7 @@ use super::{
     history,
     position::{self, Position},
     primary_keys, protection,
-    rows::{Layers, LocalKeys, is_unreadable, key_of, read_batches},
+    rows::{Layers, UnreplicatedPrefixes, is_unreadable, key_of, read_batches},
     state::Replication,
     verification::PrimaryVerifier,
     wire::{BATCH_BYTES, Changes, Copied, Down, HEARTBEAT, Point, Rows},
@@ -53,7 +56,7 @@ pub(super) fn head(timeline: &TimelineId, index: u64) -> Point {
     }
 }
 
-/// What the last keys that were sent depend on.
+/// The log indexes and addresses whose change requires sending the keys again.
 #[derive(Default, PartialEq)]
 struct KeyVersions {
     keyring_at: Option<u64>,
@@ -71,7 +74,7 @@ pub(super) struct Sender<'s> {
     timeline: TimelineId,
     transit_key: RootKey,
     queue: mpsc::Sender<Down>,
-    local: Arc<LocalKeys>,
+    local: Arc<UnreplicatedPrefixes>,
     sent: KeyVersions,
     /// The terms of the last keyring that was sent.
     terms: Vec<u32>,
@@ -89,7 +92,7 @@ impl<'s> Sender<'s> {
         queue: mpsc::Sender<Down>,
     ) -> Result<Self, ReplicationError> {
         Ok(Self {
-            local: Arc::new(LocalKeys::new(&active.keys.barrier)?),
+            local: Arc::new(UnreplicatedPrefixes::new(&active.keys.barrier)?),
             dr,
             active,
             certificate,
@@ -185,7 +188,7 @@ impl<'s> Sender<'s> {
         let mut verifier = PrimaryVerifier::default();
         loop {
             let (now_ms, applied) = (clock::now_ms(), raft.state().applied());
-            // Earlier than the writer would report that nothing comes.
+            // When idle, send empty changes before the connection would send a `Busy` heartbeat.
             if applied == after && sent_at.is_some_and(|at| at.elapsed() < HEARTBEAT / 2) {
                 tokio::time::sleep(BATCH_DELAY).await;
                 continue;
@@ -267,12 +270,16 @@ impl<'s> Sender<'s> {
             counts.push(change.effects.len());
             effects.append(&mut change.effects);
         }
-        let rows = self.layers().open_all(effects).await.map_err(|error| {
-            if is_unreadable(&error) {
-                return FullCopyReason::UnreadableValue(error.into()).into();
-            }
-            error
-        })?;
+        let rows = self
+            .layers()
+            .unwrap_effects(effects)
+            .await
+            .map_err(|error| {
+                if is_unreadable(&error) {
+                    return FullCopyReason::UnreadableValue(error.into()).into();
+                }
+                error
+            })?;
         if rows
             .iter()
             .filter_map(|row| term_of(&row.value))
@@ -318,7 +325,7 @@ impl<'s> Sender<'s> {
         let mut count = 0;
         while let Some(batch) = read.recv().await {
             count += batch.len() as u64;
-            let rows = self.layers().open_all(batch).await.map_err(|error| {
+            let rows = self.layers().unwrap_effects(batch).await.map_err(|error| {
                 if is_unreadable(&error) {
                     return ReplicationError::UnreadableValue(error.into());
                 }

@@ -1,5 +1,9 @@
 //! The primary's side of a connection: authenticates the secondary, and transmits what [`send`]
 //! produces.
+//!
+//! `Down` is a message from the primary to the secondary. A *probe* asks whether this cluster is
+//! demoted; a *report* says that the caller has been promoted. The *transit key* is exported from
+//! the TLS session and encrypts the keyring that is sent; it is unrelated to the transit engine.
 
 use std::{
     sync::Arc,
@@ -139,7 +143,7 @@ async fn respond(
         }
         Purpose::Resume => {
             let operation = Operation::begin(dr, deadline).await?;
-            operation.end_step_aside(hello.epoch).await?;
+            operation.resume_after_failed_promotion(hello.epoch).await?;
         }
         Purpose::Probe => {
             if hello.is_primary {
@@ -197,7 +201,11 @@ async fn probe(
     let mut demotion = match position::demotion(&dr.cluster.raft, &state).await? {
         None if hello.position.is_none() => {
             let operation = Operation::begin(dr, Instant::now() + STEP_TIMEOUT).await?;
-            Some(operation.end_for_old_secondary(certificate).await?)
+            Some(
+                operation
+                    .demotion_point_for_old_secondary(certificate)
+                    .await?,
+            )
         }
         demotion => demotion.map(|position| position.point),
     };
@@ -272,11 +280,11 @@ async fn replicate(
     if let Some(theirs) = &hello.position
         && relation == HistoryRelation::Diverged
         && fence::current(dr) != Fence::Lifted
-        && (!fence::current(dr).allows_overwriting()
+        && (!fence::current(dr).allows_overwriting_secondary()
             || is_ahead(dr, &active, theirs, fork.as_ref()).await?)
     {
         fence::apply(dr, FenceEvent::SecondaryAhead).await;
-        if !fence::current(dr).allows_overwriting() {
+        if !fence::current(dr).allows_overwriting_secondary() {
             return Err(ReplicationError::SecondaryAhead);
         }
     }

@@ -1,4 +1,7 @@
 //! The replication status: the stored state, and what the leader knows from its connections.
+//!
+//! The names are Vault's: a *WAL* is a log index, and `MerkleSync` a full copy. A position `is_own`
+//! if it is this cluster's own demotion.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,7 @@
 //! Makes a former primary stop serving, and stay so: the promoted cluster calls it over the link
 //! that it had as a secondary, until the former primary follows it.
+//!
+//! A *report* tells the former primary of the promotion; a *probe* checks that it is still demoted.
 
 use std::{
     sync::Arc,

@@ -54,7 +54,7 @@ pub(super) async fn commit(
     event: Event,
     context: EventContext<'_>,
 ) -> Result<bool, ReplicationError> {
-    // Reports are repeated, and a change of the keyring fails every write in flight.
+    // Reports of a promotion are repeated, and a change of the keyring fails every write in flight.
     if dr.cluster.raft.role().is_ready_leader {
         let active = active_core(&dr.serving)?;
         active.keys.catch_up().await?;
@@ -94,8 +94,8 @@ pub(super) fn apply(
     let mut ops = context.ops.to_vec();
     for effect in transition.effects {
         match effect {
-            Effect::CreateSet => state.set_id = random::uuid().map_err(internal)?,
-            Effect::AdoptToken => {
+            Effect::CreateReplicationSet => state.set_id = random::uuid().map_err(internal)?,
+            Effect::AdoptActivationToken => {
                 let token = context.token.ok_or(Refusal::InvalidToken)?;
                 state.set_id.clone_from(&token.set_id);
                 state.upstream = Some(token.upstream.clone());

@@ -11,6 +11,8 @@
 //! Invariants
 //! - Both checkpoints hold the data as of the same point in the primary's history.
 //! - A verification that a session's end interrupts starts again in the next session.
+//!
+//! `Down` is a message from the primary to the secondary.
 
 use std::{
     sync::Arc,

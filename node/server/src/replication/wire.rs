@@ -291,7 +291,7 @@ pub(super) struct Copied {
     pub(super) puts: u64,
 }
 
-/// What a primary sends.
+/// What a primary sends downstream, to its secondary.
 #[derive(Clone, PartialEq, prost::Oneof)]
 #[prost(skip_debug)]
 pub(super) enum Down {
@@ -419,7 +419,7 @@ pub(super) async fn receive<M: Message + Default>(
     limit: Duration,
 ) -> Result<M, ReplicationError> {
     let next = timeout(limit, from.next()).await;
-    message_in(next.map_err(|_| ReplicationError::Silence(limit))?)
+    decode_received_frame(next.map_err(|_| ReplicationError::Silence(limit))?)
 }
 
 /// As [`receive`], but `limit` starts again as long as parts of the message arrive, so a slow link
@@ -432,14 +432,14 @@ pub(super) async fn receive_large<M: Message + Default>(
         let buffered = from.read_buffer().len();
         let next = timeout(limit, from.next()).await;
         if let Ok(next) = next {
-            return message_in(next);
+            return decode_received_frame(next);
         } else if from.read_buffer().len() == buffered {
             return Err(ReplicationError::Silence(limit));
         }
     }
 }
 
-pub(super) fn message_in<M: Message + Default>(
+pub(super) fn decode_received_frame<M: Message + Default>(
     next: Option<std::io::Result<BytesMut>>,
 ) -> Result<M, ReplicationError> {
     match next {

@@ -1,4 +1,6 @@
 //! Keeps a restore from replacing data that the continuous backup has not stored.
+//!
+//! A *flush* asks the backup to store all changes so far; it `is_awaited` until that is done.
 
 use strongroom_core::{backup, core::Core, ports::SnapshotError, restore_plan};
 

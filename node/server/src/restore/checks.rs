@@ -2,6 +2,9 @@
 //!
 //! `force` skips the authentication of the snapshot by its sealed (encrypted) checksums, tolerates
 //! members that provide no [proof](super::key_proof), and may pause a cluster that is in service.
+//!
+//! A *wrapping* is a combination of seal keys that a value is wrapped with. `parse_or_secondary`
+//! reads the replication state from a keyring, and takes an unreadable one for a secondary's.
 
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_base::errors::format_chain;
@@ -138,7 +141,7 @@ fn check_replication(
     cluster_keyring: &Keyring,
     candidate: &RestoreCandidate,
 ) -> Result<(), SnapshotError> {
-    match ReplicationState::or_fenced(cluster_keyring).mode {
+    match ReplicationState::parse_or_secondary(cluster_keyring).mode {
         DrMode::Secondary => Err(bad_snapshot(
             "the cluster is a DR secondary, whose data comes from its primary; nothing was changed",
         )),
@@ -177,7 +180,7 @@ async fn check_may_pause(
 ) -> Result<(), SnapshotError> {
     let is_active = Feature::PausedRestore.require(config.level());
     is_active.map_err(|failure| bad_snapshot(failure.to_string()))?;
-    if ReplicationState::or_fenced(cluster_keyring).mode != DrMode::Disabled {
+    if ReplicationState::parse_or_secondary(cluster_keyring).mode != DrMode::Disabled {
         return Err(bad_snapshot(
             "a paused restore would replace the data of the DR secondaries too; restore into an \
              empty node, or disable replication first; nothing was changed",
@@ -210,7 +213,7 @@ async fn revoke_foreign_secondaries(
     candidate: &RestoreCandidate,
     hsm: &Hsm,
 ) -> Result<Option<String>, SnapshotError> {
-    let mut state = ReplicationState::or_fenced(cluster_keyring);
+    let mut state = ReplicationState::parse_or_secondary(cluster_keyring);
     let authority = state.authority.as_mut();
     let Some(authority) = authority.filter(|authority| !authority.secondaries.is_empty()) else {
         return Ok(None);

@@ -10,6 +10,8 @@
 //! - A response contains no decrypted data. Of the snapshot's values, only the root key and the
 //!   keyring are decrypted, each bound to its own path, so the call cannot be used to decrypt any
 //!   other value.
+//!
+//! `open_cold` opens seal keys as after a restart; `open_warm` may reuse those in memory.
 
 use std::{sync::Arc, time::Duration};
 
@@ -51,7 +53,7 @@ pub(crate) struct KeyProver {
     pub(crate) restore_coordinator: Arc<RestoreCoordinator>,
     /// Cancelled when the node is sealed; `None` if it is not unsealed. Only an unsealed node
     /// accepts a snapshot's unseal keys in addition to its own.
-    pub(crate) seal_signal: Option<CancellationToken>,
+    pub(crate) cancelled_on_seal: Option<CancellationToken>,
 }
 
 /// The leader's request for a proof.
@@ -160,9 +162,9 @@ async fn open_as_after_restart(
     let is_locked = |failure: &SealKeyFailure| failure.error == HsmError::Locked;
     let accepts_unseal_keys = prover.host.config.seal.needs_unseal_keys()
         && prover
-            .seal_signal
+            .cancelled_on_seal
             .as_ref()
-            .is_some_and(|seal_signal| !seal_signal.is_cancelled())
+            .is_some_and(|cancelled_on_seal| !cancelled_on_seal.is_cancelled())
         && prover.host.hsm.awaits_break_glass(config).is_none();
     if accepts_unseal_keys && failures.iter().any(is_locked) {
         prover

@@ -71,7 +71,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between two checks for an interrupted restore.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait for joins that are in progress.
-const ADMISSION_TIMEOUT: Duration = Duration::from_secs(15);
+const JOIN_LOCK_TIMEOUT: Duration = Duration::from_secs(15);
 /// Attempts to commit while the cluster's keys change; a CA rotation has three steps.
 const MAX_COMMIT_ATTEMPTS: usize = 5;
 
@@ -189,7 +189,7 @@ async fn commit(
         let _admission_guard = match &agreement {
             Some(_) => None,
             None => Some(
-                tokio::time::timeout(ADMISSION_TIMEOUT, context.cluster.join_lock.write())
+                tokio::time::timeout(JOIN_LOCK_TIMEOUT, context.cluster.join_lock.write())
                     .await
                     .map_err(|_| retryable_error("a join is in progress"))?,
             ),

@@ -2,6 +2,9 @@
 //!
 //! Invariant: data that cannot be read fails only a paused restore. Otherwise it becomes a
 //! warning, because a restore may be the way out of that failure.
+//!
+//! *Amendments* are values that the restore writes on top of the snapshot's: higher CRL numbers
+//! (the *counters*) and the paused state.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,6 @@
 //! The handles that a restore uses in a running cluster.
+//!
+//! The *prover* checks that this node could decrypt the snapshot after a restart.
 
 use std::sync::Arc;
 

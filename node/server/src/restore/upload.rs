@@ -6,6 +6,9 @@
 //!   seal key that authenticates it; see [`TrustedSealKeys`].
 //! - The seal keys are opened once, as for a snapshot's proof: no key is created, and a failure
 //!   aborts the restore.
+//!
+//! A *wrapping* is a combination of seal keys that a file is wrapped with. A seal is *locked* while
+//! it waits for unseal keys.
 
 use std::{fs::File, io, os::unix::fs::FileExt as _};
 

@@ -130,7 +130,7 @@ struct InventoryEntry {
     name: PhysicalKeyName,
     /// The names of all seals that have used the key.
     seals: Vec<String>,
-    /// The version of the seal key that gives the key its `state`.
+    /// The most active state among the seal key versions that use the key; `version` has it.
     state: PhysicalKeyState,
     version: Option<u32>,
     /// The number of stored values that need the key; `None` if unknown.

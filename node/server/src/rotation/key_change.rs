@@ -64,7 +64,7 @@ pub(super) async fn plan_next_step(
     }
 
     // Every member must be configured for the new keys, and must open each rewrapped part: each
-    // whose encrypted key material (`kept`) has changed.
+    // whose encrypted key material has changed.
     let rewrapped = hsm.rewrap_active_key(config).await?;
     let changed = rewrapped.iter().flat_map(SealConfig::active_parts);
     let is_changed = |part: &&SealKey| {

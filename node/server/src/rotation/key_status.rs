@@ -3,6 +3,9 @@
 //!
 //! Invariant: a change counts as finished only if every member has just confirmed its configuration
 //! and its disk.
+//!
+//! An *intent* is a seal key that is about to be created; a *prepared* key exists, but is not
+//! active yet. A *basic report* lists a member's configured and stored keys.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,6 @@
 //! The state that the seal key rotation task shares with operators' requests.
+//!
+//! The *reporter* asks the members which seal keys they have configured and stored.
 
 use std::sync::Arc;
 

@@ -1,4 +1,6 @@
 //! Follows the keyring in the state, so that this node uses the newest keys.
+//!
+//! `keyring_at` and `since` are the log indexes at which a keyring was written.
 
 use std::{
     sync::{Arc, atomic::Ordering},

@@ -181,7 +181,7 @@ async fn can_prove_active_key(key_store: &KeyStore) -> bool {
     }
     let bundle = key_store.bundle.load_full();
     let config = &bundle.config;
-    // A key outside an HSM (`kept`) is held in memory, and serves requests without its transit
+    // A key outside an HSM is held in memory, and serves requests without its transit
     // server or cloud KMS.
     if config.active_parts().any(|part| part.is_software_key()) {
         return true;

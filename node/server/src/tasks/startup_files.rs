@@ -1,5 +1,6 @@
-//! Rewrites `node.json` and `seal.json` from memory. They have no checksums, so corruption would go
-//! unnoticed until the next startup.
+//! Rewrites `node.json` (identity and feature level) and `seal.json` (the *bundle* of wrapped keys
+//! and seal configuration) from memory. They have no checksums, so corruption would go unnoticed
+//! until the next startup.
 
 use std::path::Path;
 

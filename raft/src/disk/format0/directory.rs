@@ -1,5 +1,8 @@
 //! One data directory of format 0: its identity, its newest state on disk, and the log entries that
 //! follow that state.
+//!
+//! A state's *position* is its last applied entry, its membership and its counters. `CF_KV` and
+//! `CF_KV_B` are the two column families for data, which swap roles at each restore.
 
 use std::{
     fs::{self, File, TryLockError},

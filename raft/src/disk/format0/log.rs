@@ -14,7 +14,7 @@ use rocksdb::{DB, Direction, IteratorMode};
 use super::database::{self, invalid_data, read_counter, read_meta};
 use crate::{
     disk::{
-        keys::{CF_META, ROLLED_BACK_FILE, WITNESS_FILE, be_u64},
+        keys::{CF_META, LOST_ENTRIES_MARKER_FILE, WITNESS_FILE, be_u64},
         rocks::cf,
     },
     types::{
@@ -36,10 +36,10 @@ pub(super) struct Format0Log {
     pub(super) entries: Vec<RaftEntry>,
 }
 
-/// Reads and checks the log of `owner` in `path`, starting at index `from` or at the first unpurged
-/// entry, whichever is later.
+/// Reads and checks the log of `owner` (cluster id and Raft id) in `path`, starting at index `from`
+/// or at the first unpurged entry, whichever is later.
 pub(super) fn read(path: &Path, owner: &[u8], from: u64) -> io::Result<Format0Log> {
-    if let Some(reason) = read_optional(&path.join(ROLLED_BACK_FILE))? {
+    if let Some(reason) = read_optional(&path.join(LOST_ENTRIES_MARKER_FILE))? {
         return Err(invalid_data(String::from_utf8_lossy(&reason)));
     }
     let db = database::open(path, &[CF_LOG, CF_META])?;

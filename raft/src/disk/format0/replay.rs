@@ -6,6 +6,9 @@
 //! command*, enlarged that distance and added a time limit.
 //!
 //! Memory grows with the entries that the state had not flushed, not with the state.
+//!
+//! Format 0 has neither a command's `answer`, the response stored for retries, nor `lost_puts`, the
+//! encryptions of writes that were never applied.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -28,7 +31,7 @@ use crate::{
         state::{
             StatePosition,
             apply::{ApplyView, BatchChanges, StateChange},
-            read_staging, split_value,
+            read_staged_restore, split_value,
         },
     },
     types::{
@@ -209,7 +212,7 @@ impl ApplyView for Format0Directory {
     }
 
     fn staging(&self) -> io::Result<Option<StagedRestore>> {
-        read_staging(&self.state)
+        read_staged_restore(&self.state)
     }
 
     /// Never called: [`replay`] removes the request ids.

@@ -15,7 +15,8 @@ impl LogStore {
     }
 
     /// Whether this node has voted in an epoch of which its log has no entry yet. Its membership is
-    /// then one from before the recovery, so it must neither campaign nor contact those members.
+    /// then one from before the quorum recovery, so it must neither campaign nor contact those
+    /// members.
     pub(crate) fn awaits_recovered_membership(&self) -> bool {
         let summary = lock(&self.0.writer).summary;
         let voted_epoch = Epoch::from_term(summary.vote.map_or(0, |vote| vote.leader_id.term));

@@ -52,14 +52,14 @@ use self::{
     recover::{RecoveredLog, recover},
     segments::{Appender, Segments},
     sizes::LogSizeIndex,
-    tail::{LogTail, QUIET_TAIL_BYTES, TAIL_BYTES, approximate_size},
+    tail::{LOW_LOAD_TAIL_BYTES, LogTail, TAIL_BYTES, approximate_size},
     witness::Witness,
 };
 use crate::{
     disk::{
         identity::{RaftIdentity, write_atomically},
         keys,
-        keys::ROLLED_BACK_FILE,
+        keys::LOST_ENTRIES_MARKER_FILE,
         log::sync_times::SyncTimes,
     },
     process::{fail, lock, metrics::instruments, runtime::spawn_blocking},
@@ -156,9 +156,9 @@ impl LogWriter {
     }
 }
 
-/// Refuses a log that [`LogStore::mark_rolled_back`] has marked.
-fn check_not_rolled_back(path: &Path) -> Result<(), OpenError> {
-    match std::fs::read_to_string(path.join(ROLLED_BACK_FILE)) {
+/// Refuses a log that [`LogStore::mark_entries_lost`] has marked.
+fn check_no_lost_entries_marker(path: &Path) -> Result<(), OpenError> {
+    match std::fs::read_to_string(path.join(LOST_ENTRIES_MARKER_FILE)) {
         Ok(reason) => Err(OpenError::damaged(path, reason)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(source) => Err(OpenError::io(path, source)),
@@ -173,7 +173,7 @@ impl LogStore {
 
     /// Opens the log of a member, which must already exist; see [`existence`].
     pub(crate) fn reopen(path: &Path, identity: &RaftIdentity) -> Result<Self, OpenError> {
-        check_not_rolled_back(path)?;
+        check_no_lost_entries_marker(path)?;
         let recovered = recover(path)?;
         existence::require_vote(path, recovered.last_header.as_ref())?;
         Self::resume(path, identity, recovered, || Ok(()))
@@ -185,7 +185,7 @@ impl LogStore {
         identity: &RaftIdentity,
         before_sync: impl FnMut() -> io::Result<()> + Send + 'static,
     ) -> Result<Self, OpenError> {
-        check_not_rolled_back(path)?;
+        check_no_lost_entries_marker(path)?;
         Self::resume(path, identity, recover(path)?, before_sync)
     }
 
@@ -262,7 +262,7 @@ impl LogStore {
     /// Records that the leader has shown entry `index` to be missing, although this node had
     /// acknowledged it. Nothing more is written, the node exits, and it refuses to start on this
     /// data again: its vote would count for entries that it has lost.
-    pub(crate) fn mark_rolled_back(&self, index: u64) {
+    pub(crate) fn mark_entries_lost(&self, index: u64) {
         if self.0.flusher.check_not_failed().is_err() {
             return;
         }
@@ -272,8 +272,10 @@ impl LogStore {
         );
         // Without the marker file, the next start detects the loss again only while the same leader
         // is in office.
-        if let Err(error) = write_atomically(&self.path().join(ROLLED_BACK_FILE), reason.as_bytes())
-        {
+        if let Err(error) = write_atomically(
+            &self.path().join(LOST_ENTRIES_MARKER_FILE),
+            reason.as_bytes(),
+        ) {
             tracing::error!(%error, "failed to mark the log as rolled back");
         }
         self.0.flusher.fail(&format!("{reason}. {REJOIN_ADVICE}"));
@@ -415,7 +417,7 @@ impl LogStore {
     /// the disk.
     pub(crate) fn release_memory(&self) {
         let durable_change = self.0.flusher.progress().borrow().durable_change;
-        lock(&self.0.writer).advance_durable(durable_change, QUIET_TAIL_BYTES);
+        lock(&self.0.writer).advance_durable(durable_change, LOW_LOAD_TAIL_BYTES);
     }
 
     /// Queues a change that appends and removes nothing.

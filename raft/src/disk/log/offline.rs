@@ -1,8 +1,10 @@
 //! Read-only checks of a stopped node's log, used to take a snapshot of its data.
+//!
+//! `recover` only scans the segments for the last intact record; it is not a quorum recovery.
 
 use std::path::Path;
 
-use super::{ReadOnlyLog, check_not_rolled_back, existence, recover::recover, witness};
+use super::{ReadOnlyLog, check_no_lost_entries_marker, existence, recover::recover, witness};
 use crate::{
     disk::identity::RaftIdentity,
     types::{LogId, error::OpenError},
@@ -54,7 +56,7 @@ impl ReadOnlyLog {
 
     /// Refuses a log whose end is known to be missing.
     pub(crate) fn check_complete(&self) -> Result<(), OpenError> {
-        check_not_rolled_back(&self.segments.dir)?;
+        check_no_lost_entries_marker(&self.segments.dir)?;
         witness::check(&self.segments.dir, self.last_change)
     }
 }

@@ -4,6 +4,8 @@
 //! Invariants
 //! - Nothing after the given end is read, not even by the kernel's read-ahead: those pages may be
 //!   being written with direct I/O, and a cached copy of them would be stale.
+//!
+//! A *record* is what one sync wrote: a header, and the entries with indexes `first..next`.
 
 use std::{
     fs::File,

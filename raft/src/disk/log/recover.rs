@@ -9,6 +9,9 @@
 //!   whatever the order in which its pages reached the disk, and it was never acknowledged. A
 //!   broken record that is followed by another is damage.
 //! - No segment is missing from the first entry on.
+//!
+//! A *record* is one write to a segment. Its header names the node that owns the log, and has a
+//! *summary* of the log after the write, such as its range of indexes.
 
 use std::{fs, io, path::Path, sync::Mutex};
 

@@ -1,4 +1,7 @@
 //! openraft's storage traits on [`LogStore`].
+//!
+//! The log's *summary* is what it stores besides entries: the vote, and the last, purged and
+//! committed log ids.
 
 use std::{
     fmt::Debug,

@@ -9,7 +9,7 @@ use crate::types::RaftEntry;
 /// Bytes of recent entries kept in memory: replication and apply normally never touch the disk.
 pub(super) const TAIL_BYTES: usize = 8 << 20;
 /// The tail's size limit while the write load is low.
-pub(super) const QUIET_TAIL_BYTES: usize = 256 << 10;
+pub(super) const LOW_LOAD_TAIL_BYTES: usize = 256 << 10;
 
 /// The newest entries, contiguous up to the last.
 #[derive(Default)]

@@ -315,9 +315,9 @@ async fn entries_that_have_left_memory_are_read_from_the_disk() {
     log.blocking_append((0..5000).map(entry)).await.unwrap();
     log.wait_all_durable().await.unwrap();
     let kept = |log: &LogStore| lock(&log.0.writer).tail.bytes();
-    assert!(kept(&log) > QUIET_TAIL_BYTES);
+    assert!(kept(&log) > LOW_LOAD_TAIL_BYTES);
     log.release_memory();
-    assert!(kept(&log) <= QUIET_TAIL_BYTES);
+    assert!(kept(&log) <= LOW_LOAD_TAIL_BYTES);
     let entries = log.try_get_log_entries(..).await.unwrap();
     assert_eq!(entries, (0..5000).map(entry).collect::<Vec<_>>());
     log.close();

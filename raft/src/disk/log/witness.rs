@@ -10,6 +10,9 @@
 //! It is only a lower bound.
 //!
 //! Layout, 24 bytes: `magic 8 | changes u64 BE | crc32c u32 BE over the first 16 | zero 4`.
+//!
+//! A *change* is one modification of the log, such as an append or a saved vote. Changes are
+//! numbered consecutively.
 
 use std::{
     fs::{File, OpenOptions},

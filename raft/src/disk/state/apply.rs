@@ -92,8 +92,8 @@ pub(crate) struct BatchChanges {
     pub(crate) applied: Option<LogId>,
     /// The last membership in the batch.
     pub(crate) membership: Option<StoredMembership>,
-    /// What the batch adds to the [put count](crate::RaftState::put_count): its puts, its stored
-    /// responses, and the [`Command::lost_puts`] of its commands.
+    /// What the batch adds to the [put count](crate::RaftState::put_count), which counts
+    /// encryptions: its puts, its stored responses, and the [`Command::lost_puts`] of its commands.
     pub(crate) puts: u64,
     /// Lower bound of the put count after the batch, set by a restore.
     pub(crate) min_put_count: u64,

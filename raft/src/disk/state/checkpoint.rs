@@ -2,6 +2,8 @@
 //!
 //! Files are hard-linked, not copied, so creating one costs a flush whatever the size of the data.
 //! It uses additional disk space only as far as the live state changes while it exists.
+//!
+//! A state's *position* is its last applied entry, with the membership and counters at that entry.
 
 use std::{
     fs, io,

@@ -23,8 +23,8 @@ use super::{
     generation::StateGeneration,
     idempotency,
     stored::{
-        FlushMode, StatePosition, applied_index, flush, parse_mod_index, read_raw, read_staging,
-        without_wal,
+        FlushMode, StatePosition, applied_index, flush, parse_mod_index, read_raw,
+        read_staged_restore, without_wal,
     },
 };
 use crate::{
@@ -59,13 +59,13 @@ impl RaftState {
 
         let staging_family = keys::staging_family_after(old.last_restore.count);
         let is_staged = |change: &StateChange| matches!(change, StateChange::Put { family, .. } if *family == staging_family);
-        let has_staged_data = changes.list.iter().any(is_staged);
+        let stages_restore_data = changes.list.iter().any(is_staged);
         // The family that is not live may hold data that a restore has replaced or abandoned.
         // Clearing it is safe for readers: one that still took that family for the live one
         // retries. It is skipped if this batch stages a restore's data there, because its files
         // could be deleted with the others.
         let clears_obsolete_data = old.staging.is_none()
-            && !has_staged_data
+            && !stages_restore_data
             && !changes.has_restore()
             && generation.has_obsolete_data.swap(false, Ordering::Relaxed);
 
@@ -114,7 +114,9 @@ impl RaftState {
         if clears_obsolete_data {
             reclaim_space(db, staging_family, &self.background_threads)?;
         }
-        if restored || (position.staging.is_none() && (old.staging.is_some() || has_staged_data)) {
+        if restored
+            || (position.staging.is_none() && (old.staging.is_some() || stages_restore_data))
+        {
             generation.has_obsolete_data.store(true, Ordering::Relaxed);
         }
 
@@ -144,7 +146,7 @@ impl ApplyView for DbView {
     }
 
     fn staging(&self) -> io::Result<Option<StagedRestore>> {
-        read_staging(&self.0.db)
+        read_staged_restore(&self.0.db)
     }
 
     fn idempotency_record(&self, request_id: &[u8; 16]) -> io::Result<Option<Applied>> {

@@ -1,4 +1,7 @@
 //! A generation of the state: one database with its in-memory caches and indexes.
+//!
+//! The *idempotency index* finds the stored outcome of a recent command by its request id. A
+//! *ticket* is issued at a cache miss, and is void after a write that may have changed the key.
 
 use std::{
     io,

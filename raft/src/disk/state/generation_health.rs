@@ -130,7 +130,7 @@ impl RaftState {
 
     /// Whether a new snapshot may replace the local one. For a damaged state only if the snapshot
     /// is damaged too: an intact snapshot and the log after it are a second copy of the state.
-    pub(crate) fn may_snapshot(&self) -> bool {
+    pub(crate) fn may_replace_snapshot(&self) -> bool {
         let is_intact = self
             .with_health(GenerationHealth::damage)
             .flatten()

@@ -98,7 +98,7 @@ impl StateMachine {
     }
 
     /// Applies the entries that a detached state lacks, and attaches it again. Does nothing while
-    /// it is paused or halted.
+    /// applying is paused by a repair or halted by damage.
     pub(crate) async fn catch_up(&self) -> io::Result<()> {
         loop {
             let mut detached = self.state.apply_gate.detached_through.lock().await;

@@ -11,6 +11,9 @@
 //! - A restore replaces the whole key space at once: there are two column families, and the restore
 //!   count determines which one is live. A read that overlaps a restore is retried or fails as
 //!   `Superseded`, so that it sees the old data or the new, never a mix.
+//!
+//! The `ApplyGate` suspends apply during a repair. A *digest* is a hash of the state, which members
+//! compare.
 
 pub(super) mod apply;
 mod background_threads;
@@ -67,7 +70,7 @@ pub(crate) use self::{
     generation_health::AfterDamageCleared,
     machine::{OpenraftHandle, StateMachine},
     snapshot::{LocalSnapshots, SnapshotDir},
-    stored::{StatePosition, live_family, read_position, read_staging, split_value},
+    stored::{StatePosition, live_family, read_position, read_staged_restore, split_value},
 };
 use crate::{
     disk::{

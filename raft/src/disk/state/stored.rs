@@ -34,8 +34,8 @@ pub(crate) struct StatePosition {
     pub(crate) last_restore: LastRestore,
     /// Id of the restore in progress.
     pub(crate) staging: Option<[u8; 16]>,
-    /// The change stream's markers (`change_stream.rs`) are complete after this index; `None`: the
-    /// last entry was applied without them.
+    /// The markers of restores and of commands without effect (`change_stream.rs`) are complete
+    /// after this index; `None`: the last entry was applied without them.
     pub(crate) markers_complete_after: Option<u64>,
 }
 
@@ -114,7 +114,7 @@ pub(crate) fn live_family(db: &DB) -> io::Result<&'static str> {
     Ok(keys::live_family_after(read_last_restore(db)?.count))
 }
 
-pub(crate) fn read_staging(db: &DB) -> io::Result<Option<StagedRestore>> {
+pub(crate) fn read_staged_restore(db: &DB) -> io::Result<Option<StagedRestore>> {
     let stored = db
         .get_pinned_cf(cf(db, CF_META)?, META_STAGING)
         .map_err(io::Error::other)?;
@@ -144,7 +144,7 @@ pub(crate) fn read_position(db: &DB) -> io::Result<StatePosition> {
         position.put_count = be_u64(&bytes).ok_or_else(|| damaged_error("the number of puts"))?;
     }
     position.last_restore = read_last_restore(db)?;
-    position.staging = read_staging(db)?.map(|staging| staging.id);
+    position.staging = read_staged_restore(db)?.map(|staging| staging.id);
     position.markers_complete_after =
         parse_markers_complete_after(read(META_TRACKED)?.as_deref(), applied_index(&position))?;
     Ok(position)

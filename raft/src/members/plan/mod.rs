@@ -124,7 +124,7 @@ pub(crate) struct AutopilotView {
     pub(crate) operator_settings: Option<RaftAutopilotSettings>,
     /// Whether autopilot may transfer leadership now. False shortly after an election or a transfer
     /// attempt.
-    pub(crate) may_transfer: bool,
+    pub(crate) may_transfer_leadership: bool,
     /// An operator recently chose this node as the leader.
     pub(crate) is_chosen_by_operator: bool,
 }

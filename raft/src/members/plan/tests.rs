@@ -105,7 +105,7 @@ fn view(configs: &[&[u64]], nodes: &[Node]) -> AutopilotView {
         time_as_leader: LONG,
         default_settings: RaftAutopilotSettings::default(),
         operator_settings: Some(RaftAutopilotSettings::default()),
-        may_transfer: true,
+        may_transfer_leadership: true,
         is_chosen_by_operator: false,
     }
 }
@@ -634,7 +634,7 @@ fn leadership_goes_where_it_should_be() {
     chosen.is_chosen_by_operator = true;
     assert_eq!(plan(&chosen), None, "an operator wants it so");
     let mut early = view(three, &newer);
-    early.may_transfer = false;
+    early.may_transfer_leadership = false;
     assert_eq!(plan(&early), None, "not again so soon");
 }
 

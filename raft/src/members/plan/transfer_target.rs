@@ -4,6 +4,8 @@
 //! - A node that is marked `leader_ineligible` is chosen only for [`TransferTarget::AnyVoter`],
 //!   which a stopping leader requests, and only if there is no eligible candidate.
 //! - Unless an operator names the node, the candidate with the newest version is chosen.
+//!
+//! A node's *effective version* is its configured `upgrade_version`, or else its software version.
 
 use super::{AutopilotView, has_newer_version, upgrade::effective_version};
 use crate::types::{PeerInfo, error::TransferError};
@@ -125,7 +127,7 @@ fn caught_up_voters(view: &AutopilotView) -> impl Iterator<Item = (u64, &PeerInf
 /// A voter that should be the leader instead of this node: because this node is not a voter or is
 /// marked ineligible, or because that voter has a newer version.
 pub(super) fn preferred_leader(view: &AutopilotView) -> Option<u64> {
-    if !view.may_transfer {
+    if !view.may_transfer_leadership {
         return None;
     }
     let own_info = view.peer_info(view.leader)?;

@@ -7,6 +7,9 @@
 //!   attempt.
 //! - Until all files are received, verified and synced, the new ones exist only in the receive
 //!   directory ([`RECEIVE_DIR`]), which the next start removes.
+//!
+//! A *push* is a message from the sender. The first is its *offer*: its vote, and the snapshot's
+//! metadata and list of files.
 
 use std::{
     collections::HashMap,
@@ -233,8 +236,8 @@ impl SnapshotReceiver {
             meta: offer.meta,
             snapshot: SnapshotDir::Received(Box::new(received)),
         };
-        let core = &self.cluster.raft_core;
-        let installing = core.install_full_snapshot(offer.vote, snapshot);
+        let raft_handle = &self.cluster.openraft_handle;
+        let installing = raft_handle.install_full_snapshot(offer.vote, snapshot);
         match stream.with_keepalive(keepalive_frame, installing).await? {
             Ok(response) => Ok(response.vote),
             Err(fatal) => Err(SnapshotReceiveError::Local(

@@ -3,6 +3,8 @@
 //! The damaged node dials and names the lowest index that it can use. The member takes a snapshot
 //! at or after it, and from its offer on the transfer is the same as a leader's. A member that
 //! cannot supply one closes the connection.
+//!
+//! A *push* is a message from the snapshot's sender; its *offer* lists the snapshot's files.
 
 use std::{io, sync::Arc};
 
@@ -141,7 +143,7 @@ impl SnapshotReceiver {
 
         Box::pin(self.state.replace_with_snapshot(meta, received)).await?;
         // An error means that Raft has stopped, which `Raft::wait_for_fatal_error` reports.
-        drop(self.cluster.raft_core.trigger().snapshot().await);
+        drop(self.cluster.openraft_handle.trigger().snapshot().await);
         Ok(())
     }
 
@@ -194,7 +196,7 @@ impl SnapshotReceiver {
         let keepalive = || push_frame(SnapshotPush::Keepalive(true));
         let local_snapshot = stream.with_keepalive(keepalive, building).await??;
         // An error means that Raft has stopped, which `Raft::wait_for_fatal_error` reports.
-        drop(cluster.raft_core.trigger().snapshot().await);
+        drop(cluster.openraft_handle.trigger().snapshot().await);
 
         let sent =
             send_on_connection(stream, repair_vote(), local_snapshot, &self.state.counters).await;

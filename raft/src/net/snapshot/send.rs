@@ -1,4 +1,7 @@
 //! Sends a snapshot to a member.
+//!
+//! A *push* is a message to the receiver. The first is the *offer*: the leader's vote, and the
+//! snapshot's metadata and list of files.
 
 use std::{io, path::Path, sync::Arc};
 

@@ -3,6 +3,9 @@
 //!
 //! Invariant: the limits are the same as for a module in this process: the numbers of running and
 //! queued calls are bounded, and each call has a deadline.
+//!
+//! To *plan* a key is to select it without changing the HSM. To *establish* it is to generate or
+//! adopt it, and create its canary.
 
 use std::{
     sync::Arc,
@@ -298,8 +301,8 @@ impl SealCipher for HelperCipher<'_> {
         crypto::dek_suite(self.key.mechanism, self.key.has_hmac)
     }
 
-    fn whole_suite(&self) -> Option<EnvelopeSuite> {
-        crypto::whole_suite(self.key.mechanism)
+    fn suite_without_dek(&self) -> Option<EnvelopeSuite> {
+        crypto::suite_without_dek(self.key.mechanism)
     }
 
     fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<SealCiphertext, HsmFault> {

@@ -3,6 +3,10 @@
 //!
 //! Invariant: the node receives a change of health or keys before the response to the request that
 //! caused it.
+//!
+//! To *plan* a key is to select it without changing the HSM. To *establish* it is to generate or
+//! adopt it, and create its canary. A *seed* is random bytes from the HSM, for entropy
+//! augmentation.
 
 use std::{
     fs,

@@ -25,7 +25,7 @@ pub(crate) struct HsmConnection {
     /// Held during each call if the module is not thread-safe, or the token has few sessions.
     pub(crate) call_lock: Option<Arc<Mutex<()>>>,
     /// Whether sessions must be closed after each call.
-    pub(crate) has_few_sessions: bool,
+    pub(crate) has_low_session_limit: bool,
     pub(crate) keys: Vec<ResolvedSealKey>,
     /// Held while a key's [encryption method is detected](super::trial), which uses the one session
     /// that no worker has.

@@ -116,8 +116,8 @@ impl SealCipher for SessionCipher<'_> {
         dek_suite(self.key.mechanism, self.key.hmac.is_some())
     }
 
-    fn whole_suite(&self) -> Option<EnvelopeSuite> {
-        whole_suite(self.key.mechanism)
+    fn suite_without_dek(&self) -> Option<EnvelopeSuite> {
+        suite_without_dek(self.key.mechanism)
     }
 
     fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<SealCiphertext, HsmFault> {
@@ -142,7 +142,7 @@ pub(crate) fn dek_suite(mechanism: Mechanism, has_hmac: bool) -> EnvelopeSuite {
     }
 }
 
-pub(crate) fn whole_suite(mechanism: Mechanism) -> Option<EnvelopeSuite> {
+pub(crate) fn suite_without_dek(mechanism: Mechanism) -> Option<EnvelopeSuite> {
     match mechanism {
         Mechanism::AesGcm => Some(EnvelopeSuite::WholeGcm),
         Mechanism::AesCbcPadHmac => Some(EnvelopeSuite::WholeCbcHmac),

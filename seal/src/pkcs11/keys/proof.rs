@@ -66,8 +66,8 @@ impl SealCipher for ProvingCipher<'_> {
         self.key.dek_suite()
     }
 
-    fn whole_suite(&self) -> Option<EnvelopeSuite> {
-        self.key.whole_suite()
+    fn suite_without_dek(&self) -> Option<EnvelopeSuite> {
+        self.key.suite_without_dek()
     }
 
     fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<SealCiphertext, HsmFault> {

@@ -12,6 +12,8 @@
 //! - An automatically selected mechanism is given up for the next one only if it fails twice on a
 //!   healthy HSM. A fallback is skipped if the token does not offer it, or its HMAC key is missing.
 //! - Keys are never deleted.
+//!
+//! A key is *adopted* if it already existed in the HSM.
 
 use cryptoki::{
     error::{Error as Pkcs11Error, RvError},

@@ -21,6 +21,8 @@
 //! - The file may have become unwritable, so this process also keeps the outcomes in memory. Other
 //!   processes can add rejections through the file, but only a reset makes this one discard what it
 //!   failed to write.
+//!
+//! The file identifies a rejected PIN by its *tag*, a truncated hash of token and PIN.
 
 use std::{
     fs, io,
@@ -59,7 +61,7 @@ const MAX_LOGIN_RETRY_DELAY: Duration = Duration::from_secs(60 * 60);
 /// last one repeats.
 const BACKOFF_SECONDS: [u64; 6] = [0, 5, 60, 120, 300, 900];
 /// The minimum index into [`BACKOFF_SECONDS`] after an [`HsmLoginOutcome::WrongPinOrOutage`].
-const SUSPECT_BACKOFF_INDEX: usize = 2;
+const WRONG_PIN_OR_OUTAGE_BACKOFF_INDEX: usize = 2;
 /// How long a reset, or a write to another process's guard, waits for the lock. A node takes that
 /// lock at its connection attempts, even if they are then blocked.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -213,7 +215,7 @@ pub fn reset(path: &Path) -> io::Result<bool> {
 
 /// Checks that a seal's guard at `path`, which belongs to another process, would allow a login. For
 /// a managed key that has the seal's token and PIN.
-pub(crate) fn check_seal_guard(
+pub(crate) fn check_seal_pin_guard(
     path: &Path,
     token: &str,
     pin: &SecretString,
@@ -229,7 +231,7 @@ pub(crate) fn check_seal_guard(
 
 /// If `result` is a PIN rejection, records it in a seal's guard at `path`, which belongs to another
 /// process.
-pub(crate) fn record_in_seal_guard(
+pub(crate) fn record_in_seal_pin_guard(
     path: &Path,
     token: &str,
     pin: &SecretString,
@@ -289,7 +291,7 @@ pub(crate) struct PinGuard {
     /// The HSM's return code for the last failed login, in parentheses, for messages.
     last_error_code: String,
     /// For the PIN of a managed key, whether no token has accepted it yet. `None` for a seal's PIN.
-    client_pin_is_new: Option<bool>,
+    managed_key_pin_is_new: Option<bool>,
 }
 
 /// A login whose start is recorded on disk, and whose [outcome](HsmLoginAttempt::record_outcome) is
@@ -315,7 +317,7 @@ impl PinGuard {
             locked_logins: 0,
             backoff_index: 0,
             last_error_code: String::new(),
-            client_pin_is_new: None,
+            managed_key_pin_is_new: None,
         }
     }
 
@@ -336,10 +338,10 @@ impl PinGuard {
         }
     }
 
-    /// Returns the error for a PIN that the token has already rejected under any guard. `is_client`
-    /// is set for the PIN of a registered managed key.
-    pub(super) fn already_rejected_error(&mut self, is_client: bool) -> HsmError {
-        self.client_pin_is_new = is_client.then_some(false);
+    /// Returns the error for a PIN that the token has already rejected under any guard.
+    /// `is_managed_key` is set for the PIN of a registered managed key.
+    pub(super) fn already_rejected_error(&mut self, is_managed_key: bool) -> HsmError {
+        self.managed_key_pin_is_new = is_managed_key.then_some(false);
         self.blocked_error(LoginBlockReason::PinRejected)
     }
 
@@ -358,7 +360,7 @@ impl PinGuard {
         let file_before = self.load_latest().map_err(|error| self.io_error(&error))?;
         let history = file_before.history(token, pin);
         let history = history.map_err(|error| self.io_error(&error))?;
-        let history = match (history, self.client_pin_is_new) {
+        let history = match (history, self.managed_key_pin_is_new) {
             // Otherwise a client could try one PIN after another.
             (PinHistory::OtherPinsRejected, Some(true)) => PinHistory::Rejected,
             (PinHistory::OneUnknownOutcome, Some(true)) => PinHistory::TwoUnknownOutcomes,
@@ -397,7 +399,7 @@ impl PinGuard {
         flags: PinFlags,
         is_new: bool,
     ) -> Result<HsmLoginAttempt<'a>, HsmError> {
-        self.client_pin_is_new = Some(is_new);
+        self.managed_key_pin_is_new = Some(is_new);
         self.begin(lock, token, pin, flags)
     }
 
@@ -413,7 +415,7 @@ impl PinGuard {
         };
         if stored.as_ref().is_some_and(was_reset) {
             *self = Self {
-                client_pin_is_new: self.client_pin_is_new,
+                managed_key_pin_is_new: self.managed_key_pin_is_new,
                 has_logged_in: self.has_logged_in,
                 ..Self::new(std::mem::take(&mut self.path))
             };
@@ -461,7 +463,7 @@ impl PinGuard {
                 self.blocked_until = None;
                 return pin_locked_error();
             }
-            LoginBlockReason::FinalTry if self.client_pin_is_new.is_some() => {
+            LoginBlockReason::FinalTry if self.managed_key_pin_is_new.is_some() => {
                 "one more wrong PIN would lock the token; log in once with the correct PIN using \
                  another tool"
                     .to_owned()
@@ -469,7 +471,7 @@ impl PinGuard {
             LoginBlockReason::UnexplainedWrongPin
             | LoginBlockReason::UnknownOutcome
             | LoginBlockReason::PinRejected
-                if self.client_pin_is_new.is_some() =>
+                if self.managed_key_pin_is_new.is_some() =>
             {
                 format!(
                     "this PIN or an earlier one was not accepted{code}, and more tries could lock \
@@ -568,7 +570,7 @@ impl HsmLoginAttempt<'_> {
         // Each new PIN of a managed key gets its own `PinGuard`, so only the file can keep a client
         // from trying more PINs.
         if outcome == HsmLoginOutcome::WrongPinOrOutage
-            && self.guard.client_pin_is_new == Some(true)
+            && self.guard.managed_key_pin_is_new == Some(true)
         {
             outcome = HsmLoginOutcome::Unknown;
         }
@@ -604,7 +606,7 @@ impl HsmLoginAttempt<'_> {
             }
             HsmLoginOutcome::PinNotChecked => guard.back_off(error),
             HsmLoginOutcome::WrongPinOrOutage => {
-                guard.backoff_index = guard.backoff_index.max(SUSPECT_BACKOFF_INDEX);
+                guard.backoff_index = guard.backoff_index.max(WRONG_PIN_OR_OUTAGE_BACKOFF_INDEX);
                 guard.back_off(error)
             }
             HsmLoginOutcome::Refused => guard.blocked_error(LoginBlockReason::PinRejected),
@@ -995,7 +997,7 @@ mod tests {
     fn a_client_cannot_try_pins_at_a_module_that_hides_refusals() {
         let (_dir, first) = guard();
         let for_client = || PinGuard {
-            client_pin_is_new: Some(true),
+            managed_key_pin_is_new: Some(true),
             ..again(&first)
         };
         let suspect = answer(RvError::UserTypeInvalid);

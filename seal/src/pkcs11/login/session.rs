@@ -5,6 +5,9 @@
 //!   every session.
 //! - A PIN reaches the module in one place, [`log_in`], and only if the [guard] allows it and the
 //!   token has not [rejected](RejectedPins) it.
+//!
+//! A *client PIN* is one that an API client supplied for a managed key. It is *new* until a token
+//! has accepted it.
 
 use std::{path::Path, time::Duration};
 
@@ -96,7 +99,7 @@ pub(crate) fn log_in(
         } else {
             flags
         };
-        guard::check_seal_guard(&seal.guard, &token, pin, flags)?;
+        guard::check_seal_pin_guard(&seal.guard, &token, pin, flags)?;
     }
 
     let was_accepted_before = guard.has_logged_in;
@@ -131,7 +134,7 @@ pub(crate) fn log_in(
     };
 
     if let Some(seal) = seal
-        && let Err(error) = guard::record_in_seal_guard(&seal.guard, &token, pin, &result)
+        && let Err(error) = guard::record_in_seal_pin_guard(&seal.guard, &token, pin, &result)
     {
         tracing::error!(
             %error,

@@ -103,8 +103,8 @@ pub(crate) struct HsmConnector {
 #[derive(Clone, Copy)]
 struct LoggedInToken {
     slot: Slot,
-    /// See [`HsmConnection::has_few_sessions`].
-    has_few_sessions: bool,
+    /// See [`HsmConnection::has_low_session_limit`].
+    has_low_session_limit: bool,
 }
 
 /// Whether a login follows a fresh C_Initialize or reuses the existing context.
@@ -342,7 +342,7 @@ impl HsmConnector {
         self.login_session = Some(session);
         Ok(LoggedInToken {
             slot,
-            has_few_sessions: self.has_few_sessions(&info),
+            has_low_session_limit: self.has_low_session_limit(&info),
         })
     }
 
@@ -354,7 +354,8 @@ impl HsmConnector {
         context: Pkcs11ContextAge,
     ) -> Result<(), HsmError> {
         self.restart_hang_timer();
-        let needs_call_lock = token.has_few_sessions || self.locking == ModuleLocking::ByCaller;
+        let needs_call_lock =
+            token.has_low_session_limit || self.locking == ModuleLocking::ByCaller;
         let mut conn = HsmConnection {
             generation: self.generation + 1,
             context_id: self.context_id,
@@ -364,7 +365,7 @@ impl HsmConnector {
             rsa_encrypt_local: self.shared.config.rsa_encrypt_local,
             call_lock: needs_call_lock.then(|| Arc::clone(&self.call_lock)),
             method_detection_lock: Mutex::default(),
-            has_few_sessions: token.has_few_sessions,
+            has_low_session_limit: token.has_low_session_limit,
             keys: Vec::new(),
         };
 
@@ -412,7 +413,7 @@ impl HsmConnector {
 
     /// Whether the token allows fewer sessions than one for each worker, one for the login and one
     /// for a check.
-    fn has_few_sessions(&self, info: &TokenInfo) -> bool {
+    fn has_low_session_limit(&self, info: &TokenInfo) -> bool {
         let required = self.shared.config.worker_count() as u64 + 2;
         matches!(info.max_session_count(), Limit::Max(limit) if limit < required)
     }
@@ -495,11 +496,11 @@ impl HsmConnector {
 
         // Check a generated first key in a new context: if it does not outlive its context, the
         // cluster would be lost at the first restart.
-        let is_stale = self
+        let needs_new_context = self
             .shared
             .needs_reinitialization
             .swap(false, Ordering::Relaxed);
-        if is_stale || self.shared.first_key_generated.load(Ordering::Relaxed) {
+        if needs_new_context || self.shared.first_key_generated.load(Ordering::Relaxed) {
             self.restart_context()?;
             self.shared
                 .first_key_generated
@@ -572,7 +573,7 @@ impl HsmConnector {
             rsa_encrypt_local: current.rsa_encrypt_local,
             call_lock: current.call_lock.clone(),
             method_detection_lock: Mutex::default(),
-            has_few_sessions: current.has_few_sessions,
+            has_low_session_limit: current.has_low_session_limit,
             keys: find::resolve_keys(&current, config, &self.shared.config)
                 .map_err(into_hsm_error)?,
         })

@@ -1,5 +1,9 @@
 //! The client of a PKCS#11 module loaded in this process. A call joins the queue and waits for its
 //! result until its deadline.
+//!
+//! To *plan* a key is to select it without changing the HSM. To *establish* it is to generate or
+//! adopt it, and create its canary. `seed_sink` receives the HSM's random bytes for entropy
+//! augmentation.
 
 use std::{
     sync::{Arc, atomic::Ordering},

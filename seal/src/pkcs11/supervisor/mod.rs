@@ -1,4 +1,5 @@
-//! The threads that call a module loaded in this process: workers, connector and watcher.
+//! The threads that call a module loaded in this process: workers, the connector, which logs in and
+//! reconnects, and the watcher, which replaces hung workers.
 
 mod connector;
 mod gate;

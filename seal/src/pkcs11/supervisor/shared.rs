@@ -7,6 +7,9 @@
 //!   check, never because of a user's request), except that a stuck module counts as healthy once
 //!   it responds again.
 //! - A report about an older connection than the current one changes nothing.
+//!
+//! The *connector* thread logs in and reconnects, and numbers its connections by *generation*. The
+//! *watcher* thread replaces workers whose calls hang.
 
 use std::{
     collections::BTreeMap,

@@ -10,6 +10,9 @@
 //!   return code, the cause could also be a different key or a broken HSM.
 //! - A probe (the periodic decryption of the canary) that is due runs before queued jobs, so that
 //!   load cannot delay it.
+//!
+//! An error's class is `Ambiguous` if either the data or the HSM may be at fault. A connection's
+//! *generation* is its sequence number.
 
 use std::{
     io,
@@ -40,7 +43,7 @@ use crate::{
 
 /// How long a worker encrypts chunks for direct seal wrap before it proves the key in its own
 /// session again. In between, only the proof after each value's last chunk
-/// (`SealBackend::prove_shared`) checks the key. The manual states this interval.
+/// (`SealBackend::prove_coalesced`) checks the key. The manual states this interval.
 const SESSION_PROOF_TTL: Duration = Duration::from_secs(1);
 
 /// Starts one more worker.
@@ -146,7 +149,7 @@ impl HsmWorker {
             outcome
         };
         let is_abandoned = self.shared.record_call_end(self.id);
-        if is_abandoned || conn.has_few_sessions {
+        if is_abandoned || conn.has_low_session_limit {
             self.close_session();
         }
         drop(call_guard);

@@ -10,7 +10,7 @@ use strongroom_kit::{
 use url::Url;
 use zeroize::Zeroizing;
 
-use super::{SourcedCredentials, read_token};
+use super::{CredentialsWithExpiry, read_token};
 use crate::source::{
     CredentialsError::{self, Misconfigured, Unavailable},
     Environment,
@@ -45,7 +45,7 @@ pub(super) fn container_url(environment: Environment<'_>) -> Result<Option<Url>,
 pub(super) async fn container_credentials(
     environment: Environment<'_>,
     url: &Url,
-) -> Result<SourcedCredentials, CredentialsError> {
+) -> Result<CredentialsWithExpiry, CredentialsError> {
     const SOURCE: &str = "container credentials";
     let token = match environment("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
         Some(path) => Some(read_token(&path).await?),
@@ -61,7 +61,7 @@ pub(super) async fn container_credentials(
 
 pub(super) async fn instance_credentials(
     environment: Environment<'_>,
-) -> Result<SourcedCredentials, CredentialsError> {
+) -> Result<CredentialsWithExpiry, CredentialsError> {
     const ROLES: &str = "iam/security-credentials/";
     let explain_no_credentials = |error| match error {
         Misconfigured(reason) => Misconfigured(format!(
@@ -185,7 +185,7 @@ fn response_text(
 fn parse_credentials(
     source_name: &str,
     json: &str,
-) -> Result<SourcedCredentials, CredentialsError> {
+) -> Result<CredentialsWithExpiry, CredentialsError> {
     #[derive(Deserialize)]
     struct Expiry {
         #[serde(rename = "Expiration")]
@@ -194,7 +194,7 @@ fn parse_credentials(
     let credentials = serde_json::from_str(json)
         .map_err(|_| Misconfigured(format!("{source_name}: the response has no access key")))?;
     let expiry = serde_json::from_str::<Expiry>(json).ok();
-    Ok(SourcedCredentials {
+    Ok(CredentialsWithExpiry {
         credentials,
         expires_at: expiry.and_then(|expiry| time::parse_secs(&expiry.time)),
     })

@@ -52,13 +52,13 @@ pub struct AwsCredentials {
 }
 
 /// An access key as a source returns it.
-struct SourcedCredentials {
+struct CredentialsWithExpiry {
     credentials: AwsCredentials,
     /// Unix time in seconds. `None` if the source states none.
     expires_at: Option<i64>,
 }
 
-impl From<AwsCredentials> for SourcedCredentials {
+impl From<AwsCredentials> for CredentialsWithExpiry {
     fn from(credentials: AwsCredentials) -> Self {
         Self {
             credentials,
@@ -78,7 +78,7 @@ impl AwsCredentials {
 
     async fn from_first_source(
         environment: Environment<'_>,
-    ) -> Result<SourcedCredentials, CredentialsError> {
+    ) -> Result<CredentialsWithExpiry, CredentialsError> {
         if let Some(credentials) = Self::from_variables(environment) {
             return Ok(credentials.into());
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use strongroom_kit::Secret;
 
-use super::{AwsCredentials, SourcedCredentials, read_file, web_identity};
+use super::{AwsCredentials, CredentialsWithExpiry, read_file, web_identity};
 use crate::source::{CredentialsError, Environment};
 
 /// Settings by which a profile names an identity that is not supported here.
@@ -48,7 +48,7 @@ async fn load_profile(environment: Environment<'_>) -> (String, Option<BTreeMap<
 /// default profile and does not exist.
 pub(super) async fn load_credentials(
     environment: Environment<'_>,
-) -> Result<Option<SourcedCredentials>, CredentialsError> {
+) -> Result<Option<CredentialsWithExpiry>, CredentialsError> {
     let (name, profile) = load_profile(environment).await;
     let error =
         |reason: &str| CredentialsError::Misconfigured(format!("AWS profile {name}: {reason}"));

@@ -6,7 +6,7 @@ use strongroom_kit::{
 };
 use url::form_urlencoded::Serializer;
 
-use super::{AwsCredentials, SourcedCredentials, read_token};
+use super::{AwsCredentials, CredentialsWithExpiry, read_token};
 use crate::{
     aws::{
         arn::IamArn,
@@ -64,7 +64,7 @@ impl WebIdentityRole {
     pub(super) async fn assume(
         &self,
         environment: Environment<'_>,
-    ) -> Result<SourcedCredentials, CredentialsError> {
+    ) -> Result<CredentialsWithExpiry, CredentialsError> {
         let url = self
             .sts_url(environment)
             .map_err(CredentialsError::Misconfigured)?;
@@ -106,7 +106,7 @@ impl WebIdentityRole {
             "Credentials",
             "Expiration",
         ];
-        Ok(SourcedCredentials {
+        Ok(CredentialsWithExpiry {
             credentials,
             expires_at: xml::text(&response.body, &path).and_then(|text| time::parse_secs(&text)),
         })

@@ -1,4 +1,8 @@
 //! DR replication, continuous backup and loaded snapshots.
+//!
+//! `former_primary_unconfirmed`: the old primary has not confirmed that it stopped serving.
+//! `synced_records`: the records received of a full copy. `config_applied`: the leader has tried
+//! the current backup configuration.
 
 use serde::Deserialize;
 

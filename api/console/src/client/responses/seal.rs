@@ -1,4 +1,6 @@
 //! The status of the seal and of the keys, and the seal report.
+//!
+//! `opens_without_hsm`: one of several seals is not an HSM, and can decrypt all data on its own.
 
 use serde::Deserialize;
 

@@ -26,7 +26,7 @@ pub(crate) async fn list_auth_methods(user: ConsoleUser) -> PageResult {
         (super::render_access_tabs(&user, "Auth methods"))
         div.page-header {
             h1 { "Auth methods" }
-            @if user.common_capabilities.allows_write("sys/auth/") {
+            @if user.preloaded_capabilities.allows_write("sys/auth/") {
                 a.button.primary href="/ui/enable/auth" { "Enable auth method" }
             }
         }

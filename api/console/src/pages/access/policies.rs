@@ -74,7 +74,7 @@ pub(crate) async fn list_policies(
                     }
                 }
             }
-            @if user.common_capabilities.allows_write("sys/policies/acl/") {
+            @if user.preloaded_capabilities.allows_write("sys/policies/acl/") {
                 section {
                     h2 { "New policy" }
                     form action="/ui/access/policies" {
@@ -216,7 +216,7 @@ async fn render_policy_page(
                     @if capabilities.allows_write(&policy_path) {
                         button.button.primary name="do" value="save" { "Save policy" }
                     }
-                    @if user.common_capabilities.allows_write(EXPLAIN_PATH) {
+                    @if user.preloaded_capabilities.allows_write(EXPLAIN_PATH) {
                         button.button name="do" value="check" { "Validate" }
                     }
                     @if !is_new
@@ -252,7 +252,8 @@ fn render_editor(text: &str, line: Option<usize>, has_error: bool) -> Markup {
     }
 }
 
-/// Tests (`do=try`), validates (`check`), deletes (`ask`, then `delete`) or saves a policy.
+/// Tests (`do=try`), validates (`check`), deletes (`ask` for the confirmation page, then `delete`)
+/// or saves a policy.
 pub(crate) async fn submit_policy(
     user: ConsoleUser,
     Path(name): Path<String>,

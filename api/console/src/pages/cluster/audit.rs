@@ -56,7 +56,7 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
                                     td { (device.r#type) }
                                     td.mono { (destination(device).unwrap_or_default()) }
                                     td.numeric {
-                                        @if user.common_capabilities.allows("delete", "sys/audit/") {
+                                        @if user.preloaded_capabilities.allows("delete", "sys/audit/") {
                                             form method="post" action="/ui/cluster/audit" {
                                                 button.button.danger name="disable" value=(path) {
                                                     "Disable" span.sr-only { " " (path) }
@@ -70,7 +70,7 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
                     }
                 }
             }
-            @if user.common_capabilities.allows_write("sys/audit/") {
+            @if user.preloaded_capabilities.allows_write("sys/audit/") {
                 section {
                     h2 { "Enable a file device" }
                     form method="post" action="/ui/cluster/audit" {

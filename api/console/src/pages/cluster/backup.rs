@@ -11,8 +11,8 @@ use crate::{
 };
 
 pub(super) const STATUS_PATH: &str = "sys/storage/raft/backup/status";
-/// An age above this many seconds is highlighted. It is the threshold of the alert
-/// `StrongroomBackupBehind`.
+/// A backup that lags by more than this many seconds is highlighted. It is the threshold of the
+/// alert `StrongroomBackupBehind`.
 const HIGH_AGE_SECONDS: u64 = 300;
 
 /// Renders the section of the disaster recovery page for the response from [`STATUS_PATH`].

@@ -236,7 +236,7 @@ impl ClusterHealthView {
         }
     }
 
-    /// Renders the live region of the page.
+    /// Renders the part of the page that server-sent events update.
     pub(super) fn render(&self, user: &ConsoleUser) -> Markup {
         let (_, heading) = self.summary();
         html! {
@@ -537,7 +537,7 @@ fn render_requests(node: &NodeHealthView) -> Markup {
     }
 }
 
-/// An empty chart, in which the script plots the values of `metric` since the page was opened.
+/// An empty chart, in which `console.js` plots the values of `metric` since the page was opened.
 fn render_trend_chart(
     node: &NodeHealthView,
     metric: &str,

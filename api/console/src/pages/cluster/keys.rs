@@ -23,10 +23,11 @@ use crate::{
 
 const TITLE: &str = "HSM and keys";
 const REWRAP_PATH: &str = "sys/sealwrap/rewrap";
-/// How `waits_for` starts if no key is pending, but a node is down or configured for other keys. No
-/// other field tells that from a pending seal migration.
+/// How `blocked_by` (`waits_for` in the API) starts if no key is pending, but a node is down or
+/// configured for other keys. No other field tells that from a pending seal migration.
 const UNCONFIRMED_NODES_PREFIX: &str = "the cluster uses ";
-/// The API path, button label and description of each action. The path is also its value of `do`.
+/// The API path, button label and description of each action. The path is also its value of the
+/// form field `do`.
 const KEY_ACTIONS: [(&str, &str, &str); 4] = [
     (
         "sys/rotate",
@@ -169,7 +170,7 @@ async fn render_page(user: &ConsoleUser, notice: &Markup) -> PageResult {
     user.render_page(TITLE, NavigationArea::Cluster, &content)
 }
 
-/// Renders the live region of the page.
+/// Renders the part of the page that server-sent events update.
 pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
     let (rewrap_status, seals) =
         tokio::join!(user.get(REWRAP_PATH), user.get("sys/seal-backend-status"));

@@ -54,7 +54,7 @@ const TABS: [(&str, &str, &[&str]); 9] = [
 fn visible_tabs(user: &ConsoleUser) -> impl Iterator<Item = (&'static str, &'static str)> {
     let visible = TABS
         .into_iter()
-        .filter(|(_, _, paths)| user.common_capabilities.allows_any(paths));
+        .filter(|(_, _, paths)| user.preloaded_capabilities.allows_any(paths));
     visible.map(|(name, url, _)| (name, url))
 }
 

@@ -58,7 +58,7 @@ pub(crate) async fn show_snapshots(user: ConsoleUser) -> PageResult {
                         }
                     }
                 }
-                @if user.common_capabilities.allows_write(&format!("{AUTO_SNAPSHOT_PATH}/config/")) {
+                @if user.preloaded_capabilities.allows_write(&format!("{AUTO_SNAPSHOT_PATH}/config/")) {
                     p.gap-above {
                         a.button href=(endpoints::form::form_url(
                             "sys/",
@@ -76,7 +76,7 @@ pub(crate) async fn show_snapshots(user: ConsoleUser) -> PageResult {
                     "Downloads all current data, encrypted as it is on disk. Restoring it requires \
                      the seal key or the unseal keys, so back those up separately."
                 }
-                @if user.common_capabilities.allows("read", "sys/storage/raft/snapshot") {
+                @if user.preloaded_capabilities.allows("read", "sys/storage/raft/snapshot") {
                     form.gap-above method="post" action="/ui/cluster/snapshot" {
                         button.button.primary { "Download snapshot" }
                     }

@@ -201,12 +201,12 @@ pub(crate) fn render_mount_actions(user: &ConsoleUser, mount: &str) -> Markup {
     };
     let url = explorer_url(&format!("{api_prefix}{}", name.trim_end_matches('/')));
     html! {
-        @if user.common_capabilities.allows_write(api_prefix)
+        @if user.preloaded_capabilities.allows_write(api_prefix)
             && !matches!(mount, "sys/" | "identity/" | "auth/token/")
         {
             div.actions.gap-above {
                 a.button href={ (url) "/tune?do=post" } { "Settings" }
-                @if user.common_capabilities.allows("delete", api_prefix) {
+                @if user.preloaded_capabilities.allows("delete", api_prefix) {
                     a.button.danger href={ (url) "?do=delete" } { "Disable" }
                 }
             }

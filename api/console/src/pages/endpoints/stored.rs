@@ -74,7 +74,7 @@ impl StoredFormValues {
         matches!(self.response.status, 400 | 404)
     }
 
-    /// The [`FieldSpec::canonical_text`] of a field's stored value.
+    /// A field's stored value, normalized for comparison by [`FieldSpec::canonical_text`].
     pub(super) fn canonical_text(&self, field: &FieldSpec) -> String {
         let value = self.values.get(&field.name);
         field.canonical_text(

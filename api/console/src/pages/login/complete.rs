@@ -1,4 +1,7 @@
 //! From a successful login to a session and its cookie.
+//!
+//! Until the server stores sessions, one with a user-supplied token is open while its marker, an
+//! entry in the token's cubbyhole, exists.
 
 use axum::response::{AppendHeaders, IntoResponse as _, Redirect, Response};
 use http::{HeaderMap, StatusCode, header::SET_COOKIE};

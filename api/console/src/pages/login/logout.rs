@@ -1,4 +1,7 @@
 //! Logout.
+//!
+//! In `SessionKind`, a dedicated token was issued for the session, a stored session has a record on
+//! the server, and a marker is a cubbyhole entry that stands in for that record.
 
 use axum::response::{AppendHeaders, IntoResponse as _, Redirect, Response};
 use http::{HeaderMap, header::SET_COOKIE, request::Parts};

@@ -1,4 +1,7 @@
 //! The MFA step of a login: a passcode from an authenticator app.
+//!
+//! In the form, `way=factor` tells the login handler that this is the MFA step, and `to` is the URL
+//! to return to.
 
 use std::collections::BTreeMap;
 

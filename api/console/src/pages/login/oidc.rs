@@ -11,6 +11,8 @@
 //!   is the login's `client_nonce`. Over HTTPS, no other site can set that cookie.
 //! - The callback URL is that of Vault's UI, so roles written for Vault work:
 //!   `<server>/ui/vault/auth/<path>/oidc/callback`.
+//!
+//! The form parameter `way` is the type of the auth method, and `to` the URL to return to.
 
 use axum::{
     extract::{FromRequestParts as _, Path},

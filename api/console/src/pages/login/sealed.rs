@@ -21,7 +21,7 @@ pub(crate) fn render_unseal_form(status: &SealStatus, error: Option<&str>) -> Ma
             }
         };
     }
-    let progress_count = status.progress;
+    let keys_entered = status.progress;
     let threshold = status.t;
     html! {
         p.gap-above {
@@ -30,8 +30,8 @@ pub(crate) fn render_unseal_form(status: &SealStatus, error: Option<&str>) -> Ma
              address, not a load balancer’s."
         }
         (page::error_alert("Key rejected.", error))
-        label.gap-above for="given" { (progress_count) " of " (threshold) " keys entered" }
-        progress #given value=(progress_count) max=(threshold) {}
+        label.gap-above for="given" { (keys_entered) " of " (threshold) " keys entered" }
+        progress #given value=(keys_entered) max=(threshold) {}
         form.gap-above method="post" action="/ui/unseal" {
             div.field {
                 label for="key" { "Unseal key" }
@@ -47,7 +47,7 @@ pub(crate) fn render_unseal_form(status: &SealStatus, error: Option<&str>) -> Ma
             }
             div.actions {
                 button.button.primary { "Submit key" }
-                @if progress_count != 0 {
+                @if keys_entered != 0 {
                     button.button name="reset" formnovalidate { "Reset progress" }
                 }
             }

@@ -238,7 +238,7 @@ async fn search_names(
     location: &SecretLocation<'_>,
     search_term: &str,
 ) -> SecretSearchResults {
-    let search_term = search_term.loose_case();
+    let search_term = search_term.case_insensitive_key();
     let deadline = Instant::now() + SEARCH_TIMEOUT;
     let mut folders = VecDeque::from([String::new()]);
     let mut results = SecretSearchResults {
@@ -270,7 +270,7 @@ async fn search_names(
         results.is_complete &= !response.is_unavailable();
         for name in response.keys() {
             let name = format!("{folder}{name}");
-            if name.loose_case().contains(&search_term) {
+            if name.case_insensitive_key().contains(&search_term) {
                 results
                     .matches
                     .push((name.clone(), location.child(&name).url()));

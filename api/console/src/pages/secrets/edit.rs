@@ -8,6 +8,9 @@
 //!   saved and the input is shown again.
 //! - Without versions, the form carries encrypted digests instead ([`baseline`]): of each value, or
 //!   of the whole JSON.
+//!
+//! The inputs `old` and `value` are an existing key and its new value; `name` and `text` are a new
+//! key and its value.
 
 use maud::{Markup, html};
 use serde_json::{Map, Value};

@@ -1,6 +1,9 @@
 //! The pages of KV mounts, folders and secrets. A URL is the API path without its endpoint segment:
 //! `/ui/secrets/payments/prod/stripe` is `payments/data/prod/stripe`. A folder's URL ends with a
 //! slash.
+//!
+//! In a query, `edit=about` selects the metadata form, and `ask=ACTION` the confirmation page of
+//! that action.
 
 mod browse;
 mod compare;
@@ -47,7 +50,7 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
                 h1 { "Secrets" }
                 p.muted { "The secrets engines that your policies give you access to." }
             }
-            @if user.common_capabilities.allows_write("sys/mounts/") {
+            @if user.preloaded_capabilities.allows_write("sys/mounts/") {
                 a.button href="/ui/enable/secret" { "Enable secrets engine" }
             }
         }
@@ -118,7 +121,7 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
                 section {
                     h2 { "Response wrapping" }
                     p { "Share a secret with a link that can be opened only once." }
-                    @if user.common_capabilities.allows_write("sys/wrapping/wrap") {
+                    @if user.preloaded_capabilities.allows_write("sys/wrapping/wrap") {
                         p.gap-above { a href="/ui/wrap" { "Wrap a secret" } }
                     }
                     p.gap-above { a href="/ui/once" { "Unwrap a secret" } }

@@ -201,7 +201,7 @@ fn format_remaining_uses(num_uses: u64) -> String {
 }
 
 async fn show_role_id(task: &TaskRequest) -> PageResult {
-    resource::require_form(task)?;
+    resource::require_form_submission(task)?;
     let response = task
         .user
         .require_success(task.get(&role_subpath(task, "role-id")).await)?;

@@ -21,7 +21,7 @@ pub(super) struct ConfirmationPage<'a> {
     pub(super) body: Option<Value>,
     /// The page to continue at.
     pub(super) next_url: String,
-    /// See [`TaskRequest::redirect_with_notice`].
+    /// Selects the success message on that page, such as `deleted`.
     pub(super) notice: &'a str,
 }
 

@@ -310,7 +310,7 @@ async fn rotate_password(task: &TaskRequest, path: String, consequence: &str) ->
 }
 
 async fn show_credentials(task: &TaskRequest, path: &str) -> PageResult {
-    resource::require_form(task)?;
+    resource::require_form_submission(task)?;
     let response = task.user.require_success(task.get(path).await)?;
     let credentials: DatabaseCredentials<'_> = response.parse_data()?;
     let ResponseEnvelope {

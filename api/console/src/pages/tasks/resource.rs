@@ -129,7 +129,7 @@ pub(super) async fn render_buttons(task: &TaskRequest, actions: &[ActionButton])
 }
 
 /// Redirects a GET request, for an action that only a submitted form may run.
-pub(super) fn require_form(task: &TaskRequest) -> Result<(), EarlyResponse> {
+pub(super) fn require_form_submission(task: &TaskRequest) -> Result<(), EarlyResponse> {
     match task.form {
         Some(_) => Ok(()),
         None => Err(EarlyResponse::new(Redirect::to(&task.current_url()))),
@@ -229,8 +229,8 @@ impl TaskResource {
 
     async fn render_table(&self, task: &TaskRequest, mut names: Vec<String>) -> Markup {
         let search = listing::render_search_box(task, names.len());
-        let search_term = task.query.get("find").trim().loose_case();
-        names.retain(|name| name.loose_case().contains(&search_term));
+        let search_term = task.query.get("find").trim().case_insensitive_key();
+        names.retain(|name| name.case_insensitive_key().contains(&search_term));
         let (names, pagination) = listing::paginate(task, &names);
         let path = |name: &String| format!("{}/{name}", self.folder);
         let paths: Vec<_> = names.iter().map(path).collect();
@@ -309,8 +309,11 @@ impl TaskResource {
                     ));
                 };
                 // Some mounts store names in lowercase.
-                let name = name.loose_case();
-                listing.keys().iter().any(|key| key.loose_case() == name)
+                let name = name.case_insensitive_key();
+                listing
+                    .keys()
+                    .iter()
+                    .any(|key| key.case_insensitive_key() == name)
             }
             _ if response.is_ok() => true,
             _ => return Err(response.error_message()),

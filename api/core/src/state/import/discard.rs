@@ -44,7 +44,8 @@ const ROUND_DURATION: Duration = Duration::from_secs(5);
 /// The maximum number of mounts that one command removes.
 const MOUNTS_PER_COMMAND: usize = 100;
 /// The folders below `sys` that are emptied, in order. Tokens precede the policies that restrict
-/// them, and leases precede the pending revocations that they leave.
+/// them, and leases precede the pending revocations (`debt`) that they leave. `token/family` marks
+/// tokens that have children, and `token/ended` revoked tokens that await cleanup.
 const SYS_FOLDERS_TO_CLEAR: [&str; 15] = [
     "token/id",
     "lease",

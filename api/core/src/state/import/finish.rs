@@ -1,4 +1,6 @@
 //! The last command of an import, which enables its audit devices and lets the cluster serve.
+//!
+//! In the progress record, `offset` counts the stored items of a batch that is only partly stored.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -3,6 +3,9 @@
 //!
 //! Invariant: each command that stores items also records their number, so a retry resumes after
 //! them, under any leader.
+//!
+//! In the progress record, `batches` counts the completely stored batches, and `offset` the stored
+//! items of the next one.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 

@@ -28,7 +28,7 @@ pub(super) async fn add(
     table: &MountTable,
     mut mount: Mount,
 ) -> Result<Batch, Failure> {
-    mount.inherit_mode(SealWrapConfig::load(storage).await?.default_mode);
+    mount.inherit_seal_wrap_mode(SealWrapConfig::load(storage).await?.default_mode);
 
     // In the root namespace, an imported built-in mount replaces the cluster's own.
     let replaced = if mount.namespace.is_root() && is_built_in(&mount) {

@@ -11,8 +11,8 @@
 //!   revocation is dropped.
 //! - A lease that has expired or was revoked no longer exists for any client, even while its
 //!   revocation is pending.
-//! - Leases are indexed by expiry time (in the same buckets as tokens), by token and by path, so no
-//!   lookup reads unrelated leases, however many there are.
+//! - Leases are indexed by expiry time (in the same *buckets* as tokens: one folder for each time
+//!   interval), by token and by path, so no lookup reads unrelated leases, however many there are.
 
 mod clock;
 mod early_commit;

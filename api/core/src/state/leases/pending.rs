@@ -1,4 +1,6 @@
 //! Finds pending revocations. They are stored in queues, one per `<mount UUID>/<external system>`.
+//!
+//! `debt` is the name of a pending revocation in storage.
 
 use super::{DUE_REVOCATIONS_FOLDER, PENDING_REVOCATIONS_FOLDER, PendingRevocation, lease_name};
 use crate::{

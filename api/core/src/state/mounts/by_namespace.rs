@@ -84,7 +84,7 @@ impl MountTable {
         let Some(tenant) = namespace.tenant() else {
             return Ok(());
         };
-        if self.count_under(tenant) + additional > MAX_MOUNTS {
+        if self.mount_count_under(tenant) + additional > MAX_MOUNTS {
             return Err(format!(
                 "{tenant}/ can hold at most {MAX_MOUNTS} mounts, and each namespace counts as four"
             ));

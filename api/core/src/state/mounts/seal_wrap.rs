@@ -148,13 +148,13 @@ impl Mount {
         }
     }
 
-    pub(crate) fn has_inherited_mode(&self, default: SealWrapMode) -> bool {
+    pub(crate) fn has_inherited_seal_wrap_mode(&self, default: SealWrapMode) -> bool {
         self.inherited_seal_wrap_mode == self.mode_to_inherit(default)
     }
 
     /// Inherits the cluster's `default`. For a mount with data, call
     /// [`Mount::record_seal_wrap_changes_since`] next.
-    pub(crate) fn inherit_mode(&mut self, default: SealWrapMode) {
+    pub(crate) fn inherit_seal_wrap_mode(&mut self, default: SealWrapMode) {
         self.inherited_seal_wrap_mode = self.mode_to_inherit(default);
     }
 
@@ -164,13 +164,13 @@ impl Mount {
         let old_layer = before.data_layer();
         let new_layer = self.data_layer();
         let previous_change = before.seal_wrap_changed.unwrap_or_default();
-        if !new_layer.has_same_form_as(old_layer) {
+        if !new_layer.has_same_stored_form_as(old_layer) {
             self.record_seal_wrap_change(false);
         }
         let Some(changed) = &mut self.seal_wrap_changed else {
             return;
         };
-        if !new_layer.has_same_form_as(old_layer) {
+        if !new_layer.has_same_stored_form_as(old_layer) {
             let was_seal_wrapped = old_layer != Layer::Barrier
                 && (!previous_change.converting || previous_change.only_mode_changed);
             changed.only_mode_changed = was_seal_wrapped && new_layer != Layer::Barrier;

@@ -153,7 +153,7 @@ impl MountTable {
     }
 
     /// The number of mounts whose path begins with this segment.
-    pub(crate) fn count_under(&self, segment: &str) -> usize {
+    pub(crate) fn mount_count_under(&self, segment: &str) -> usize {
         self.counts_by_first_segment
             .get(segment)
             .copied()
@@ -199,7 +199,7 @@ impl MountTable {
         }
 
         let segment = first_segment(&mount.path);
-        let count = self.count_under(segment) + 1;
+        let count = self.mount_count_under(segment) + 1;
         self.counts_by_first_segment
             .insert_mut(segment.to_owned(), count);
         self.by_namespace
@@ -223,7 +223,7 @@ impl MountTable {
         self.periodic.remove_mut(uuid);
 
         let segment = first_segment(&mount.path);
-        match self.count_under(segment) {
+        match self.mount_count_under(segment) {
             0 | 1 => {
                 self.counts_by_first_segment.remove_mut(segment);
             }
@@ -685,7 +685,7 @@ mod tests {
         let counts = |table: &MountTable| {
             let own =
                 [root, &a, &inner].map(|namespace| table.mounts_in_namespace(namespace).count());
-            (own, table.count_under("a"), table.periodic().count())
+            (own, table.mount_count_under("a"), table.periodic().count())
         };
         assert_eq!(children(&table, root), [a_x, a.clone(), a0]);
         assert_eq!(children(&table, &a), std::slice::from_ref(&inner));

@@ -1,4 +1,7 @@
 //! The ACL: the compiled rules of all policies of a token, consulted for every request.
+//!
+//! *Another spelling* of a path reaches the same object: it lacks the trailing slash, or has a name
+//! in another case. A pattern's `head` is its text before the first wildcard.
 
 use std::sync::Arc;
 

@@ -1,6 +1,9 @@
 //! Authorizes *added endpoints*, those that Vault lacks. Each declares its *equivalents*: the
 //! operations of Vault that have the same effect. A rule that covers an added endpoint only by a
 //! wildcard grants no more than the policies grant on these equivalents.
+//!
+//! A *grant* is the merged rules for one path pattern, and an `AclIndex` a searchable set of
+//! grants.
 
 use strongroom_kit::{
     Capabilities, Operation, RequestFields,
@@ -121,11 +124,12 @@ impl Acl {
         let mount_path = mount_path.unwrap_or_default();
         // A variant of the path with `UNNAMED`, a character that only a wildcard matches. A rule
         // that matches it too does not name the endpoint.
-        let unnamed_path = format!("{mount_path}{}", added_endpoint.unnamed_path);
+        let wildcard_probe_path = format!("{mount_path}{}", added_endpoint.wildcard_probe_path);
 
         let is_named_in = |index: &AclIndex| {
-            let by_wildcard: Vec<&AclGrant> =
-                index.matching_grants(&unnamed_path, operation).collect();
+            let by_wildcard: Vec<&AclGrant> = index
+                .matching_grants(&wildcard_probe_path, operation)
+                .collect();
             index.matching_grants(path.text(), operation).any(|grant| {
                 permits(grant.capabilities, operation)
                     && by_wildcard

@@ -1,4 +1,7 @@
 //! Explains why an ACL allows or denies an operation.
+//!
+//! A *grant* is the merged rules for one path pattern, and may be a `deny`. An ACL has one *index*
+//! of its grants, and a second if Vault would expand its templates differently.
 
 use schemars::JsonSchema;
 use serde::Serialize;

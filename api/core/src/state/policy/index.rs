@@ -138,7 +138,8 @@ impl AclIndex {
     }
 
     /// The grant for the path as it is written, and the one for another spelling of it
-    /// (`spelling.rs`) that must allow the request too.
+    /// (in another case, or without the trailing slash; see `spelling.rs`) that must allow the
+    /// request too.
     pub(super) fn deciding_grants(
         &self,
         path: &RequestPath<'_>,

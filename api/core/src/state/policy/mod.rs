@@ -10,8 +10,8 @@
 //! - Rules with identical paths are merged: their capabilities add up, and `deny` overrides all
 //!   others.
 //! - A path that no rule matches is denied.
-//! - Listings, other spellings of a path, and endpoints that Vault lacks have further steps: see
-//!   docs/concepts/policies.md.
+//! - Listings, other spellings of a path (case, trailing slash), and endpoints that Vault lacks
+//!   have further steps: see docs/concepts/policies.md.
 //!
 //! Invariants
 //! - No restriction in a policy is silently ignored: a setting that would not be enforced is

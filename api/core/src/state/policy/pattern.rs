@@ -260,7 +260,8 @@ impl AclPathPattern {
     }
 
     /// The path of an entry of `folder` that the pattern matches, if there is one. If the pattern
-    /// ends with `*`, the name ends with [`UNNAMED`], so that no longer pattern matches it.
+    /// ends with `*`, the name ends with [`UNNAMED`], a character that only a wildcard matches, so
+    /// that no longer pattern matches it.
     pub(super) fn matching_path_in(&self, folder: &str) -> Option<String> {
         let Reverse((_, text)) = &self.text;
         let name = text.rsplit('/').next().filter(|name| !name.is_empty())?;

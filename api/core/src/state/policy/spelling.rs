@@ -3,7 +3,7 @@
 //!
 //! Invariant: a rule for an object cannot be escaped by spelling the object's path differently.
 
-use strongroom_kit::{Operation, case::loose_letters};
+use strongroom_kit::{Operation, case::case_insensitive_chars};
 
 use super::pattern::AclPathPattern;
 
@@ -68,7 +68,7 @@ impl<'p> RequestPath<'p> {
         }
         let fixed = self.text.strip_suffix(names)?;
         Some(CaseFoldedPath {
-            text: fixed.chars().chain(loose_letters(names)).collect(),
+            text: fixed.chars().chain(case_insensitive_chars(names)).collect(),
             folded_start: fixed.len(),
         })
     }
@@ -93,7 +93,8 @@ impl CaseFoldedPath {
             pattern.matches_by(path, |rest, literal| {
                 let fixed_len = rest.len().saturating_sub(folded_len).min(literal.len());
                 let (fixed, any_case) = literal.split_at_checked(fixed_len)?;
-                loose_letters(any_case).try_fold(rest.strip_prefix(fixed)?, str::strip_prefix)
+                case_insensitive_chars(any_case)
+                    .try_fold(rest.strip_prefix(fixed)?, str::strip_prefix)
             })
         })
     }

@@ -1,4 +1,7 @@
 //! Stored and built-in policies.
+//!
+//! `case_forms` returns both lowercase forms of a name, Vault's and that of version 0.2.0, starting
+//! with the one that the feature level writes.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

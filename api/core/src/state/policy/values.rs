@@ -5,7 +5,7 @@
 //! and denied if any interpretation is denied.
 
 use serde_json::Value;
-use strongroom_kit::{case::loose_letters, duration, fields::parse_bool};
+use strongroom_kit::{case::case_insensitive_chars, duration, fields::parse_bool};
 use zeroize::Zeroizing;
 
 /// Whether `value` is in `allowed`, or is a list (an array or a comma-separated string) whose items
@@ -153,7 +153,7 @@ fn format_pair(name: &str, value: &Value) -> Option<Zeroizing<String>> {
 
 fn fold_case(text: &str) -> Zeroizing<String> {
     let mut folded = Zeroizing::new(String::with_capacity(text.len()));
-    folded.extend(loose_letters(text));
+    folded.extend(case_insensitive_chars(text));
     folded
 }
 

@@ -1,5 +1,7 @@
 //! The values that a restore stores in place of the snapshot's: the paused state, and counters
 //! that must never decrease, such as CRL numbers.
+//!
+//! A *row* here is a stored key with its encrypted value.
 
 use futures_util::TryStreamExt as _;
 

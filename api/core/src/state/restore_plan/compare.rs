@@ -5,6 +5,9 @@
 //! decrypted.
 //!
 //! Invariant: the comparison cannot fail. What it could not compare is part of its result.
+//!
+//! A *row* here is a stored key with its encrypted value. *Revived* is what was deleted or revoked
+//! after the snapshot, and returns with the restore.
 
 use std::{cmp::Ordering, collections::BTreeSet, time::Duration};
 

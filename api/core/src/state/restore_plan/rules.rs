@@ -2,6 +2,9 @@
 //!
 //! The table relies only on stored formats, which never change. `api/tests/api/restore_plan.rs`
 //! checks it against what the endpoints write.
+//!
+//! *Revived* is what was deleted or revoked after the snapshot, and returns with the restore. The
+//! folder `debt` holds pending revocations.
 
 use super::snapshot::{MountSummary, strip_folder};
 use crate::{

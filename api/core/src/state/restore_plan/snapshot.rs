@@ -94,8 +94,8 @@ pub struct SnapshotToRestore<'a> {
     pub(super) mounts: MountFolders,
     /// The number of mount entries that could not be read.
     pub(super) unreadable_mounts: u64,
-    /// The stored values of the import state, the audit table, the backup and the schedules, by
-    /// path.
+    /// The stored values of the import state, the audit table, the continuous backup's revision and
+    /// the snapshot schedules, by path.
     pub(super) settings: BTreeMap<String, Bytes>,
 }
 

@@ -10,8 +10,8 @@
 //! - A value's required layer follows from its path and its mount's settings, never from
 //!   `disable_sealwrap`. Its header decides only where nothing else records the layer: for a
 //!   response that is stored for retries, and for a wrapped response whose mount or token is gone.
-//!   A root token or a core key may be in an envelope if the seal key cannot encrypt it in one
-//!   call.
+//!   A root token or a core key may be in an envelope (`EnvelopeOnly`) if the seal key cannot
+//!   encrypt it in one call.
 
 mod protection;
 mod scan;
@@ -338,7 +338,7 @@ fn merge_equivalent_headers(counts: HeaderCounts) -> HeaderCounts {
 /// cluster's default mode.
 fn required_layer(mount: &Mount, default_mode: SealWrapMode) -> Layer {
     let mut configured = mount.clone();
-    configured.inherit_mode(default_mode);
+    configured.inherit_seal_wrap_mode(default_mode);
     configured.seal_wrap_changed = None;
     configured.data_layer()
 }

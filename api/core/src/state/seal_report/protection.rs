@@ -1,5 +1,8 @@
 //! Describes the protection of values with the same header, and checks it against their required
 //! layer.
+//!
+//! `OuterEncryption::Whole` is a value that the seal key has encrypted in one call, and
+//! `EnvelopeOnly` one that has an envelope instead because it is too long or the key is RSA.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,8 @@
 //! Counts the headers of the values in one folder, and encodes the cursor with which another
 //! request continues the count.
+//!
+//! It serves the seal report, which shows the layer and key of every stored value. `Whole` is a
+//! value that the seal key has encrypted in one call, and `EnvelopeOnly` one that it could not.
 
 use std::{collections::BTreeMap, time::Instant};
 

@@ -98,7 +98,7 @@ pub(crate) fn issue(
     batch: &mut Batch,
 ) -> Result<IssuedToken, ApiError> {
     for name in &mut entry.policies {
-        *name = name.fold_at(storage.feature_level());
+        *name = name.lowercase_at_level(storage.feature_level());
     }
     entry.policies.sort_unstable();
     entry.policies.dedup();
@@ -154,7 +154,8 @@ fn generate_and_store(
 }
 
 /// Normalizes names for comparison: trimmed, lowercase, sorted, without empty names or duplicates.
-/// Case folding that depends on the feature level is left to [`issue`].
+/// A name whose two lowercase forms differ is *ambiguous*: its case folding depends on the feature
+/// level (`lowercase_at_level`), and is left to [`issue`].
 pub(crate) fn normalize_names(names: &[String]) -> Vec<String> {
     let names = names.iter().map(|name| name.trim().fold_if_unambiguous());
     let mut names: Vec<String> = names.filter(|name| !name.is_empty()).collect();

@@ -1,5 +1,6 @@
-//! The cache of folder indexes. It limits their number and total size, and evicts idle ones. All
-//! are dropped with the [`Storage`](crate::storage::Storage) when the node is sealed or restored.
+//! The cache of folder indexes, the sorted names from which paginated lists are served. It limits
+//! their number and total size, and evicts idle ones. All are dropped with the
+//! [`Storage`](crate::storage::Storage) when the node is sealed or restored.
 
 use std::{
     collections::HashMap,
@@ -20,7 +21,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long after a full page its client is expected to request the next one.
 const ACTIVE_WINDOW: Duration = Duration::from_secs(10);
 
-/// Identifies an index. A folder has separate indexes for its names and its labels.
+/// Identifies an index. A folder has separate indexes for its names and its labels, the record
+/// fields that are listed in place of stored names.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct FolderIndexKey {
     pub(super) folder: String,

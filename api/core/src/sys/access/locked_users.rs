@@ -1,4 +1,7 @@
 //! `sys/locked-users`: lists and unlocks users who are locked out after failed logins.
+//!
+//! Failed logins of unknown usernames are counted in shared *buckets*; an unlock also resets the
+//! name's bucket.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -217,7 +217,7 @@ async fn list_policies(
     let mut names = policy_names(cx.store, &folder, &page).await?;
     // Version 0.2.0 converted a few letters to lower case differently, and names in that form
     // remain in storage.
-    let legacy_case_folder = name.trim_end_matches('/').legacy_case();
+    let legacy_case_folder = name.trim_end_matches('/').legacy_lowercase();
     if legacy_case_folder != folder {
         names.extend(policy_names(cx.store, &legacy_case_folder, &page).await?);
         names = page.select_unsorted(names);

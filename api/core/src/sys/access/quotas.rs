@@ -19,8 +19,8 @@ use crate::{
     sys::{Sys, SysContext},
 };
 
-/// The limit per quota type. All quotas are stored in one record, which every node caches with the
-/// mount table.
+/// The limit per quota type. All quotas are stored in one record under the empty name, which every
+/// node caches with the mount table.
 const MAX_QUOTAS: usize = 1000;
 const ABSOLUTE_EXEMPT_PATHS_FIELD: &str = "absolute_rate_limit_exempt_paths";
 /// Clients send back the `type` that they have read.

@@ -7,6 +7,9 @@
 //!   an operator deletes it, so that `sys/sealwrap/keys` still knows which seal keys its files
 //!   need.
 //! - The status is not seal-wrapped, so it can be read while the HSM is unavailable.
+//!
+//! The *inventory* is what the leader has found by listing the destination and reading its files
+//! back.
 
 use std::time::Instant;
 
@@ -21,7 +24,7 @@ use strongroom_kit::{
 use super::{
     destination::{Destination, WithDestination},
     locations::{BucketLocation, LocationStore},
-    snapshot_auto::{check_name, exclusive_batch, is_first_timeline, parse_number},
+    snapshot_auto::{check_name, is_first_timeline, mutually_conflicting_batch, parse_number},
 };
 pub use crate::sys::node::{BackupInventory, Health, RestorableRange};
 use crate::{
@@ -303,7 +306,7 @@ async fn write_config(
         .filter(|retain| (1..=1000).contains(retain))
         .ok_or_else(|| Failure::bad_request("retain must be a number from 1 to 1000"))?;
 
-    let (mut batch, _) = exclusive_batch(core).await?;
+    let (mut batch, _) = mutually_conflicting_batch(core).await?;
     let location = location_of(&destination);
     DESTINATIONS.put(core, &location, &mut batch).await?;
     let is_new = config_version(core).await?.is_none();
@@ -492,7 +495,7 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, F
         status.last_index = 0;
     }
 
-    let is_first = is_first_timeline(
+    let is_on_first_timeline = is_first_timeline(
         &cx.engine
             .node
             .snapshots()
@@ -520,7 +523,7 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, F
         verification_errors: inventory.verification_errors,
         chain: status.chain,
         chains: status.chains,
-        keeps_earlier_timelines: !is_first
+        keeps_earlier_timelines: !is_on_first_timeline
             && !covers_earlier_timelines(&revision.value, &status.timeline),
         timeline: status.timeline,
         base_index: status.base_index,
@@ -554,7 +557,7 @@ async fn delete_location(cx: SysContext<'_>, NamePath { name }: NamePath) -> Res
     check_name(&name).map_err(|_| Failure::bad_request("name must be the ID of a location"))?;
     let core = cx.engine.core()?;
     Feature::ContinuousBackup.require(core.storage().feature_level())?;
-    let (mut batch, _) = exclusive_batch(core).await?;
+    let (mut batch, _) = mutually_conflicting_batch(core).await?;
     let current = config(core).await?;
     if current.is_some_and(|config| location_id(&config.destination) == name) {
         return Err(Failure::bad_request(

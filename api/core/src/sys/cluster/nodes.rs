@@ -3,6 +3,8 @@
 //!
 //! In an *unseal trial*, a running node checks that its seal still decrypts the cluster's keys, so
 //! that it could auto-unseal after a restart. Its *vitals* are its health report.
+//!
+//! `try_unseal` only runs such a trial, and unseals nothing.
 
 use std::{
     collections::BTreeMap,

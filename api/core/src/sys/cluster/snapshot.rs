@@ -1,5 +1,8 @@
 //! `sys/storage/raft/snapshot`, and the paths beside it that restore or verify one. Their bodies
 //! are streamed; see `http/snapshot.rs`.
+//!
+//! A *load* (`LOAD_PATH`) opens a snapshot beside the live data, and replaces nothing. A restore's
+//! *impact* is what it undoes.
 
 use strongroom_kit::{
     Endpoint, Failure, Operation, RequestFields, Response, UntypedParams, read,

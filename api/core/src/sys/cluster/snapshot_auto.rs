@@ -10,6 +10,8 @@
 //! - A schedule is refused if another one writes the same files.
 //! - The status of the last attempt is replicated with the data, so that a new leader continues the
 //!   schedule where the previous one stopped.
+//!
+//! In a request, `own` holds the fields that are not those of the destination.
 
 use std::{
     os::unix::fs::MetadataExt as _,
@@ -42,7 +44,7 @@ use crate::{
 
 const SCHEDULES_FOLDER: &str = "core/snapshot-auto/config";
 const STATUS_FOLDER: &str = "core/snapshot-auto/status";
-/// Written by every [`exclusive_batch`], so that concurrent changes conflict.
+/// Written by every [`mutually_conflicting_batch`], so that concurrent changes conflict.
 const CHANGE_MARKER_PATH: &str = "core/snapshot-auto/changes";
 /// The maximum length of a schedule's name or file prefix.
 const MAX_NAME_BYTES: usize = 128;
@@ -341,7 +343,7 @@ async fn write_schedule(
     let storage = core.storage();
     check_name(&name)?;
 
-    let (mut batch, last_change_index) = exclusive_batch(core).await?;
+    let (mut batch, last_change_index) = mutually_conflicting_batch(core).await?;
     let existing_names = storage.list(SCHEDULES_FOLDER).await?;
     if existing_names.len() >= MAX_SCHEDULES && !existing_names.contains(&name) {
         return Err(Failure::BadRequest(format!(
@@ -442,7 +444,9 @@ fn keep_earlier_timelines(
 
 /// Returns a batch that conflicts with every other batch from this function, and the log index of
 /// the last one committed. Of two concurrent requests, the second is retried.
-pub(super) async fn exclusive_batch(core: &Core) -> Result<(Batch, Option<u64>), Failure> {
+pub(super) async fn mutually_conflicting_batch(
+    core: &Core,
+) -> Result<(Batch, Option<u64>), Failure> {
     let storage = core.storage();
     let marker_key = storage.stored_key(CHANGE_MARKER_PATH)?;
     let last_change_index = storage.mod_index(&marker_key).await?;

@@ -1,5 +1,8 @@
 //! `sys/storage/raft/snapshot-auto/location`: lists, reads and deletes the bucket locations of
 //! snapshot schedules.
+//!
+//! A *location* is the stored record of a bucket, prefix and credentials that a schedule writes to
+//! or has written to.
 
 use serde_json::{Map, Value};
 use strongroom_kit::{
@@ -45,7 +48,7 @@ async fn delete_location(cx: SysContext<'_>, NamePath { name }: NamePath) -> Res
     snapshot_auto::check_name(&name)?;
     let core = cx.engine.core()?;
     Feature::VaultSettings.require_for("location", true, core.storage().feature_level())?;
-    let (mut batch, _) = snapshot_auto::exclusive_batch(core).await?;
+    let (mut batch, _) = snapshot_auto::mutually_conflicting_batch(core).await?;
     if let Some(schedule) = snapshot_auto::schedule_using_location(core, &name).await? {
         return Err(Failure::BadRequest(format!(
             "the schedule {schedule:?} writes to this location; change or delete it first"

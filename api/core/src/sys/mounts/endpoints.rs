@@ -380,7 +380,7 @@ async fn add_mount(cx: SysContext<'_>, mount: Mount) -> Result<Response, Failure
 
     let dropped_settings = drop_settings_above_feature_level(cx, &mut mount);
     let default_mode = SealWrapConfig::load(core.storage()).await?.default_mode;
-    mount.inherit_mode(default_mode);
+    mount.inherit_seal_wrap_mode(default_mode);
     if let Some(mode) = mount.seal_wrap_mode {
         check_seal_wrap_mode(core.storage(), mode)?;
     }
@@ -397,7 +397,7 @@ async fn add_mount(cx: SysContext<'_>, mount: Mount) -> Result<Response, Failure
     // A seal wrap mode that is weaker than the cluster's default requires `sudo`.
     let mut with_default_mode = mount.clone();
     with_default_mode.seal_wrap_mode = None;
-    with_default_mode.inherit_mode(default_mode);
+    with_default_mode.inherit_seal_wrap_mode(default_mode);
     if mount
         .effective_seal_wrap_mode()
         .is_weaker_than(with_default_mode.effective_seal_wrap_mode())
@@ -604,7 +604,7 @@ pub(crate) async fn remove_folder(
     let mut cursor = FolderCursor::default();
     loop {
         let keys = cursor
-            .remaining_keys(storage, folder, REMOVE_BATCH_SIZE)
+            .next_keys_cyclic(storage, folder, REMOVE_BATCH_SIZE)
             .await?;
         if keys.is_empty() {
             return Ok(());
@@ -720,8 +720,8 @@ async fn apply_tuning(cx: SysContext<'_>, path: &str) -> Result<Response, Failur
 
         // The baseline is the mode that the mount would get from the cluster's default anyway.
         let mut untuned = Mount::clone(mount);
-        untuned.inherit_mode(default_mode);
-        tuned.inherit_mode(default_mode);
+        untuned.inherit_seal_wrap_mode(default_mode);
+        tuned.inherit_seal_wrap_mode(default_mode);
         tuned.record_seal_wrap_changes_since(mount);
         let names = drop_settings_above_feature_level(cx, &mut tuned);
         dropped_settings.get_or_init(|| names);

@@ -1,5 +1,7 @@
 //! `sys/remount`: moves an engine or auth method to another path. Its data stays in place, so the
 //! move completes within the request. Clients still poll its status, as they do with Vault.
+//!
+//! `Envelope::AlsoAtTop` repeats the fields of `data` at the top level of the JSON response.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -60,8 +60,8 @@ pub trait NodeKeyManagement: Send + Sync {
             parts: 0,
         }
     }
-    /// The seal keys, for the seal report. Queries the HSMs for key attributes only if
-    /// `attributes_until` gives a deadline.
+    /// The seal keys, for the seal report (which keys and layers protect the stored values).
+    /// Queries the HSMs for key attributes only if `attributes_until` gives a deadline.
     async fn seal_inventory(
         &self,
         _attributes_until: Option<Instant>,

@@ -1,4 +1,7 @@
 //! The node's interface for `http` and `dispatch`, which all folders of `sys` also use.
+//!
+//! With *strict policies*, merging entities requires `sudo`, and access to an endpoint that Vault
+//! lacks also depends on the rules for Vault's endpoints with the same effect.
 
 use std::{sync::Arc, time::Instant};
 
@@ -53,7 +56,8 @@ pub trait LocalNode: NodeParts + Send + Sync + 'static {
     fn falls_behind(&self) -> bool {
         false
     }
-    /// Whether the seal is known to be unreachable, to have failed its proof
+    /// Whether the seal is known to be unreachable, to have failed its proof that it has the
+    /// cluster's key
     /// ([`NodeHealth::has_failed_seal_proof`](super::NodeHealth::has_failed_seal_proof)), or not to
     /// decrypt the newest keys. Cheap.
     fn has_lost_seal(&self) -> bool {

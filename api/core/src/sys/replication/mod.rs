@@ -20,7 +20,8 @@ use crate::ports::replication::{DrMode, DrReplication, DrStatus};
 // Vault Community has no replication, so its policies have no exceptions for it. These are its
 // operations with the same effects.
 
-/// The start that `replication` has in common with `rekey`, `remount` and others.
+/// The path prefix that `replication` shares with Vault's `rekey`, `remount` and others. A wildcard
+/// rule that goes no further does not name these endpoints.
 const SHARED: &str = "re";
 const COPIES_DATA: &[(Operation, &str)] = &[(Operation::Read, "storage/raft/snapshot")];
 const REPLACES_DATA: &[(Operation, &str)] = &[
@@ -35,12 +36,12 @@ pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
     const NO_INDEX: &str = "Returns an error: replication has no Merkle index";
     const NO_PERFORMANCE: &str = "Returns an error: there is no performance replication";
     let absent = [
-        write("replication/reindex",                   no_index,       NO_INDEX).sudo(),
-        write("replication/recover",                   no_index,       NO_INDEX),
-        write("replication/dr/secondary/reindex",      no_index,       NO_INDEX),
-        write("replication/dr/secondary/recover",      no_index,       NO_INDEX),
-        read ("replication/performance/{+path}",       no_performance, NO_PERFORMANCE),
-        write("replication/performance/{+path}",       no_performance, NO_PERFORMANCE).sudo(),
+        write("replication/reindex",                   reject_merkle_reindex,       NO_INDEX).sudo(),
+        write("replication/recover",                   reject_merkle_reindex,       NO_INDEX),
+        write("replication/dr/secondary/reindex",      reject_merkle_reindex,       NO_INDEX),
+        write("replication/dr/secondary/recover",      reject_merkle_reindex,       NO_INDEX),
+        read ("replication/performance/{+path}",       reject_performance_replication, NO_PERFORMANCE),
+        write("replication/performance/{+path}",       reject_performance_replication, NO_PERFORMANCE).sudo(),
     ];
     let absent = absent.into_iter().map(Endpoint::undocumented).collect();
     let parts = [
@@ -109,13 +110,16 @@ fn changed(sys: &Sys, warnings: Vec<String>) -> Response {
     }
 }
 
-async fn no_index(_: SysContext<'_>, _: UntypedParams) -> Result<(), Failure> {
+async fn reject_merkle_reindex(_: SysContext<'_>, _: UntypedParams) -> Result<(), Failure> {
     Err(Failure::bad_request(
         "replication has no Merkle index to rebuild: a secondary that cannot resume, or whose data differs, gets a full copy automatically; to compare the data, use merkle-check",
     ))
 }
 
-async fn no_performance(_: SysContext<'_>, _: UntypedParams) -> Result<(), Failure> {
+async fn reject_performance_replication(
+    _: SysContext<'_>,
+    _: UntypedParams,
+) -> Result<(), Failure> {
     Err(Failure::bad_request(
         "performance replication is not supported; for disaster recovery, see sys/replication/dr",
     ))

@@ -9,7 +9,7 @@ use strongroom_kit::{
     write,
 };
 
-use super::{changed, dr, secondary::OperatorRequest};
+use super::{changed, dr, secondary::DrOperationTokenRequest};
 use crate::sys::{Sys, SysContext};
 
 #[rustfmt::skip]
@@ -50,7 +50,7 @@ async fn list_tokens(
     Ok(Data(ListOperationTokensResponse { keys, key_info }))
 }
 
-async fn delete_token(cx: SysContext<'_>, _: OperatorRequest) -> Result<Response, Failure> {
+async fn delete_token(cx: SysContext<'_>, _: DrOperationTokenRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
     let token = sys.token.as_ref().map_or("", |token| token.as_str());
     if !dr(sys)?.is_operation_token(token) {

@@ -1,4 +1,8 @@
 //! `sys/replication/dr/primary/…`.
+//!
+//! `SHARED` is the prefix (`re`) that these paths share with other endpoints. `COPIES_DATA` and the
+//! like list Vault's operations with the same effect, which a policy must also allow if only a
+//! wildcard matches the endpoint.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +61,7 @@ struct EnableRequest {
 async fn enable(cx: SysContext<'_>, request: EnableRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
     let mut warnings = Vec::new();
-    if sys.core()?.audit().is_only_remote() {
+    if sys.core()?.audit().has_only_remote_devices() {
         warnings.push(ONLY_REMOTE_AUDIT.to_owned());
     }
     dr(sys)?

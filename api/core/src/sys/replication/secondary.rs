@@ -1,7 +1,11 @@
 //! `sys/replication/dr/secondary/…`.
 //!
 //! On a secondary the pipeline has already made `dr_operation_token` the request's token. The field
-//! is declared here for the reference.
+//! is declared here for the generated API reference.
+//!
+//! `SHARED` is the prefix (`re`) that these paths share with other endpoints. `REPLACES_DATA` and
+//! the like list Vault's operations with the same effect, which a policy must also allow if only a
+//! wildcard matches the endpoint.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,11 +16,11 @@ use strongroom_kit::{
 use super::{REMOVES_REPLICA, REPLACES_DATA, SHARED, changed, dr};
 use crate::sys::{Sys, SysContext};
 
-const NO_API: &str = "the secondary connects only to the cluster port of the primary, with the CA in the activation token";
-const API_FIELDS: &[UnsupportedField] = &[
-    UnsupportedField::ignored("primary_api_addr", NO_API),
-    UnsupportedField::ignored("ca_file", NO_API),
-    UnsupportedField::ignored("ca_path", NO_API),
+const PRIMARY_API_UNUSED_REASON: &str = "the secondary connects only to the cluster port of the primary, with the CA in the activation token";
+const IGNORED_PRIMARY_API_FIELDS: &[UnsupportedField] = &[
+    UnsupportedField::ignored("primary_api_addr", PRIMARY_API_UNUSED_REASON),
+    UnsupportedField::ignored("ca_file", PRIMARY_API_UNUSED_REASON),
+    UnsupportedField::ignored("ca_path", PRIMARY_API_UNUSED_REASON),
 ];
 
 #[rustfmt::skip]
@@ -24,11 +28,11 @@ pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
     let all = [
         write("replication/dr/secondary/generate-public-key",    public_key,     "Generates the key pair for this cluster's next activation, and returns the public key").sudo()
             .vault_equivalents(SHARED, REPLACES_DATA),
-        write("replication/dr/secondary/enable",                 enable,         "Makes the cluster a DR secondary, which replaces all its data with the primary's").sudo().unsupported(API_FIELDS)
+        write("replication/dr/secondary/enable",                 enable,         "Makes the cluster a DR secondary, which replaces all its data with the primary's").sudo().unsupported(IGNORED_PRIMARY_API_FIELDS)
             .vault_equivalents(SHARED, REPLACES_DATA),
         write("replication/dr/secondary/promote",                promote,        "Makes a DR secondary the primary")
             .vault_equivalents(SHARED, REPLACES_DATA),
-        write("replication/dr/secondary/update-primary",         update_primary, "Gives a DR secondary another primary, or other addresses of its primary").unsupported(API_FIELDS)
+        write("replication/dr/secondary/update-primary",         update_primary, "Gives a DR secondary another primary, or other addresses of its primary").unsupported(IGNORED_PRIMARY_API_FIELDS)
             .vault_equivalents(SHARED, REPLACES_DATA),
         write("replication/dr/secondary/disable",                disable,        "Ends DR replication on a secondary, which then serves the data that it has")
             .vault_equivalents(SHARED, REMOVES_REPLICA),
@@ -38,7 +42,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct OperatorRequest {
+pub(super) struct DrOperationTokenRequest {
     /// On a DR secondary, a DR operation token or a batch token of the primary. Defaults to the
     /// request's token.
     #[serde(rename = "dr_operation_token")]
@@ -53,7 +57,7 @@ struct PublicKeyResponse {
 
 async fn public_key(
     cx: SysContext<'_>,
-    _: OperatorRequest,
+    _: DrOperationTokenRequest,
 ) -> Result<Data<PublicKeyResponse>, Failure> {
     let sys = cx.engine;
     let secondary_public_key = dr(sys)?.generate_public_key(sys.deadline).await?;
@@ -131,7 +135,7 @@ async fn update_primary(
     Ok(changed(sys, Vec::new()))
 }
 
-async fn disable(cx: SysContext<'_>, _: OperatorRequest) -> Result<Response, Failure> {
+async fn disable(cx: SysContext<'_>, _: DrOperationTokenRequest) -> Result<Response, Failure> {
     let sys = cx.engine;
     let warnings = dr(sys)?.disable_secondary(sys.deadline).await?;
     Ok(changed(sys, warnings))

@@ -12,7 +12,7 @@ use crate::{
 };
 
 const DISABLED: &str = "disabled";
-const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
+const KEY_DECRYPTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[rustfmt::skip]
 pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
@@ -58,8 +58,12 @@ struct StatusResponse {
 }
 
 async fn dr_response(sys: &Sys) -> DrResponse {
-    // A node that has just received a full copy is opening its keys.
-    let core = sys.node.core_soon(Instant::now() + KEYS_TIMEOUT).await;
+    // A node that has just received a full copy is decrypting its keys, so `core_soon` waits
+    // briefly for that.
+    let core = sys
+        .node
+        .core_soon(Instant::now() + KEY_DECRYPTION_TIMEOUT)
+        .await;
     let status = match sys.node.dr() {
         _ if core.is_none() => None,
         Some(dr) => dr.status().await,

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use strongroom_kit::{Data, Endpoint, Failure, Placement, write};
 
-use super::{dr, secondary::OperatorRequest};
+use super::{dr, secondary::DrOperationTokenRequest};
 use crate::{
     ports::{ClusterError, replication::DrVerificationResult},
     sys::{Sys, SysContext},
@@ -42,7 +42,7 @@ struct MerkleCheckResponse {
 
 async fn verify(
     cx: SysContext<'_>,
-    _: OperatorRequest,
+    _: DrOperationTokenRequest,
 ) -> Result<Data<MerkleCheckResponse>, Failure> {
     let sys = cx.engine;
     let mut secondaries = BTreeMap::new();

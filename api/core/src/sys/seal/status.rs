@@ -1,5 +1,7 @@
 //! The endpoints that initialize, unseal and join a node, and that report its health and the status
 //! of the seal, the leader, the members and the barrier key.
+//!
+//! A failed *seal proof* means that the seal responds, but does not decrypt with the cluster's key.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use schemars::JsonSchema;
@@ -143,7 +145,9 @@ async fn read_backend_status(
     // matters most in that case.
     let fully_wrapped = match node.core() {
         Some(core) => {
-            // Check the keys first: a key that becomes active in between starts another rewrap.
+            // `behind` lists the nodes that need an older seal key, and `waits_for` is what blocks
+            // a seal key rotation. Check the keys first: a key that becomes active in between
+            // starts another rewrap.
             node.key_management()
                 .keys()
                 .await

@@ -9,6 +9,9 @@
 //! - Through a role, only the role decides whether the token is an orphan.
 //!
 //! Source: the behavior of Vault 2.0.1, which `api/tests/oracle/token` compares.
+//!
+//! A *parent marker* records that a token has children. A name's *case forms* are its lower case as
+//! in Vault and as in version 0.2.0.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -346,10 +349,11 @@ impl TokenBuilder<'_> {
                     &params.policies,
                     with_default && has_default_policy(parent_policies),
                 );
-                let is_held = |name: &str| parent_policies.iter().any(|held| held == name);
+                let parent_has_policy =
+                    |name: &str| parent_policies.iter().any(|held| held == name);
                 let forms = granted
                     .iter()
-                    .map(|name| allowed_case_form(name, feature_level, is_held));
+                    .map(|name| allowed_case_form(name, feature_level, parent_has_policy));
                 let Some(granted) = forms.collect::<Option<Vec<_>>>() else {
                     return Err(Failure::bad_request(
                         "child policies must be subset of parent",

@@ -2,6 +2,8 @@
 //!
 //! Source: the recorded responses of `lookup-self` in `api/tests/vectors`, and the comparison with
 //! Vault in `api/tests/oracle/token`.
+//!
+//! `atomic` on a row means that the handler has no effect outside the request's transaction.
 
 use std::sync::{Arc, LazyLock};
 
@@ -48,7 +50,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         write ("renew",              renew,                      "Renews a token").runs_on(Leader).atomic(),
         write ("renew-accessor",     renew_accessor,             "Renews the token with an accessor").runs_on(Leader).atomic(),
         write ("renew-self",         renew_self,                 "Renews the calling token").runs_on(Leader).atomic(),
-        write ("revoke",             revoke_by_id,               "Revokes a token and all its child tokens").runs_on(Leader).atomic(),
+        write ("revoke",             revoke_named_token,               "Revokes a token and all its child tokens").runs_on(Leader).atomic(),
         write ("revoke-accessor",    revoke_accessor,            "Revokes the token with an accessor and all its child tokens").runs_on(Leader).atomic(),
         write ("revoke-orphan",      revoke_orphan,              "Revokes a token and turns its child tokens into orphans").runs_on(Leader).sudo(),
         write ("revoke-self",        revoke_self,                "Revokes the calling token and all its child tokens").runs_on(Leader).atomic(),
@@ -332,7 +334,7 @@ async fn renew_accessor(
         stored_token.path,
         Precondition::ModIndex(stored_token.mod_index),
     );
-    commit_renewal(cx, (&id, &stored_token.entry), "", params.increment, batch).await
+    renew_with_batch(cx, (&id, &stored_token.entry), "", params.increment, batch).await
 }
 
 async fn renew_authenticated_token(
@@ -345,12 +347,12 @@ async fn renew_authenticated_token(
     let mut batch = Batch::default();
     require_token_unchanged(cached_token, &mut batch);
     let id_and_entry = (&*cached_token.id, &*cached_token.entry);
-    commit_renewal(cx, id_and_entry, token, increment, batch).await
+    renew_with_batch(cx, id_and_entry, token, increment, batch).await
 }
 
 /// Renews the token according to the current settings of its role or auth method. `batch` contains
 /// the check that its entry is unchanged.
-async fn commit_renewal(
+async fn renew_with_batch(
     cx: Cx<'_, Sys>,
     (id, old): (&str, &TokenEntry),
     token: &str,
@@ -428,7 +430,7 @@ impl Sys {
             entry.period = role.token_period.0;
         }
 
-        if let Some((settings, lifetime, writes)) =
+        if let Some((settings, mount_ttl_limits, writes)) =
             core.renew_with_auth_method(&entry, cx.request).await?
         {
             if let Some(batch) = writes {
@@ -438,8 +440,8 @@ impl Sys {
                 ttl: settings.ttl.0,
                 max_ttl: settings.max_ttl.0,
                 period: settings.period.0,
-                default: lifetime.default,
-                longest: lifetime.longest,
+                default: mount_ttl_limits.default,
+                longest: mount_ttl_limits.longest,
                 ..ttl_calculation
             };
             entry.max_ttl = settings.max_ttl.0;
@@ -471,7 +473,7 @@ async fn revoke_self(cx: Cx<'_, Sys>, (): ()) -> Result<Response, Failure> {
 }
 
 /// Succeeds if there is no such token, because the goal that it is not valid is already met.
-async fn revoke_by_id(
+async fn revoke_named_token(
     cx: Cx<'_, Sys>,
     TokenOperationRequest { token, .. }: TokenOperationRequest,
 ) -> Result<Response, Failure> {

@@ -1,5 +1,7 @@
 //! The steps of `auth/token/revoke-orphan`. Each has its own deadline, so that they can outlive
 //! their request.
+//!
+//! `commit_maintenance` commits a batch without the limit of `max_entry_size`.
 
 use strongroom_kit::Failure;
 
@@ -45,7 +47,7 @@ pub(super) async fn orphan_children(
     let mut conflicts = 0;
 
     while conflicts < MAX_CONFLICTS {
-        let page = cursor.remaining_names(storage, &children, limit).await?;
+        let page = cursor.next_names_cyclic(storage, &children, limit).await?;
         if page.is_empty() {
             return Ok(());
         }

@@ -113,14 +113,15 @@ impl TokenRole {
         let is_disallowed = |name: &str| {
             let names = &self.disallowed_policies;
             let globs = &self.disallowed_policies_glob;
-            // Compare loosely, because any case form of a name resolves to its policy.
+            // `case_insensitive_key` is the same for both lower-case forms of a name, either of
+            // which resolves to its policy.
             let loose = |names: &[String]| -> Vec<String> {
                 normalize_names(names)
                     .iter()
-                    .map(|name| name.loose_case())
+                    .map(|name| name.case_insensitive_key())
                     .collect()
             };
-            matches(&name.loose_case(), &loose(names), &loose(globs))
+            matches(&name.case_insensitive_key(), &loose(names), &loose(globs))
         };
 
         let with_default = with_default && !is_disallowed(DEFAULT_POLICY);
@@ -168,7 +169,7 @@ impl TokenRole {
     pub(super) fn allows_alias(&self, alias: &str) -> bool {
         let globs = normalize_names(self.allowed_entity_aliases.as_deref().unwrap_or_default());
         let glob_forms = both_case_forms(&globs);
-        let alias_forms = [alias.fold_case(), alias.legacy_case()];
+        let alias_forms = [alias.fold_case(), alias.legacy_lowercase()];
         alias_forms
             .iter()
             .any(|alias| matches(alias, &[], &glob_forms))
@@ -251,7 +252,7 @@ pub(super) fn min_nonzero(first: u64, second: u64) -> u64 {
 /// Each name in both lower-case forms: Vault's, and that of version 0.2.0, which differs in a few
 /// letters.
 fn both_case_forms(names: &[String]) -> Vec<String> {
-    let forms = |name: &String| [name.fold_case(), name.legacy_case()];
+    let forms = |name: &String| [name.fold_case(), name.legacy_lowercase()];
     names.iter().flat_map(forms).collect()
 }
 

@@ -2,6 +2,9 @@
 //!
 //! `mysql_async` builds its own TLS configuration, so it cannot be given the verifier of
 //! [`strongroom_kit::tls`].
+//!
+//! The *candidate passwords* are the new password of an unfinished root rotation, if any, and the
+//! stored one.
 
 use std::time::Duration;
 
@@ -31,7 +34,7 @@ const INVALID_SETTING_CODES: [u16; 10] =
     [1054, 1064, 1115, 1193, 1229, 1231, 1232, 1238, 1273, 1298];
 /// `mysql_async` requires a root certificate even if it verifies nothing. The private key of this
 /// one was discarded.
-const PLACEHOLDER_ROOT_CERTIFICATE: &[u8] = b"-----BEGIN CERTIFICATE-----
+const DUMMY_ROOT_CERTIFICATE: &[u8] = b"-----BEGIN CERTIFICATE-----
 MIIBIzCB1qADAgECAgEBMAUGAytlcDARMQ8wDQYDVQQDDAZub2JvZHkwHhcNMjYx
 MjI1MTkwNTQ5WhcNMjYxMjI2MTkwNTQ5WjARMQ8wDQYDVQQDDAZub2JvZHkwKjAF
 BgMrZXADIQArOiaPgYd8jEDCFZGXtqtgBBmNtfnusY7A2JuHwbGJdqNTMFEwHQYD
@@ -62,7 +65,7 @@ pub(super) struct MySqlConnector {
     /// Session settings, each with its alternatives: the first statement that succeeds counts.
     session_statements: Vec<Vec<String>>,
     unsupported_parameter: Option<&'static str>,
-    /// See [`Dsn::needs_vault_settings_feature`].
+    /// Whether a parameter has a value that version 0.1.0 rejects.
     needs_vault_settings_feature: bool,
     /// Whether `tls_ca` is set although verification is off.
     ignores_ca: bool,
@@ -254,7 +257,7 @@ fn ssl_options(
             .iter()
             .map(|certificate| certificate.to_vec())
             .collect(),
-        None if skips_verification => vec![PLACEHOLDER_ROOT_CERTIFICATE.to_vec()],
+        None if skips_verification => vec![DUMMY_ROOT_CERTIFICATE.to_vec()],
         None => system_roots()
             .iter()
             .map(|certificate| certificate.to_vec())

@@ -1,5 +1,8 @@
 //! Opens connections to PostgreSQL: chooses a host, logs in, and applies the session settings of
 //! the connection string.
+//!
+//! The *candidate passwords* are the new password of an unfinished root rotation, if any, and the
+//! stored one.
 
 use std::{
     fmt::Write as _,

@@ -1,4 +1,6 @@
 //! The role tag deny list: tags with which instances can no longer log in.
+//!
+//! The *safety buffer* is how long tidying keeps an entry after it has expired.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,7 @@
 //! Encodes OCSP requests and parses responses (RFC 6960, section 4). Nothing here checks a
 //! signature or a time.
+//!
+//! `lengths_fit` checks that every BER value ends inside its enclosing value.
 
 use aws_lc_rs::digest::SHA1_FOR_LEGACY_USE_ONLY;
 use jiff::{civil::DateTime, tz::TimeZone};

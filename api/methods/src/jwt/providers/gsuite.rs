@@ -1,6 +1,8 @@
 //! Fetches groups and custom schemas for Google Workspace, whose tokens have neither. They come
 //! from the Directory API, which is called with a service account's key or with the server's own
 //! credentials.
+//!
+//! `DOMAIN` is `googleapis.com`, not the Workspace `domain` of the options.
 
 use std::{collections::BTreeSet, sync::Arc};
 

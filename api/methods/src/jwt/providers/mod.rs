@@ -5,6 +5,8 @@
 //! - A provider's API is called only for a token whose signature has been verified.
 //! - A list of groups is complete, or the login fails: a missing group may have a policy that
 //!   denies.
+//!
+//! `take` decodes the keys as it does request fields, and collects the unknown ones.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};

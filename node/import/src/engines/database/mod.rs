@@ -1,4 +1,6 @@
 //! Converts the database engine: connections, roles and static roles.
+//!
+//! In a list of fields to copy, `a=b` copies the stored field `a` to the request field `b`.
 
 mod rotations;
 #[cfg(test)]
@@ -134,7 +136,7 @@ fn convert_connection(
 
     let fields = config.into_request()?;
     let pending_password = rotations.take_root_password(name);
-    let imported = job.run_in_engine_uncached(async |cx| {
+    let imported = job.run_in_engine_without_readback(async |cx| {
         import::connection(cx, name, &fields, pending_password)
     })?;
 
@@ -217,7 +219,7 @@ fn convert_dynamic_role(
     statements.ignore(&["rotation"]);
     statements.reject_unhandled_fields()?;
     role.copy_durations(&["default_ttl", "max_ttl"])?;
-    job.write_endpoint_uncached(&format!("roles/{name}"), &role.into_request()?)?;
+    job.write_endpoint_without_readback(&format!("roles/{name}"), &role.into_request()?)?;
     Ok(())
 }
 
@@ -251,5 +253,5 @@ fn convert_static_role(
     stored_account.ignore(&["schedule"]);
     stored_account.reject_unhandled_fields()?;
     let fields = role.into_request()?;
-    job.run_in_engine_uncached(async |cx| import::static_role(cx, name, &fields, account))
+    job.run_in_engine_without_readback(async |cx| import::static_role(cx, name, &fields, account))
 }

@@ -1,5 +1,5 @@
 //! The protobuf records of KV version 2. Tags from 400 on exist only in OpenBao, and attributions
-//! only in Vault.
+//! (who made a change) only in Vault.
 
 use std::collections::BTreeMap;
 

@@ -131,7 +131,7 @@ impl Kv2Converter<'_, '_, '_> {
             if self.unmoved_v1_names.contains(name.as_str()) {
                 job.mark_consumed(&name);
             }
-            job.run_in_engine_uncached(async |cx: Cx<'_>| kv_history(cx, &name, history))
+            job.run_in_engine_without_readback(async |cx: Cx<'_>| kv_history(cx, &name, history))
         })?;
         self.unmoved_v1_names.remove(name.as_str());
         self.has_attribution |= has_attribution == Some(true);
@@ -178,7 +178,7 @@ impl Kv2Converter<'_, '_, '_> {
                     updated: now_ms,
                     ..KvHistory::default()
                 };
-                job.run_in_engine_uncached(async |cx: Cx<'_>| kv_history(cx, name, history))
+                job.run_in_engine_without_readback(async |cx: Cx<'_>| kv_history(cx, name, history))
             })?;
         }
         Ok(())

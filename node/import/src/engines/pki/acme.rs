@@ -1,4 +1,6 @@
 //! Converts ACME settings, accounts with their certificates, and external account bindings.
+//!
+//! In a list of fields to copy, `a=b` copies the stored field `a` to the request field `b`.
 
 use std::collections::HashMap;
 
@@ -28,7 +30,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         job.convert_record(&[ACCOUNTS_PREFIX, id].concat(), |json| {
             let new_account =
                 parse_account(JsonRecord::parse(json)?, last_expiries.get(id).copied())?;
-            job.run_in_engine_uncached(async |cx| import::acme_account(cx, id, new_account))
+            job.run_in_engine_without_readback(async |cx| import::acme_account(cx, id, new_account))
         })?;
     }
 
@@ -39,7 +41,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         let created_ms = binding.take_unix_ms("created-on")?;
         binding.ignore(&["key-id", "key-type"]);
         binding.reject_unhandled_fields()?;
-        job.run_in_engine_uncached(async |cx| {
+        job.run_in_engine_without_readback(async |cx| {
             import::acme_binding(cx, id, &key, &directory, created_ms)
         })
     })?;
@@ -91,7 +93,9 @@ fn convert_certificates<'a>(job: &MountJob<'_, 'a>) -> Result<HashMap<&'a str, i
                 continue;
             };
             let expiry = job.convert_record(&path, |_| {
-                job.run_in_engine_uncached(async |cx| import::acme_certificate(cx, account, &der))
+                job.run_in_engine_without_readback(async |cx| {
+                    import::acme_certificate(cx, account, &der)
+                })
             })?;
             if let Some(expiry) = expiry {
                 let latest_expiry = last_expiries.entry(account).or_insert(expiry);

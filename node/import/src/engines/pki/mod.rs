@@ -2,6 +2,8 @@
 //!
 //! Invariant: if a revocation is not converted, the issuers lose the usages `crl-signing` and
 //! `ocsp-signing`, so that no CRL or OCSP response shows that certificate as valid.
+//!
+//! An *orphan* is a revoked certificate whose issuer is not in the mount.
 
 mod acme;
 mod issuers;
@@ -53,7 +55,7 @@ fn convert_certificates(
         let der = take_base64_bytes(&mut entry, "certificate_bytes")?;
         let issuer_id: String = entry.take("issuer_id")?;
         let revoked_ms = take_revocation_ms(&mut entry)?;
-        job.run_in_engine_uncached(async |cx| {
+        job.run_in_engine_without_readback(async |cx| {
             mount_import.add_revocation(cx, &der, &issuer_id, revoked_ms)
         })
     })?;
@@ -74,7 +76,7 @@ fn convert_certificates(
     }
 
     job.convert_each("certs/", |_, der| {
-        job.run_in_engine_uncached(async |cx| mount_import.add_certificate(cx, der))
+        job.run_in_engine_without_readback(async |cx| mount_import.add_certificate(cx, der))
     })?;
     job.convert_atomically("config/issuers", move || {
         job.run_in_engine(async move |cx| mount_import.finish(cx, all_revocations_imported).await)

@@ -93,7 +93,7 @@ pub(super) fn convert(
 
     // Strongroom stores no certificate metadata, and a role never signs a CA certificate.
     role.ignore(&["no_store_metadata", "MaxPathLength"]);
-    job.write_endpoint_uncached(&format!("roles/{name}"), &role.into_request()?)?;
+    job.write_endpoint_without_readback(&format!("roles/{name}"), &role.into_request()?)?;
     Ok(())
 }
 

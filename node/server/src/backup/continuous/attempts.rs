@@ -1,4 +1,6 @@
 //! Retries of the writer's tasks, with a growing pause.
+//!
+//! The *writer* is the leader's task that uploads the continuous backup.
 
 use std::{
     error::Error,

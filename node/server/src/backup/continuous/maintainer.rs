@@ -1,4 +1,8 @@
 //! Runs the verification and retention of the chains beside the writer, and keeps their results.
+//!
+//! The *writer* is the leader's task that uploads the backup. A *pass* is one run of verification
+//! and retention. A chain has *caught up* once it has the changes that were applied when it became
+//! the current one. `revision` identifies the backup's configuration.
 
 use std::{
     collections::BTreeMap,

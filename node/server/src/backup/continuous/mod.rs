@@ -2,6 +2,9 @@
 //! publishes the metrics and the health.
 //!
 //! Invariant: this loop never waits for a destination or the seal.
+//!
+//! The *writer* is the task that uploads chains. A configuration `is_own` unless it was restored
+//! from another cluster.
 
 mod attempts;
 mod maintainer;
@@ -151,7 +154,7 @@ pub(crate) async fn run(backup: Arc<ContinuousBackup>) {
     }
 }
 
-/// Has commands carry their time, if the feature `level` allows that.
+/// Makes Raft add a timestamp to each command, if the feature `level` allows that.
 pub(crate) fn stamp_commands(raft: &Raft, level: u32) {
     let is_allowed = Feature::ContinuousBackup.require(level).is_ok();
     let now: fn() -> u64 = clock::now_ms;

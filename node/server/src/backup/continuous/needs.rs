@@ -4,6 +4,11 @@
 //! - A chain or bucket that cannot be read is unknown, not empty.
 //! - A file's name contains its digest, so its keys are read once.
 //! - At most one task reads, however often it is asked and however long a destination hangs.
+//!
+//! A *link* is the parsed name of a change file, and `ends` are the files that no other continues.
+//! A location `counts` until an operator deletes it. A configuration `is_own` unless it was
+//! restored from another cluster. `recorded_index` is the last uploaded index according to the
+//! replicated status.
 
 use std::{io, path::Path, sync::Arc, time::Instant};
 
@@ -25,19 +30,22 @@ use tracing::Instrument as _;
 use super::{is_own, recorded_index};
 use crate::backup::{
     locations::{LocationKind, WrittenLocation},
-    retained::scan::{KeyNeedsCache, RETRY, RetainedSnapshot, ScanError, read_keys, report_by},
+    retained::scan::{
+        NeededSealKeysCache, RETRY, RetainedSnapshot, ScanError, await_scan_until,
+        read_needed_seal_keys,
+    },
     state::Snapshots,
 };
 
 /// One entry for each chain, oldest first, and the index after which changes may be missing from
 /// those entries.
-type ChainNeeds = (Vec<RetainedSnapshot>, Option<u64>);
+type ChainSealKeys = (Vec<RetainedSnapshot>, Option<u64>);
 
 #[derive(Default)]
 struct ChainScanState {
-    cache: KeyNeedsCache,
+    cache: NeededSealKeysCache,
     /// A result whose caller did not wait for it, and when it was ready.
-    unclaimed: Option<(Instant, Result<ChainNeeds, ScanError>)>,
+    unclaimed: Option<(Instant, Result<ChainSealKeys, ScanError>)>,
 }
 
 /// The chains in all current and former destinations.
@@ -52,8 +60,8 @@ impl RetainedChains {
         core: &Core,
         data_dir: &Path,
         deadline: Instant,
-    ) -> Result<ChainNeeds, String> {
-        report_by(deadline, Box::pin(self.scan(snapshots, core, data_dir))).await
+    ) -> Result<ChainSealKeys, String> {
+        await_scan_until(deadline, Box::pin(self.scan(snapshots, core, data_dir))).await
     }
 
     async fn scan(
@@ -61,7 +69,7 @@ impl RetainedChains {
         snapshots: &Snapshots,
         core: &Core,
         data_dir: &Path,
-    ) -> Result<ChainNeeds, ScanError> {
+    ) -> Result<ChainSealKeys, ScanError> {
         let mut state = Arc::clone(&self.0).lock_owned().await;
         if let Some((ready_at, result)) = state.unclaimed.take()
             && ready_at.elapsed() < RETRY
@@ -108,7 +116,7 @@ async fn scan_destinations(
     destinations: Vec<Destination>,
     written: Vec<WrittenLocation>,
     cluster: String,
-    cache: &mut KeyNeedsCache,
+    cache: &mut NeededSealKeysCache,
 ) -> Result<Vec<RetainedSnapshot>, ScanError> {
     let check = move || {
         written
@@ -148,10 +156,10 @@ async fn scan_chain(
     client: &DestinationClient,
     destination: &Destination,
     base: &BaseSnapshot,
-    cache: &mut KeyNeedsCache,
+    cache: &mut NeededSealKeysCache,
 ) -> RetainedSnapshot {
     let name = base.name();
-    let read = Box::pin(read_keys(client, &name));
+    let read = Box::pin(read_needed_seal_keys(client, &name));
     let mut chain = cache
         .get_or_read(destination.url(&name), String::new(), read)
         .await;

@@ -1,4 +1,7 @@
 //! What the continuous backup shares with restores and the health check.
+//!
+//! The *writer* is the leader's task that uploads the backup. `Flush::wanted` is the log index that
+//! a restore waits for it to reach.
 
 use std::sync::{
     Arc,

@@ -1,4 +1,8 @@
 //! The end of a chain: found in a destination, started with a base, or extended by a change file.
+//!
+//! A change file covers the log indexes above `after`, up to and including `through`; its *link* is
+//! its parsed name. `keys` names the seal keys that the change files need. The *recorded index* is
+//! the last uploaded one according to the replicated status.
 
 use std::{
     io::{self, Seek as _},

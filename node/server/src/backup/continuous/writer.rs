@@ -11,6 +11,10 @@
 //! - A damaged chain is extended until its replacement exists.
 //! - The backup counts as failing while its time is ahead of the clock, because new changes cannot
 //!   be restored by time.
+//!
+//! The writer uploads the continuous backup. A chain's *tail* is its last file, which ends at the
+//! log index `through`. To *record* the status is to commit it through Raft. The *inventory* lists
+//! what can be restored. `Forked` means that the next log entry begins another timeline.
 
 use std::{
     io,
@@ -19,7 +23,7 @@ use std::{
 };
 
 use strongroom_backup::{
-    chain::{names::is_ahead, store},
+    chain::{names::is_future_dated, store},
     destination::DestinationClient,
     maintenance::CurrentChain,
     retention::chains::{ChainRetention, EarlierTimelines},
@@ -42,13 +46,13 @@ use super::{
 };
 use crate::backup::{locations::LocationKind, scheduled::COMMIT_TIMEOUT};
 
-const FILE_BYTES: usize = 4 << 20;
+const CHANGE_FILE_BYTES: usize = 4 << 20;
 /// A chain with this many change files gets a successor.
 const FILES_PER_CHAIN: usize = 20_000;
 /// It is not extended beyond this many, so that it can still be listed.
 const MAX_FILES: usize = 90_000;
 const TICK: Duration = Duration::from_millis(250);
-const RECORD_EVERY: Duration = Duration::from_secs(3);
+const STATUS_COMMIT_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Whether changes are still waiting after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +85,7 @@ pub(super) struct ChainWriter {
     tail: Option<ChainTail>,
     /// When `tail` became the current chain.
     adopted: Instant,
-    /// A chain whose base is whole, and that `tail` has not reached yet.
+    /// A chain whose base is fully uploaded, and that `tail` has not reached yet.
     next: Option<ChainTail>,
     /// The chain has caught up at this log index.
     caught_up_index: u64,
@@ -91,8 +95,9 @@ pub(super) struct ChainWriter {
     maintainer: ChainMaintainer,
 }
 
-/// Removes what describes a destination's files. `last_index` stays, since it holds the log.
-fn forget_files(status: &mut Status) {
+/// Removes what describes a destination's files. `last_index` stays, since the log hold depends on
+/// it.
+fn clear_chain_status(status: &mut Status) {
     status.chain.clear();
     (status.base_index, status.base_ms) = (0, 0);
     (status.last_change_ms, status.last_write_ms) = (0, 0);
@@ -120,7 +125,7 @@ impl ChainWriter {
             status = Status::default();
         }
         if status.revision != config.revision {
-            forget_files(&mut status);
+            clear_chain_status(&mut status);
         }
         status.timeline = timeline.to_string();
         status.revision.clone_from(&config.revision);
@@ -183,7 +188,7 @@ impl ChainWriter {
                         None => {}
                     }
                 }
-                Box::pin(self.renew_base(&core)).await;
+                Box::pin(self.upload_base_if_due(&core)).await;
                 self.maintain();
                 Box::pin(self.record(&core)).await;
             }
@@ -233,18 +238,18 @@ impl ChainWriter {
             self.adopt(tail);
         }
         if self.tail.is_none() && !self.status.chain.is_empty() {
-            self.lose_chain();
+            self.handle_missing_chain();
         }
         Ok(Arc::new(client))
     }
 
-    fn lose_chain(&mut self) {
+    fn handle_missing_chain(&mut self) {
         tracing::warn!(
             chain = %self.status.chain,
             "the backup chain is missing from the destination or incomplete; starting a new chain"
         );
         metrics::counter!("strongroom.backup.gaps_total").increment(1);
-        forget_files(&mut self.status);
+        clear_chain_status(&mut self.status);
         self.tail = None;
         self.is_dirty = true;
     }
@@ -321,7 +326,7 @@ impl ChainWriter {
             .backup
             .cluster
             .raft
-            .changes(tail.through, FILE_BYTES)
+            .changes(tail.through, CHANGE_FILE_BYTES)
             .await
         {
             Ok(found) => found,
@@ -382,7 +387,7 @@ impl ChainWriter {
     }
 
     /// Starts the upload of a base when one is due, and collects it.
-    async fn renew_base(&mut self, core: &Core) {
+    async fn upload_base_if_due(&mut self, core: &Core) {
         if let Some(joined) = self.uploads.try_join_next() {
             let result = joined.unwrap_or_else(|error| Err(error.into()));
             self.next = self.base_attempts.record(result);
@@ -439,7 +444,7 @@ impl ChainWriter {
                 .as_ref()
                 .is_some_and(|tail| Some(&tail.base) == outcome.missing_base.as_ref())
             {
-                self.lose_chain();
+                self.handle_missing_chain();
                 let longest = Duration::from_secs(self.config.base_interval);
                 let pause = self.maintainer.replacement_delay().min(longest);
                 self.base_attempts.pause = Some((Instant::now(), pause));
@@ -460,7 +465,7 @@ impl ChainWriter {
 
     fn clock_error(&self) -> Option<String> {
         let last_ms = self.tail.as_ref()?.last_ms;
-        is_ahead(last_ms, clock::now_ms()).then(|| {
+        is_future_dated(last_ms, clock::now_ms()).then(|| {
             "the backup's time is ahead of the leader's clock, so new changes can be restored by index but not by time; \
              correct the clocks of all nodes, and if one was ahead, write the configuration with another path_prefix"
                 .to_owned()
@@ -497,7 +502,7 @@ impl ChainWriter {
         let is_due = is_urgent
             || self
                 .recorded_at
-                .is_none_or(|at| at.elapsed() >= RECORD_EVERY);
+                .is_none_or(|at| at.elapsed() >= STATUS_COMMIT_INTERVAL);
         if !self.is_dirty || !is_due {
             return;
         }
@@ -511,7 +516,7 @@ impl ChainWriter {
         match recorded {
             Ok(()) => {
                 self.is_dirty = false;
-                // The status holds the log for the current chain.
+                // The recorded status now sets the log hold for the current chain.
                 if self.uploads.is_empty() && self.next.is_none() {
                     self.progress.next_base.store(0, Ordering::Relaxed);
                 }

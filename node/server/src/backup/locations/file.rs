@@ -3,7 +3,8 @@
 //! Invariants
 //! - A list that cannot be read is never replaced, so it stays unknown until an operator repairs or
 //!   deletes it.
-//! - That stops no backup: new locations go to a second file, which counts from then on.
+//! - That stops no backup: new locations go to a second file, which is read together with the
+//!   first.
 
 use std::{
     io,

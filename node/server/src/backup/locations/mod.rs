@@ -9,6 +9,8 @@
 //! - Until an operator deletes it, a location that is no longer in the state, or a directory that
 //!   is missing or was replaced, is unknown, not empty. The exception is [`REPLACED`], unless it is
 //!   a link or a mount point.
+//!
+//! A location *counts* if its files must be checked before a seal key may be destroyed.
 
 mod file;
 
@@ -274,10 +276,11 @@ fn check_inode(directory: &str, inode: Option<u64>, remedy: String) -> Result<()
 fn is_plain_directory(dir: &Path) -> bool {
     use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
     let mount = StatxAttributes::MOUNT_ROOT;
-    let is_unmounted = statx(CWD, dir, AtFlags::empty(), StatxFlags::empty()).is_ok_and(|it| {
-        it.stx_attributes_mask.contains(mount) && !it.stx_attributes.contains(mount)
-    });
-    is_unmounted && dir.symlink_metadata().is_ok_and(|meta| meta.is_dir())
+    let is_not_mount_point =
+        statx(CWD, dir, AtFlags::empty(), StatxFlags::empty()).is_ok_and(|it| {
+            it.stx_attributes_mask.contains(mount) && !it.stx_attributes.contains(mount)
+        });
+    is_not_mount_point && dir.symlink_metadata().is_ok_and(|meta| meta.is_dir())
 }
 
 #[cfg(test)]

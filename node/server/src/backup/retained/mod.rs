@@ -6,6 +6,8 @@
 //! - A bucket counts once an upload to it was started.
 //! - At most one task reads directories, and one reads buckets, however often they are asked and
 //!   however long a location hangs.
+//!
+//! A location *counts* if its files must be checked before a seal key may be destroyed.
 
 pub(super) mod scan;
 
@@ -23,7 +25,7 @@ use tokio::sync::Mutex;
 use tracing::Instrument as _;
 
 pub(crate) use self::scan::RetainedSnapshot;
-use self::scan::{KeyNeedsCache, ScanError, SnapshotSource, report_by};
+use self::scan::{NeededSealKeysCache, ScanError, SnapshotSource, await_scan_until};
 pub(crate) use super::locations::REPLACED;
 use super::locations::{LocationKind, SnapshotDirectory};
 
@@ -33,12 +35,12 @@ pub(crate) struct Retained {
     /// The applied index at the start of each snapshot that is being written.
     writing: std::sync::Mutex<Vec<u64>>,
     pub(crate) buckets: RetainedInBuckets,
-    cache: Arc<Mutex<KeyNeedsCache>>,
+    cache: Arc<Mutex<NeededSealKeysCache>>,
 }
 
 /// The snapshots in buckets.
 #[derive(Default)]
-pub(crate) struct RetainedInBuckets(Arc<Mutex<KeyNeedsCache>>);
+pub(crate) struct RetainedInBuckets(Arc<Mutex<NeededSealKeysCache>>);
 
 /// Exists while a scheduled snapshot is being written.
 pub(crate) struct WritingGuard<'r>(&'r Retained, u64);
@@ -92,7 +94,7 @@ impl Retained {
             };
             tokio::spawn(task.in_current_span()).await?
         };
-        report_by(deadline, Box::pin(scan)).await
+        await_scan_until(deadline, Box::pin(scan)).await
     }
 }
 
@@ -113,7 +115,7 @@ impl RetainedInBuckets {
             let task = async move { cache.scan(sources).await };
             tokio::spawn(task.in_current_span()).await?
         };
-        report_by(deadline, Box::pin(scan)).await
+        await_scan_until(deadline, Box::pin(scan)).await
     }
 }
 

@@ -3,6 +3,9 @@
 //! Invariants
 //! - A location that cannot be listed, or a file that cannot be read, is unknown, not empty.
 //! - The needs are read from the file itself, once for each version of it.
+//!
+//! A *wrapping* names the seal keys that can decrypt a value, according to its header. A
+//! `PhysicalKeyName` names one seal's key.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -15,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_backup::{
     chain::store::{BASE_TIMEOUT, with_timeout},
     destination::{DestinationClient, ListedFile},
-    snapshot::{archive, needs::SnapshotNeedsCollector},
+    snapshot::{archive, needs::KeyRequirementsCollector},
 };
 use strongroom_base::errors::format_chain;
 use strongroom_core::{
@@ -68,7 +71,7 @@ fn deletion_hint(api_path: Option<&str>) -> String {
 
 /// Waits for `scan` until `deadline`. An error becomes the text that the seal key report sends to
 /// the leader.
-pub(in crate::backup) async fn report_by<T>(
+pub(in crate::backup) async fn await_scan_until<T>(
     deadline: Instant,
     scan: impl Future<Output = Result<T, ScanError>>,
 ) -> Result<T, String> {
@@ -86,7 +89,7 @@ pub(super) struct SnapshotSource {
     pub(super) api_path: Option<String>,
 }
 
-struct CachedNeeds {
+struct CachedNeededKeys {
     version: String,
     read_at: Instant,
     snapshot: RetainedSnapshot,
@@ -94,12 +97,12 @@ struct CachedNeeds {
 
 /// What earlier scans have read, by path or URL.
 #[derive(Default)]
-pub(in crate::backup) struct KeyNeedsCache {
-    files: HashMap<String, CachedNeeds>,
+pub(in crate::backup) struct NeededSealKeysCache {
+    files: HashMap<String, CachedNeededKeys>,
     used: BTreeSet<String>,
 }
 
-impl KeyNeedsCache {
+impl NeededSealKeysCache {
     /// The needs of this `version` of the file at `path`. Awaits `read` unless they are cached.
     pub(in crate::backup) async fn get_or_read(
         &mut self,
@@ -120,7 +123,7 @@ impl KeyNeedsCache {
             error: keys.as_ref().err().map(|error| format_chain(error)),
             keys: keys.unwrap_or_default(),
         };
-        let cached = CachedNeeds {
+        let cached = CachedNeededKeys {
             version,
             read_at: Instant::now(),
             snapshot: snapshot.clone(),
@@ -176,7 +179,7 @@ impl KeyNeedsCache {
             let mut is_not_found = false;
             let read = async {
                 let keys = match version {
-                    Ok(_) => read_keys(&client, &file.name).await,
+                    Ok(_) => read_needed_seal_keys(&client, &file.name).await,
                     Err(error) => Err(error),
                 };
                 keys.inspect_err(|error| is_not_found = error.kind() == io::ErrorKind::NotFound)
@@ -212,12 +215,12 @@ async fn content_version(file: &ListedFile, path: &str) -> io::Result<String> {
 }
 
 /// Every key that a snapshot uses, also where one of several seals would be enough.
-pub(in crate::backup) async fn read_keys(
+pub(in crate::backup) async fn read_needed_seal_keys(
     client: &DestinationClient,
     name: &str,
 ) -> io::Result<Vec<PhysicalKeyName>> {
     let download = client.read_with(name, |file| {
-        let mut collector = SnapshotNeedsCollector::new();
+        let mut collector = KeyRequirementsCollector::new();
         let snapshot = archive::read(file, |_, row| {
             collector.add(&row.key, &row.value);
             Ok(())

@@ -6,6 +6,9 @@
 //!   deleted.
 //! - A snapshot supersedes nothing until it has been read back intact. Only success is cached, so
 //!   a fault of the download is not taken for lasting damage.
+//!
+//! `Foreign` marks a file of another cluster, schedule or product. `retain` is the number of
+//! snapshots to keep, and `to` is their destination.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -109,15 +112,15 @@ pub(super) fn directory_of(schedule: &SnapshotSchedule) -> Destination {
 }
 
 impl ScheduleFiles {
-    /// The files that are named like the schedule's, each after the time in its name. The latest
-    /// time comes first.
+    /// The files that are named like the schedule's, each paired with the time in its name. The
+    /// latest time comes first.
     pub(super) async fn list(&self) -> io::Result<Vec<(u64, ListedFile)>> {
         let listed = self.client.list(&format!("{}-", self.prefix)).await?;
         let mut found: Vec<_> = listed
             .into_iter()
             .filter_map(|file| Some((taken_at(&file.name, &self.prefix)?, file)))
             .collect();
-        found.sort_by_key(|(named_at, _)| std::cmp::Reverse(*named_at));
+        found.sort_by_key(|(name_time_ns, _)| std::cmp::Reverse(*name_time_ns));
         Ok(found)
     }
 
@@ -260,7 +263,7 @@ impl ScheduleFiles {
         let mut earlier = std::mem::take(&mut self.cache.lock().files);
         let mut files = Vec::new();
         let mut failures = 0;
-        for (named_at, file) in listed {
+        for (name_time_ns, file) in listed {
             let key = self.version_of(file);
             let content = match earlier.remove(&key) {
                 Some(content) => content,
@@ -277,7 +280,7 @@ impl ScheduleFiles {
             }
             files.push(SnapshotFile {
                 name: file.name.clone(),
-                named_at: *named_at,
+                name_time_ns: *name_time_ns,
                 content,
             });
         }

@@ -37,10 +37,10 @@ pub(super) fn is_current(outcome: &SnapshotScheduleStatus, timeline: &ScheduleTi
     outcome.timeline == timeline.as_str() || (outcome.timeline.is_empty() && timeline.is_first())
 }
 
-/// For [`ScheduleHistory::Unrecorded`]: whether the data may have been set back behind the
-/// schedule's files. `last_saved` and `listed` are the times in the names of the last recorded
+/// For [`ScheduleHistory::Unrecorded`]: whether the data may have been restored to a time before
+/// the schedule's files. `last_saved` and `listed` are the times in the names of the last recorded
 /// snapshot and of the files, in nanoseconds.
-pub(super) fn was_set_back(
+pub(super) fn may_have_been_restored(
     timeline: &ScheduleTimeline,
     last_saved: Option<u64>,
     mut listed: impl Iterator<Item = u64>,
@@ -91,7 +91,7 @@ mod tests {
             ("c/1", Some(1), u64::MAX, false),
         ] {
             let current = ScheduleTimeline::from_stored(timeline);
-            let found = was_set_back(&current, last_saved, [1, newest].into_iter(), 5);
+            let found = may_have_been_restored(&current, last_saved, [1, newest].into_iter(), 5);
             assert_eq!(found, want, "{timeline} {last_saved:?} {newest}");
         }
     }

@@ -5,6 +5,10 @@
 //!   cannot write deletes nothing.
 //! - A schedule that was restored from another cluster fails until it is written again: that
 //!   cluster may still use the location.
+//!
+//! A schedule's `location` is the ID of its bucket location, and empty for a directory.
+//! `directory_user` finds another schedule that writes the same files. Retention is *suspended*
+//! after a restore that the feature level cannot record.
 
 use std::{io, sync::Arc, time::Instant};
 
@@ -23,13 +27,13 @@ use tokio::sync::Mutex;
 use super::{
     COMMIT_TIMEOUT,
     files::{ContentCache, PruneError, ScheduleFiles, directory_of},
-    history::{ScheduleHistory, history, was_set_back},
+    history::{ScheduleHistory, history, may_have_been_restored},
     timeline, write,
 };
 use crate::{
     backup::{
         names::{taken_at, unused_name},
-        save::ScheduleStamp,
+        save::OwningSchedule,
         state::Snapshots,
     },
     process::options::cluster_uuid,
@@ -69,7 +73,7 @@ pub(super) enum ScheduleTask {
 /// One attempt of one schedule.
 pub(super) struct ScheduleJob {
     pub(super) snapshots: Arc<Snapshots>,
-    /// Held with a checkpoint.
+    /// Held while a job has a RocksDB checkpoint, so that jobs take turns.
     pub(super) checkpoint_lock: Arc<Mutex<()>>,
     pub(super) cache: ContentCache,
     pub(super) name: String,
@@ -163,7 +167,7 @@ impl ScheduleJob {
         let name = unused_name(&schedule.file_prefix, clock::now_ms(), is_used);
         let stamp = self
             .allows(Feature::BackupRetention)
-            .then(|| ScheduleStamp {
+            .then(|| OwningSchedule {
                 name: self.name.clone(),
                 timeline: self.timeline.clone(),
             });
@@ -198,31 +202,36 @@ impl ScheduleJob {
         listed: &[(u64, ListedFile)],
     ) -> Result<(), ScheduleJobError> {
         let now_ms = clock::now_ms();
-        let can_record = self.allows(Feature::VaultSettings);
+        let can_record_timeline = self.allows(Feature::VaultSettings);
         let is_restored = match history(&self.outcome, &self.timeline) {
             ScheduleHistory::Continuous => return Ok(()),
             ScheduleHistory::Restored | ScheduleHistory::OtherCluster => true,
             ScheduleHistory::Unrecorded if self.outcome.is_retention_suspended() => true,
             // Nothing distinguishes it from a schedule that was just created.
-            ScheduleHistory::Unrecorded if !can_record && self.outcome.last_url.is_empty() => false,
+            ScheduleHistory::Unrecorded
+                if !can_record_timeline && self.outcome.last_url.is_empty() =>
+            {
+                false
+            }
             ScheduleHistory::Unrecorded => {
                 let last = file_name(&self.outcome.last_url);
                 let last = taken_at(last, &self.schedule.file_prefix);
                 if !self.timeline.is_first() {
                     // A restored copy finds the last snapshot that it knows of, or a later one,
                     // under the original's ID.
-                    let own = cluster_uuid(&self.snapshots.cluster.id);
+                    let own_cluster_id = cluster_uuid(&self.snapshots.cluster.id);
                     let found = files.inspect(listed).await;
-                    let mut since_last = found.iter().filter(|file| Some(file.named_at) >= last);
-                    if since_last.any(|file| file.is_of_other_cluster(&own)) {
+                    let mut since_last =
+                        found.iter().filter(|file| Some(file.name_time_ns) >= last);
+                    if since_last.any(|file| file.is_of_other_cluster(&own_cluster_id)) {
                         return Err(ScheduleJobError::OtherCluster);
                     }
                 }
-                let times = listed.iter().map(|(named_at, _)| *named_at);
-                was_set_back(&self.timeline, last, times, now_ms)
+                let times = listed.iter().map(|(name_time_ns, _)| *name_time_ns);
+                may_have_been_restored(&self.timeline, last, times, now_ms)
             }
         };
-        if !can_record {
+        if !can_record_timeline {
             if is_restored {
                 RETENTION_SUSPENDED.clone_into(&mut self.outcome.last_error);
             }

@@ -6,6 +6,8 @@
 //! - A failed snapshot is retried sooner than the schedule says. If only its retention failed, only
 //!   that is retried.
 //! - Each attempt is a task of its own. They take turns only while they hold a checkpoint.
+//!
+//! A schedule's `location` is the ID of its bucket location, and empty for a directory.
 
 mod files;
 mod history;
@@ -162,8 +164,9 @@ fn due(
     if outcome.due_ms(schedule, now_ms) <= now_ms {
         return Some(ScheduleTask::Snapshot);
     }
-    let has_paused = since_last_job.is_none_or(|elapsed| elapsed >= outcome.retry_delay());
-    let may_retry = has_paused && history::is_current(outcome, timeline);
+    let has_retry_delay_passed =
+        since_last_job.is_none_or(|elapsed| elapsed >= outcome.retry_delay());
+    let may_retry = has_retry_delay_passed && history::is_current(outcome, timeline);
     (outcome.has_only_retention_failed() && may_retry).then_some(ScheduleTask::Retention)
 }
 

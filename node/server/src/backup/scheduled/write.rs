@@ -3,6 +3,8 @@
 //! A directory receives it as it is produced, which needs no space in the data directory. For a
 //! bucket, it is first written to an unnamed local file, so a slow bucket holds neither a
 //! checkpoint nor a download slot.
+//!
+//! A `stamp` names, inside the snapshot, the schedule that owns it.
 
 use std::{fs, io, time::Instant};
 
@@ -19,8 +21,8 @@ use super::COMMIT_TIMEOUT;
 use crate::backup::{
     locations::{LocationKind, SnapshotDirectory},
     names::taken_at,
-    save::{ScheduleStamp, Snapshot},
-    spool::{check_room, spool},
+    save::{OwningSchedule, Snapshot},
+    spool::{check_disk_reserve, spool},
     state::Snapshots,
 };
 
@@ -30,7 +32,7 @@ pub(super) async fn to_bucket(
     checkpoint_lock: &Mutex<()>,
     client: &DestinationClient,
     name: &str,
-    stamp: Option<ScheduleStamp>,
+    stamp: Option<OwningSchedule>,
 ) -> io::Result<()> {
     let guard = checkpoint_lock.lock().await;
     let _writing = snapshots
@@ -42,8 +44,8 @@ pub(super) async fn to_bucket(
     with_timeout(BASE_TIMEOUT, upload).await
 }
 
-/// Makes the location count for the seal keys: in the state, and on this node's disk, which a
-/// restore does not replace.
+/// Records the location, so that its files are checked before a seal key is destroyed: in the
+/// state, and on this node's disk, which a restore does not replace.
 pub(super) async fn record_bucket(
     snapshots: &Snapshots,
     schedule: &SnapshotSchedule,
@@ -68,7 +70,7 @@ pub(super) async fn to_directory(
     schedule: &SnapshotSchedule,
     client: &DestinationClient,
     name: &str,
-    stamp: Option<ScheduleStamp>,
+    stamp: Option<OwningSchedule>,
     used: u64,
 ) -> io::Result<()> {
     let _writing = snapshots
@@ -76,7 +78,7 @@ pub(super) async fn to_directory(
         .begin_writing(snapshots.cluster.raft.state().applied());
     let snapshot = Snapshot::take(snapshots).await;
     let snapshot = snapshot.map_err(io::Error::other)?.stamped(stamp);
-    check_space(schedule.local_max_space, used, snapshot.meta().size)?;
+    check_local_max_space(schedule.local_max_space, used, snapshot.meta().size)?;
 
     let directory = SnapshotDirectory::of_schedule(schedule);
     let data_dir = snapshots.host.config.storage.path.clone();
@@ -87,7 +89,7 @@ pub(super) async fn to_directory(
         directory.remember(&data_dir)
     };
     tokio::task::spawn_blocking(prepare).await??;
-    check_room(client.room().await?, snapshot.meta().size)?;
+    check_disk_reserve(client.room().await?, snapshot.meta().size)?;
 
     let written = client.write_with(name, move |out| {
         snapshot.write(out, &Handle::current()).map(drop)
@@ -109,7 +111,7 @@ fn remove_partial_files(directory: &SnapshotDirectory) -> io::Result<()> {
     Ok(())
 }
 
-fn check_space(limit: u64, used: u64, size: u64) -> io::Result<()> {
+fn check_local_max_space(limit: u64, used: u64, size: u64) -> io::Result<()> {
     if limit > 0 && used.saturating_add(size) > limit {
         return Err(io::Error::other(format!(
             "the snapshot needs about {size} bytes and {used} are already used, including any snapshots that are kept from before a restore (see delete_earlier_timelines); local_max_space allows {limit}"
@@ -125,14 +127,18 @@ mod tests {
     #[test]
     fn space_is_counted() {
         for (limit, size, fits) in [(0, 1000, true), (100, 40, true), (100, 41, false)] {
-            assert_eq!(check_space(limit, 60, size).is_ok(), fits, "{limit} {size}");
+            assert_eq!(
+                check_local_max_space(limit, 60, size).is_ok(),
+                fits,
+                "{limit} {size}"
+            );
         }
     }
 
     #[test]
     fn a_snapshot_leaves_the_reserve_alone() {
-        assert!(check_room(10, 10).is_ok());
-        let refused = check_room(9, 10).unwrap_err();
+        assert!(check_disk_reserve(10, 10).is_ok());
+        let refused = check_disk_reserve(9, 10).unwrap_err();
         assert!(refused.to_string().contains("disk_reserve"), "{refused}");
     }
 }

@@ -1,6 +1,9 @@
 //! `Encrypt` and `Decrypt` of AWS KMS.
 //!
 //! Source: AWS Key Management Service API Reference.
+//!
+//! `seal.variable` looks up an environment variable, which a setting of the `seal` stanza may stand
+//! in for.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde::Deserialize;

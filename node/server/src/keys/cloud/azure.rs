@@ -1,6 +1,9 @@
 //! `wrapkey` and `unwrapkey` of Azure Key Vault and Managed HSM, with RSA-OAEP-256.
 //!
 //! Source: Azure Key Vault REST API reference, version 7.4.
+//!
+//! `seal.variable` looks up an environment variable, which a setting of the `seal` stanza may stand
+//! in for.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL};
 use serde::Deserialize;

@@ -9,6 +9,9 @@
 //! - Each operation ends within [`TIMEOUT`]. Every [`CloudKmsError`] counts as transient, since a
 //!   key can be enabled and a permission granted.
 //! - Only the code of a service's error is shown, because its text can quote the request.
+//!
+//! `encrypt_keyed` and `decrypt_keyed` keep that stored name apart from the ciphertext; `encrypt`
+//! and `decrypt` join the two in one string.
 
 mod aws;
 mod azure;

@@ -1,4 +1,7 @@
 //! Runs the flusher on a thread of its own.
+//!
+//! A *round* is one group commit: all queued changes, written and synced together. `durable_change`
+//! is the sequence number of the last synced change.
 
 use std::{
     io,

@@ -1,5 +1,8 @@
 //! Runs the flusher as a task of the simulation: a round reaches the files only after the simulated
 //! disk's latency, so a crash before that loses it.
+//!
+//! A *round* is one group commit. A *planted* bug is one that a test enables, to show that the
+//! simulation detects it.
 
 use std::{io, thread::JoinHandle};
 

@@ -143,8 +143,8 @@ fn find_requested(params: &FormParams) -> Option<&'static DrAction> {
 
 /// Whether the user's policies allow `action`.
 fn is_allowed(user: &ConsoleUser, action: &DrAction) -> bool {
-    user.common_capabilities.allows_write(action.path)
-        && user.common_capabilities.allows("sudo", action.path)
+    user.preloaded_capabilities.allows_write(action.path)
+        && user.preloaded_capabilities.allows("sudo", action.path)
 }
 
 /// `/ui/cluster/replication`
@@ -160,7 +160,7 @@ pub(crate) async fn show_primary(user: ConsoleUser, QueryParams(query): QueryPar
     user.render_page(TITLE, NavigationArea::Cluster, &content)
 }
 
-/// Renders the live region of the page.
+/// Renders the live region: the part of the page that server-sent events update.
 pub(crate) async fn render_live_region(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
     let (dr, backup_status) = join!(
         replication::status(&*user.api),

@@ -55,7 +55,7 @@ fn matches_filter(entry: &CertificateInventoryEntry, filter: &str, now_ms: u64) 
 fn render_filtered_list(task: &TaskRequest, inventory: &CertificateInventory) -> Markup {
     let raw_search_term = task.query.get("find");
     let filter = task.query.get("show");
-    let search_term = raw_search_term.trim().loose_case();
+    let search_term = raw_search_term.trim().case_insensitive_key();
     let now_ms = task.user.api.now_ms();
     let entries = inventory.entries.iter();
     let entries = entries

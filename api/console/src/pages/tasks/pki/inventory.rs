@@ -48,7 +48,7 @@ impl CertificateInventoryEntry {
         let mut names = [&self.serial, &self.common_name]
             .into_iter()
             .chain(&self.dns_names);
-        names.any(|text| text.loose_case().contains(search_term))
+        names.any(|text| text.case_insensitive_key().contains(search_term))
     }
 }
 

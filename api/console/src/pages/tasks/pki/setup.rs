@@ -248,7 +248,7 @@ fn signing_form<'t>(task: &'t TaskRequest, csr: &str, response: &Value) -> TaskF
 
 /// Has another mount sign the CSR, and imports the certificate with its chain.
 pub(super) async fn sign_intermediate(task: &TaskRequest) -> PageResult {
-    resource::require_form(task)?;
+    resource::require_form_submission(task)?;
     let csr = task.form.as_ref().map_or("", |form| form.get("csr"));
     let form = signing_form(task, csr, &Value::Null);
     let mut body = form.submitted_body().await?;

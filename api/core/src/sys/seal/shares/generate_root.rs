@@ -8,6 +8,8 @@
 //! With `revoke_others`, all other root tokens are revoked before the new token is returned,
 //! because one of them may be compromised. Their child tokens become invalid with them, and the
 //! expiry sweep then revokes their leases.
+//!
+//! An *attempt slot* holds the one token generation of its kind that is in progress, if any.
 
 use base64::{
     Engine as _,
@@ -119,7 +121,7 @@ async fn authorize_attempt(cx: SysContext<'_>) -> Result<bool, Failure> {
 }
 
 /// A number that changes with every change of the cluster's DR replication state.
-fn dr_generation(cx: SysContext<'_>) -> Result<u64, Failure> {
+fn dr_state_version(cx: SysContext<'_>) -> Result<u64, Failure> {
     Ok(cx.engine.core()?.storage().barrier().dr_role().generation)
 }
 
@@ -135,10 +137,10 @@ async fn lock_attempt(
         &all_attempts.root_token
     };
     let mut state = attempt_slot.0.lock().await;
-    let current = dr_generation(cx)?;
+    let current = dr_state_version(cx)?;
     state
         .attempt
-        .take_if(|attempt| attempt.params.dr_generation != current);
+        .take_if(|attempt| attempt.params.dr_state_version != current);
     Ok(state)
 }
 
@@ -195,7 +197,7 @@ async fn start_attempt(
     let params = GenerateTokenParams {
         encoding: token_encoding,
         revoke_others,
-        dr_generation: dr_generation(cx)?,
+        dr_state_version: dr_state_version(cx)?,
     };
     state.begin(cx, has_token, params);
 

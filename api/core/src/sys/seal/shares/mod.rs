@@ -38,7 +38,8 @@ use crate::{
 
 /// Set by a node on a request that it forwards to the leader, if its listener accepts shares
 /// without a token. Never accepted from a client.
-static SHARES_SUFFICE_HEADER: HeaderName = HeaderName::from_static("x-strongroom-shares-suffice");
+static UNAUTHENTICATED_SHARES_HEADER: HeaderName =
+    HeaderName::from_static("x-strongroom-shares-suffice");
 /// After a set of wrong shares, further shares are rejected for this long.
 const WRONG_SHARES_DELAY: Duration = Duration::from_secs(1);
 /// How long after its last share an attempt that was started with a token is protected from callers
@@ -101,16 +102,16 @@ pub(crate) fn resolve_unauthenticated_access(
         return false;
     };
     let Some(settings) = listener_setting else {
-        return headers.contains_key(&SHARES_SUFFICE_HEADER);
+        return headers.contains_key(&UNAUTHENTICATED_SHARES_HEADER);
     };
-    headers.remove(&SHARES_SUFFICE_HEADER);
+    headers.remove(&UNAUTHENTICATED_SHARES_HEADER);
     let is_allowed = match kind {
         ShareOperation::RootToken => settings.for_root_token,
         ShareOperation::Rekey => settings.for_rekey,
     };
     if is_allowed {
         headers.insert(
-            SHARES_SUFFICE_HEADER.clone(),
+            UNAUTHENTICATED_SHARES_HEADER.clone(),
             HeaderValue::from_static("true"),
         );
     }
@@ -413,7 +414,7 @@ mod tests {
             let mut headers = HeaderMap::new();
             if forged {
                 headers.insert(
-                    SHARES_SUFFICE_HEADER.clone(),
+                    UNAUTHENTICATED_SHARES_HEADER.clone(),
                     HeaderValue::from_static("true"),
                 );
             }
@@ -424,7 +425,7 @@ mod tests {
             );
             if here.is_some() && is_share_endpoint(path) {
                 assert_eq!(
-                    headers.contains_key(&SHARES_SUFFICE_HEADER),
+                    headers.contains_key(&UNAUTHENTICATED_SHARES_HEADER),
                     suffice,
                     "{path}"
                 );

@@ -11,6 +11,9 @@
 //!   submitted, so they cannot be lost before they become valid.
 //! - Until then the new key is only in the leader's memory. A response contains only its shares;
 //!   with a threshold of one, the single share is the key itself.
+//!
+//! `recovery_key_rows` returns the storage writes that replace the key, and `add_up_to` checks that
+//! shares combine to a key.
 
 use std::collections::BTreeMap;
 
@@ -301,15 +304,15 @@ async fn start_rekey(cx: SysContext<'_>, params: StartRekeyRequest) -> Result<Re
         .request
         .rights
         .is_some_and(|capabilities| capabilities.contains(Capabilities::SUDO));
-    let is_first_generation = threshold == 0 && context.target == RekeyTarget::Shares && has_sudo;
-    if !is_first_generation {
+    let issues_first_shares = threshold == 0 && context.target == RekeyTarget::Shares && has_sudo;
+    if !issues_first_shares {
         require_share_threshold(cx).await?;
     }
 
     let mut state = context.attempt_slot.0.lock().await;
     state.check_may_begin(has_token, context.operation_name)?;
     state.begin(cx, has_token, params);
-    if is_first_generation {
+    if issues_first_shares {
         // There are no current shares that would have to authorize it.
         return match issue_first_shares(cx, &state).await {
             Ok(issued) => complete_rekey(cx, &mut state, issued, threshold).await,
