@@ -46,7 +46,7 @@ run_samples() {
 prepare_alerts() { ensure_promtool; }
 run_alerts() {
   promtool check rules deploy/monitoring/alerts.yml
-  promtool test rules deploy/monitoring/alerts_test.yml
+  promtool test rules deploy/monitoring/*_test.yml
 }
 
 prepare_helm() {
