@@ -239,7 +239,7 @@ def measure_failovers(cluster, end_leader, again, count=FAILOVERS):
     """Milliseconds from the leader's end to the first write that a follower accepts."""
     times = []
     for _ in range(count):
-        wait_for("three voters", 90, lambda: cluster.voters_in_touch())
+        cluster.wait_ready()
         roles = cluster.roles()
         # Connected and warm, as a client's connection is.
         first_write(cluster, roles["follower"])

@@ -10,42 +10,18 @@ import concurrent.futures
 import ctypes
 import os
 import shutil
-import socket
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
 from ctypes import byref, c_char_p, c_ulong, c_void_p
 from pathlib import Path
 
-from cluster import Api, Node, telling_steal, wait_for, wrk
+from cluster import SOFTHSM, STRONGROOM_PORT, Cluster, Node, SoftHsm, build_fault_module, telling_steal, wrk
 
 PIN = "12345678"
 KEYS = 200
 SIZE = 256
-CONFIG = """
-api_addr      = "http://127.0.0.1:{port}"
-cluster_addr  = "https://127.0.0.1:{cluster_port}"
-disable_mlock = true
-listener "tcp" {{
-  address         = "127.0.0.1:{port}"
-  cluster_address = "127.0.0.1:{cluster_port}"
-  tls_disable     = true
-}}
-seal "pkcs11" {{
-  lib          = "{work}/chaos.so"
-  token_label  = "bench"
-  pin          = "{pin}"
-  key_label    = "bench"
-  max_parallel = {sessions}
-  isolation    = "{isolation}"
-}}
-storage "raft" {{
-  path    = "{work}/data"
-  node_id = "bench"
-}}
-"""
 
 Result = dict[str, float]
 
@@ -115,39 +91,23 @@ class Hsm:
             return sum(pool.map(repeat, self.sessions))
 
 
-def free_ports() -> tuple[int, int]:
-    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
-        return one.getsockname()[1], other.getsockname()[1]
-
-
 def prepare(args: argparse.Namespace, work: Path) -> Node:
     """Builds the module, and creates one token for this process and a copy for the node."""
-    subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", work / "chaos.so", args.repository / "seal/tests/chaos.c", "-ldl", "-lpthread"], check=True)
-    for name in ("own", "node"):
-        (work / f"{name}.conf").write_text(f"directories.tokendir = {work / name}\nlog.level = ERROR\n")
-    for name in ("own", "data"):
-        (work / name).mkdir()
-    os.environ.update(SOFTHSM2_CONF=str(work / "own.conf"), CHAOS_MODULE=args.softhsm, CHAOS_CTL=str(work / "chaos.ctl"))
-    for command in (
-        ["softhsm2-util", "--init-token", "--free", "--label", "bench", "--so-pin", PIN, "--pin", PIN],
-        ["pkcs11-tool", "--module", args.softhsm, "--login", "--pin", PIN, "--keygen", "--key-type", "AES:32", "--label", "bench", "--sensitive", "--private"],
-    ):
-        subprocess.run(command, check=True, capture_output=True)
-    shutil.copytree(work / "own", work / "node")
-    port, cluster_port = free_ports()
-    config = CONFIG.format(port=port, cluster_port=cluster_port, work=work, pin=PIN, sessions=args.sessions, isolation=args.isolation)
-    (work / "node.hcl").write_text(config)
-    command = [str(args.binary.resolve()), "server", f"-config={work}/node.hcl"]
-    return Node(command, {"SOFTHSM2_CONF": str(work / "node.conf")}, f"http://127.0.0.1:{port}", work / "log")
+    own, copy = (SoftHsm(work / name, work / f"{name}.conf") for name in ("own", "copy"))
+    own.create("bench", PIN, "bench", args.softhsm)
+    copy.copy_from(own)
+    os.environ.update(build_fault_module(args, work, args.softhsm) | own.env)
+    node = Node(args.binary.resolve(), work / "bench", STRONGROOM_PORT, None, os.environ | copy.env)
+    seal = {"lib": f"{work}/chaos.so", "token_label": "bench", "pin": PIN, "key_label": "bench", "max_parallel": args.sessions, "isolation": args.isolation}
+    node.configure(seal={"pkcs11": seal})
+    return node
 
 
 def initialize(node: Node) -> str:
-    """Enables and fills a KV mount for each mode. Returns the root token."""
-    api, url = Api(None), f"{node.url}/v1"
-    wait_for("the node to listen", 30, lambda: "initialized" in api.call("GET", f"{url}/sys/init"))
-    api.token = api.call("PUT", f"{url}/sys/init", {"recovery_shares": 1, "recovery_threshold": 1}, timeout=60)["root_token"]
-    wait_for("the node to unseal", 30, lambda: api.healthy(node.url))
-    for mode in ("envelope", "direct-uncached"):
+    """Starts the node, and enables and fills a KV mount for each mode. Returns the root token."""
+    cluster = Cluster("strongroom", [node], ["envelope", "direct-uncached"])
+    api, url = cluster.api, f"{node.url}/v1"
+    for mode in cluster.mounts:
         api.call("POST", f"{url}/sys/mounts/{mode}", {"type": "kv", "seal_wrap": True, "seal_wrap_mode": mode})
         for number in range(1, KEYS + 1):
             api.call("PUT", f"{url}/{mode}/key-{number:07d}", {"value": "x" * SIZE})
@@ -206,7 +166,7 @@ def main() -> None:
     parser.add_argument("--connections", type=int, default=32, help="of the load on the direct mount")
     parser.add_argument("--seconds", type=int, default=2, help="of each run")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--softhsm", default="/usr/lib/softhsm/libsofthsm2.so", metavar="FILE")
+    parser.add_argument("--softhsm", default=SOFTHSM, metavar="FILE")
     parser.set_defaults(repository=Path(__file__).resolve().parents[2])
     args = parser.parse_args()
     if missing := [name for name in ("wrk", "cc", "softhsm2-util", "pkcs11-tool") if not shutil.which(name)]:
@@ -214,7 +174,6 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="strongroom-bench-") as directory:
         work = Path(directory)
         node = prepare(args, work)
-        node.start()
         try:
             token, hsm = initialize(node), Hsm(work / "chaos.so", args.sessions)
             (work / "chaos.ctl").write_text(f"delay {args.delay} all")

@@ -44,8 +44,7 @@ def restart(sites: Sites) -> None:
         config.write_text(config.read_text().replace(LISTENER, LISTENER + OPEN_METRICS))
     for cluster in (sites.primary, sites.secondary):
         cluster.stop()
-        for node in cluster.nodes:
-            node.start()
+        cluster.start()
         cluster.wait_ready()
 
 

@@ -170,7 +170,7 @@ def run(args: argparse.Namespace) -> None:
         work = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="strongroom-bench-")))
         clusters, skipped = start_strongrooms(args, work, stack), {}
         ca = clusters[0].api.ca
-        assert ca, "deploy/try-it creates a CA"
+        assert ca, "the cluster has no CA"
         for name, binary, start, hint in (
             ("Vault", args.vault, vault_cluster, "neither --vault nor STRONGROOM_TEST_VAULT is set; deploy/bench/run installs it with micromamba"),
             ("OpenBao", args.bao, bao_cluster, "--bao is not set"),

@@ -4,7 +4,6 @@ import argparse
 import contextlib
 import json
 import os
-import re
 import subprocess
 import sys
 import tempfile
@@ -13,7 +12,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from cluster import VAULT_PORT, Cluster, Node, starting_peer, strongroom_cluster, telling_steal, wait_for
+from cluster import VAULT_PORT, Cluster, Node, peer_cluster, strongroom_cluster, telling_steal, wait_for
 from growth.client import Connection, Request, Response, pipeline, require
 
 CONNECTIONS = 64
@@ -93,23 +92,16 @@ def fill(connections: list[Connection], records: int) -> list[Sample]:
 
 def make_snapshot(args: argparse.Namespace, tls: Path, records: int, snapshot: Path) -> Estate:
     """Fills a single node whose storage is in memory."""
-    program, settings = (args.vault, "disable_mlock = true") if args.vault else (args.bao, "")
-    with (
-        tempfile.TemporaryDirectory(dir="/dev/shm") as directory,
-        starting_peer("the source", program, Path(directory), tls, VAULT_PORT, settings) as cluster,
-    ):
-        node, *others = cluster.nodes
-        for other in others:
-            other.kill()
-        keys = cluster.api.call("PUT", f"{node.url}/v1/sys/init", {"secret_shares": 1, "secret_threshold": 1}, timeout=60)
-        cluster.api.token = keys["root_token"]
-        cluster.api.call("PUT", f"{node.url}/v1/sys/unseal", {"key": keys["keys"][0]}, timeout=60)
-        wait_for("the source to serve", 90, lambda: cluster.api.call("GET", f"{node.url}/v1/sys/health"))
-        with connected(cluster, node, CONNECTIONS) as connections:
-            samples = fill(connections, records)
-            snapshot.write_bytes(call(connections[0], Request("GET", "sys/storage/raft/snapshot")).body)
-        node.kill()
-    return Estate(keys["keys"][0], keys["root_token"], samples)
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
+        cluster = peer_cluster("the source", args.vault or args.bao, Path(directory), tls, VAULT_PORT, 1, disable_mlock=True if args.vault else None)
+        try:
+            cluster.wait_ready()
+            with connected(cluster, cluster.leader(), CONNECTIONS) as connections:
+                samples = fill(connections, records)
+                snapshot.write_bytes(call(connections[0], Request("GET", "sys/storage/raft/snapshot")).body)
+        finally:
+            cluster.nodes[0].kill()
+    return Estate(cluster.unseal_keys[0], cluster.api.token, samples)
 
 
 def cached_snapshot(args: argparse.Namespace, tls: Path, records: int) -> tuple[Path, Estate]:
@@ -132,12 +124,6 @@ def check(connection: Connection, sample: Sample) -> None:
     call(connection, Request("POST", "auth/approle/login", {"role_id": ROLE_ID, "secret_id": sample.secret_id}, token=""))
 
 
-def peak_mib(node: Node) -> float:
-    peak = re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{node.pid}/status").read_text())
-    assert peak, "no VmHWM"
-    return int(peak[1]) / 1024
-
-
 def run_import(args: argparse.Namespace, cluster: Cluster, snapshot: Path, share: str) -> Result:
     environment = {"VAULT_ADDR": cluster.leader().url, "VAULT_TOKEN": cluster.api.token, "VAULT_CACERT": str(cluster.api.ca)}
     environment["TMPDIR"] = tempfile.gettempdir()
@@ -149,7 +135,8 @@ def run_import(args: argparse.Namespace, cluster: Cluster, snapshot: Path, share
         done = subprocess.run(command, input=f"{share}\n", env=environment, capture_output=True, text=True, check=False)
         seconds = time.monotonic() - started
         require(done.returncode == 0, f"the import exited with {done.returncode}: {done.stderr[-2000:]}{done.stdout[:2000]}")
-        return Result(sum(json.loads(done.stdout)["total"].values()), seconds, int(peak.read()) / 1024, max(map(peak_mib, cluster.nodes)))
+        node_mib = max(node.resident_mib("VmHWM") for node in cluster.nodes)
+        return Result(sum(json.loads(done.stdout)["total"].values()), seconds, int(peak.read()) / 1024, node_mib)
 
 
 def measure(args: argparse.Namespace, records: int) -> Result:

@@ -26,7 +26,7 @@ class Site:
             self.cluster.wait_ready()
         finally:
             self.cluster.stop()
-        self.directories = [node.log.parent for node in self.cluster.nodes]
+        self.directories = [node.home for node in self.cluster.nodes]
         for directory in self.directories:
             shutil.copytree(directory / "data", directory / "empty")
         self.connection: Connection | None = None
@@ -37,8 +37,7 @@ class Site:
         for directory in self.directories:
             shutil.rmtree(directory / "data")
             shutil.copytree(directory / "empty", directory / "data")
-        for node in self.cluster.nodes:
-            node.start()
+        self.cluster.start()
         self.cluster.wait_ready()
         self.find_leader()
         self.term = self._current_term()
@@ -49,8 +48,7 @@ class Site:
             self.connection.close()
         # The data is discarded, so an orderly shutdown would only take time.
         for node in self.cluster.nodes:
-            if node.process:
-                node.kill()
+            node.kill()
 
     def find_leader(self) -> None:
         if self.connection:
@@ -115,8 +113,7 @@ class Site:
 
     def peak_mib(self) -> list[float]:
         """Each node's highest resident memory since the last reset of the peak."""
-        statuses = (Path(f"/proc/{node.pid}/status").read_text() for node in self.cluster.nodes)
-        return [int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) / 1024 for status in statuses]
+        return [node.resident_mib("VmHWM") for node in self.cluster.nodes]
 
     def settle(self) -> None:
         """Waits up to 10 seconds until the nodes are nearly idle: a compaction that follows a fill is not the cost of the next operation."""

@@ -118,7 +118,7 @@ def postgres():
         subprocess.run([*user, programs / "initdb", "--no-sync", "--no-locale", "-A", "trust", "-U", "admin", data], cwd=home, check=True, capture_output=True)
         # The timeout lets it shut down although the server under test keeps connections open.
         options = ["-p", str(port), "-h", "127.0.0.1", "-k", "", "-F", "-c", "idle_session_timeout=5s"]
-        with running([*user, programs / "postgres", "-D", data, *options], port, "ready to accept connections"):
+        with running([*user, programs / "postgres", "-D", data, *options], port, "ready to accept connections", graceful=True):
             users = "CREATE USER periodic; CREATE USER scheduled; CREATE USER oracle"
             subprocess.run([programs / "psql", f"postgresql://admin@127.0.0.1:{port}/postgres", "-c", users], check=True, capture_output=True)
             yield f"127.0.0.1:{port}"

@@ -24,7 +24,7 @@ def provider(server):
         "auth/sso/config",
         {
             "oidc_discovery_url": f"{me}/v1/identity/oidc/provider/people",
-            "oidc_discovery_ca_pem": (server.home / "ca").read_text(),
+            "oidc_discovery_ca_pem": (server.home / "ca.pem").read_text(),
             "oidc_client_id": client["client_id"],
             "oidc_client_secret": client["client_secret"],
             "default_role": "staff",
@@ -128,7 +128,7 @@ def test_a_signed_token(browser, server):
 
 def test_a_certificate_that_the_balancer_hands_on(admin, server):
     server.write("sys/auth/cert", type="cert")
-    admin.go("/ui/at/auth/cert/certs/").press("New").fill(name="staff", certificate=(server.home / "ca").read_text()).press("Create").log_out()
+    admin.go("/ui/at/auth/cert/certs/").press("New").fill(name="staff", certificate=(server.home / "ca.pem").read_text()).press("Create").log_out()
     assert "Login failed" in admin.press("TLS certificate").press("Log in with certificate").text
-    shown = {"Client-Cert": quote((server.home / "cert").read_text())}
+    shown = {"Client-Cert": quote((server.home / "server.pem").read_text())}
     assert server.form("/ui/login", {"way": "cert", "path": "cert"}, shown).headers["Location"] == "/ui/secrets/"

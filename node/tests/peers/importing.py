@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,7 +9,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 import requests
-from servers import Server, Vault, dev_server, wait_for
+from servers import Server, Vault, dev_server, launcher, wait_for
 
 PROGRAMS = {"vault": "STRONGROOM_TEST_VAULT", "openbao": "STRONGROOM_TEST_BAO"}
 
@@ -36,13 +35,11 @@ def raft_server(product, settings="", env=None):
     with TemporaryDirectory() as home:
         mlock = True if product == "vault" else None
         server = Server(Path(home, "one"), raft={"performance_multiplier": 1}, hcl=settings, program=program, disable_mlock=mlock)
-        with server.started("server started", env):
-            source = Source(server.address, "", server.log)
-            kind = "recovery" if re.search(r'\bseal\s+"', settings) else "secret"
-            keys = source.write("sys/init", **{f"{kind}_shares": 3, f"{kind}_threshold": 2})
-            source.product, source.token, source.shares = product, keys["root_token"], (keys.get("keys_base64") or [])[1:]
-            for share in source.shares:
-                source.write("sys/unseal", key=share)
+        with server.started("server started", env, graceful=False):
+            cluster = launcher.Cluster([server])
+            cluster.initialize(shares=3, threshold=2)
+            source = Source(server.address, cluster.api.token, server.log)
+            source.product, source.shares = product, cluster.unseal_keys
             wait_for(lambda: source.http("GET", "/v1/sys/health").status_code == 200)
             yield source
 

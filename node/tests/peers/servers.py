@@ -1,11 +1,12 @@
-"""The launcher of the Python tests: servers on loopback ports, each for as long as a `with` lasts."""
+"""Servers for the Python tests, started by deploy/launcher on loopback ports, each for as long as a `with` lasts."""
 
 import json
 import os
+import signal
 import socket
 import subprocess
+import sys
 import threading
-import time
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import count
@@ -14,13 +15,13 @@ from tempfile import TemporaryDirectory
 
 import requests
 
+sys.path.append(str(Path(__file__).resolve().parents[3] / "deploy/launcher"))
+
+import launcher
+from launcher import Process, listens, make_certificates, poll
+
 # Below the ports that the kernel gives to connections; every other one, since a cluster port is the next.
 PORTS = count(12000 + os.getpid() % 50 * 100, 2)
-
-
-def listens(port):
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 def claim(port):
@@ -40,33 +41,28 @@ def free_port():
 
 
 def wait_for(condition):
-    end = time.monotonic() + 90
-    while not condition():
-        assert time.monotonic() < end, "waited in vain"
-        time.sleep(0.05)
-
-
-def spawn(command, log, env=None, cwd=None):
-    with open(log, "ab") as out:
-        return subprocess.Popen(command, stdout=out, stderr=out, env=env, cwd=cwd)
+    assert poll(condition, 90), "waited in vain"
 
 
 @contextmanager
-def running(command, port, says="", env=None):
-    """Gives the log, once the program listens and has said so."""
+def supervised(process, says, env, graceful):
+    """Runs it with a new home directory and log. Gives the log, once the program listens and has said so.
+
+    A graceful shutdown takes up to a second, which is wasted if the data is discarded.
+    """
     with TemporaryDirectory() as home:
-        log = Path(home, "log")
-        process = spawn(command, log, {"HOME": home, "TMPDIR": home, "AWS_EC2_METADATA_DISABLED": "true", **(env or {})})
+        process.log = Path(home, "log")
+        process.env = {"HOME": home, "TMPDIR": home, "AWS_EC2_METADATA_DISABLED": "true", **(env or {})}
+        process.start()
         try:
-            wait_for(lambda: process.poll() is not None or (says in log.read_text() and listens(port)))
-            assert process.poll() is None, log.read_text()
-            yield log
+            process.wait_until("listen", lambda: says in process.log.read_text() and listens(process.port), 0.02)
+            yield process.log
         finally:
-            process.terminate()
-            try:
-                process.wait(20)
-            except subprocess.TimeoutExpired:
-                process.kill()
+            process.stop(signal.SIGTERM if graceful else signal.SIGKILL)
+
+
+def running(command, port, says="", env=None, graceful=False):
+    return supervised(Process(command, port, None, {}), says, env, graceful)
 
 
 class Refused(Exception):
@@ -121,41 +117,27 @@ class Vault:
         self.ask("DELETE", f"sys/auth/{kind}")
 
 
-def make_certificates(home, name="IP:127.0.0.1"):
-    """Writes `ca`, and `cert` with `key`."""
-    make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc"
-    leaf = f"-CA ca -CAkey ca-key -addext subjectAltName={name} -addext basicConstraints=CA:FALSE"
-    for which in ("-subj /CN=CA -keyout ca-key -out ca -addext keyUsage=keyCertSign", f"-subj /CN=node -keyout key -out cert {leaf}"):
-        subprocess.run(f"{make} {which}".split(), cwd=home, check=True, capture_output=True)
-
-
-class Server(Vault):
+class Server(launcher.Node, Vault):
     """One node on Raft storage in `home`, of Strongroom or of `program`. It is configured, and not started.
 
     `tls` is a folder of `make_certificates`. `raft`, `listener` and `settings` add to the configuration, as does the text `hcl`. None omits a setting.
     """
 
     def __init__(self, home, tls=None, raft=(), listener=(), hcl="", program=None, **settings):
-        self.home, self.name, self.port = home, home.name, free_port()
-        super().__init__(f"{'https' if tls else 'http'}://127.0.0.1:{self.port}", ca=f"{tls}/ca" if tls else True)
-        security = {"tls_cert_file": f"{tls}/cert", "tls_key_file": f"{tls}/key"} if tls else {"tls_disable": True}
-        settings = {
-            "listener": {"tcp": {"address": f"127.0.0.1:{self.port}", **security, **dict(listener)}},
-            "storage": {"raft": {"path": f"{home}/data", "node_id": self.name, **dict(raft)}},
-            "api_addr": self.address, "cluster_addr": f"https://127.0.0.1:{self.port + 1}", "disable_mlock": True,
-        } | settings
-        (home / "data").mkdir(0o700, parents=True, exist_ok=True)
-        files = {"node.json": json.dumps({name: value for name, value in settings.items() if value is not None}), "more.hcl": hcl}
-        for name, text in files.items():
-            (home / name).write_text(text)
-        self.program, self.flags = program or os.environ["STRONGROOM_BIN"], [f"-config={home / name}" for name, text in files.items() if text]
+        launcher.Node.__init__(self, program or os.environ["STRONGROOM_BIN"], home, free_port(), tls, {}, "node.json")
+        Vault.__init__(self, self.url, log=self.log, ca=f"{tls}/ca.pem" if tls else True)
+        self.configure(raft=raft, listener=listener, **settings)
+        if hcl:
+            (home / "more.hcl").write_text(hcl)
+            self.argv.append(f"-config={home}/more.hcl")
 
     def command(self, *words):
-        return [self.program, *words, *self.flags]
+        program, _, *flags = self.argv
+        return [program, *words, *flags]
 
     @contextmanager
-    def started(self, says="", env=None):
-        with running(self.command("server"), self.port, says, env) as self.log:
+    def started(self, says="", env=None, graceful=True):
+        with supervised(self, says, env, graceful):
             yield self
 
 

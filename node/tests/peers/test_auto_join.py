@@ -68,7 +68,7 @@ def test_kubernetes(first):
         return 200, {"kind": "PodList", "items": [{"status": status} for status in pods]}
 
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(first.files / "cert", first.files / "key")
+    tls.load_cert_chain(first.files / "server.pem", first.files / "server-key.pem")
     (first.files / "ca.crt").symlink_to(first.ca)
     (first.files / "token").write_text("expired")
     node = first.joiner(f'provider=k8s namespace=vault label_selector="app=a,tier in (b, c)" service_account_dir={first.files}')
