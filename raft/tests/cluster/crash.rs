@@ -18,6 +18,8 @@ use crate::harness::{Cluster, Stopped, local, put, read};
 
 const DIR: &str = "STRONGROOM_TEST_CRASH_DIR";
 const FAIL_POINT: &str = "STRONGROOM_FAIL_POINT";
+/// A file that marks the directory of the node that needs a snapshot.
+const BEHIND: &str = "behind";
 
 /// Enough, with the number of writes below, for table files and for more than one segment of the
 /// log.
@@ -36,12 +38,12 @@ fn the_process_dies_while_a_snapshot_is_built() {
 
 #[test]
 fn the_process_dies_while_a_snapshot_is_received() {
-    die_at(&["receive-begin", "receive-file:2", "receive-whole"]);
+    die_while_catching_up(&["receive-begin", "receive-file:2", "receive-whole"]);
 }
 
 #[test]
 fn the_process_dies_while_a_snapshot_is_installed() {
-    die_at(&[
+    die_while_catching_up(&[
         "install-linked",
         "install-claimed",
         "install-begin",
@@ -66,16 +68,39 @@ fn the_process_dies_while_the_log_begins_a_segment() {
 
 fn die_at(points: &[&str]) {
     for point in points {
-        let dir = tempfile::tempdir().unwrap();
-        let (ended, said) = run(dir.path(), Some(point));
-        let name = point.split(':').next().unwrap();
-        assert!(
-            !ended && said.contains(&format!("fail-point {name}")),
-            "{point}: {said}"
-        );
-        let (lived, said) = run(dir.path(), None);
-        assert!(lived, "after {point}: {said}");
+        die_and_recover(tempfile::tempdir().unwrap().path(), point);
     }
+}
+
+/// Each point starts from a copy of one cluster with a node behind the purged log.
+fn die_while_catching_up(points: &[&str]) {
+    let prepared = tempfile::tempdir().unwrap();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let dir = prepared.path();
+        let (cluster, behind) = leave_a_node_behind(dir, &mut Acknowledged::open(dir)).await;
+        fs::write(behind.dir.join(BEHIND), "").unwrap();
+        cluster.shutdown().await;
+    });
+    for point in points {
+        let dir = tempfile::tempdir().unwrap();
+        let copied = Command::new("cp")
+            .arg("-aT")
+            .args([prepared.path(), dir.path()])
+            .status();
+        assert!(copied.unwrap().success());
+        die_and_recover(dir.path(), point);
+    }
+}
+
+fn die_and_recover(dir: &Path, point: &str) {
+    let (ended, said) = run(dir, Some(point));
+    let name = point.split(':').next().unwrap();
+    assert!(
+        !ended && said.contains(&format!("fail-point {name}")),
+        "{point}: {said}"
+    );
+    let (lived, said) = run(dir, None);
+    assert!(lived, "after {point}: {said}");
 }
 
 /// Whether the other process came to its end, and what it said.
@@ -101,7 +126,11 @@ fn victim() {
         return;
     };
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(live(Path::new(&dir)));
+    if std::env::var_os(FAIL_POINT).is_some() {
+        runtime.block_on(run_until_the_fail_point(Path::new(&dir)));
+    } else {
+        runtime.block_on(recover(Path::new(&dir)));
+    }
 }
 
 /// Keys whose writes were acknowledged.
@@ -131,21 +160,20 @@ impl Acknowledged {
     }
 }
 
-async fn live(dir: &Path) {
+fn cluster_in(dir: &Path) -> Cluster {
     let options = SnapshotOptions {
         threshold: 60,
         interval: Duration::from_millis(100),
         trailing_logs: 5,
         ..SnapshotOptions::default()
     };
+    Cluster::on_disk(dir, options)
+}
+
+async fn recover(dir: &Path) {
     let mut acknowledged = Acknowledged::open(dir);
-    let mut cluster = Cluster::on_disk(dir, options);
-    let known = known_nodes(dir);
-    if known.is_empty() {
-        first_life(cluster, dir, &mut acknowledged).await;
-        return;
-    }
-    for stopped in known {
+    let mut cluster = cluster_in(dir);
+    for stopped in known_nodes(dir) {
         cluster.restart(stopped).await;
     }
     let keys = acknowledged.all();
@@ -167,8 +195,9 @@ async fn live(dir: &Path) {
     cluster.shutdown().await;
 }
 
-/// Until a fail-point ends it.
-async fn first_life(mut cluster: Cluster, dir: &Path, acknowledged: &mut Acknowledged) {
+/// A new cluster of three, and its stopped node, whose next entries the others have purged.
+async fn leave_a_node_behind(dir: &Path, acknowledged: &mut Acknowledged) -> (Cluster, Stopped) {
+    let mut cluster = cluster_in(dir);
     cluster.begin().await;
     let mut cluster = cluster.grown().await;
     for node in &cluster.nodes {
@@ -190,16 +219,33 @@ async fn first_life(mut cluster: Cluster, dir: &Path, acknowledged: &mut Acknowl
         .await;
     // The purge is synced with the next write.
     acknowledged.write(&cluster, "purged").await;
+    (cluster, stopped)
+}
+
+async fn run_until_the_fail_point(dir: &Path) {
+    let mut acknowledged = Acknowledged::open(dir);
+    let (mut behind, others): (Vec<_>, Vec<_>) = known_nodes(dir)
+        .into_iter()
+        .partition(|node| node.dir.join(BEHIND).exists());
+    let (mut cluster, stopped) = match behind.pop() {
+        None => leave_a_node_behind(dir, &mut acknowledged).await,
+        Some(behind) => {
+            let mut cluster = cluster_in(dir);
+            for stopped in others {
+                cluster.restart(stopped).await;
+            }
+            // So that these nodes also die with a write that is only in their logs.
+            acknowledged.write(&cluster, "restarted").await;
+            (cluster, behind)
+        }
+    };
     let back = cluster.restart(stopped).await;
     let last = format!("key{}", WRITES - 1);
     assert!(read(&cluster.nodes[back], &last).await.is_some());
     for number in 0..WRITES {
         acknowledged.write(&cluster, &format!("more{number}")).await;
     }
-    if std::env::var_os(FAIL_POINT).is_some() {
-        cluster.until("the process to die", |_| false).await;
-    }
-    cluster.shutdown().await;
+    cluster.until("the process to die", |_| false).await;
 }
 
 /// The nodes of an earlier life.
