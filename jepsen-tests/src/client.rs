@@ -364,6 +364,15 @@ impl Session {
         }
         Ok(answer)
     }
+
+    /// Requests `/v1/PATH`, and panics if there is no response.
+    #[track_caller]
+    pub(crate) fn must(&mut self, method: &str, path: &str, body: Option<&Value>) -> Response {
+        match self.request(method, &format!("/v1/{path}"), body) {
+            Ok(answer) => answer,
+            Err(error) => panic!("{method} {path} at {}: {error}", self.client.addr),
+        }
+    }
 }
 
 #[derive(Debug)]

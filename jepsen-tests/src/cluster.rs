@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 mod ask;
 
-pub use self::ask::{read, write};
+pub use self::ask::{assert_stored, read, write, write_all};
 pub use crate::config::NodeConfig;
 use crate::{
     cli,
@@ -194,7 +194,7 @@ impl Cluster {
             key_made_before: true,
         };
         let mut cluster = Self::prepare(&options);
-        cluster.spawn_all();
+        cluster.start_all();
         cluster
     }
 
@@ -202,10 +202,15 @@ impl Cluster {
     #[must_use]
     pub fn initialized(nodes: usize, binary: &str) -> Self {
         let mut cluster = Self::start(nodes, binary);
-        cluster.init();
-        cluster.request_joins();
-        cluster.wait_all();
+        cluster.init_and_join();
         cluster
+    }
+
+    /// Initializes the running nodes, and waits until all are unsealed voters.
+    pub fn init_and_join(&mut self) {
+        self.init();
+        self.request_joins();
+        self.wait_all();
     }
 
     /// Asks every other node to join node 1 now, which saves the pause between two rounds of
@@ -223,12 +228,12 @@ impl Cluster {
 
     /// Starts the prepared nodes, initializes the cluster, and waits until all are voters.
     pub fn bring_up(&mut self) {
-        self.spawn_all();
-        self.init();
-        self.wait_all();
+        self.start_all();
+        self.init_and_join();
     }
 
-    fn spawn_all(&mut self) {
+    /// Starts all nodes together, and waits until each responds on its API port.
+    pub fn start_all(&mut self) {
         for number in 1..=self.nodes.len() {
             self.spawn(number);
         }
@@ -369,6 +374,26 @@ impl Cluster {
             .take()
             .expect("a running node");
         process.terminate(PATIENCE)
+    }
+
+    /// Sends SIGTERM to all running nodes together, so that their grace periods for load balancers
+    /// overlap, and waits until they have exited.
+    ///
+    /// # Panics
+    /// If a node exits with an error.
+    pub fn terminate_all(&mut self) {
+        std::thread::scope(|scope| {
+            for node in &mut self.nodes {
+                let Some(process) = node.process.take() else {
+                    continue;
+                };
+                let name = &node.config.name;
+                scope.spawn(move || {
+                    let status = process.terminate(PATIENCE);
+                    assert!(status.success(), "{name}: {status}");
+                });
+            }
+        });
     }
 
     /// Sends SIGSTOP, so that the node exists but makes no progress.

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::Cluster;
 use crate::{
     cli::{self, Output},
-    client::{Client, Response},
+    client::{Client, Response, Session},
     machine,
 };
 
@@ -106,5 +106,34 @@ pub fn read(client: &Client, path: &str) -> Option<String> {
         _ => answer.expect(200).json()["data"]["value"]
             .as_str()
             .map(str::to_owned),
+    }
+}
+
+/// As [`write()`] for each path and value, on one connection.
+///
+/// # Panics
+/// If a write is not acknowledged.
+#[track_caller]
+pub fn write_all(client: &Client, values: impl IntoIterator<Item = (String, String)>) {
+    let mut session = Session::new(client.clone());
+    for (path, value) in values {
+        let _: Response = session
+            .must("PUT", &path, Some(&json!({ "value": value })))
+            .expect(204);
+    }
+}
+
+/// Reads each path on one connection.
+///
+/// # Panics
+/// If a path does not have its value.
+#[track_caller]
+pub fn assert_stored(client: &Client, values: impl IntoIterator<Item = (String, String)>) {
+    let mut session = Session::new(client.clone());
+    for (path, value) in values {
+        let response = session.must("GET", &path, None);
+        let place = format!("{path} at {}", client.addr());
+        assert_eq!(response.status, 200, "{place}: {}", response.text());
+        assert_eq!(response.json()["data"]["value"], value, "{place}");
     }
 }

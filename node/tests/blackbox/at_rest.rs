@@ -51,14 +51,22 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn contains(haystack: &[u8], needle: &[u8]) -> bool {
-    // Segments of the log are mostly zeroes, which this build is slow to search. No needle has so
-    // many.
+/// The description of the first needle in `haystack`. One pass serves all needles, because an
+/// unoptimized build searches slowly.
+fn find<'a>(haystack: &[u8], needles: &[(&'a str, Vec<u8>)]) -> Option<&'a str> {
+    let prefix = |bytes: &[u8]| usize::from(bytes[0]) << 8 | usize::from(bytes[1]);
+    let mut is_prefix = vec![false; 1 << 16];
+    for (_, needle) in needles {
+        is_prefix[prefix(needle)] = true;
+    }
+    // Segments of the log are mostly zeroes. No needle has so many.
     let used = haystack.chunks(512).filter(|chunk| **chunk != [0; 512]);
-    used.collect::<Vec<_>>()
-        .concat()
-        .windows(needle.len())
-        .any(|window| window == needle)
+    let used = used.collect::<Vec<_>>().concat();
+    (0..used.len().saturating_sub(1))
+        .map(|at| &used[at..])
+        .filter(|rest| is_prefix[prefix(rest)])
+        .find_map(|rest| needles.iter().find(|(_, needle)| rest.starts_with(needle)))
+        .map(|(what, _)| *what)
 }
 
 pub(crate) fn assert_nowhere(cluster: &Cluster, when: &str, needles: &[(&str, Vec<u8>)]) {
@@ -72,13 +80,12 @@ pub(crate) fn assert_nowhere(cluster: &Cluster, when: &str, needles: &[(&str, Ve
                 continue;
             };
             bytes += content.len();
-            for (what, needle) in needles {
-                assert!(
-                    !contains(&content, needle),
-                    "{when}: {what} is in {} of node {node}",
-                    file.display()
-                );
-            }
+            assert_eq!(
+                find(&content, needles),
+                None,
+                "{when}: in {} of node {node}",
+                file.display()
+            );
         }
         assert!(
             bytes > 10_000,
@@ -164,10 +171,10 @@ fn nothing_readable_is_on_any_disk() {
             .map(|share| ("a recovery share, raw", unhex(share))),
     );
     // The search can find something: labels of HSM keys are configuration, not secrets.
-    let label = KEY_LABEL.as_bytes();
+    let label = [("the label", KEY_LABEL.into())];
     let found = files(&cluster.data_dir(1))
         .iter()
-        .any(|file| fs::read(file).is_ok_and(|content| contains(&content, label)));
+        .any(|file| fs::read(file).is_ok_and(|content| find(&content, &label).is_some()));
     assert!(
         found,
         "the seal configuration is not where it was looked for"
@@ -194,9 +201,7 @@ fn nothing_readable_is_on_any_disk() {
         "a running node's data must not be opened: {}",
         busy.stdout
     );
-    for node in 1..=3 {
-        assert!(cluster.terminate(node).success());
-    }
+    cluster.terminate_all();
     assert_nowhere(&cluster, "stopped", &needles);
     for node in 1..=3 {
         let rows = inspect(&cluster, node);
@@ -226,9 +231,7 @@ fn decoded_values_tell_nothing(rows: &[Value], needles: &[(&str, Vec<u8>)]) {
     for row in rows {
         for field in ["key_hex", "value_hex"] {
             let bytes = unhex(row[field].as_str().unwrap());
-            for (what, needle) in needles {
-                assert!(!contains(&bytes, needle), "{what} is in {row}");
-            }
+            assert_eq!(find(&bytes, needles), None, "in {row}");
         }
     }
 }

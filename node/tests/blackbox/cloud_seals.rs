@@ -45,7 +45,7 @@ fn reload(cluster: &mut Cluster, seal: &str) {
 
 fn restart(cluster: &mut Cluster) {
     (1..=cluster.len()).for_each(|node| cluster.kill9(node));
-    (1..=cluster.len()).for_each(|node| cluster.start_node(node));
+    cluster.start_all();
 }
 
 fn write_secret(cluster: &Cluster) {
@@ -293,8 +293,8 @@ fn an_hsm_and_a_cloud_seal_each_suffice() {
     kms.state().fault = None;
     wait_fully_wrapped(&cluster, 2);
 
+    cluster.terminate_all();
     for node in 1..=2 {
-        assert!(cluster.terminate(node).success());
         cluster.token(node).take_away();
     }
     (1..=2).for_each(|node| cluster.start_node(node));

@@ -11,7 +11,7 @@ use std::{
 
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use rustls::{ClientConnection, StreamOwned};
-use strongroom_jepsen_tests::{Cluster, Options, cluster::read, machine::wait_for};
+use strongroom_jepsen_tests::{Cluster, Options, cluster::read, machine::wait_for, run_cases};
 
 use crate::BINARY;
 
@@ -164,33 +164,40 @@ fn a_crowded_listener_closes_idle_connections_early() {
 }
 
 #[test]
-fn read_and_write_timeouts_end_a_stalled_request() {
+fn stalled_and_half_closed_requests() {
     let mut cluster = prepare();
-    let [reading, writing] = ["read", "write"].map(|setting| {
-        let socket = cluster.dir().join(format!("{setting}.sock"));
+    let mut listeners = unix_listener(&cluster.dir().join("api.sock"), "");
+    for setting in ["read", "write"] {
         let settings = format!(r#"http_{setting}_timeout = "8s" max_request_duration = "10m""#);
-        cluster.configure(1, |config| {
-            config.extra += &unix_listener(&socket, &settings)
-        });
-        socket
-    });
+        listeners += &unix_listener(&cluster.dir().join(format!("{setting}.sock")), &settings);
+    }
+    cluster.configure(1, |config| config.extra = listeners);
     cluster.bring_up();
-    let request = head(&cluster, "PUT /v1/sys/policy/a", 100);
+    run_cases!(
+        cluster,
+        [
+            read_and_write_timeouts_end_a_stalled_request,
+            a_client_that_shuts_down_its_sending_side_gets_a_response,
+        ]
+    );
+}
+
+fn read_and_write_timeouts_end_a_stalled_request(cluster: &mut Cluster) {
+    let sockets = ["read.sock", "write.sock"].map(|name| cluster.dir().join(name));
+    let request = head(cluster, "PUT /v1/sys/policy/a", 100);
     // Both at once, so that the timeouts run together.
-    let stalled = [reading, writing].map(|socket| send(connect(&socket), request.as_bytes()));
+    let stalled = sockets.map(|socket| send(connect(&socket), request.as_bytes()));
     for (stream, begins) in stalled.into_iter().zip(["HTTP/1.1 400", ""]) {
         assert_eq!(until_closed(stream).get(..12).unwrap_or_default(), begins);
     }
 }
 
-#[test]
-fn a_client_that_shuts_down_its_sending_side_gets_a_response() {
-    let cluster = node("");
+fn a_client_that_shuts_down_its_sending_side_gets_a_response(cluster: &mut Cluster) {
     cluster.mount_kv("kv", false);
     let piped = |request: &str| {
-        let plain = send(unix(&cluster), request.as_bytes());
+        let plain = send(unix(cluster), request.as_bytes());
         plain.shutdown(Shutdown::Write).unwrap();
-        let [abrupt, mut orderly] = [(); 2].map(|()| tls(&cluster));
+        let [abrupt, mut orderly] = [(); 2].map(|()| tls(cluster));
         let abrupt = send(abrupt, request.as_bytes());
         abrupt.sock.shutdown(Shutdown::Write).unwrap();
         orderly.write_all(request.as_bytes()).unwrap();
@@ -202,7 +209,7 @@ fn a_client_that_shuts_down_its_sending_side_gets_a_response() {
             until_closed(orderly),
         ]
     };
-    let mounts = head(&cluster, "GET /v1/sys/mounts", 0);
+    let mounts = head(cluster, "GET /v1/sys/mounts", 0);
     for request in ["GET /v1/sys/health HTTP/1.0\r\n\r\n", &mounts] {
         for response in piped(request) {
             assert!(response.contains(" 200 OK\r\n"), "{response:?}");
@@ -210,7 +217,7 @@ fn a_client_that_shuts_down_its_sending_side_gets_a_response() {
     }
     let body = r#"{"value":"piped"}"#;
     // A body that ends early is not waited for.
-    let cut = head(&cluster, "PUT /v1/kv/b", body.len() + 1) + body;
+    let cut = head(cluster, "PUT /v1/kv/b", body.len() + 1) + body;
     drop(piped(&cut));
     assert_eq!(read(&cluster.client(1), "kv/b"), None);
 }

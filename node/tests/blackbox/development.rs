@@ -160,12 +160,8 @@ fn static_keys_do_what_an_hsm_does() {
     let _ = cluster
         .strongroom(1, &["operator", "raft", "snapshot", "restore", &file])
         .ok();
-    for node in 1..=2 {
-        assert!(cluster.terminate(node).success());
-    }
-    for node in 1..=2 {
-        cluster.start_node(node);
-    }
+    cluster.terminate_all();
+    cluster.start_all();
     cluster.wait_all();
     let restored = read(&cluster.client(2), "wrapped/a");
     assert_eq!(restored.as_deref(), Some("first"));

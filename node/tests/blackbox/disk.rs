@@ -340,11 +340,7 @@ fn a_disk_that_hangs() {
         key_made_before: true,
     });
     let order = order_syncs(&mut cluster, &[1]);
-    for number in 1..=3 {
-        cluster.start_node(number);
-    }
-    cluster.init();
-    cluster.wait_all();
+    cluster.bring_up();
     assert_eq!(cluster.leader(), 1, "the node that was initialised leads");
     let clients = [1, 2, 3].map(|number| cluster.client(number));
     let one = &clients[0];
@@ -407,11 +403,7 @@ fn power_fails_everywhere_at_once() {
         key_made_before: true,
     });
     let order = order_syncs(&mut cluster, &[1, 2, 3]);
-    for number in 1..=3 {
-        cluster.start_node(number);
-    }
-    cluster.init();
-    cluster.wait_all();
+    cluster.bring_up();
     let one = cluster.client(1);
     assert_eq!(one.put("sys/mounts/kv", &json!({"type": "kv"})).status, 204);
     assert_eq!(put(&one, "acknowledged"), 204);
@@ -461,11 +453,7 @@ fn a_slow_disk_and_one_that_fails() {
         key_made_before: true,
     });
     let order = order_syncs(&mut cluster, &[1]);
-    for number in 1..=3 {
-        cluster.start_node(number);
-    }
-    cluster.init();
-    cluster.wait_all();
+    cluster.bring_up();
     assert_eq!(cluster.leader(), 1, "the node that was initialised leads");
     let one = cluster.client(1);
     assert_eq!(one.put("sys/mounts/kv", &json!({"type": "kv"})).status, 204);

@@ -144,13 +144,9 @@ fn an_hsm_away_at_start_is_waited_for() {
         cluster.wait_all();
     }
     // All at once: nobody is there to help.
-    for node in 1..=3 {
-        cluster.terminate(node);
-        cluster.token(node).take_away();
-    }
-    for node in 1..=3 {
-        cluster.start_node(node);
-    }
+    cluster.terminate_all();
+    (1..=3).for_each(|node| cluster.token(node).take_away());
+    cluster.start_all();
     for node in 1..=3 {
         cluster.wait_warning(node, "HSM");
     }

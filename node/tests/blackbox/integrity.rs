@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::FileExt as _, time::Duration};
 
 use strongroom_jepsen_tests::{
     Cluster, Options,
-    cluster::{read, write},
+    cluster::{assert_stored, write_all},
     machine::wait_for,
 };
 
@@ -14,8 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const SECRETS: usize = 60;
 const VERIFY: [&str; 3] = ["operator", "raft", "verify"];
 
-fn value(number: usize) -> String {
-    format!("{number:04}").repeat(250)
+fn secrets() -> impl Iterator<Item = (String, String)> {
+    (0..SECRETS).map(|number| (format!("kv/{number}"), format!("{number:04}").repeat(250)))
 }
 
 /// Has `node` purge its log after 60 entries, and serve its metrics.
@@ -40,9 +40,7 @@ pub(crate) fn filled(nodes: usize, more_settings: &str) -> Cluster {
     }
     cluster.bring_up();
     cluster.mount_kv("kv", false);
-    for number in 0..SECRETS {
-        write(&cluster.client(1), &format!("kv/{number}"), &value(number));
-    }
+    write_all(&cluster.client(1), secrets());
     wait_for("every log to be purged", TIMEOUT, || {
         let is_purged = |node| metric(&cluster, node, "log_purged_index") > 0.0;
         (1..=nodes).all(is_purged).then_some(())
@@ -99,10 +97,7 @@ fn a_flipped_bit_on_the_leader_does_not_survive_an_immutable_upgrade() {
         }
     }
     for node in 1..=3 {
-        for number in 0..SECRETS {
-            let stored = read(&cluster.client(node), &format!("kv/{number}"));
-            assert_eq!(stored, Some(value(number)), "node {node}");
-        }
+        assert_stored(&cluster.client(node), secrets());
     }
     let _ = cluster
         .client(1)
@@ -157,9 +152,7 @@ fn a_single_node_reports_damage_and_keeps_its_data() {
 #[test]
 fn a_node_whose_state_does_not_open_unseals_and_repairs_itself() {
     let mut cluster = filled(3, "");
-    for node in 1..=3 {
-        assert!(cluster.terminate(node).success());
-    }
+    cluster.terminate_all();
     // The footer of every table file, so that the node's own snapshot is of no use either.
     let generations = fs::read_dir(cluster.data_dir(2).join("state")).unwrap();
     let generations = generations.filter_map(|entry| fs::read_dir(entry.ok()?.path()).ok());
@@ -179,9 +172,6 @@ fn a_node_whose_state_does_not_open_unseals_and_repairs_itself() {
     wait_for("the repair", TIMEOUT, || {
         (cluster.health(2) == 200).then_some(())
     });
-    for number in 0..SECRETS {
-        let stored = read(&cluster.client(2), &format!("kv/{number}"));
-        assert_eq!(stored, Some(value(number)));
-    }
+    assert_stored(&cluster.client(2), secrets());
     cluster.assert_no_panics();
 }

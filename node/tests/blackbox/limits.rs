@@ -106,8 +106,7 @@ fn every_node_shows_its_own_figures() {
     assert_eq!(figure(&page, "vault_core_unsealed{cluster=\"\"}"), 0.0);
     let _ = cluster.anonymous(1).get("sys/metrics").expect(503);
 
-    cluster.init();
-    cluster.wait_all();
+    cluster.init_and_join();
     let leader = cluster.leader();
     let kv = cluster.client(leader);
     let _ = kv

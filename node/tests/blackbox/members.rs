@@ -9,6 +9,7 @@ use strongroom_jepsen_tests::{
     cluster::{read, write},
     logs::{NODES_AWAY, STARTING},
     machine::wait_for,
+    run_cases,
 };
 
 use crate::BINARY;
@@ -56,8 +57,18 @@ fn wait_members(cluster: &Cluster, number: usize, want: &[(usize, bool)]) {
 }
 
 #[test]
-fn leadership_is_handed_over_while_clients_write() {
+fn status_and_step_down() {
     let mut cluster = with_kv(3);
+    run_cases!(
+        cluster,
+        [
+            everybody_tells_the_same_of_the_cluster,
+            leadership_is_handed_over_while_clients_write,
+        ]
+    );
+}
+
+fn leadership_is_handed_over_while_clients_write(cluster: &mut Cluster) {
     // Ten times from whoever leads to whoever is best.
     let mut offers = Vec::new();
     for round in 0..10 {
@@ -262,9 +273,7 @@ fn members_come_and_go() {
     cluster.assert_logs_clean(&[STARTING, NODES_AWAY, REMOVED]);
 }
 
-#[test]
-fn everybody_tells_the_same_of_the_cluster() {
-    let mut cluster = with_kv(3);
+fn everybody_tells_the_same_of_the_cluster(cluster: &mut Cluster) {
     let leader = cluster.leader();
     let mut states = Vec::new();
     for node in 1..=3 {

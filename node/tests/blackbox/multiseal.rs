@@ -47,11 +47,11 @@ pub(crate) fn second_hsm(cluster: &mut Cluster) -> (Vec<Token>, String) {
 
 /// Stops all nodes, has `change` do something to each, and starts them.
 fn restart_all(cluster: &mut Cluster, change: impl Fn(&mut Cluster, usize)) {
+    cluster.terminate_all();
     for node in 1..=cluster.len() {
-        assert!(cluster.terminate(node).success());
         change(cluster, node);
     }
-    (1..=cluster.len()).for_each(|node| cluster.start_node(node));
+    cluster.start_all();
 }
 
 fn backends(cluster: &Cluster, node: usize) -> Value {

@@ -304,9 +304,26 @@ fn eventful_cluster() -> (Cluster, History, PathBuf) {
     (cluster, history, backup)
 }
 
+/// One history serves all steps, because it takes as long to build as they take to run.
 #[test]
-fn each_restore_equals_a_prefix_of_the_history() {
+fn a_restore_equals_a_prefix_of_the_history_or_is_refused() {
     let (mut cluster, history, backup) = eventful_cluster();
+    let flipped = damage_is_refused_and_a_point_before_it_restores(&cluster, &history, &backup);
+    each_restore_equals_a_prefix_of_the_history(&mut cluster, &history, &backup);
+
+    // The base and the early files need only the first key.
+    lose_the_cluster(&mut cluster, KEY_LABEL, Some(NEXT_LABEL));
+    assert_refused(&restore(&cluster, 1, &backup, &[]));
+    assert_eq!(cluster.seal_status(1)["initialized"], false);
+    history.assert_restores(&cluster, 1, &flipped, AT_THE_START);
+    cluster.assert_no_panics();
+}
+
+fn each_restore_equals_a_prefix_of_the_history(
+    cluster: &mut Cluster,
+    history: &History,
+    backup: &Path,
+) {
     // Backward and forward in time.
     for point in [
         AFTER_THE_SEAL_ROTATION,
@@ -314,34 +331,36 @@ fn each_restore_equals_a_prefix_of_the_history() {
         AFTER_THE_BARRIER_ROTATION,
         AFTER_THE_FREEZE,
     ] {
-        history.assert_restores(&cluster, point % 3 + 1, &backup, point);
+        history.assert_restores(cluster, point % 3 + 1, backup, point);
         // The cluster changes to the configured seal key again.
-        wait_fully_wrapped(&cluster, 2);
+        wait_fully_wrapped(cluster, 2);
     }
     // Each rotation is replayed from a base that predates it.
     for (chain, expected) in &history.rotations {
-        let alone = copy_chain(&cluster, &backup, chain, chain);
-        let _ = restore(&cluster, 1, &alone, &[]).ok();
-        history.assert_state(&cluster, 2, expected);
-        wait_fully_wrapped(&cluster, 2);
+        let alone = copy_chain(cluster, backup, chain, chain);
+        let _ = restore(cluster, 1, &alone, &[]).ok();
+        history.assert_state(cluster, 2, expected);
+        wait_fully_wrapped(cluster, 2);
     }
-    let _ = restore(&cluster, 1, &backup, &[]).ok();
-    (1..=3).for_each(|node| history.assert_state(&cluster, node, &history.latest));
+    let _ = restore(cluster, 1, backup, &[]).ok();
+    (1..=3).for_each(|node| history.assert_state(cluster, node, &history.latest));
 
-    lose_the_cluster(&mut cluster, NEXT_LABEL, None);
-    history.assert_restores(&cluster, 1, &backup, AFTER_THE_SEAL_ROTATION);
+    lose_the_cluster(cluster, NEXT_LABEL, None);
+    history.assert_restores(cluster, 1, backup, AFTER_THE_SEAL_ROTATION);
     cluster.start_node(2);
     cluster.wait_unsealed(2);
-    history.assert_state(&cluster, 2, &history.points[AFTER_THE_SEAL_ROTATION].1);
-    cluster.assert_no_panics();
+    history.assert_state(cluster, 2, &history.points[AFTER_THE_SEAL_ROTATION].1);
 }
 
-#[test]
-fn damage_is_refused_and_a_point_before_it_restores() {
-    let (mut cluster, history, backup) = eventful_cluster();
+/// Returns a copy of the first chain with a flipped byte after the first point.
+fn damage_is_refused_and_a_point_before_it_restores(
+    cluster: &Cluster,
+    history: &History,
+    backup: &Path,
+) -> PathBuf {
     let first = &history.rotations[0].0;
     let damaged = |name: &str, damage: fn(&Path, &Path)| {
-        let dir = copy_chain(&cluster, &backup, first, name);
+        let dir = copy_chain(cluster, backup, first, name);
         let file = history.file_of(&dir, AFTER_THE_CRASH);
         damage(&file, &history.file_of(&dir, AFTER_THE_FREEZE));
         dir
@@ -361,37 +380,32 @@ fn damage_is_refused_and_a_point_before_it_restores() {
         fs::rename(file, format!("{start}-{}.changes", &digest[..16])).unwrap();
     });
     let within = history.until(AFTER_THE_CRASH);
-    assert_refused(&restore(&cluster, 1, &renamed, &[&within, "-force"]));
-    let base = copy_chain(&cluster, &backup, first, "base");
+    assert_refused(&restore(cluster, 1, &renamed, &[&within, "-force"]));
+    let base = copy_chain(cluster, backup, first, "base");
     flip_a_byte(&files(&base, "snap")[0]);
 
     let before = history.until(AT_THE_START);
     let behind = history.until(AFTER_THE_FREEZE);
     for dir in [&missing, &flipped, &swapped, &base] {
-        assert_refused(&restore(&cluster, 1, dir, &[&behind]));
-        assert_refused(&restore(&cluster, 1, dir, &[&behind, "-force"]));
-        assert_refused(&restore(&cluster, 1, dir, &[]));
-        history.assert_state(&cluster, 1, &history.latest);
+        assert_refused(&restore(cluster, 1, dir, &[&behind]));
+        assert_refused(&restore(cluster, 1, dir, &[&behind, "-force"]));
+        assert_refused(&restore(cluster, 1, dir, &[]));
+        history.assert_state(cluster, 1, &history.latest);
     }
     for dir in [&missing, &flipped, &swapped] {
-        let _ = restore(&cluster, 1, dir, &[&before, "-verify-only"]).ok();
+        let _ = restore(cluster, 1, dir, &[&before, "-verify-only"]).ok();
     }
     for outside in ["-until=1", "-until=1000000"] {
-        assert_refused(&restore(&cluster, 1, &backup, &[outside]));
+        assert_refused(&restore(cluster, 1, backup, &[outside]));
     }
 
     (1..=3).for_each(|node| cluster.token(node).remove_key(KEY_LABEL));
-    let refused = restore(&cluster, 1, &backup, &[&before, "-force"]);
+    let refused = restore(cluster, 1, backup, &[&before, "-force"]);
     assert_refused(&refused);
     assert!(refused.all().contains(KEY_LABEL), "{}", refused.all());
-    (1..=3).for_each(|node| history.assert_state(&cluster, node, &history.latest));
+    (1..=3).for_each(|node| history.assert_state(cluster, node, &history.latest));
     (1..=3).for_each(|node| cluster.token(node).import_missing(cluster.golden()));
-    history.assert_restores(&cluster, 1, &missing, AT_THE_START);
-
-    // The base and the early files need only the first key.
-    lose_the_cluster(&mut cluster, KEY_LABEL, Some(NEXT_LABEL));
-    assert_refused(&restore(&cluster, 1, &backup, &[]));
-    assert_eq!(cluster.seal_status(1)["initialized"], false);
-    history.assert_restores(&cluster, 1, &flipped, AT_THE_START);
-    cluster.assert_no_panics();
+    history.assert_restores(cluster, 1, &missing, AT_THE_START);
+    wait_fully_wrapped(cluster, 2);
+    flipped
 }

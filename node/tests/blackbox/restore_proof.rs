@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use strongroom_jepsen_tests::{
     Client, Cluster, Options,
     client::Response,
-    cluster::{read, write},
+    cluster::{read, write, write_all},
     hsm::KEY_LABEL,
     machine::wait_for,
 };
@@ -88,8 +88,8 @@ fn give_unseal_keys(cluster: &Cluster) {
 }
 
 fn restart_all(cluster: &mut Cluster) {
-    (1..=cluster.len()).for_each(|node| assert!(cluster.terminate(node).success()));
-    (1..=cluster.len()).for_each(|node| cluster.start_node(node));
+    cluster.terminate_all();
+    cluster.start_all();
 }
 
 /// One node, whose seal is `seal`, with a seal-wrapped mount.
@@ -118,9 +118,10 @@ fn rotated() -> (Cluster, Client) {
     fill(&cluster, "old");
     let root = cluster.client(1);
     // More than one step of a rewrap takes.
-    for at in 0..300 {
-        write(&root, &format!("kv/more-{at}"), "x");
-    }
+    write_all(
+        &root,
+        (0..300).map(|at| (format!("kv/more-{at}"), "x".to_owned())),
+    );
     let policy = json!({"policy": r#"path "sys/storage/*" { capabilities = ["read"] }
         path "sys/sealwrap/*" { capabilities = ["read", "update", "sudo"] }"#});
     let _ = root.put("sys/policies/acl/backup", &policy).expect(204);
@@ -287,7 +288,7 @@ fn the_last_backup_is_restored_without_a_lost_key(cluster: &mut Cluster, admin: 
 }
 
 fn an_empty_node_refuses(cluster: &mut Cluster, expected: &str) {
-    (1..=3).for_each(|node| assert!(cluster.terminate(node).success()));
+    cluster.terminate_all();
     cluster.wipe(1);
     cluster.token(1).remove_key(KEY_LABEL);
     cluster.start_node(1);

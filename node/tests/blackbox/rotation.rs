@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use strongroom_jepsen_tests::{
     Client, Cluster,
-    cluster::{read, write},
+    cluster::{assert_stored, write_all},
     hsm::KEY_LABEL,
     logs::{HSM_AWAY, NODES_AWAY, STARTING},
     machine::wait_for,
@@ -19,26 +19,21 @@ use crate::BINARY;
 const PATIENCE: Duration = Duration::from_secs(60);
 const VALUES: usize = 200;
 
+fn values(mount: &str) -> impl Iterator<Item = (String, String)> {
+    (0..VALUES).map(move |at| (format!("{mount}/{at}"), at.to_string()))
+}
+
 /// Mounts with and without seal wrap, and values that nobody writes again.
 fn fill(cluster: &Cluster) {
     for (mount, wrapped) in [("plain", false), ("wrapped", true)] {
         cluster.mount_kv(mount, wrapped);
-        for at in 0..VALUES {
-            write(
-                &cluster.client(1),
-                &format!("{mount}/{at}"),
-                &at.to_string(),
-            );
-        }
+        write_all(&cluster.client(1), values(mount));
     }
 }
 
 fn assert_filled(client: &Client) {
     for mount in ["plain", "wrapped"] {
-        for at in 0..VALUES {
-            let value = read(client, &format!("{mount}/{at}"));
-            assert_eq!(value, Some(at.to_string()), "{mount}/{at}");
-        }
+        assert_stored(client, values(mount));
     }
 }
 

@@ -84,9 +84,8 @@ fn wait_failed(cluster: &Cluster, node: usize) {
 }
 
 fn restart_all(cluster: &mut Cluster) {
-    let nodes = 1..=cluster.len();
-    (nodes.clone()).for_each(|node| assert!(cluster.terminate(node).success()));
-    nodes.for_each(|node| cluster.start_node(node));
+    cluster.terminate_all();
+    cluster.start_all();
     cluster.wait_all();
 }
 

@@ -94,9 +94,9 @@ fn the_report_shows_each_seal_and_a_value_that_one_has_not_wrapped() {
     report(&cluster, 0);
 }
 
-#[test]
-fn stored_responses_have_the_layer_of_their_mount_and_are_counted() {
-    let cluster = Cluster::initialized(1, BINARY);
+pub(crate) fn stored_responses_have_the_layer_of_their_mount_and_are_counted(
+    cluster: &mut Cluster,
+) {
     let client = cluster.client(1);
     let mount = json!({ "type": "totp", "seal_wrap_mode": "direct-uncached" });
     let _ = client.put("sys/mounts/totp", &mount).expect(204);
@@ -107,7 +107,7 @@ fn stored_responses_have_the_layer_of_their_mount_and_are_counted() {
     let read = ["read", "-wrap-ttl=1h", "-format=json", "totp/code/0"];
     let wrapped = cluster.strongroom(1, &read).ok().json();
 
-    let report = report(&cluster, 0);
+    let report = report(cluster, 0);
     let group = &find(&report, "mounts", "path", "cubbyhole/")["groups"][0];
     let counted = json!([group["contents"], group["layer"], group["values"]]);
     assert_eq!(counted, json!(["wrapped responses", "direct", 1]));

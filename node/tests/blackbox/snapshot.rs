@@ -4,7 +4,9 @@
 use std::{fs, path::Path, thread::JoinHandle, time::Duration};
 
 use serde_json::{Value, json};
-use strongroom_jepsen_tests::{Cluster, Options, cli, cluster, hsm::KEY_LABEL, machine::wait_for};
+use strongroom_jepsen_tests::{
+    Cluster, Options, cli, cluster, hsm::KEY_LABEL, machine::wait_for, run_cases,
+};
 
 use crate::{
     BINARY,
@@ -97,15 +99,8 @@ fn what_was_saved_on_one_node_is_restored_through_another() {
     cluster::write(&cluster.client(1), "plain/from-1", "changed");
     let _ = cluster.bao(first, &words(&["restore", text(&theirs)])).ok();
     assert_values(&mut cluster, &goes_on);
-    for node in 1..=3 {
-        assert!(cluster.terminate(node).success());
-    }
-    for node in 1..=3 {
-        cluster.spawn(node);
-    }
-    for node in 1..=3 {
-        cluster.wait_listening(node);
-    }
+    cluster.terminate_all();
+    cluster.start_all();
     cluster.wait_all();
     assert_values(&mut cluster, &want);
     assert_values(&mut cluster, &goes_on);
@@ -134,9 +129,19 @@ fn inspect(cluster: &Cluster, file: &Path) {
 }
 
 #[test]
-fn what_is_not_a_whole_snapshot_changes_nothing() {
+fn invalid_files_and_schedules() {
     let mut cluster = Cluster::initialized(1, BINARY);
-    mount(&cluster, "kv", false);
+    run_cases!(
+        cluster,
+        [
+            what_is_not_a_whole_snapshot_changes_nothing,
+            snapshots_are_taken_on_a_schedule_and_old_ones_go,
+        ]
+    );
+}
+
+fn what_is_not_a_whole_snapshot_changes_nothing(cluster: &mut Cluster) {
+    mount(cluster, "kv", false);
     cluster::write(&cluster.client(1), "kv/a", "before");
     let file = cluster.dir().join("cluster.snap");
     let _ = cluster.strongroom(1, &words(&["save", text(&file)])).ok();
@@ -181,13 +186,13 @@ fn what_is_not_a_whole_snapshot_changes_nothing() {
     let client = cluster.client(1);
     let part = &whole[..whole.len() / 3];
     client.cut_off("POST", "/v1/sys/storage/raft/snapshot", whole.len(), part);
-    assert_values(&mut cluster, &[("kv/a", Some("after"))]);
+    assert_values(cluster, &[("kv/a", Some("after"))]);
     // The place of the upload that was cut off is free again.
     wait_for("the restore that was cut off to end", PATIENCE, || {
         let restored = cluster.strongroom(1, &words(&["restore", text(&file)]));
         (restored.code == 0).then_some(())
     });
-    assert_values(&mut cluster, &[("kv/a", Some("before"))]);
+    assert_values(cluster, &[("kv/a", Some("before"))]);
     cluster.assert_no_panics();
 }
 
@@ -355,13 +360,8 @@ fn a_restore_finds_one_node_catching_up_and_one_without_its_hsm() {
                 "  snapshot_threshold = 40\n  snapshot_interval = \"100ms\"\n  trailing_logs = 5\n"
                     .to_owned();
         });
-        cluster.spawn(node);
     }
-    for node in 1..=5 {
-        cluster.wait_listening(node);
-    }
-    cluster.init();
-    cluster.wait_all();
+    cluster.bring_up();
     mount(&cluster, "plain", false);
     mount(&cluster, "wrapped", true);
     let leader = cluster.leader();
@@ -487,11 +487,9 @@ fn a_new_cluster_is_made_from_a_snapshot() {
     cluster.assert_no_panics();
 }
 
-#[test]
-fn snapshots_are_taken_on_a_schedule_and_old_ones_go() {
-    let mut cluster = Cluster::initialized(1, BINARY);
-    mount(&cluster, "kv", false);
-    cluster::write(&cluster.client(1), "kv/a", "before");
+fn snapshots_are_taken_on_a_schedule_and_old_ones_go(cluster: &mut Cluster) {
+    mount(cluster, "scheduled", false);
+    cluster::write(&cluster.client(1), "scheduled/a", "before");
     let dir = cluster.dir().join("snaps");
     let client = cluster.client(1);
     let schedule = json!({
@@ -568,11 +566,11 @@ fn snapshots_are_taken_on_a_schedule_and_old_ones_go() {
     assert_eq!(left, later, "the deleted schedule still runs");
     assert!((1..=2).contains(&left.len()), "{left:?}");
     let newest = left.last().unwrap();
-    cluster::write(&cluster.client(1), "kv/a", "after");
+    cluster::write(&cluster.client(1), "scheduled/a", "after");
     let _ = cluster
         .strongroom(1, &words(&["restore", text(newest)]))
         .ok();
-    assert_values(&mut cluster, &[("kv/a", Some("before"))]);
+    assert_values(cluster, &[("scheduled/a", Some("before"))]);
     let refused = client
         .put(path, &json!({"storage_type": "aws-s3", "interval": "1h"}))
         .expect(400);

@@ -6,37 +6,26 @@ use std::time::Duration;
 use serde_json::json;
 use strongroom_jepsen_tests::{
     Cluster,
-    cluster::{read, write},
+    cluster::{assert_stored, write_all},
     machine::wait_for,
 };
 
 use crate::{
-    BINARY,
     limits::{figure, prometheus},
+    multiseal::prepared,
 };
 
 const SETTINGS: &str =
     "  snapshot_threshold = 40\n  snapshot_interval = \"100ms\"\n  trailing_logs = 5\n";
 const KEYS: usize = 150;
 
-/// Everything below `prefix` is on this node, and it answers for it.
-fn has_all(cluster: &Cluster, node: usize, prefix: &str) {
-    let client = cluster.client(node);
-    for number in 0..KEYS {
-        let path = format!("kv/{prefix}{number}");
-        assert_eq!(
-            read(&client, &path).as_deref(),
-            Some(prefix),
-            "{path} on node {node}"
-        );
-    }
+fn values(prefix: &str) -> impl Iterator<Item = (String, String)> {
+    (0..KEYS).map(move |number| (format!("kv/{prefix}{number}"), prefix.to_owned()))
 }
 
-fn write_all(cluster: &Cluster, node: usize, prefix: &str) {
-    let client = cluster.client(node);
-    for number in 0..KEYS {
-        write(&client, &format!("kv/{prefix}{number}"), prefix);
-    }
+/// Everything below `prefix` is on this node, and it answers for it.
+fn has_all(cluster: &Cluster, node: usize, prefix: &str) {
+    assert_stored(&cluster.client(node), values(prefix));
 }
 
 /// Waits until these nodes have purged their logs up to `index`; the leader keeps for some seconds
@@ -55,22 +44,20 @@ fn wait_purged(cluster: &Cluster, nodes: &[usize], index: f64) {
 
 #[test]
 fn who_is_behind_the_purged_log_catches_up_by_snapshot() {
-    let mut cluster = Cluster::initialized(3, BINARY);
+    let mut cluster = prepared(3);
     for node in 1..=3 {
         cluster.configure(node, |config| config.storage_extra = SETTINGS.to_owned());
-        assert!(cluster.terminate(node).success());
-        cluster.start_node(node);
-        cluster.wait_all();
     }
+    cluster.bring_up();
     let mount = json!({"type": "kv", "seal_wrap": true});
     assert_eq!(cluster.client(1).put("sys/mounts/kv", &mount).status, 204);
-    write_all(&cluster, 1, "before");
+    write_all(&cluster.client(1), values("before"));
 
     // Away while the log it needs is purged.
     let away = cluster.follower();
     cluster.kill9(away);
     let others: Vec<usize> = (1..=3).filter(|node| *node != away).collect();
-    write_all(&cluster, others[0], "meanwhile");
+    write_all(&cluster.client(others[0]), values("meanwhile"));
     wait_purged(&cluster, &others, 250.0);
     cluster.start_node(away);
     cluster.wait_all();
@@ -86,16 +73,14 @@ fn who_is_behind_the_purged_log_catches_up_by_snapshot() {
     cluster.wait_all();
     has_all(&cluster, wiped, "meanwhile");
     assert!(cluster.log_text(wiped).contains("installed a snapshot"));
-    write_all(&cluster, wiped, "after");
+    write_all(&cluster.client(wiped), values("after"));
 
     // All of them start again on what they have, without any help.
     wait_purged(&cluster, &[1, 2, 3], 400.0);
     for node in 1..=3 {
         cluster.kill9(node);
     }
-    for node in 1..=3 {
-        cluster.start_node(node);
-    }
+    cluster.start_all();
     cluster.wait_all();
     for node in 1..=3 {
         for prefix in ["before", "meanwhile", "after"] {

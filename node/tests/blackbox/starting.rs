@@ -51,8 +51,8 @@ fn send_held(cluster: &Cluster, path: &'static str, timeout: Duration) -> JoinHa
 }
 
 /// A cluster whose node 1 has an HSM that obeys, and is stopped.
-fn stopped() -> (Cluster, Chaos) {
-    let mut cluster = Cluster::initialized(3, BINARY);
+fn stopped(nodes: usize) -> (Cluster, Chaos) {
+    let mut cluster = Cluster::initialized(nodes, BINARY);
     cluster.mount_kv("kv", false);
     let chaos = Chaos::make(cluster.dir());
     cluster.configure(1, |config| {
@@ -70,7 +70,7 @@ fn stopped() -> (Cluster, Chaos) {
 
 #[test]
 fn requests_wait_for_a_node_that_unseals_itself() {
-    let (mut cluster, chaos) = stopped();
+    let (mut cluster, chaos) = stopped(3);
     let client = cluster.client(1);
     for function in ["C_Login", "C_Decrypt"] {
         chaos.order(&format!("hang {function}"));
@@ -96,12 +96,21 @@ fn requests_wait_for_a_node_that_unseals_itself() {
         cluster.wait_all();
         assert!(cluster.terminate(1).success());
     }
+
+    // A node that is stopped meanwhile lets go of what waits.
+    chaos.order("hang C_Login");
+    cluster.start_node(1);
+    let under_way = send_held(&cluster, "kv/refused", IMPATIENT);
+    assert!(cluster.terminate(1).success());
+    let answer = under_way.join().unwrap();
+    assert_eq!(answer.status, 503, "{}", answer.text());
+    assert_eq!(read(&cluster.client(2), "kv/refused"), None);
     cluster.assert_no_panics();
 }
 
 #[test]
 fn nobody_waits_for_long_for_a_node_that_cannot_say_when_it_will_serve() {
-    let (mut cluster, chaos) = stopped();
+    let (mut cluster, chaos) = stopped(1);
     let begin = |cluster: &mut Cluster| {
         let started = Instant::now();
         cluster.start_node(1);
@@ -158,16 +167,8 @@ fn nobody_waits_for_long_for_a_node_that_cannot_say_when_it_will_serve() {
     refused(&cluster, started, HELD_IN_TROUBLE);
     drop(in_its_place);
     cluster.wait_unsealed(1);
+    assert_eq!(read(&cluster.client(1), "kv/refused"), None);
     assert!(cluster.terminate(1).success());
-
-    // A node that is stopped meanwhile lets go of what waits.
-    chaos.order("hang C_Login");
-    cluster.start_node(1);
-    let under_way = send_held(&cluster, "kv/refused", IMPATIENT);
-    assert!(cluster.terminate(1).success());
-    let answer = under_way.join().unwrap();
-    assert_eq!(answer.status, 503, "{}", answer.text());
-    assert_eq!(read(&cluster.client(2), "kv/refused"), None);
     cluster.assert_no_panics();
 }
 

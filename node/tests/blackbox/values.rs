@@ -1,7 +1,7 @@
 //! What is written is what is read: bytes, numbers, names, sizes, order.
 
 use serde_json::{Value, json};
-use strongroom_jepsen_tests::{Client, Cluster, Response, logs::STARTING};
+use strongroom_jepsen_tests::{Client, Cluster, Response, cluster::write_all, logs::STARTING};
 
 /// Writes `body` as it is and gives the answer of a read through another node.
 fn through(writer: &Client, reader: &Client, path: &str, body: &str) -> Response {
@@ -158,11 +158,10 @@ fn order_of_lists(writer: &Client, reader: &Client, mount: &str) {
         "deleting nothing is no mistake"
     );
     // More than any page.
-    for number in 0..300 {
-        let _: Response = writer
-            .put(&format!("{mount}/many/{number:04}"), &json!({"k": number}))
-            .expect(204);
-    }
+    write_all(
+        writer,
+        (0..300).map(|number| (format!("{mount}/many/{number:04}"), number.to_string())),
+    );
     let many = reader.list(&format!("{mount}/many"));
     assert_eq!(
         (

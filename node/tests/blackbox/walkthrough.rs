@@ -301,9 +301,7 @@ fn login(cluster: &Cluster) {
 
 /// The same server, the same question: users must not have to learn a second way of reading the
 /// answer.
-#[test]
-fn strongroom_prints_what_bao_prints() {
-    let cluster = Cluster::initialized(1, BINARY);
+pub(crate) fn strongroom_prints_what_bao_prints(cluster: &mut Cluster) {
     for setup in [
         &[
             "secrets",
