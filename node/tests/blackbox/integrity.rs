@@ -152,7 +152,10 @@ fn a_single_node_reports_damage_and_keeps_its_data() {
 #[test]
 fn a_node_whose_state_does_not_open_unseals_and_repairs_itself() {
     let mut cluster = filled(3, "");
-    cluster.terminate_all();
+    // In order, so that node 3 has the longest log.
+    for node in 1..=3 {
+        assert!(cluster.terminate(node).success());
+    }
     // The footer of every table file, so that the node's own snapshot is of no use either.
     let generations = fs::read_dir(cluster.data_dir(2).join("state")).unwrap();
     let generations = generations.filter_map(|entry| fs::read_dir(entry.ok()?.path()).ok());
