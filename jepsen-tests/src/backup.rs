@@ -11,7 +11,8 @@ use crate::{
 
 /// The endpoint that configures it.
 pub const CONFIG: &str = "sys/storage/raft/backup/config";
-const STATUS: &str = "sys/storage/raft/backup/status";
+/// The endpoint that reports its progress.
+pub const STATUS: &str = "sys/storage/raft/backup/status";
 
 /// Creates `dir`, starts a backup there that keeps all its chains, and waits for the first.
 ///

@@ -113,10 +113,7 @@ impl Sites {
         let index = applied_index(&self.primary);
         let epoch = wait_mode(&self.primary, "primary")["epoch"].take();
         wait_status(&self.secondary, "the secondary to catch up", |status| {
-            status["state"] == "stream-wals"
-                && status["promotable"] == true
-                && status["epoch"] == epoch
-                && status["last_remote_wal"].as_u64() >= Some(index)
+            has_caught_up(status, &epoch, index)
         });
         let index = wait_mode(&self.secondary, "secondary")["last_wal"].as_u64();
         for node in 1..=self.secondary.len() {
@@ -295,15 +292,25 @@ pub fn status_at(cluster: &Cluster, node: usize) -> Result<Value, String> {
     Ok(get(cluster, node, None, "sys/replication/dr/status")?["data"].take())
 }
 
+/// A node that is still opening new keys reports only its mode, and defaults in the other fields.
+pub(crate) fn is_complete(status: &Value) -> bool {
+    status["mode"] == "disabled" || status["epoch"].as_u64() > Some(0)
+}
+
+/// Whether a secondary's status says that it has the log of the primary at `epoch` through `index`.
+pub(crate) fn has_caught_up(status: &Value, epoch: &Value, index: u64) -> bool {
+    status["state"] == "stream-wals"
+        && status["promotable"] == true
+        && status["epoch"] == *epoch
+        && status["last_remote_wal"].as_u64() >= Some(index)
+}
+
 /// Waits until the leader's status satisfies `condition`, and returns it.
 #[track_caller]
 pub fn wait_status(cluster: &Cluster, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
     poll(what, || {
         let status = status_at(cluster, leader(cluster)?)?;
-        // A node that is still opening new keys reports only its mode, and defaults in the other
-        // fields.
-        let is_complete = status["mode"] == "disabled" || status["epoch"].as_u64() > Some(0);
-        if is_complete && condition(&status) {
+        if is_complete(&status) && condition(&status) {
             Ok(status)
         } else {
             Err(status.to_string())

@@ -1,5 +1,5 @@
 //! `jepsen-tests operator`: seeded random sequences of the documented procedures, mixed with
-//! `kill -9` and bit flips on one node.
+//! mistaken commands, clock steps, `kill -9` and bit flips on one node.
 //!
 //! In: a [`Plan`]. Out: a line for each step, and a verdict.
 //!
@@ -7,11 +7,19 @@
 //! - Every seal key is destroyed as soon as the server says that it may be.
 //! - Each operation is refused without effect, or succeeds.
 //! - After each sequence all nodes restart cold, and every secret of the model reads back through
-//!   every node.
+//!   every node. The backups still run, and a second site has equal data and serves no client.
 
+mod backups;
+mod clocks;
+mod counts;
+mod destinations;
+mod mistakes;
 mod model;
 mod modes;
 mod procedures;
+mod replication;
+mod restores;
+mod saved;
 mod seals;
 mod site;
 
@@ -21,8 +29,9 @@ use clap::ValueEnum as _;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use self::{
+    counts::Counts,
     procedures::{Operator, Procedure},
-    site::{NODES, Site},
+    site::Site,
 };
 use crate::logs;
 
@@ -42,10 +51,23 @@ pub struct Plan {
     /// What the steps are drawn from, separated by commas [default: all]
     #[arg(long, value_delimiter = ',')]
     procedures: Vec<Procedure>,
+    /// Runs each of the procedures once, in the given order, instead of drawing steps
+    #[arg(long, requires = "procedures", conflicts_with = "steps")]
+    in_order: bool,
     /// Switches a safeguard off in a debug build of the server, to show that the workload then
     /// fails
     #[arg(long, value_parser = ["restore-proof", "may-destroy", "corruption"])]
     disable_safeguard: Option<String>,
+}
+
+impl Plan {
+    fn steps(&self) -> usize {
+        if self.in_order {
+            self.procedures.len()
+        } else {
+            self.steps
+        }
+    }
 }
 
 enum Failure {
@@ -57,11 +79,18 @@ enum Failure {
 
 type Outcome<T = ()> = Result<T, Failure>;
 
+/// Reports a violation unless `condition` holds.
+fn ensure(condition: bool, violation: impl FnOnce() -> String) -> Outcome {
+    condition
+        .then_some(())
+        .ok_or_else(|| Failure::Violation(violation()))
+}
+
 /// Runs the sequences. Exit code 0: all are valid. 1: a violation. 2: a procedure did not finish,
 /// though nothing was lost.
 #[must_use]
 pub fn run(plan: &Plan) -> ExitCode {
-    let mut totals = [0; 3];
+    let mut totals = Counts::default();
     for seed in plan.seed..plan.seed.saturating_add(plan.seeds) {
         let started = Instant::now();
         let mut operator = Operator::new(Site::start(plan.disable_safeguard.as_deref()), seed);
@@ -69,15 +98,12 @@ pub fn run(plan: &Plan) -> ExitCode {
             return report(seed, &failure, &mut operator.site);
         }
         println!("seed {seed}: valid, {:.0?}", started.elapsed());
-        let counts = [operator.site.destroyed, operator.restored, operator.refused];
-        for (total, count) in totals.iter_mut().zip(counts) {
-            *total += count;
-        }
+        totals.merge(&operator.site.counts);
     }
-    let [destroyed, restored, refused] = totals;
     println!(
-        "valid: {} sequences of {} steps, {destroyed} keys destroyed, {restored} snapshots restored, {refused} restores refused",
-        plan.seeds, plan.steps
+        "valid: {} sequences of {} steps, {totals}",
+        plan.seeds,
+        plan.steps()
     );
     ExitCode::SUCCESS
 }
@@ -91,13 +117,21 @@ fn sequence(plan: &Plan, seed: u64, operator: &mut Operator) -> Outcome {
     }
 
     let mut random = StdRng::seed_from_u64(seed);
-    let steps = (0..plan.steps).try_for_each(|number| {
-        let procedure = *procedures.choose(&mut random).unwrap();
-        println!("seed {seed}, step {number}: {procedure:?}");
-        operator.step(number, procedure, random.random())
+    let started = Instant::now();
+    let steps = (0..plan.steps()).try_for_each(|number| {
+        let procedure = if plan.in_order {
+            procedures[number]
+        } else {
+            *procedures.choose(&mut random).unwrap()
+        };
+        let seconds = started.elapsed().as_secs();
+        println!("seed {seed}, step {number} at {seconds}s: {procedure:?}");
+        operator.step(procedure, random.random())
     });
     let stuck = match &steps {
         Ok(()) => String::new(),
+        // It is unknown which site should serve.
+        Err(Failure::Stuck(_)) if operator.is_changing_roles => return steps,
         Err(Failure::Stuck(why)) => format!("{why}\nthen, "),
         Err(Failure::Violation(_)) => return steps,
     };
@@ -116,22 +150,29 @@ fn sequence(plan: &Plan, seed: u64, operator: &mut Operator) -> Outcome {
             format!("may_destroy was true for {key}, which the configuration names as current");
         return Err(Failure::Violation(why));
     }
-    let panics = NODES.map(|node| logs::panics(&operator.site.cluster.log(node)));
-    match panics.concat().first() {
+    let steps = steps.and_then(|()| operator.check_protection());
+    let nodes = operator.site.all_nodes().into_iter();
+    match nodes
+        .flat_map(|node| logs::panics(&operator.site.log(node)))
+        .next()
+    {
         Some(line) => Err(Failure::Violation(format!("a node has panicked: {line}"))),
         None => steps,
     }
 }
 
 fn report(seed: u64, failure: &Failure, site: &mut Site) -> ExitCode {
-    for node in NODES {
-        let log = logs::tail(&site.cluster.log(node), 15);
+    for node in site.all_nodes() {
+        let log = logs::tail(&site.log(node), 15);
         println!("---- node {node} ----\n{log}");
     }
     println!(
         "the cluster's files are in {}",
         site.cluster.keep().display()
     );
+    if site.has_second_site() {
+        println!("the second site's are in {}", site.second.keep().display());
+    }
     let (verdict, why, code) = match failure {
         Failure::Violation(why) => ("VIOLATION", why, 1),
         Failure::Stuck(why) => ("UNKNOWN", why, 2),

@@ -21,12 +21,12 @@ const MOUNTS: [(&str, Option<&str>); 4] = [
 /// caught in progress.
 const INITIAL: usize = 70;
 /// A secret that changes at every step, and so identifies which of two states the cluster is in.
-const MARKER: &str = "plain/marker";
+pub(super) const MARKER: &str = "plain/marker";
 const PLAINTEXT: &str = "c3Ryb25ncm9vbQ==";
 
 #[derive(Clone, Debug)]
 pub(super) struct Model {
-    secrets: BTreeMap<String, String>,
+    pub(super) secrets: BTreeMap<String, String>,
     /// Encrypted by a transit key, which is stored under seal wrap.
     ciphertext: Value,
 }
@@ -69,15 +69,18 @@ impl Model {
         for path in MOUNTS.into_iter().flat_map(in_mount).chain([MARKER.into()]) {
             let value = format!("{path} in round {round}");
             let body = json!({ "value": value });
-            site.wait(&format!("a write of {path}"), |site| {
-                match site.call(node, "PUT", &path, Some(&body)) {
-                    Some(response) if response.status == 204 => Ok(()),
-                    other => Err(describe(other.as_ref())),
-                }
-            })?;
+            site.put(node, &path, &body)?;
             self.secrets.insert(path, value);
         }
         Ok(())
+    }
+
+    /// The paths and former values of the secrets that have changed since `earlier`.
+    pub(super) fn changed_since(&self, earlier: &Self) -> Vec<(String, String)> {
+        let secrets = earlier.secrets.clone().into_iter();
+        secrets
+            .filter(|(path, value)| path != MARKER && self.secrets.get(path) != Some(value))
+            .collect()
     }
 
     /// Whether the cluster is in this state, as opposed to that of another step.
@@ -89,7 +92,7 @@ impl Model {
     /// Reads everything through `node`. An error is retried, since a repair may be in progress; a
     /// wrong result is not.
     pub(super) fn check(&self, site: &mut Site, node: usize) -> Outcome {
-        let mut session = Session::new(site.cluster.client(node));
+        let mut session = Session::new(site.client(node));
         let mut expect =
             |method: &str, path: &str, body: Option<Value>, field: &str, expected: Value| {
                 let response = site.wait(&format!("{path} at node {node}"), |_| {

@@ -11,10 +11,12 @@ use serde_json::{Value, json};
 
 use super::{
     Failure, Outcome,
+    destinations::BackupKind,
     model::Model,
     modes::{self, MODES},
+    saved::{Point, Snapshot},
     seals::Kind,
-    site::{NODES, Site, describe},
+    site::{NODES, SECOND_SITE, Site, describe},
 };
 use crate::{Response, bit_flip::flip_a_bit};
 
@@ -40,18 +42,30 @@ pub(super) enum Procedure {
     Replace,
     /// Loses two disks and recovers from the third by `peers.json`
     Recover,
-    /// Kills one, two or all nodes
+    /// Kills one, two or all nodes, and sometimes the second site
     Kill,
     /// Flips a bit on the one bad disk
     BitFlip,
-}
-
-struct Snapshot {
-    file: Vec<u8>,
-    model: Model,
-    shares: Vec<String>,
-    /// [`Site::epoch`], unless a key change was in progress.
-    epoch: Option<u32>,
+    /// Starts a chain of the continuous backup, and has retention delete older ones
+    Backup,
+    /// Runs a snapshot schedule until its retention deletes files
+    Schedule,
+    /// Restores a point that the continuous backup's status calls restorable
+    PointInTime,
+    /// Recovers one secret from a snapshot or the continuous backup
+    RecoverSecret,
+    /// Has the two sites compare their data
+    Compare,
+    /// Switches to the second site and back, during writes
+    Switchover,
+    /// Kills the first site, promotes the second, and fails back
+    Failover,
+    /// Promotes the second site by mistake, and undoes that
+    UndoPromotion,
+    /// Sends commands that must be refused without effect
+    Mistakes,
+    /// Steps the clocks of some nodes forward or back
+    Clock,
 }
 
 pub(super) struct Operator {
@@ -59,11 +73,13 @@ pub(super) struct Operator {
     pub(super) model: Model,
     /// Reseeded for each step, so that the timing of one step does not change the choices of the
     /// next.
-    random: StdRng,
-    snapshots: Vec<Snapshot>,
+    pub(super) random: StdRng,
+    pub(super) snapshots: Vec<Snapshot>,
+    pub(super) points: Vec<Point>,
     bad_disk: usize,
-    pub(super) restored: u32,
-    pub(super) refused: u32,
+    rounds: usize,
+    /// Whether the current step has begun to change which site serves.
+    pub(super) is_changing_roles: bool,
 }
 
 impl Operator {
@@ -75,19 +91,20 @@ impl Operator {
             bad_disk: *NODES.choose(&mut random).unwrap(),
             random,
             snapshots: Vec::new(),
-            restored: 0,
-            refused: 0,
+            points: Vec::new(),
+            rounds: 0,
+            is_changing_roles: false,
         }
     }
 
     /// Writes some secrets, sometimes saves a snapshot, and executes `procedure`.
-    pub(super) fn step(&mut self, number: usize, procedure: Procedure, seed: u64) -> Outcome {
+    pub(super) fn step(&mut self, procedure: Procedure, seed: u64) -> Outcome {
         self.random = StdRng::seed_from_u64(seed);
         let node = self.any_node();
-        self.model.write(&mut self.site, node, 2 * number)?;
+        self.write(node)?;
         if self.snapshots.is_empty() || self.random.random_ratio(1, 4) {
             self.snapshot()?;
-            self.model.write(&mut self.site, node, 2 * number + 1)?;
+            self.write(node)?;
         }
 
         match procedure {
@@ -106,11 +123,26 @@ impl Operator {
             Procedure::Recover => self.recover(),
             Procedure::Kill => {
                 let count = self.random.random_range(1..=NODES.len());
-                let nodes = &self.any_order()[..count];
-                self.restart_together(nodes, true)
+                let mut nodes = self.any_order()[..count].to_vec();
+                if self.random.random() && self.site.has_second_site() {
+                    nodes.push(SECOND_SITE);
+                }
+                self.restart_together(&nodes, true)
             }
             Procedure::BitFlip => self.bit_flip(),
+            Procedure::Backup => self.expire_chains(),
+            Procedure::Schedule => self.expire_snapshots(),
+            Procedure::PointInTime => self.restore_point(),
+            Procedure::RecoverSecret => self.recover_secret(),
+            Procedure::Compare => self.compare_sites(),
+            Procedure::Switchover => self.switch_over_and_back(),
+            Procedure::Failover => self.fail_over_and_back(),
+            Procedure::UndoPromotion => self.undo_promotion(),
+            Procedure::Mistakes => self.make_mistakes(),
+            Procedure::Clock => self.step_clocks(node),
         }?;
+        self.is_changing_roles = false;
+        self.check_earlier_timelines()?;
 
         self.site.destroy_keys(node);
         self.site.roll_out_removals()
@@ -118,7 +150,7 @@ impl Operator {
 
     /// Restarts all nodes cold, and reads every secret through each.
     pub(super) fn check_after_cold_restart(&mut self) -> Outcome {
-        self.restart_together(&NODES, true)?;
+        self.restart_together(&self.site.all_nodes(), true)?;
         for node in NODES {
             self.model.check(&mut self.site, node)?;
         }
@@ -126,7 +158,31 @@ impl Operator {
         self.check_shares()
     }
 
-    fn any_node(&mut self) -> usize {
+    /// With correct clocks, the backups must run, and the second site must have the same data.
+    pub(super) fn check_protection(&mut self) -> Outcome {
+        self.site.correct_clocks();
+        if self.site.has_second_site() {
+            self.compare_sites()?;
+        }
+        self.check_backups()
+    }
+
+    /// Writes some secrets through `node`, and notes the state for a point-in-time restore.
+    pub(super) fn write(&mut self, node: usize) -> Outcome {
+        let round = self.next_round();
+        self.model.write(&mut self.site, node, round)?;
+        if node != SECOND_SITE && self.site.has_backup(BackupKind::Continuous) {
+            self.record_point()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn next_round(&mut self) -> usize {
+        self.rounds += 1;
+        self.rounds
+    }
+
+    pub(super) fn any_node(&mut self) -> usize {
         *NODES.choose(&mut self.random).unwrap()
     }
 
@@ -148,7 +204,7 @@ impl Operator {
 
     /// Sends a request to the leader. One time in three, kills a random node while the request is
     /// in flight. Returns the response and whether a node was killed.
-    fn send_and_maybe_kill(
+    pub(super) fn send_and_maybe_kill(
         &mut self,
         path: &str,
         body: &[u8],
@@ -218,7 +274,7 @@ impl Operator {
         self.roll_out()
     }
 
-    fn is_migrating(&self) -> bool {
+    pub(super) fn is_migrating(&self) -> bool {
         let status = |node| self.site.get(node, "sys/seal-status").unwrap_or_default();
         self.site.seals.disabled.is_some()
             || NODES.iter().any(|node| status(*node)["migration"] == true)
@@ -235,6 +291,7 @@ impl Operator {
                     .seals
                     .enabled
                     .remove(self.random.random_range(0..2));
+                self.site.has_withdrawn_key = true;
                 return self.roll_out();
             }
         };
@@ -336,72 +393,6 @@ impl Operator {
         Ok(())
     }
 
-    fn snapshot(&mut self) -> Outcome {
-        let node = self.any_node();
-        let rewrap = self
-            .site
-            .get(node, "sys/sealwrap/rewrap")
-            .unwrap_or_default();
-        let file = self.site.wait("a snapshot", |site| {
-            match site.call(node, "GET", "sys/storage/raft/snapshot", None) {
-                Some(response) if response.status == 200 => Ok(response.body),
-                other => Err(describe(other.as_ref())),
-            }
-        })?;
-        println!("    saved snapshot {}", self.snapshots.len());
-        self.snapshots.push(Snapshot {
-            file,
-            model: self.model.clone(),
-            shares: self.site.shares.last().unwrap().clone(),
-            epoch: Some(self.site.epoch).filter(|_| rewrap["data"]["fully_wrapped"] == true),
-        });
-        Ok(())
-    }
-
-    fn restore(&mut self) -> Outcome {
-        let which = self.random.random_range(0..self.snapshots.len());
-        let action = ["snapshot", "snapshot-force"][self.random.random_range(0..2)];
-        println!("    restoring snapshot {which}");
-        let file = self.snapshots[which].file.clone();
-        let (response, killed) =
-            self.send_and_maybe_kill(&format!("sys/storage/raft/{action}"), &file)?;
-
-        let snapshot = &self.snapshots[which];
-        let status = response.as_ref().map(|response| response.status);
-        // Nodes may need the snapshot's shares before the outcome of the restore is known.
-        self.site.shares.insert(0, snapshot.shares.clone());
-        self.site.wait_healthy()?;
-
-        let is_restored = !self.model.is_current(&mut self.site)?;
-        let outcome = describe(response.as_ref());
-        let was_refused =
-            matches!(status, Some(400..500)) || outcome.contains("nothing was changed");
-        if (is_restored && was_refused) || (!is_restored && status == Some(204)) {
-            let effect = if is_restored { "changed" } else { "unchanged" };
-            return Err(Failure::Violation(format!(
-                "the data is {effect} after the response {outcome}"
-            )));
-        }
-
-        if is_restored {
-            self.model = snapshot.model.clone();
-            self.site.shares.rotate_left(1);
-            self.restored += 1;
-        } else if !killed
-            && matches!(status, Some(400..500))
-            && snapshot.epoch == Some(self.site.epoch)
-        {
-            return Err(Failure::Violation(format!(
-                "a snapshot with the current keys was refused: {outcome}"
-            )));
-        } else {
-            self.refused += 1;
-        }
-
-        let node = self.any_node();
-        self.model.check(&mut self.site, node)
-    }
-
     fn replace(&mut self, node: usize) -> Outcome {
         if self.is_migrating() {
             self.site.settle()?;
@@ -433,8 +424,34 @@ impl Operator {
             json!([{ "id": cluster.name(survivor), "address": address, "non_voter": false }]);
         let file = cluster.data_dir(survivor).join("raft/peers.json");
         fs::write(file, peers.to_string()).expect("peers.json");
+        self.site.destinations.protected = self.site.destinations.files();
         for node in NODES {
             self.site.spawn(node);
+        }
+        // The second site can be ahead by the server's own writes, such as the backup's status.
+        self.site.resume_if(|status| {
+            let action = status["recommended_action"].to_string();
+            action.contains("lost those writes")
+        })
+    }
+
+    /// Half of the time, the clocks stay wrong for the next steps.
+    fn step_clocks(&mut self, node: usize) -> Outcome {
+        let all = self.site.all_nodes();
+        let nodes = match self.random.random_range(0..4) {
+            0 => vec![self.site.leader()?],
+            1 => vec![*all.choose(&mut self.random).unwrap()],
+            2 => NODES.to_vec(),
+            _ => all,
+        };
+        let minutes = *[-60, -5, 5, 60].choose(&mut self.random).unwrap();
+        self.site.set_clocks(&nodes, minutes);
+        self.write(node)?;
+        if self.site.has_backup(BackupKind::Continuous) {
+            self.wait_backed_up()?;
+        }
+        if self.random.random() {
+            self.site.correct_clocks();
         }
         Ok(())
     }
