@@ -5,6 +5,7 @@ The demo runs it on a bare Debian, so it imports only the standard library.
 
 import contextlib
 import functools
+import http.client
 import json
 import os
 import resource
@@ -263,6 +264,8 @@ class Api:
         except urllib.error.HTTPError as error:
             error.msg = f"{method} {url}: {error.read(1000).decode(errors='replace')}"
             raise
+        except http.client.HTTPException as error:
+            raise ConnectionError(f"{method} {url}: {type(error).__name__}") from error
 
     def health(self, url: str) -> int:
         """The status, which is 200 on a standby too, or 0 without a response."""

@@ -25,6 +25,8 @@ class Browser:
         options.binary_location = "/usr/lib/chromium/chromium-headless-shell"
         options.accept_insecure_certs = True
         flags = ["--disable-gpu", "--disable-dev-shm-usage", "--ignore-certificate-errors"]
+        # Each page lives too briefly to repay optimizing axe-core, or a new frame host.
+        flags += ["--js-flags=--max-lazy --no-opt --no-maglev", "--disable-features=RenderDocument"]
         for flag in flags + ["--no-sandbox"] * (os.geteuid() == 0):
             options.add_argument(flag)
         self.driver = webdriver.Chrome(options, webdriver.ChromeService(shutil.which("chromedriver")))

@@ -5,6 +5,7 @@ import re
 import shutil
 from pathlib import Path
 
+import requests
 from servers import Server, Vault, free_port, launcher, listens, make_certificates, wait_for
 
 REPO, MODULE = launcher.REPO, launcher.SOFTHSM
@@ -23,7 +24,8 @@ class Api(Vault):
     """For what tests need beforehand, and check afterwards."""
 
     def http(self, method, path, **more):
-        return super().http(method, path, allow_redirects=False, **more)
+        # Without a session: no cookie may carry over, and no connection to a node that gets killed.
+        return requests.request(method, self.address + path, verify=self.ca, timeout=90, allow_redirects=False, **more)
 
     def form(self, path, fields, headers=(), **more):
         """As if a page had sent it."""

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -22,6 +23,8 @@ from launcher import Process, listens, make_certificates, poll
 
 # Below the ports that the kernel gives to connections; every other one, since a cluster port is the next.
 PORTS = count(12000 + os.getpid() % 50 * 100, 2)
+# A development server syncs every write to its TMPDIR, which is slow on a busy disk.
+SCRATCH = "/dev/shm" if os.access("/dev/shm", os.W_OK) and shutil.disk_usage("/dev/shm").free > 2 << 30 else None
 
 
 def claim(port):
@@ -50,7 +53,7 @@ def supervised(process, says, env, graceful):
 
     A graceful shutdown takes up to a second, which is wasted if the data is discarded.
     """
-    with TemporaryDirectory() as home:
+    with TemporaryDirectory(dir=SCRATCH) as home:
         process.log = Path(home, "log")
         process.env = {"HOME": home, "TMPDIR": home, "AWS_EC2_METADATA_DISABLED": "true", **(env or {})}
         process.start()
@@ -72,9 +75,11 @@ class Refused(Exception):
 class Vault:
     def __init__(self, address, token="", log=None, ca=True):
         self.address, self.token, self.log, self.ca = address, token, log, ca
+        self.session = requests.Session()
+        self.session.trust_env = False
 
     def http(self, method, path, **more):
-        return requests.request(method, self.address + path, verify=self.ca, timeout=90, **more)
+        return self.session.request(method, self.address + path, verify=self.ca, timeout=90, **more)
 
     def ask(self, method, path, body=None):
         answer = self.http(method, f"/v1/{path}", json=body, headers={"X-Vault-Token": self.token})
