@@ -2,7 +2,6 @@
 
 import json
 import os
-import shutil
 import signal
 import socket
 import subprocess
@@ -23,8 +22,6 @@ from launcher import Process, listens, make_certificates, poll
 
 # Below the ports that the kernel gives to connections; every other one, since a cluster port is the next.
 PORTS = count(12000 + os.getpid() % 50 * 100, 2)
-# A development server syncs every write to its TMPDIR, which is slow on a busy disk.
-SCRATCH = "/dev/shm" if os.access("/dev/shm", os.W_OK) and shutil.disk_usage("/dev/shm").free > 2 << 30 else None
 
 
 def claim(port):
@@ -53,7 +50,7 @@ def supervised(process, says, env, graceful):
 
     A graceful shutdown takes up to a second, which is wasted if the data is discarded.
     """
-    with TemporaryDirectory(dir=SCRATCH) as home:
+    with TemporaryDirectory() as home:
         process.log = Path(home, "log")
         process.env = {"HOME": home, "TMPDIR": home, "AWS_EC2_METADATA_DISABLED": "true", **(env or {})}
         process.start()
