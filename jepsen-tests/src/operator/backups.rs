@@ -44,7 +44,7 @@ impl Operator {
         let timeline = status["timeline"].as_str().unwrap();
 
         let before = self.site.destinations.snapshots(Continuous);
-        let retention = self.lower_retention(Continuous)?;
+        let retention = self.lower_retention(Continuous, (before.len() - 1).clamp(1, 2))?;
         let counted = |bases: &BTreeSet<PathBuf>| {
             let counts = |base: &&PathBuf| {
                 retention.delete_earlier_timelines || base.to_string_lossy().contains(timeline)
@@ -74,7 +74,7 @@ impl Operator {
     pub(super) fn expire_snapshots(&mut self) -> Outcome {
         let state = self.saved_state();
         let mut seen = self.site.destinations.snapshots(Scheduled);
-        let retention = self.lower_retention(Scheduled)?;
+        let retention = self.lower_retention(Scheduled, 2)?;
         let first = self.next_scheduled_snapshot(&mut seen)?;
         let older = seen.clone();
         for _ in 0..retention.retain {
@@ -153,9 +153,9 @@ impl Operator {
         })
     }
 
-    fn lower_retention(&mut self, kind: BackupKind) -> Outcome<Retention> {
+    fn lower_retention(&mut self, kind: BackupKind, max_retain: usize) -> Outcome<Retention> {
         let retention = Retention {
-            retain: self.random.random_range(1..=2),
+            retain: self.random.random_range(1..=max_retain),
             delete_earlier_timelines: self.random.random_ratio(1, 3),
         };
         println!("    {retention:?}");

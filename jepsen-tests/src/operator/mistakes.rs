@@ -59,7 +59,7 @@ impl Operator {
         if self.site.has_second_site() {
             self.site.wait_replicated(FIRST_SITE, SECOND_SITE)?;
         }
-        self.model.check(&mut self.site, node)
+        self.model.check_changes(&mut self.site, node)
     }
 
     fn backup_mistakes(&mut self) -> Vec<Mistake> {

@@ -92,6 +92,15 @@ impl Model {
     /// Reads everything through `node`. An error is retried, since a repair may be in progress; a
     /// wrong result is not.
     pub(super) fn check(&self, site: &mut Site, node: usize) -> Outcome {
+        self.check_every(1, site, node)
+    }
+
+    /// A cheaper [`Model::check`] that reads only a sample of the secrets with their initial values.
+    pub(super) fn check_changes(&self, site: &mut Site, node: usize) -> Outcome {
+        self.check_every(10, site, node)
+    }
+
+    fn check_every(&self, stride: usize, site: &mut Site, node: usize) -> Outcome {
         let mut session = Session::new(site.client(node));
         let mut expect =
             |method: &str, path: &str, body: Option<Value>, field: &str, expected: Value| {
@@ -113,7 +122,11 @@ impl Model {
                 )))
             };
 
-        for (path, value) in &self.secrets {
+        let (changed, initial): (Vec<_>, Vec<_>) = self
+            .secrets
+            .iter()
+            .partition(|(_, value)| value.contains(" in round "));
+        for (path, value) in initial.into_iter().step_by(stride).chain(changed) {
             expect("GET", path, None, "value", json!(value))?;
         }
         for (mount, _) in MOUNTS {

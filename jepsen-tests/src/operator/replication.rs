@@ -109,7 +109,7 @@ impl Operator {
             .into_iter()
             .for_each(|node| self.site.stop(node, true));
         self.promote_alone()?;
-        self.model.check(&mut self.site, SECOND_SITE)?;
+        self.model.check_changes(&mut self.site, SECOND_SITE)?;
         self.write(SECOND_SITE)?;
 
         let site = &mut self.site;
@@ -150,7 +150,7 @@ impl Operator {
 
         let round = self.next_round();
         let site = &mut self.site;
-        diverged.check(site, SECOND_SITE)?;
+        diverged.check_changes(site, SECOND_SITE)?;
         diverged.write(site, SECOND_SITE, round)?;
         site.change_mode(SECOND_SITE, "primary/demote", "secondary")?;
         NODES.into_iter().for_each(|node| site.spawn(node));
@@ -170,7 +170,7 @@ impl Operator {
             status["replaced_snapshots"].as_u64() > saved
         })?;
         site.counts.add(Event::PromotionUndone, 1);
-        self.model.check(site, FIRST_SITE)
+        self.model.check_changes(site, FIRST_SITE)
     }
 
     fn begin_role_change(&mut self) -> Outcome {
@@ -239,7 +239,7 @@ impl Operator {
             site.follow(to, from, false)?;
         }
         site.counts.add(Event::Switchover, 1);
-        self.model.check(site, to)
+        self.model.check_changes(site, to)
     }
 }
 

@@ -150,14 +150,14 @@ impl Operator {
             if output.code == 0 {
                 self.model.secrets.insert(path, value);
                 self.site.counts.add(Event::SecretRecovered, 1);
-                return self.model.check(&mut self.site, node);
+                return self.model.check_changes(&mut self.site, node);
             }
             if output.stderr.contains("Loaded the data") {
                 // The write may have taken effect.
                 flags.retain(|flag| flag != "-overwrite");
                 flags.insert(0, "-overwrite".to_owned());
             } else if may_fail || output.stderr.contains(UNKNOWN_KEY) {
-                return self.model.check(&mut self.site, node);
+                return self.model.check_changes(&mut self.site, node);
             }
             self.site.wait_healthy()?;
         }
