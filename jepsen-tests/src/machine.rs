@@ -39,9 +39,15 @@ impl Turn {
             let locked = flock(&file, FlockOperation::NonBlockingLockExclusive);
             locked.is_ok().then_some(Self { _file: file })
         };
-        wait_for("other clusters to end", Duration::from_secs(7200), || {
-            (0..*AT_ONCE).find_map(take)
-        })
+        // Not `wait_for`: with its growing interval, each free slot would go to a newer test.
+        let deadline = Instant::now() + Duration::from_secs(7200);
+        loop {
+            if let Some(turn) = (0..*AT_ONCE).find_map(take) {
+                return turn;
+            }
+            assert!(Instant::now() < deadline, "other clusters do not end");
+            thread::sleep(Duration::from_millis(10));
+        }
     }
 }
 
