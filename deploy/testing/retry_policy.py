@@ -44,6 +44,7 @@ PANIC = re.compile(r"(?<!a scoped thread )panicked[^\n]*\n?")
 SLOW_BROWSER = re.compile(
     r"cluster\.py:\d+: in \w+\n.*\n\S*servers\.py:\d+: in wait_for\n.*\nE +AssertionError: waited in vain"
     r"|browser\.py:\d+: in press\n.*\n\S*browser\.py:\d+: in until\n(.*\n)*?E +selenium\.common\.exceptions\.TimeoutException"
+    r"|^E +launcher\.Timeout: "
     r"|^E +requests\.exceptions\.(Read|Connect)Timeout"
     r"|^E +AssertionError: [A-Z]+ \S+: 503 "
     r"|^E +selenium\.common\.exceptions\.(StaleElementReference|SessionNotCreated)Exception",

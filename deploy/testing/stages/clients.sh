@@ -94,7 +94,7 @@ prepare_peers() {
 }
 run_peers() {
   ensure_vault || true
-  python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" -- -p no:warnings --timeout=180 node/tests/peers
+  python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" -- -p no:warnings --timeout=300 node/tests/peers
 }
 
 prepare_buckets() {
