@@ -174,7 +174,11 @@ impl Operator {
     }
 
     fn begin_role_change(&mut self) -> Outcome {
-        if self.is_migrating() {
+        // `switchover` refuses during a key change, and some of those wait for the operator.
+        let rewrap = self
+            .site
+            .wait_data("the rewrap", 1, "sys/sealwrap/rewrap", |_| true)?;
+        if self.is_migrating() || rewrap["fully_wrapped"] != true {
             self.site.settle()?;
         }
         self.replicate()?;
