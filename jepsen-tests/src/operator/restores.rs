@@ -105,7 +105,10 @@ impl Operator {
             }
             if !force && output.stderr.contains(UNKNOWN_KEY) {
                 force = true;
-            } else if by_time && self.site.clocks.were_stepped() {
+            } else if by_time
+                && (self.site.clocks.were_stepped()
+                    || !point.is_restorable_by_time(&self.wait_backed_up()?))
+            {
                 by_time = false;
             } else if self.site.has_withdrawn_key {
                 return Ok(());

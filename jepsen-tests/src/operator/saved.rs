@@ -31,6 +31,19 @@ pub(super) struct Point {
 }
 
 impl Point {
+    /// Whether its time is inside a restorable range. At either end, only its index may be.
+    pub(super) fn is_restorable_by_time(&self, status: &Value) -> bool {
+        // Whole seconds, because fractions of different lengths do not compare as text.
+        let second = |time: Option<&str>| time?.get(..19).map(str::to_owned);
+        let own = second(Some(&self.time));
+        let mut ranges = status["restorable_ranges"].as_array().into_iter().flatten();
+        ranges.any(|range| {
+            range["timeline"] == self.timeline
+                && second(range["from_time"].as_str()) < own
+                && own < second(range["until_time"].as_str())
+        })
+    }
+
     /// Whether the backup's status says that it can be restored.
     pub(super) fn is_restorable(&self, status: &Value) -> bool {
         let mut ranges = status["restorable_ranges"].as_array().into_iter().flatten();
