@@ -172,7 +172,9 @@ pub(crate) async fn rotate_now(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
     let attempt = StaticRotationAttempt::new(cx, name, role, guard).await?;
     attempt.commit_pending_password(cx).await?;
     attempt.set_password().await?;
-    attempt.reload_and_record_success(cx).await
+    attempt.reload_and_record_success(cx).await?;
+    // Commit before the lock is released.
+    cx.store.commit_now().await
 }
 
 /// The due roles of one database.
