@@ -18,7 +18,6 @@ use std::{
 
 use strongroom_backup::{snapshot::SEAL_CONFIG, timeline::TimelineId};
 use strongroom_base::clock;
-use strongroom_kit::Feature;
 use strongroom_raft::{AppliedChange, ChangesError};
 use strongroom_seal::{
     barrier::{core_key, term_of},
@@ -246,11 +245,8 @@ impl<'s> Sender<'s> {
         }
     }
 
-    /// A secondary is known to store the hash only from this cluster's feature level 3.
+    /// At every feature level: a secondary that was finalized first stores the hash already.
     async fn add_hash(&self, point: &mut Point) -> Result<(), ReplicationError> {
-        if self.active.core.storage().feature_level() < Feature::ReplicationGuards.level() {
-            return Ok(());
-        }
         history::add_hash(&self.dr.cluster.raft, point)
             .await
             .map_err(internal)
