@@ -18,7 +18,7 @@ use strongroom_backup::{
         bundle::{Reader, Until},
         file::{ChangeFile, Header, MAX_FILE, sha256},
         merge::Overlay,
-        names::is_ahead,
+        names::is_future_dated,
     },
     snapshot::{archive, rows::Length},
 };
@@ -209,7 +209,7 @@ impl Chain {
                 let subject = format!("{} cannot be restored", clock::rfc3339(ms));
                 return Err(refused(&subject, reason));
             }
-            Until::TimeMs(ms) if is_ahead(ms, clock::now_ms()) => {
+            Until::TimeMs(ms) if is_future_dated(ms, clock::now_ms()) => {
                 let subject = format!("{} cannot be restored", clock::rfc3339(ms));
                 return Err(refused(&subject, "it is in the future"));
             }
@@ -269,7 +269,7 @@ impl Chain {
         for change in changes {
             if !self.is_past_target
                 && matches!(until, Until::TimeMs(ms) if change.time_ms > ms)
-                && is_ahead(change.time_ms, clock::now_ms())
+                && is_future_dated(change.time_ms, clock::now_ms())
             {
                 let subject = format!(
                     "the change at index {} is dated in the future",
