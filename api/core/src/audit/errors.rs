@@ -23,6 +23,7 @@ const SAFE_PHRASES: &[&str] = &[
     "invalid role or secret ID",
     "no handler for route",
     "path disabled in replication DR secondary mode",
+    "this DR primary is fenced",
     "unsupported path",
     "unsupported operation",
     "internal error",

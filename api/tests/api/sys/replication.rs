@@ -477,7 +477,7 @@ async fn a_fenced_primary_audits_the_requests_that_it_refuses() {
     let file = folder.path().join("audit.log");
     enable_audit(&lab, &file).await;
     lab.cluster.dr.set_mode(DrMode::Primary);
-    *lab.cluster.dr.fence.lock().unwrap() = Some("fenced");
+    *lab.cluster.dr.fence.lock().unwrap() = Some("this DR primary is fenced: it has started");
     let applied = lab.cluster.applied();
     for (node, method) in [(0, "GET"), (0, "DELETE"), (1, "GET"), (1, "DELETE")] {
         let path = format!("cubbyhole/{method}-{node}");
