@@ -44,7 +44,7 @@ run_planted() { jepsen planted; }
 
 operator() { STRONGROOM_TEST_BIN=$STRONGROOM_BIN "$CARGO_TARGET_DIR/debug/jepsen-tests" operator "$@"; }
 
-prepare_operator() { ensure_packages "${RUN_PACKAGES[@]}"; }
+prepare_operator() { ensure_packages "${RUN_PACKAGES[@]}" gcc libc6-dev; }
 run_operator() { summarized operator --seed 0; }
 
 # fails_without SAFEGUARD PROCEDURES
