@@ -123,6 +123,7 @@ pub async fn write(
             }
         }
     }
+
     let mut versions: BTreeSet<u32> = needs
         .wrappings()
         .iter()
@@ -141,9 +142,11 @@ pub async fn write(
         let mut file = MAGIC.to_vec();
         file.extend(FORMAT.to_be_bytes());
         put(&mut file, &serde_json::to_vec(&*header)?);
+
         if file.len() > MAX_HEADER {
             return Err(invalid("the header is too large"));
         }
+
         let bound = path(&file);
         let sealed = Box::pin(wrapper.wrap(&bound, &body))
             .await

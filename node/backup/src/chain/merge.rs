@@ -82,6 +82,7 @@ impl Overlay {
             runs.readers.push(reader);
             runs.advance(run)?;
         }
+
         let mut emit = |row: &Row| match row.mod_index {
             DELETED => Ok(()),
             index => put(&row.key, index, &row.value),
@@ -103,6 +104,7 @@ impl Overlay {
                 ..row
             })
         })?;
+
         while let Some(changed) = next {
             emit(&changed)?;
             next = runs.pop()?;

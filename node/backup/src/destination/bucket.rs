@@ -90,6 +90,7 @@ impl Bucket {
         if let Some(host) = &host {
             endpoint.set_host(Some(host)).map_err(io::Error::other)?;
         }
+
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(&to.bucket)
             .with_endpoint(endpoint.as_str().trim_end_matches('/'))
@@ -110,6 +111,7 @@ impl Bucket {
                 builder = builder.with_config(key.parse().map_err(failed)?, value);
             }
         }
+
         let checksummed = builder.clone().with_checksum_algorithm(Checksum::SHA256);
         Ok(Self {
             checksummed: Some(Arc::new(checksummed.build().map_err(failed)?)),
@@ -204,6 +206,7 @@ impl Bucket {
                 .list_paginated(Some(&start), options)
                 .await
                 .map_err(failed)?;
+
             for object in page.result.objects {
                 let key = object.location.to_string();
                 let name = key.strip_prefix(folder);
@@ -221,6 +224,7 @@ impl Bucket {
                     });
                 }
             }
+
             if found.len() > MAX_LISTED {
                 break;
             }

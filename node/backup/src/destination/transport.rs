@@ -77,6 +77,7 @@ impl HttpService for Transport {
         if !is_download {
             request = request.timeout(RESPONSE_TIMEOUT);
         }
+
         let response: http::Response<reqwest::Body> = request.send().await.map_err(failed)?.into();
         let (head, body) = response.into_parts();
         if is_download && head.status.is_success() {
@@ -85,6 +86,7 @@ impl HttpService for Transport {
                 HttpResponseBody::new(body.map_err(failed)),
             ));
         }
+
         let body = match Limited::new(body, MAX_RESPONSE).collect().await {
             Ok(body) => body.to_bytes(),
             Err(error) => return Err(HttpError::new_boxed(HttpErrorKind::Interrupted, error)),

@@ -218,6 +218,7 @@ impl ChainMaintenance {
             if retained.is_empty() {
                 return Ok(Some(expired));
             }
+
             for base in retained {
                 // Its files may have changed since its last turn.
                 Box::pin(self.advance(pass, &base, 0))

@@ -183,6 +183,7 @@ fn format_footer(state: &str, warnings: &[String]) -> String {
         "active" => "The cluster is active: it revokes leases and rotates credentials.",
         _ => "The cluster is not paused, and holds no import.",
     };
+
     let mut lines: Vec<_> = warnings
         .iter()
         .map(|warning| format!("\nWarning: {}\n", replace_control_characters(warning)))

@@ -49,6 +49,7 @@ impl SwitchoverChecks {
             self.problem("the secondary belongs to another replication set");
             return false;
         }
+
         if old.fenced {
             self.problem("the primary is fenced; see \"strongroom operator dr status\"");
         }
@@ -63,6 +64,7 @@ impl SwitchoverChecks {
             }
             Some(_) => {}
         }
+
         if old.epoch != new.epoch {
             self.problems.push(format!(
                 "the primary is at epoch {}, and the secondary at epoch {}",
@@ -78,6 +80,7 @@ impl SwitchoverChecks {
                 "the secondary's state is {state}, not \"stream-wals\""
             ));
         }
+
         for (role, status) in [("primary", old), ("secondary", new)] {
             if !status.last_error.is_empty() {
                 self.problems
@@ -85,6 +88,7 @@ impl SwitchoverChecks {
             }
         }
         let is_streaming = self.problems.len() == before;
+
         if !new.verification_error.is_empty() {
             self.problems.push(format!(
                 "{}; correct that, and compare the data again at sys/replication/merkle-check",
@@ -97,6 +101,7 @@ impl SwitchoverChecks {
                 "the secondary is {lag} ms behind, which is more than -max-lag; a difference between the clocks of the sites counts as lag"
             ));
         }
+
         if !others.is_empty() {
             let ids: Vec<_> = others.iter().map(|peer| peer.node_id.as_str()).collect();
             self.warnings.push(format!(
@@ -170,6 +175,7 @@ impl SwitchoverChecks {
                 return false;
             }
         };
+
         for (path, capabilities) in needed {
             let granted = strings(granted.get("data").and_then(|data| data.get(*path)));
             let has = |capability: &str| granted.iter().any(|it| it == capability);
@@ -180,6 +186,7 @@ impl SwitchoverChecks {
                 ));
             }
         }
+
         let number = |pointer: &str| lookup.pointer(pointer).and_then(Value::as_u64).unwrap_or(0);
         let ttl = number("/data/ttl");
         let expires = lookup.pointer("/data/expire_time");
@@ -249,6 +256,7 @@ impl SwitchoverChecks {
                 ));
             }
         }
+
         let seal = retry(ELECTION_TIMEOUT, || cluster.get(None, site::SEAL_STATUS));
         let seal = self.optional(role, seal).unwrap_or_default();
         // A Shamir seal is never reported as available.
@@ -270,6 +278,7 @@ impl SwitchoverChecks {
                     .push(format!("the {role}'s node {id:?} cannot use its seal"));
             }
         }
+
         let rewrap = rewrap.unwrap_or_default();
         if !seal_types(&rewrap, "prepared").is_empty() {
             self.problems.push(format!(
@@ -327,6 +336,7 @@ impl SwitchoverChecks {
         let names = retry(ELECTION_TIMEOUT, || {
             primary.list(primary_token, site::MANAGED_KEYS)
         });
+
         for name in self.optional("primary", names).unwrap_or_default() {
             let Err(error) = test_managed_key(secondary, operator_token, &name) else {
                 continue;

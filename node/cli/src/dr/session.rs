@@ -189,6 +189,7 @@ impl SwitchoverSession<'_, '_> {
         for warning in warnings.iter().chain(&skipped) {
             self.warn(warning);
         }
+
         let unchanged =
             if serves_clients(old) && serves_clients(new) && old.cluster_id == new.cluster_id {
                 let own_ids = self.old.own_cluster_id().zip(self.new.own_cluster_id());
@@ -208,6 +209,7 @@ impl SwitchoverSession<'_, '_> {
                 problems.join("\n  * ")
             ));
         };
+
         match skipped.len() {
             0 => self.print_line("All checks passed."),
             count => self.print_line(&format!(
@@ -219,6 +221,7 @@ impl SwitchoverSession<'_, '_> {
         } else if self.interrupted.load(Ordering::Relaxed) {
             return Err(format!("Interrupted. {unchanged}"));
         }
+
         self.print_line(&format!("Demoting {}.", self.old.address));
         let demoted_at = Instant::now();
         let demoted = steps::change_mode(
@@ -257,6 +260,7 @@ impl SwitchoverSession<'_, '_> {
         if old.mode != DrMode::Primary {
             return findings;
         }
+
         let lifetime = self.flags.timeout * MAX_TIMED_WAITS;
         let needed = [site::DEMOTE, site::SECONDARY_TOKEN, site::REVOKE_SECONDARY];
         let needed = needed.map(|path| (path, SUDO));
@@ -268,6 +272,7 @@ impl SwitchoverSession<'_, '_> {
             self.operator = self.create_operator_token(&mut findings, lifetime + TTL_MARGIN);
             primary_check_token = self.operator.clone().unwrap_or(primary_check_token);
         }
+
         if !self.flags.direct_address {
             findings.direct_address(&mut self.old, &primary_check_token);
         }
@@ -277,6 +282,7 @@ impl SwitchoverSession<'_, '_> {
                 the secondary's nodes";
             findings.warnings.push(warning.to_owned());
         }
+
         let needed = [site::PROMOTE, site::PUBLIC_KEY, site::UPDATE_PRIMARY];
         let needed = needed.map(|path| (path, UPDATE));
         let name = "the operator token (a batch token that both clusters must accept)";
@@ -294,6 +300,7 @@ impl SwitchoverSession<'_, '_> {
                 "the primary is at feature level {level}, and the secondary at {other}; finalize the upgrade of both first"
             ));
         }
+
         if let Some(token) = accepted {
             findings.managed_keys(
                 (&mut self.old, &primary_check_token),
@@ -315,6 +322,7 @@ impl SwitchoverSession<'_, '_> {
                 &addresses,
             );
         }
+
         if !self.flags.allow_without_hsm {
             findings.break_glass(old, new);
             findings.hsm(
@@ -402,6 +410,7 @@ impl SwitchoverSession<'_, '_> {
             };
             return Err(self.abort(&why, operator, is_certain, demoted_at));
         }
+
         self.print_line(&format!("Promoting {}.", self.new.address));
         let address = self.flags.primary_cluster_addr.as_deref();
         let body = address.map_or(json!({}), |it| json!({ "primary_cluster_addr": it }));
@@ -416,6 +425,7 @@ impl SwitchoverSession<'_, '_> {
             let why = format!("Error promoting the secondary: {}", failed.error);
             self.abort(&why, operator, failed.is_certain, demoted_at)
         })?;
+
         for warning in &warnings {
             self.warn(warning);
         }
@@ -469,6 +479,7 @@ impl SwitchoverSession<'_, '_> {
             let request = (site::PROMOTE, body);
             steps::change_mode(old, operator, request, DrMode::Primary, timeout)
         };
+
         let promoted = match promote(&body) {
             // The token's policy may deny the parameter. Serving clients matters more.
             Err(failed) if failed.error.is_denied() && body != json!({}) => promote(&json!({})),
@@ -503,6 +514,7 @@ impl SwitchoverSession<'_, '_> {
                 "{error}\nIts nodes must be able to reach the cluster port of the new primary's nodes."
             ))
         })?;
+
         self.wait_until_following()?;
         match credential::leftover_policies(&mut self.new, &self.caller) {
             Ok(mut names) => {

@@ -108,6 +108,7 @@ impl From<CliRequestError> for SiteError {
             None if is_unsent => FailureEffect::NotExecuted,
             Some(_) | None => FailureEffect::Unknown,
         };
+
         let text = if let CliRequestError::Status {
             url,
             status,

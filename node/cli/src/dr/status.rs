@@ -69,6 +69,7 @@ impl RunCommand for Status {
         let response = response.unwrap_or_default();
         let status =
             parse_status(&response).map_err(|why| CliError::Remote(format!("{CONTEXT}: {why}")))?;
+
         let data = response.get("data").unwrap_or(&Value::Null);
         if cx.format == OutputFormat::Table {
             cx.print(&render(status.mode, data))?;
@@ -88,6 +89,7 @@ impl RunCommand for Status {
                 peer.node_id
             ));
         }
+
         let problems = status.problems.clone();
         let problems = problems.unwrap_or_else(|| derive_problems(&status));
         if problems.is_empty() {
@@ -121,6 +123,7 @@ fn render(mode: DrMode, data: &Value) -> String {
     let summary: Vec<_> = summary
         .map(|(heading, name)| ((*heading).to_owned(), field(data, name)))
         .collect();
+
     let mut header = vec!["Peer".to_owned()];
     header.extend(
         PEER_COLUMNS
@@ -136,6 +139,7 @@ fn render(mode: DrMode, data: &Value) -> String {
             rows.push(row);
         }
     }
+
     if rows.len() == 1 {
         return render_key_values(&summary);
     }
@@ -189,6 +193,7 @@ fn derive_problems(status: &DrStatus) -> Vec<String> {
             problems.extend(why_not_promotable(status).map(str::to_owned));
         }
     }
+
     let errors = [&status.last_error, &status.verification_error];
     problems.extend(errors.into_iter().filter(|it| !it.is_empty()).cloned());
     problems

@@ -47,6 +47,7 @@ pub(super) fn change_mode(
         Ok(response) => return Ok(strings(response.get("warnings"))),
         Err(error) => error,
     };
+
     let status = retry(ELECTION_TIMEOUT, || {
         let status = cluster.status()?;
         // A repeated request is rejected if the first one took effect, which a follower may report
@@ -110,6 +111,7 @@ pub(super) fn attach(
         if primary.secondaries.iter().any(|peer| peer.node_id == id) {
             new.put(caller_token, site::REVOKE_SECONDARY, &json!({ "id": id }))?;
         }
+
         let request = json!({
             "id": id,
             "ttl": "5m",

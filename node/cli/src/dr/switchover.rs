@@ -23,6 +23,7 @@ impl RunCommand for Switchover {
                 "A switchover does not support -output-curl-string or -output-policy; use -check";
             return Err(CliError::Local(why.to_owned()));
         }
+
         let old = cx.api()?;
         let caller = old.token().map(|token| Zeroizing::new(token.to_owned()));
         let caller = caller.ok_or_else(|| {
@@ -34,6 +35,7 @@ impl RunCommand for Switchover {
             .transpose()
             .map_err(|error| CliError::Local(format!("Error reading -dr-token: {error}")))?;
         let given = given.map(|token| Zeroizing::new(token.trim().to_owned()));
+
         // Empty values override the environment, which describes the primary.
         let options = ServerOptions {
             address: Some(self.secondary_address.clone()),
@@ -55,6 +57,7 @@ impl RunCommand for Switchover {
             set_id: String::new(),
             interrupted: catch_signals()?,
         };
+
         let outcome = session.run();
         session.delete_policies();
         outcome.map_err(CliError::Remote)

@@ -44,6 +44,7 @@ pub(super) fn check(
     let in_the_future = later
         .first()
         .filter(|next| is_future_dated(next.recorded_ms, now_ms));
+
     // When the clock has reached that time, this remains: a file repeats a time that had not come
     // when it was stored.
     let oldest_ms = files.first().map_or(0, |file| file.recorded_ms);
@@ -56,6 +57,7 @@ pub(super) fn check(
             is_misdated.then_some(file)
         })
     };
+
     match in_the_future.or_else(stored_early) {
         Some(file) => Err(MisdatedError {
             file: *file,

@@ -207,6 +207,7 @@ impl PointInTime {
             let reason = "-from cannot be used with -output-curl-string or -output-policy";
             return Err(CliError::Local(reason.to_owned()));
         }
+
         let until = self.until.unwrap_or(Until::End);
         if let Until::TimeMs(ms) = until
             && is_future_dated(ms, clock::now_ms())
@@ -218,6 +219,7 @@ impl PointInTime {
                 rfc3339(clock::now_ms())
             )));
         }
+
         let listing = self.list_files()?;
         let (base, links) = select::select(&listing.chains, until)
             .map_err(|error| backup_error(&format!("{error}. Use -list to see the chains.")))?;
@@ -231,6 +233,7 @@ impl PointInTime {
             base.timeline,
             links.len()
         ));
+
         let mut files = vec![UploadFile {
             name: base.name(),
             digest: base.sha256.clone(),
@@ -253,6 +256,7 @@ impl PointInTime {
             sent_bytes: AtomicU64::new(0),
             failure: OnceLock::new(),
         });
+
         let mut progress = ProgressPrinter::new(&mut *cx.err);
         let response = api.upload_stream(target, &|| Arc::clone(&upload).start(), &mut || {
             let sent = upload.sent_bytes.load(Ordering::Relaxed);

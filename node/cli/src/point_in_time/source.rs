@@ -40,6 +40,7 @@ pub(super) fn destination(from: &str, options: &[String]) -> Result<Destination,
         let (name, value) = parse_option(option)?;
         fields.insert(name.to_owned(), value);
     }
+
     let (kind, path) = match from.split_once("://") {
         None => ("local", canonical_directory(from)?),
         Some(("file", path)) => ("local", canonical_directory(path)?),
@@ -57,6 +58,7 @@ pub(super) fn destination(from: &str, options: &[String]) -> Result<Destination,
             (kind, format!("/{prefix}"))
         }
     };
+
     if kind == "aws-s3"
         && let Ok(region) =
             std::env::var("AWS_REGION").or_else(|_| std::env::var("AWS_DEFAULT_REGION"))
@@ -75,6 +77,7 @@ pub(super) fn destination(from: &str, options: &[String]) -> Result<Destination,
             .entry("azure_auth_mode")
             .or_insert("environment".into());
     }
+
     fields.insert("storage_type".to_owned(), kind.into());
     fields.insert("path_prefix".to_owned(), path.into());
     let parsed: DestinationFields = serde_json::from_value(Value::Object(fields.clone()))

@@ -110,6 +110,7 @@ impl ChainUpload {
         let client = client.map_err(UploadError::Open)?;
         let changes = self.files.len().saturating_sub(1) as u64;
         send(out, bundle::head(self.until, changes).into()).await?;
+
         for file in &self.files {
             let read_error = |source| UploadError::Read {
                 name: file.name.clone(),
@@ -127,6 +128,7 @@ impl ChainUpload {
                     self.sent_bytes.fetch_add(len as u64, Ordering::Relaxed);
                 }
             }
+
             if !hex::encode(hash.finalize()).starts_with(&file.digest) {
                 return Err(UploadError::Damaged {
                     name: file.name.clone(),

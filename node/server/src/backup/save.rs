@@ -77,6 +77,7 @@ impl Snapshot {
         let slot = Arc::clone(&snapshots.slots)
             .try_acquire_owned()
             .map_err(|_| unavailable("too many snapshots are being taken; try again".to_owned()))?;
+
         let bundle = snapshots.key_store.bundle.load_full();
         let hsm = snapshots.host.hsm.bound_to(&bundle.config);
         let probe = hsm
@@ -85,6 +86,7 @@ impl Snapshot {
         let probe = probe.map_err(|error| unavailable(format_chain(&error)))?;
         let seal_key = strongroom_seal::wrap::wrapped_by(&probe)
             .ok_or_else(|| unavailable("the seal returned a malformed value".to_owned()))?;
+
         let state = snapshots.cluster.raft.state();
         let facts = StrongroomMeta {
             software: VERSION.to_owned(),
@@ -94,6 +96,7 @@ impl Snapshot {
             seal_type: snapshots.host.seal_kind().to_owned(),
             ..StrongroomMeta::default()
         };
+
         let taken = tokio::task::spawn_blocking(move || {
             let checkpoint = state.checkpoint().map_err(|error| format_chain(&error))?;
             let meta = describe(&checkpoint, facts).map_err(|error| error.to_string())?;
@@ -105,6 +108,7 @@ impl Snapshot {
             .await
             .map_err(|error| unavailable(error.to_string()))?
             .map_err(unavailable)?;
+
         if snapshots.cluster.raft.state().restores() != bundle.restores {
             return Err(unavailable(
                 "a restore is replacing the data; try again".to_owned(),
@@ -279,6 +283,7 @@ pub fn describe(source: &impl Source, facts: StrongroomMeta) -> io::Result<Meta>
         }
         Ok(())
     })?;
+
     let (members, configuration_index) = source.membership();
     let server = |(info, voter): (PeerInfo, bool)| Server {
         suffrage: u32::from(!voter),

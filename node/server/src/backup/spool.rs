@@ -37,6 +37,7 @@ pub(super) async fn spool(
         storage.disk_reserve_bytes,
         Handle::current(),
     );
+
     let write = move || -> io::Result<File> {
         check_disk_reserve(
             strongroom_raft::free_bytes_above_reserve(&data, reserve)?,
@@ -54,6 +55,7 @@ pub(super) async fn spool(
         file.rewind()?;
         Ok(file)
     };
+
     let file = tokio::task::spawn_blocking(write).await?.map_err(|error| {
         io::Error::new(
             error.kind(),

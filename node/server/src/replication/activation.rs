@@ -89,6 +89,7 @@ impl Operation {
         if is_current_primary(&state, upstream) {
             return Ok(None);
         }
+
         let position = Position::load(&self.dr.cluster.raft).await;
         let position = position?;
         let purpose = Purpose::Replicate;
@@ -97,6 +98,7 @@ impl Operation {
             position: position.map(|position| position.point),
             ..dial::hello(&self.dr, upstream, purpose, state.epoch)
         };
+
         let until = self.deadline.min(Instant::now() + LEADER_TIMEOUT);
         let why = loop {
             let request = Box::pin(MembershipProof::request(upstream, &hello));
@@ -229,6 +231,7 @@ impl Operation {
         if addresses.is_empty() {
             return Err(Refusal::NothingToUpdate.into());
         }
+
         // The current session would hide a wrong address until the next one, or a promotion.
         if !force {
             let upstream = Upstream {
@@ -240,6 +243,7 @@ impl Operation {
                 return Err(Refusal::UnreachableAddresses.into());
             }
         }
+
         self.change(Mode::Secondary, |state, _| {
             let upstream = state.upstream.as_mut().ok_or(Refusal::NoPrimary)?;
             (upstream.addresses, upstream.is_pinned) = (addresses.to_vec(), true);

@@ -70,6 +70,7 @@ impl<'a> ChangeApplier<'a> {
         if !local_keys.adopt_terms(keys.keyring()?) {
             return Err(FullCopyReason::KeysDiverged.into());
         }
+
         let recovery = keys.recovery_key_ops(&dr.key_store).await?;
         let mut state = (*self.active.keys.replication()).clone();
         if keys.update(&mut state)? || terms(&local_keys) != before || !recovery.is_empty() {
@@ -107,6 +108,7 @@ impl<'a> ChangeApplier<'a> {
         if !active.keys.replication().follows(self.upstream) {
             return Err(ReplicationError::NotFollowing);
         }
+
         let (mut rows, mut commands) = (Vec::new(), Vec::new());
         for mut command in changes.commands {
             let point = Point {
@@ -121,6 +123,7 @@ impl<'a> ChangeApplier<'a> {
         if rows.iter().any(|row| self.local.contains(&row.key)) {
             return Err(ProtocolError::LocalValue.into());
         }
+
         let layers = Layers {
             barrier: &active.keys.barrier,
             wrapper: &active.keys.seal_wrapper,
@@ -135,6 +138,7 @@ impl<'a> ChangeApplier<'a> {
             }
             Err(error) => return Err(error),
         };
+
         let (mut batch, mut bytes, mut last) = (Vec::new(), 0, None);
         for (count, command_end) in commands {
             let command: Vec<_> = effects.by_ref().take(count).collect();
@@ -150,6 +154,7 @@ impl<'a> ChangeApplier<'a> {
             batch.extend(command);
             last = Some(command_end);
         }
+
         let stored = &self.position.point;
         if !batch.is_empty()
             || (&stored.timeline, stored.index, stored.is_final)
@@ -183,6 +188,7 @@ impl<'a> ChangeApplier<'a> {
             ops.push(layers.partial_wrap_marker_op()?);
         }
         ops.extend(effects.into_iter().map(into_op));
+
         let command = Command {
             restores: self.active.restores,
             ops,
@@ -200,6 +206,7 @@ impl<'a> ChangeApplier<'a> {
             Err(error) => return Err(internal(error)),
         };
         fail_point("dr-applied");
+
         self.position = Position {
             point,
             mod_index: applied.index,
@@ -226,12 +233,14 @@ impl<'a> ChangeApplier<'a> {
         if retired.is_empty() {
             return Ok(());
         }
+
         let rewrap = rewrap::status(self.active.core.storage())
             .await
             .map_err(internal)?;
         if !rewrap.is_complete {
             return Ok(());
         }
+
         let changed = change(
             self.dr,
             Instant::now() + COMMIT_TIMEOUT,

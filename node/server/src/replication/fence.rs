@@ -163,6 +163,7 @@ pub(super) async fn check(dr: &Replication) {
     if active.keys.catch_up().await.is_err() {
         return;
     }
+
     let state = active.keys.replication();
     let now = wall_time();
     let connected = state.activated().filter(|(_, known)| {
@@ -173,6 +174,7 @@ pub(super) async fn check(dr: &Replication) {
         dr.links
             .secondary(&known.certificate, |link| link.is_promoted(now))
     });
+
     let (since, limit) = (
         dr.links.fence.waiting_since.get(),
         dr.host.config.dr_startup_wait,

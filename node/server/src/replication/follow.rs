@@ -116,6 +116,7 @@ impl Follower<'_> {
             .as_ref()
             .filter(|_| state.follows(self.upstream));
         let upstream = upstream.ok_or(ReplicationError::NotFollowing)?;
+
         Box::pin(verification::load(dr, &active, upstream)).await;
         let verification = dr.links.primary().verification.clone();
         let mut position = Position::load(&dr.cluster.raft).await?;
@@ -124,6 +125,7 @@ impl Follower<'_> {
                 .await
                 .map_err(internal)?;
         }
+
         let hello = Hello {
             position: position.as_ref().map(|position| position.point.clone()),
             wants_full_copy: self.wants_full_copy || verification.needs_full_copy,
@@ -133,6 +135,7 @@ impl Follower<'_> {
         let (mut connection, welcome) = dial::dial(upstream, &hello).await?;
         dr.links.primary().is_ahead = false;
         dr.links.primary().node = welcome.node.unwrap_or_default();
+
         let mut name = replaced::name_of(position.as_ref(), upstream);
         if verification.needs_full_copy {
             // Other data may have been saved at the same position.
@@ -145,6 +148,7 @@ impl Follower<'_> {
             Box::pin(replaced::save(&dr.snapshots, &name)).await?;
             return Ok(());
         }
+
         if welcome.is_full_copy {
             dr.links.primary().copied_rows = Some(0);
             measure::full_copy();
@@ -155,6 +159,7 @@ impl Follower<'_> {
             link.verification.note_full_copy();
             return Ok(());
         }
+
         let position = position.ok_or(ProtocolError::UnexpectedMessage)?;
         let applier = ChangeApplier::new(dr, Arc::clone(&active), self.upstream, position)?;
         let verifier = SecondaryVerifier::new(dr, active, self.upstream);

@@ -193,6 +193,7 @@ impl<'c> FullCopy<'c> {
         self.active.keys.catch_up().await.map_err(internal)?;
         self.check_seal_key()?;
         let is_first = Position::load(&dr.cluster.raft).await?.is_none();
+
         let mut puts = Vec::new();
         for name in [SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY] {
             puts.extend(rows.require(name).ok().map(|value| (name, value.to_vec())));
@@ -201,6 +202,7 @@ impl<'c> FullCopy<'c> {
         let recovery = self.keys.recovery_key_puts(&dr.key_store, &rows).await?;
         let is_rekeyed = !recovery.is_empty();
         puts.extend(recovery);
+
         let _guard = dr.key_store.update_lock.lock().await;
         let (_, root_key, own) = rotation::decrypt_stored_keys(&dr.cluster.raft, &dr.host.hsm)
             .await
@@ -215,6 +217,7 @@ impl<'c> FullCopy<'c> {
             // The shares of the replaced data have generated them.
             operation_tokens::revoke_all(&mut state);
         }
+
         let mut keyring = keyring.with_ca_of(&own);
         state.store(&mut keyring).map_err(internal)?;
         puts.push((
@@ -228,6 +231,7 @@ impl<'c> FullCopy<'c> {
             .await
             .map_err(internal)?,
         ));
+
         let mut ops = rows.to_raft_ops(CoreParameterChange {
             checks: vec![SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY, KEYRING],
             puts,
@@ -261,6 +265,7 @@ impl<'c> FullCopy<'c> {
         if keys.len() >= MAX_LOCAL_VALUES {
             return Err(ReplicationError::TooManyLocalValues(MAX_LOCAL_VALUES));
         }
+
         let (mut ops, mut rows) = (Vec::new(), Vec::new());
         for key in keys {
             let Some((index, value)) = raft.get_at(restores, &key).await.map_err(internal)? else {
@@ -283,6 +288,7 @@ impl<'c> FullCopy<'c> {
                 form: row.form,
             });
         }
+
         let effects = self.layers().wrap_all(rows, self.seal_key).await?;
         if self.has_partly_wrapped || effects.iter().any(is_partial) {
             ops.push(self.layers().partial_wrap_marker_op()?);

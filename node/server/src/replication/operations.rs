@@ -209,6 +209,7 @@ impl Operation {
         if id.is_empty() || id.len() > MAX_SECONDARY_ID_BYTES || id.contains(char::is_control) {
             return Err(Refusal::InvalidId(MAX_SECONDARY_ID_BYTES).into());
         }
+
         let mut token = Zeroizing::default();
         self.change(Mode::Primary, |state, _| {
             let (set_id, epoch, now_ms) = (state.set_id.clone(), state.epoch, clock::now_ms());
@@ -220,6 +221,7 @@ impl Operation {
             } else if secondaries.len() >= MAX_SECONDARIES {
                 return Err(Refusal::TooManySecondaries(MAX_SECONDARIES).into());
             }
+
             let (key, public_key) = match request.public_key.as_str() {
                 "" => credentials::generate_key()?,
                 given => (Secret::default(), given.to_owned()),
@@ -233,6 +235,7 @@ impl Operation {
                 allow_without_hsm: request.allow_without_hsm,
             };
             authority.secondaries.insert(id.clone(), known);
+
             let upstream = Upstream {
                 secondary_id: id.clone(),
                 primary_id: cluster_uuid(&self.dr.cluster.id),
@@ -252,6 +255,7 @@ impl Operation {
             Ok(Vec::new())
         })
         .await?;
+
         tracing::warn!(
             secondary = id,
             "issued an activation token, which grants a copy of all data"

@@ -64,6 +64,7 @@ pub(super) async fn export(
     let state = ReplicationState::of(&keyring).map_err(internal)?;
     let rows = CoreParameters::read(&key_store.raft).map_err(internal)?;
     let config = rows.config().map_err(internal)?;
+
     let record = key_store
         .hsm
         .unwrap_core(RECOVERY_KEY, rows.require(RECOVERY_KEY).map_err(internal)?)
@@ -72,6 +73,7 @@ pub(super) async fn export(
     if record.len() == RECOVERY_KEY_LEN {
         record = shared_key::record(&config, &record);
     }
+
     let terms = terms(&keyring);
     let keys = Keys {
         keyring: keyring
@@ -184,6 +186,7 @@ impl PrimaryKeys {
             shares: self.message.shares.try_into().map_err(internal)?,
             threshold: self.message.threshold.try_into().map_err(internal)?,
         };
+
         let _guard = key_store.update_lock.lock().await;
         let own = key_store
             .hsm
@@ -194,6 +197,7 @@ impl PrimaryKeys {
         {
             return Ok(Vec::new());
         }
+
         let json = config.after_rekey(recovery).to_json().map_err(internal)?;
         SealConfig::from_json(&json).map_err(internal)?;
         let version = config.active().map_or(0, |key| key.version);

@@ -155,6 +155,7 @@ impl Operation {
             let state = self.secondary_state(until).await?;
             let position = Position::load(raft).await?;
             let position = position.ok_or(Refusal::Role(RoleError::NoCopy))?;
+
             let mut stream = link.stream();
             if !link.verification.is_result_known
                 && let Some(upstream) = &state.upstream
@@ -173,6 +174,7 @@ impl Operation {
                 now_ms: clock::now_ms(),
                 is_overdue: Instant::now() >= until,
             };
+
             match promotion.step(probe, &progress) {
                 PromotionStep::Promote { is_drained: true } => return Ok(Drained::Confirmed),
                 PromotionStep::Promote { is_drained: false } => return Ok(Drained::Unconfirmed),

@@ -209,6 +209,7 @@ impl<'s> Sender<'s> {
                     Some(_) | None => return Err(FullCopyReason::LogPurged.into()),
                 },
             };
+
             if let Some(boundary) = verifier.boundary().filter(|index| *index < read.through) {
                 read.changes.retain(|change| change.index <= boundary);
                 read.through = boundary;
@@ -228,9 +229,11 @@ impl<'s> Sender<'s> {
             if let Some(last) = read.changes.last() {
                 through.time_ms = through.time_ms.max(last.time_ms);
             }
+
             self.send_keys().await?;
             self.send_changes(read.changes, through.clone()).await?;
             (after, sent_at) = (read.through, Some(Instant::now()));
+
             let request_id = self
                 .dr
                 .links
@@ -266,6 +269,7 @@ impl<'s> Sender<'s> {
             counts.push(change.effects.len());
             effects.append(&mut change.effects);
         }
+
         let rows = self
             .layers()
             .unwrap_effects(effects)
@@ -283,6 +287,7 @@ impl<'s> Sender<'s> {
         {
             return Err(FullCopyReason::KeyRetired.into());
         }
+
         let mut rows = rows.into_iter();
         let commands = changes.iter().zip(counts).filter(|(_, count)| *count > 0);
         let commands = commands.map(|(change, count)| Rows {
@@ -307,6 +312,7 @@ impl<'s> Sender<'s> {
         links.secondary(self.certificate, |link| link.full_copy_index = applied);
         let checkpoint = tokio::task::spawn_blocking(move || state.checkpoint()).await;
         let checkpoint = checkpoint.map_err(internal)?.map_err(internal)?;
+
         let mut at = head(&self.timeline, checkpoint.index());
         let demotion = self.check().await?;
         if self.current_keys().await? != self.sent {
@@ -317,6 +323,7 @@ impl<'s> Sender<'s> {
         }
         let puts = checkpoint.put_count();
         self.add_hash(&mut at).await?;
+
         let (mut read, reading) = read_batches(checkpoint, Arc::clone(&self.local));
         let mut count = 0;
         while let Some(batch) = read.recv().await {
@@ -335,6 +342,7 @@ impl<'s> Sender<'s> {
             .await?;
         }
         reading.await.map_err(internal)?.map_err(internal)?;
+
         let copied = Copied {
             at: Some(at),
             rows: count,

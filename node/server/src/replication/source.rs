@@ -68,6 +68,7 @@ pub(super) async fn serve(dr: Arc<Replication>, stream: PeerStream) {
     let Ok(hello) = wire::receive::<Hello>(&mut connection, STEP_TIMEOUT).await else {
         return;
     };
+
     // Any node takes the report of a promotion: the address that the promoted cluster has may not
     // be the leader's. A probe must get its response during an election too.
     let for_any_node = [Purpose::Promoted, Purpose::Probe].map(i32::from);
@@ -387,6 +388,7 @@ async fn transfer(
         }
         Ok::<_, ReplicationError>(ReplicationError::SessionOver)
     };
+
     let read = async {
         loop {
             match wire::receive::<Ack>(&mut acks, IDLE_TIMEOUT).await {
@@ -401,6 +403,7 @@ async fn transfer(
         produce.await;
         std::future::pending().await
     };
+
     tokio::select! {
         written = write => written.unwrap_or_else(|why| why),
         why = read => why,

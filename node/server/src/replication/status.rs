@@ -56,6 +56,7 @@ pub(crate) async fn current(dr: &Replication) -> Option<DrStatus> {
             }
         }
     }
+
     let mut status = match local(dr).await {
         Ok(status) => status,
         Err(error) => {
@@ -272,6 +273,7 @@ fn add_secondaries(
         if let Some(backlog) = link.backlog {
             peer.lag_ms = saturating_millis(now.saturating_duration_since(backlog.since));
         }
+
         if known.is_active() {
             peer.recovery_keys_unconfirmed = link.confirmed < recovery_key_index;
             status.known_secondaries.push(id.clone());
@@ -303,6 +305,7 @@ fn add_primary(
         (None, _) => 0,
     };
     (peer.last_remote_wal, peer.lag_ms) = (status.last_remote_wal, status.lag_ms);
+
     status.state = match link.copied_rows {
         Some(_) => DrState::MerkleSync,
         None if is_connected && link.error.is_empty() && link.freshness.is_some() => {
@@ -316,6 +319,7 @@ fn add_primary(
         "transient_failure"
     }
     .clone_into(&mut status.connection_state);
+
     status.synced_records = link.copied_rows.unwrap_or_default();
     status.secondary_id.clone_from(&upstream.secondary_id);
     let addresses = upstream.addresses.iter();

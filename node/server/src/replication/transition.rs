@@ -91,6 +91,7 @@ pub(super) fn apply(
     if let Some(precondition) = context.precondition {
         precondition(state, keyring)?;
     }
+
     let mut ops = context.ops.to_vec();
     for effect in transition.effects {
         match effect {
@@ -124,6 +125,7 @@ pub(super) fn apply(
             Effect::LiftFence => {}
         }
     }
+
     state.set_role(transition.role);
     if transition.role.has_ca && state.authority.is_none() {
         state.authority = Some(credentials::generate_authority()?);
@@ -155,6 +157,7 @@ pub(super) async fn change(
         state.store(keyring)?;
         Ok((ops, seals))
     };
+
     for _ in 0..ATTEMPTS {
         let active = active_core(&dr.serving)?;
         let id = RequestId::random();

@@ -199,6 +199,7 @@ impl<'v> SecondaryVerifier<'v> {
             (primary, None) if !primary.error.is_empty() => Comparison::of(primary, primary),
             (_, None) => return None,
         };
+
         let records = |digest: Option<DataDigest>| digest.map_or(0, |digest| digest.records);
         let (primary_records, records) = (records(self.primary.take()), records(self.own.take()));
         self.scan = None;
@@ -216,6 +217,7 @@ impl<'v> SecondaryVerifier<'v> {
                 tracing::warn!("comparing the data with the DR primary's failed: {why}");
             }
         }
+
         let (now_ms, now) = (clock::now_ms(), Instant::now());
         let links = &self.dr.links;
         let concluded = comparison.clone();
@@ -390,6 +392,7 @@ impl Operation {
             link.verification.report.is_verifying = true;
             return Ok(vec![upstream.secondary_id.clone()]);
         }
+
         let all = state.authority.iter().flat_map(|it| &it.secondaries);
         let mut active: Vec<_> = all.filter(|(_, known)| known.is_active()).collect();
         if active.is_empty() {

@@ -117,6 +117,7 @@ pub(crate) async fn run(backup: Arc<ContinuousBackup>) {
         "Times that the log lacked changes that the backup needed, or a chain was found damaged"
     );
     metrics::counter!("strongroom.backup.gaps_total").increment(0);
+
     let mut active: Option<ActiveWriter> = None;
     let mut was_unreadable = false;
     loop {
@@ -127,6 +128,7 @@ pub(crate) async fn run(backup: Arc<ContinuousBackup>) {
             tracing::warn!(error = %format_chain(error), "the backup configuration could not be read");
         }
         was_unreadable = reconciled.is_err();
+
         let leads = backup.cluster.raft.watch().borrow().is_ready_leader;
         let mut failing = leads && was_unreadable;
         let mut age = Duration::ZERO;
@@ -142,6 +144,7 @@ pub(crate) async fn run(backup: Arc<ContinuousBackup>) {
         if active.is_none() {
             backup.inventory.store(None);
         }
+
         let health = backup::Health {
             age_ms: active.is_some().then_some(saturating_millis(age)),
             is_failing: failing,
@@ -174,6 +177,7 @@ async fn reconcile(
         backup.cluster.raft.set_command_clock(None);
         return Ok(());
     };
+
     stamp_commands(&backup.cluster.raft, core.storage().feature_level());
     let is_paused = strongroom_core::restore_plan::is_paused(&core).await?;
     let (Some(version), false) = (backup::config_version(&core).await?, is_paused) else {
@@ -184,6 +188,7 @@ async fn reconcile(
         return Ok(());
     };
     drop(active.take_if(|active| active.config_version != version));
+
     let recorded = recorded_index(&backup.cluster.raft, &core).await?;
     let next_base = active
         .as_ref()
@@ -193,6 +198,7 @@ async fn reconcile(
     backup
         .log_hold
         .set(&backup.cluster.raft, ChangeStreamConsumer::Backup, held);
+
     if leads
         && active.is_none()
         && let Some(config) = Box::pin(backup::config(&core)).await?

@@ -132,6 +132,7 @@ impl ChainTail {
         if TimelineId::of(&snapshots.cluster.raft.state()) != timeline {
             return Err(io::Error::other("a restore has replaced the data"));
         }
+
         let digest = move || {
             let sha256 = file::sha256_of_stream(&mut file)?;
             file.rewind().map(|()| (file, sha256))
@@ -148,6 +149,7 @@ impl ChainTail {
             index,
             sha256,
         };
+
         let name = base.name();
         with_timeout(
             BASE_TIMEOUT,

@@ -130,6 +130,7 @@ impl ChainWriter {
         status.timeline = timeline.to_string();
         status.revision.clone_from(&config.revision);
         status.node.clone_from(&backup.host.config.storage.node_id);
+
         let retention = ChainRetention {
             cluster: hex::encode(backup.cluster.id),
             timeline: timeline.clone(),
@@ -140,6 +141,7 @@ impl ChainWriter {
                 EarlierTimelines::Kept
             },
         };
+
         let location = config.destination.url("");
         Self {
             backup,
@@ -192,6 +194,7 @@ impl ChainWriter {
                 self.maintain();
                 Box::pin(self.record(&core)).await;
             }
+
             if !is_behind {
                 tokio::time::sleep(TICK).await;
             }
@@ -209,6 +212,7 @@ impl ChainWriter {
         let snapshots = &self.backup.snapshots;
         let client = snapshots.open_destination(&self.config.destination).await?;
         let mut bases = store::bases(&client, &hex::encode(self.backup.cluster.id)).await?;
+
         let marked = backup::mark_used(
             core,
             &self.config.destination,
@@ -221,6 +225,7 @@ impl ChainWriter {
             &self.config.destination,
         );
         store::with_timeout(store::TIMEOUT, Box::pin(remembered)).await?;
+
         bases.retain(|base, _| base.timeline == self.timeline && self.status.last_index > 0);
         let bases: Vec<_> = bases.into_keys().collect();
         let usable = self.status.last_index..=self.backup.cluster.raft.state().applied();
@@ -231,6 +236,7 @@ impl ChainWriter {
                 .store(next.through, Ordering::Relaxed);
         }
         self.next = next;
+
         if let Some(tail) = tail {
             if !self.status.chain.is_empty() && tail.base.index > self.status.last_index {
                 report_gap(self.status.last_index, tail.base.index);
@@ -395,12 +401,14 @@ impl ChainWriter {
                 self.change_attempts.pause = None;
             }
         }
+
         if !self.uploads.is_empty() || self.next.is_some() {
             return;
         }
         let Some(client) = self.client.clone().filter(|_| self.base_attempts.is_due()) else {
             return;
         };
+
         if let Some(tail) = &self.tail {
             let age_ms = clock::now_ms().saturating_sub(tail.base.time_ms);
             // The clock does not tell the age of a base that is dated in the future.
@@ -417,6 +425,7 @@ impl ChainWriter {
                 return;
             }
         }
+
         self.progress.next_base.store(
             self.backup.cluster.raft.state().applied(),
             Ordering::Relaxed,
@@ -490,6 +499,7 @@ impl ChainWriter {
                 ))
             })
             .unwrap_or_default();
+
         self.progress
             .errors
             .store(u64::from(errors), Ordering::Relaxed);
@@ -499,6 +509,7 @@ impl ChainWriter {
         }
         self.is_dirty |= is_urgent || errors != self.status.consecutive_errors;
         (self.status.consecutive_errors, self.status.last_error) = (errors, error);
+
         let is_due = is_urgent
             || self
                 .recorded_at
@@ -506,6 +517,7 @@ impl ChainWriter {
         if !self.is_dirty || !is_due {
             return;
         }
+
         let recorded = Box::pin(backup::record(
             core,
             &self.status,

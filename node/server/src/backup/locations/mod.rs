@@ -96,6 +96,7 @@ impl LocationKind {
         if destination.storage_type == StorageType::Local {
             inode = Some(tokio::fs::metadata(&destination.path_prefix).await?.ino());
         }
+
         let (data_dir, url, now) = (
             data_dir.to_owned(),
             destination.url(""),
@@ -115,6 +116,7 @@ impl LocationKind {
                 })
             }
         };
+
         let span = tracing::Span::current();
         tokio::task::spawn_blocking(move || span.in_scope(write)).await?
     }

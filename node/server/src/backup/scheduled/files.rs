@@ -216,6 +216,7 @@ impl ScheduleFiles {
             if expired.is_empty() {
                 return expired;
             }
+
             let earlier_failures = failures;
             for ((_, stored), file) in listed.iter().zip(files.iter_mut()) {
                 if retention.ownership(file) != Ownership::Own || expired.contains(&file.name) {

@@ -231,12 +231,14 @@ impl ScheduleJob {
                 may_have_been_restored(&self.timeline, last, times, now_ms)
             }
         };
+
         if !can_record_timeline {
             if is_restored {
                 RETENTION_SUSPENDED.clone_into(&mut self.outcome.last_error);
             }
             return Ok(());
         }
+
         let mut entered = self.outcome.clone();
         self.timeline.as_str().clone_into(&mut entered.timeline);
         entered.restored_ms = is_restored.then_some(now_ms);
