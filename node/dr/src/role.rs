@@ -304,8 +304,8 @@ impl Role {
                 superseded_by,
             } => self.follow(epoch, superseded_by),
             Event::FormerPrimaryStopped { keep_probing } => {
-                let kept = self.former_primary.filter(|_| keep_probing);
-                Ok(self.with_former_primary(kept.map(|_| Confirmation::Received)))
+                let is_kept = keep_probing && self.former_primary.is_some();
+                Ok(self.with_former_primary(is_kept.then_some(Confirmation::Received)))
             }
             Event::FormerPrimaryReturned => {
                 Ok(self.with_former_primary(self.former_primary.map(|_| Confirmation::Missing)))

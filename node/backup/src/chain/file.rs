@@ -69,7 +69,8 @@ pub fn sha256(bytes: &[u8]) -> String {
 
 /// Like [`sha256`], in constant memory. Blocks.
 pub fn sha256_of_stream(mut input: impl io::Read) -> io::Result<String> {
-    let (mut hash, mut piece) = (Sha256::new(), Vec::new());
+    let mut hash = Sha256::new();
+    let mut piece = Vec::new();
     while input.by_ref().take(1 << 20).read_to_end(&mut piece)? > 0 {
         hash.update(&piece);
         piece.clear();
@@ -213,16 +214,19 @@ impl ChangeFile {
 
     /// Parses the decrypted body.
     pub(super) fn parse_changes(&self, mut body: Bytes) -> io::Result<Vec<AppliedChange>> {
-        let (mut changes, mut last) = (Vec::new(), self.header.after);
+        let mut changes = Vec::new();
+        let mut last = self.header.after;
         while !body.is_empty() {
-            let (index, time_ms) = (number(&mut body)?, number(&mut body)?);
+            let index = number(&mut body)?;
+            let time_ms = number(&mut body)?;
             if index <= last || index > self.header.through {
                 return Err(invalid("a change is out of order"));
             }
             last = index;
             let mut effects = Vec::new();
             for _ in 0..number(&mut body)? {
-                let (kind, key) = (body.try_get_u8().ok(), take(&mut body)?);
+                let kind = body.try_get_u8().ok();
+                let key = take(&mut body)?;
                 effects.push(match kind {
                     Some(0) => KeyEffect::Delete { key },
                     Some(1) => KeyEffect::Put {

@@ -168,7 +168,8 @@ impl BaseSnapshot {
                 reached.insert((link.through, link.own.clone()), link);
             }
         }
-        let (mut next, mut path) = (reached.keys().max().cloned(), Vec::new());
+        let mut next = reached.keys().max().cloned();
+        let mut path = Vec::new();
         while let Some(link) = next.and_then(|key| reached.remove(&key)) {
             next = Some((link.after, link.previous.clone()));
             path.push(link);

@@ -77,7 +77,8 @@ pub async fn header(
 ) -> io::Result<(Header, String)> {
     let name = base.name_of(link);
     let bytes = with_timeout(TIMEOUT, Box::pin(client.read_start(&name, MAX_FILE))).await?;
-    let (header, sha256) = (ChangeFile::parse(&bytes)?.header, file::sha256(&bytes));
+    let header = ChangeFile::parse(&bytes)?.header;
+    let sha256 = file::sha256(&bytes);
     let matches = short_digest(&sha256) == link.own
         && short_digest(&header.previous) == link.previous
         && (header.after, header.through) == (link.after, link.through)

@@ -83,9 +83,12 @@ impl Bucket {
     pub(super) fn s3(to: &Destination, transport: Transport) -> io::Result<Self> {
         let mut endpoint = url::Url::parse(&to.endpoint_url()).map_err(io::Error::other)?;
         // An IP address has no subdomains, and a wildcard certificate covers no name with a dot.
-        let domain = endpoint
-            .domain()
-            .filter(|_| !to.force_path_style && !to.bucket.contains('.'));
+        let is_path_style = to.force_path_style || to.bucket.contains('.');
+        let domain = if is_path_style {
+            None
+        } else {
+            endpoint.domain()
+        };
         let host = domain.map(|domain| format!("{}.{domain}", to.bucket));
         if let Some(host) = &host {
             endpoint.set_host(Some(host)).map_err(io::Error::other)?;
@@ -153,7 +156,8 @@ impl Bucket {
         key: &str,
         content: &mut (impl AsyncRead + Unpin),
     ) -> io::Result<()> {
-        let (path, first) = (path(key)?, next_part(content).await?);
+        let path = path(key)?;
+        let first = next_part(content).await?;
         let mut unfinished = self.start(&path, first).await.map_err(failed)?;
         let Some(upload) = &mut unfinished.0 else {
             return Ok(());
@@ -195,7 +199,8 @@ impl Bucket {
     /// The objects directly in `folder`, which is empty or ends with a slash.
     pub(super) async fn list(&self, folder: &str, prefix: &str) -> io::Result<Vec<ListedFile>> {
         let start = format!("{folder}{prefix}");
-        let (mut found, mut page_token) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut page_token = None;
         for _ in 0..MAX_PAGES {
             let options = PaginatedListOptions {
                 page_token,

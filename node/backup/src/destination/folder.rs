@@ -86,7 +86,8 @@ pub(super) async fn read(path: &str) -> io::Result<FileStream> {
 }
 
 pub(super) async fn list(dir: &str, prefix: &str) -> io::Result<Vec<ListedFile>> {
-    let (mut entries, mut found) = (fs::read_dir(dir).await?, Vec::new());
+    let mut entries = fs::read_dir(dir).await?;
+    let mut found = Vec::new();
     while let Some(entry) = entries.next_entry().await? {
         let name = entry.file_name().into_string().ok();
         let Some(name) = name.filter(|name| name.starts_with(prefix) && !name.starts_with('.'))

@@ -137,7 +137,8 @@ impl DestinationClient {
     /// Reads the whole file if it has at most `limit` bytes, and otherwise more than `limit` bytes
     /// of its start.
     pub async fn read_start(&self, name: &str, limit: usize) -> io::Result<Bytes> {
-        let (mut content, mut bytes) = (Box::pin(self.read(name)).await?, Vec::new());
+        let mut content = Box::pin(self.read(name)).await?;
+        let mut bytes = Vec::new();
         while bytes.len() <= limit
             && let Some(piece) = content.try_next().await?
         {

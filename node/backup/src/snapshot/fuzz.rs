@@ -68,7 +68,8 @@ fn valid_file() -> Vec<u8> {
 }
 
 fn valid_tar() -> Vec<u8> {
-    let (file, mut tar) = (valid_file(), Vec::new());
+    let file = valid_file();
+    let mut tar = Vec::new();
     GzDecoder::new(&file[..]).read_to_end(&mut tar).unwrap();
     tar
 }
@@ -125,7 +126,8 @@ fn meta(input: &[u8]) -> bool {
 /// they are accepted.
 fn state(input: &[u8]) -> bool {
     let read = |bytes: &[u8]| {
-        let (mut reader, mut rows) = (rows::Reader::new(bytes).ok()?, Vec::new());
+        let mut reader = rows::Reader::new(bytes).ok()?;
+        let mut rows = Vec::new();
         loop {
             match reader.next() {
                 Ok(Some(row)) => rows.push(row),

@@ -332,7 +332,8 @@ impl SwitchoverChecks {
         old: (&mut SiteClient, &str),
         new: (&mut SiteClient, &str),
     ) {
-        let ((primary, primary_token), (secondary, operator_token)) = (old, new);
+        let (primary, primary_token) = old;
+        let (secondary, operator_token) = new;
         let names = retry(ELECTION_TIMEOUT, || {
             primary.list(primary_token, site::MANAGED_KEYS)
         });

@@ -202,7 +202,11 @@ impl SwitchoverSession<'_, '_> {
             } else {
                 "The roles are unchanged; \"strongroom operator dr status\" shows them.".to_owned()
             };
-        let operator = self.operator.clone().filter(|_| problems.is_empty());
+        let operator = if problems.is_empty() {
+            self.operator.clone()
+        } else {
+            None
+        };
         let Some(operator) = operator else {
             return Err(format!(
                 "The checks failed:\n  * {}\n{unchanged} Correct this, and run the command again.",
@@ -474,7 +478,8 @@ impl SwitchoverSession<'_, '_> {
             }
             Ok(_) | Err(_) => json!({}),
         };
-        let (old, timeout) = (&mut self.old, self.flags.timeout);
+        let old = &mut self.old;
+        let timeout = self.flags.timeout;
         let mut promote = |body: &Value| {
             let request = (site::PROMOTE, body);
             steps::change_mode(old, operator, request, DrMode::Primary, timeout)

@@ -74,7 +74,8 @@ pub(super) fn drain(
 ) -> Result<(), SiteError> {
     let is_interrupted = |_: &SiteError| interrupted.load(Ordering::Relaxed);
     poll(timeout, is_interrupted, || {
-        let (demoted, secondary) = (old.status()?, new.status()?);
+        let demoted = old.status()?;
+        let secondary = new.status()?;
         let is_drained = demoted.mode == DrMode::Secondary
             && secondary.drained
             && secondary.last_remote_wal == demoted.last_wal;
@@ -131,7 +132,8 @@ pub(super) fn stream(
     timeout: Duration,
 ) -> Result<(), SiteError> {
     retry(timeout, || {
-        let (epoch, status) = (primary.status()?.epoch, secondary.status()?);
+        let epoch = primary.status()?.epoch;
+        let status = secondary.status()?;
         if status.state == DrState::StreamWals && status.promotable && status.epoch == epoch {
             return Ok(());
         }

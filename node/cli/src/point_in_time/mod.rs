@@ -155,7 +155,8 @@ impl PointInTime {
 
     async fn list_destination(&self, from: Destination) -> io::Result<BackupListing> {
         let client = Box::pin(DestinationClient::open(&from, None)).await?;
-        let (mut chains, mut listed) = (Box::pin(orphans::find(&client)).await?, HashMap::new());
+        let mut chains = Box::pin(orphans::find(&client)).await?;
+        let mut listed = HashMap::new();
         chains.retain(|chain| self.includes(&chain.base));
         for file in Box::pin(client.list("backup-base-")).await? {
             let base = BaseSnapshot::parse(&file.name).filter(|base| self.includes(base));

@@ -31,7 +31,8 @@ async fn bases(client: &DestinationClient) -> io::Result<Vec<BaseSnapshot>> {
 
 /// Prefixes that match exactly the change files of the cluster's chains after `base`.
 fn later_prefixes(base: &BaseSnapshot) -> Vec<String> {
-    let (mut start, mut prefixes) = (base.all_changes_prefix(), Vec::new());
+    let mut start = base.all_changes_prefix();
+    let mut prefixes = Vec::new();
     for digit in format!("{:013}", base.time_ms).chars() {
         for higher in (digit..='9').skip(1) {
             prefixes.push(format!("{start}{higher}"));
@@ -50,7 +51,8 @@ async fn change_files(client: &DestinationClient) -> io::Result<Vec<ListedFile>>
     }
     let mut all = bases(client).await?;
     all.sort();
-    let (mut clusters, mut files) = (BTreeSet::new(), Vec::new());
+    let mut clusters = BTreeSet::new();
+    let mut files = Vec::new();
     while let Some(base) = all.pop() {
         if clusters.insert(base.cluster.clone()) {
             for prefix in later_prefixes(&base) {
@@ -63,7 +65,8 @@ async fn change_files(client: &DestinationClient) -> io::Result<Vec<ListedFile>>
 
 /// The timeline in a change file's header.
 async fn timeline(client: &DestinationClient, name: &str) -> io::Result<TimelineId> {
-    let (mut content, mut bytes) = (Box::pin(client.read(name)).await?, Vec::new());
+    let mut content = Box::pin(client.read(name)).await?;
+    let mut bytes = Vec::new();
     while bytes.len() <= MAX_FILE {
         let Some(piece) = content.try_next().await? else {
             break;

@@ -221,7 +221,8 @@ fn select_timeline<'a>(
     newest: &'a TimelineId,
     until: Until,
 ) -> Result<&'a TimelineId, SelectError> {
-    let (mut started, mut not_ended) = (BTreeSet::new(), BTreeSet::new());
+    let mut started = BTreeSet::new();
+    let mut not_ended = BTreeSet::new();
     for chain in chains {
         let timeline = &chain.base.timeline;
         if chain.starts_at_or_before(until) {

@@ -270,7 +270,8 @@ impl World {
     }
 
     pub(super) fn serves(&self, id: SiteId) -> bool {
-        let (role, secondaries) = (self.disk(id).role, self.secondaries(id).count());
+        let role = self.disk(id).role;
+        let secondaries = self.secondaries(id).count();
         role.mode != Mode::Secondary && self.sites[id].fence.cause(role, secondaries).is_none()
     }
 
@@ -429,7 +430,9 @@ impl World {
                 Effect::RotateBarrierKey | Effect::RevokeOperatorCredentials => {}
             }
         }
-        disk.primary = disk.primary.filter(|_| disk.role.has_primary);
+        if !disk.role.has_primary {
+            disk.primary = None;
+        }
         disk.former_primary = disk.role.former_primary.and(disk.former_primary);
         if disk.role.mode != Mode::Secondary {
             disk.is_deposed = false;
@@ -522,7 +525,11 @@ impl World {
         let is_reachable = |other: SiteId| {
             // A site cannot dial its secondaries; it hears from those that call.
             let calls = self.disk(other).role.call_to_former_primary().is_some();
-            let callee = self.former_primary_of(other).filter(|_| calls);
+            let callee = if calls {
+                self.former_primary_of(other)
+            } else {
+                None
+            };
             (self.has_credential(id, other) && self.is_network_up(id, other))
                 || self.dial(other, self.primary_of(other).or(callee)) == Ok(id)
         };
@@ -613,7 +620,8 @@ impl World {
         (self.sites[id].session != Session::Closed).then_some(())?;
         let primary = self.dial(id, self.primary_of(id)).ok()?;
         self.store(id, self.announcement(primary), None)?;
-        let (data, timeline) = (self.disk(primary).data, self.timeline(primary));
+        let data = self.disk(primary).data;
+        let timeline = self.timeline(primary);
         let site = &mut self.sites[id];
         (site.disk.data, site.disk.position) = (data, Some(timeline));
         (site.disk.is_deposed, site.session) = (false, Session::Streaming);
@@ -622,7 +630,8 @@ impl World {
 
     fn call_former_primary(&mut self, id: SiteId, is_response_delivered: bool) -> Option<()> {
         let role = self.disk(id).role;
-        let (call, former) = (role.call_to_former_primary()?, self.former_primary_of(id));
+        let call = role.call_to_former_primary()?;
+        let former = self.former_primary_of(id);
         let mut response = Response::Unreachable;
         // The probe of a primary counts as a report too.
         if call == Call::Report || role.mode == Mode::Primary {
@@ -631,10 +640,7 @@ impl World {
         if call == Call::Probe {
             response = self.probe(id, former);
         }
-        if let Some(event) = call
-            .outcome(&response, true)
-            .filter(|_| is_response_delivered)
-        {
+        if is_response_delivered && let Some(event) = call.outcome(&response, true) {
             // A failure is retried by the next call.
             let _ = self.store(id, event, None);
         }
@@ -699,7 +705,8 @@ impl World {
 
     /// Issues an activation token and redeems it: at `update-primary`, if `force` is given.
     fn activate(&mut self, id: SiteId, issuer: SiteId, force: Option<bool>) -> Option<()> {
-        let (own, other) = (*self.disk(id), *self.disk(issuer));
+        let own = *self.disk(id);
+        let other = *self.disk(issuer);
         other.role.require(Mode::Primary).ok()?;
         (self.is_network_up(id, issuer) && !self.sites[issuer].has_lost_seal).then_some(())?;
         let is = |credential: Option<Credential>| credential.is_some_and(|it| it.issuer == issuer);
@@ -771,7 +778,8 @@ impl World {
 
     fn continue_promotion(&mut self, id: SiteId, is_overdue: bool) -> Option<()> {
         let mut promotion = self.sites[id].promotion.take()?;
-        let (disk, primary) = (*self.disk(id), self.primary_of(id));
+        let disk = *self.disk(id);
+        let primary = self.primary_of(id);
         let session = self.sites[id].session;
         let progress = Progress {
             role: disk.role,

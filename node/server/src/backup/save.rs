@@ -266,7 +266,8 @@ impl Source for OfflineState {
 
 /// What `meta.json` says, from one pass over the rows.
 pub fn describe(source: &impl Source, facts: StrongroomMeta) -> io::Result<Meta> {
-    let (mut length, mut count) = (rows::Length::empty(), 0);
+    let mut length = rows::Length::empty();
+    let mut count = 0;
     let seal_config = core_key(SEAL_CONFIG);
     let mut seal_keys = Vec::new();
     source.each_row(&mut |key, _, value| {

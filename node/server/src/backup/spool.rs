@@ -32,11 +32,9 @@ pub(super) async fn spool(
     let index = snapshot.meta().index;
     let taken_at = UnixMillis(clock::now_ms());
     let storage = &snapshots.host.config.storage;
-    let (data, reserve, runtime) = (
-        storage.path.clone(),
-        storage.disk_reserve_bytes,
-        Handle::current(),
-    );
+    let data = storage.path.clone();
+    let reserve = storage.disk_reserve_bytes;
+    let runtime = Handle::current();
 
     let write = move || -> io::Result<File> {
         check_disk_reserve(

@@ -109,7 +109,8 @@ impl<'a> ChangeApplier<'a> {
             return Err(ReplicationError::NotFollowing);
         }
 
-        let (mut rows, mut commands) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut commands = Vec::new();
         for mut command in changes.commands {
             let point = Point {
                 timeline: through.timeline.clone(),
@@ -139,7 +140,9 @@ impl<'a> ChangeApplier<'a> {
             Err(error) => return Err(error),
         };
 
-        let (mut batch, mut bytes, mut last) = (Vec::new(), 0, None);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let mut last = None;
         for (count, command_end) in commands {
             let command: Vec<_> = effects.by_ref().take(count).collect();
             let command_bytes: usize = command.iter().map(size_of).sum();

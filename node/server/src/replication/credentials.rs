@@ -111,10 +111,8 @@ fn issue(
     purpose: ExtendedKeyUsagePurpose,
     subject: &impl PublicKeyData,
 ) -> Result<CertificateDer<'static>, ReplicationError> {
-    let (certificate, key) = (
-        der(&authority.ca_certificate)?,
-        der(authority.ca_key.reveal())?,
-    );
+    let certificate = der(&authority.ca_certificate)?;
+    let key = der(authority.ca_key.reveal())?;
     cluster_tls::issue_certificate((&certificate, &key), name, vec![purpose], subject)
         .map_err(internal)
 }

@@ -65,9 +65,12 @@ impl DigestScan {
     ) -> Result<Self, ScanError> {
         let state = dr.cluster.raft.state();
         let checkpoint = spawn_blocking(move || state.checkpoint()).await??;
-        let (index, mut task) = (checkpoint.index(), JoinSet::new());
-        let (cluster, host) = (Arc::clone(&dr.cluster), Arc::clone(&dr.host));
-        let (key_store, active) = (Arc::clone(&dr.key_store), Arc::clone(active));
+        let index = checkpoint.index();
+        let mut task = JoinSet::new();
+        let cluster = Arc::clone(&dr.cluster);
+        let host = Arc::clone(&dr.host);
+        let key_store = Arc::clone(&dr.key_store);
+        let active = Arc::clone(active);
         let work = async move {
             {
                 let _guard = key_store.update_lock.lock().await;

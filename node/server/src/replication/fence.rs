@@ -132,10 +132,8 @@ async fn exchange_with_members(dr: &Replication) {
     if active.is_none_or(|active| active.keys.replication().role().mode == Mode::Disabled) {
         return;
     }
-    let (own, deadline) = (
-        *dr.links.fence.current.borrow(),
-        Instant::now() + CALL_TIMEOUT,
-    );
+    let own = *dr.links.fence.current.borrow();
+    let deadline = Instant::now() + CALL_TIMEOUT;
     let exchange_with = |member| async move {
         match member_call::call(&dr.cluster.forwarder, member, CALL, &own, deadline).await {
             Ok(theirs) => drop(exchange(dr, theirs)),
@@ -175,10 +173,8 @@ pub(super) async fn check(dr: &Replication) {
             .secondary(&known.certificate, |link| link.is_promoted(now))
     });
 
-    let (since, limit) = (
-        dr.links.fence.waiting_since.get(),
-        dr.host.config.dr_startup_wait,
-    );
+    let since = dr.links.fence.waiting_since.get();
+    let limit = dr.host.config.dr_startup_wait;
     let event = FenceEvent::Checked {
         role: state.role(),
         secondaries: state.activated().count(),

@@ -111,11 +111,10 @@ impl Follower<'_> {
         let active = active_core(&dr.serving)?;
         active.keys.catch_up().await.map_err(internal)?;
         let state = active.keys.replication();
-        let upstream = state
-            .upstream
-            .as_ref()
-            .filter(|_| state.follows(self.upstream));
-        let upstream = upstream.ok_or(ReplicationError::NotFollowing)?;
+        let upstream = match &state.upstream {
+            Some(upstream) if state.follows(self.upstream) => upstream,
+            Some(_) | None => return Err(ReplicationError::NotFollowing),
+        };
 
         Box::pin(verification::load(dr, &active, upstream)).await;
         let verification = dr.links.primary().verification.clone();

@@ -129,7 +129,8 @@ impl<'c> FullCopy<'c> {
         }
         self.check_seal_key()?;
         let effects = self.layers().wrap_all(rows, self.seal_key).await?;
-        let (mut chunk, mut bytes) = (Vec::new(), 0);
+        let mut chunk = Vec::new();
+        let mut bytes = 0;
         for effect in effects {
             self.has_partly_wrapped |= is_partial(&effect);
             let more = size_of(&effect);
@@ -153,7 +154,8 @@ impl<'c> FullCopy<'c> {
         for (key, value) in &rows {
             self.sum.add(key, value);
         }
-        let (id, seq) = (self.permit.id, self.chunks);
+        let id = self.permit.id;
+        let seq = self.chunks;
         self.chunks += 1;
         self.step(RestoreStep::Chunk { id, seq, rows }, Vec::new())
             .await?;
@@ -162,8 +164,10 @@ impl<'c> FullCopy<'c> {
     }
 
     pub(super) async fn commit(self, copied: Copied) -> Result<(), ReplicationError> {
-        let at = copied.at.filter(|_| copied.rows == self.sum.rows);
-        let at = at.ok_or(ProtocolError::IncompleteCopy)?;
+        if copied.rows != self.sum.rows {
+            return Err(ProtocolError::IncompleteCopy.into());
+        }
+        let at = copied.at.ok_or(ProtocolError::IncompleteCopy)?;
         Box::pin(continuous::flush(&self.dr.backup)).await;
         for _ in 0..COMMIT_ATTEMPTS {
             let step = RestoreStep::Commit {
@@ -244,7 +248,8 @@ impl<'c> FullCopy<'c> {
 
     /// The cluster's local values under the primary's keys, on the condition that they stay.
     async fn local_values(&self) -> Result<Vec<Op>, ReplicationError> {
-        let (raft, restores) = (&self.dr.cluster.raft, self.active.restores);
+        let raft = &self.dr.cluster.raft;
+        let restores = self.active.restores;
         let old = Layers {
             barrier: &self.active.keys.barrier,
             wrapper: &self.active.keys.seal_wrapper,
@@ -266,7 +271,8 @@ impl<'c> FullCopy<'c> {
             return Err(ReplicationError::TooManyLocalValues(MAX_LOCAL_VALUES));
         }
 
-        let (mut ops, mut rows) = (Vec::new(), Vec::new());
+        let mut ops = Vec::new();
+        let mut rows = Vec::new();
         for key in keys {
             let Some((index, value)) = raft.get_at(restores, &key).await.map_err(internal)? else {
                 continue;

@@ -146,7 +146,8 @@ pub(super) async fn update(
     dr: &Replication,
     active: &ActiveCore,
 ) -> Result<Option<u64>, ReplicationError> {
-    let (raft, state) = (&dr.cluster.raft, active.keys.replication());
+    let raft = &dr.cluster.raft;
+    let state = active.keys.replication();
     let certificates: Vec<_> = state.activated().map(|(_, it)| &it.certificate).collect();
     dr.links
         .secondaries()

@@ -125,8 +125,8 @@ async fn accept(dr: &Arc<Replication>, mut incoming: mpsc::Receiver<PeerStream>)
 }
 
 async fn supervise(dr: &Arc<Replication>, dr_connections: &mpsc::Sender<PeerStream>) {
-    let (mut follower, mut former_primary_caller) =
-        (UpstreamTask::default(), UpstreamTask::default());
+    let mut follower = UpstreamTask::default();
+    let mut former_primary_caller = UpstreamTask::default();
     let mut accepted_ca = None;
     loop {
         // Whichever comes first.
@@ -139,11 +139,20 @@ async fn supervise(dr: &Arc<Replication>, dr_connections: &mpsc::Sender<PeerStre
             None => Arc::default(),
         };
         listen(&dr.cluster.raft, &state, dr_connections, &mut accepted_ca);
-        follower.reconcile(state.upstream.as_ref().filter(|_| is_leader), |upstream| {
-            follow::run(Arc::clone(dr), upstream)
-        });
+
+        let primary = if is_leader {
+            state.upstream.as_ref()
+        } else {
+            None
+        };
+        follower.reconcile(primary, |upstream| follow::run(Arc::clone(dr), upstream));
+
         let must_call_former_primary = is_leader && state.role().call_to_former_primary().is_some();
-        let former = state.former.as_ref().filter(|_| must_call_former_primary);
+        let former = if must_call_former_primary {
+            state.former.as_ref()
+        } else {
+            None
+        };
         former_primary_caller.reconcile(former.map(|former| &former.upstream), |upstream| {
             takeover::call_former_primary(Arc::clone(dr), upstream)
         });
@@ -159,7 +168,8 @@ fn listen(
     dr_connections: &mpsc::Sender<PeerStream>,
     current: &mut Option<String>,
 ) {
-    let (authority, upstream) = (state.authority.as_ref(), state.upstream.as_ref());
+    let authority = state.authority.as_ref();
+    let upstream = state.upstream.as_ref();
     let wanted = authority.map(|authority| &authority.ca_certificate);
     let wanted = wanted.or(upstream.map(|upstream| &upstream.certificate));
     if current.as_ref() == wanted {

@@ -29,8 +29,10 @@ impl Operation {
         &self,
         certificate: &str,
     ) -> Result<Point, ReplicationError> {
-        let (raft, links) = (&self.dr.cluster.raft, &self.dr.links);
-        let (applied, until) = (raft.state().applied(), Instant::now() + CATCH_UP);
+        let raft = &self.dr.cluster.raft;
+        let links = &self.dr.links;
+        let applied = raft.state().applied();
+        let until = Instant::now() + CATCH_UP;
         while !links.secondary(certificate, |it| {
             it.is_connected() && it.confirmed >= applied
         }) {

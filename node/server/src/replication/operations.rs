@@ -212,7 +212,9 @@ impl Operation {
 
         let mut token = Zeroizing::default();
         self.change(Mode::Primary, |state, _| {
-            let (set_id, epoch, now_ms) = (state.set_id.clone(), state.epoch, clock::now_ms());
+            let set_id = state.set_id.clone();
+            let epoch = state.epoch;
+            let now_ms = clock::now_ms();
             let authority = authority(state)?;
             let secondaries = &mut authority.secondaries;
             secondaries.retain(|_, known| known.is_active() || now_ms < known.expires_ms);

@@ -59,7 +59,8 @@ impl Position {
     /// `None`: the cluster has no complete copy.
     pub(super) async fn load(raft: &Raft) -> Result<Option<Self>, ReplicationError> {
         let state = raft.state();
-        let (restores, restore) = (state.restores(), restore_id_hex(state.last_restore()));
+        let restores = state.restores();
+        let restore = restore_id_hex(state.last_restore());
         let Some((mod_index, json)) = raft.get_at(restores, &key()).await.map_err(internal)? else {
             return Ok(None);
         };
@@ -178,7 +179,8 @@ pub(super) fn relate(
     }
     match fork.filter(|fork| fork.point.timeline == theirs.timeline) {
         Some(fork) if theirs.index == fork.point.index => {
-            let (own, other) = (&fork.point.log_hash, &theirs.log_hash);
+            let own = &fork.point.log_hash;
+            let other = &theirs.log_hash;
             if own.is_empty() || other.is_empty() || own == other {
                 HistoryRelation::At(fork.mod_index)
             } else {

@@ -49,7 +49,8 @@ impl Operation {
         cluster_addr: &str,
         force: bool,
     ) -> Result<Vec<String>, ClusterError> {
-        let (raft, role) = (&self.dr.cluster.raft, self.active.keys.replication().role());
+        let raft = &self.dr.cluster.raft;
+        let role = self.active.keys.replication().role();
         let copy = position::local_copy(raft, Position::load(raft).await?.as_ref());
         let plan = PromotionPlan::new(role, copy, force).map_err(Refusal::from)?;
         check_cluster_addr(cluster_addr)?;
@@ -59,7 +60,8 @@ impl Operation {
             ..EventContext::default()
         };
 
-        let (mut drained, mut warnings) = (Drained::Unconfirmed, Vec::new());
+        let mut drained = Drained::Unconfirmed;
+        let mut warnings = Vec::new();
         match plan {
             PromotionPlan::Forced => {}
             PromotionPlan::Reinstate => {
@@ -144,7 +146,8 @@ impl Operation {
 
     /// Waits until nothing more can be expected from the primary.
     async fn drain(&self) -> Result<Drained, ClusterError> {
-        let (raft, began_ms) = (&self.dr.cluster.raft, clock::now_ms());
+        let raft = &self.dr.cluster.raft;
+        let began_ms = clock::now_ms();
         let mut until = self.end_of_wait(DRAIN_TIMEOUT);
         let mut promotion = Promotion::default();
         loop {

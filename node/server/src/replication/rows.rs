@@ -175,7 +175,8 @@ pub(super) fn read_batches(
                 .blocking_send(batch)
                 .map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
         };
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for row in checkpoint.rows()? {
             let (key, _, value) = row?;
             if local.contains(&key) {

@@ -186,7 +186,8 @@ impl<'s> Sender<'s> {
         let mut sent_at: Option<Instant> = None;
         let mut verifier = PrimaryVerifier::default();
         loop {
-            let (now_ms, applied) = (clock::now_ms(), raft.state().applied());
+            let now_ms = clock::now_ms();
+            let applied = raft.state().applied();
             // When idle, send empty changes before the connection would send a `Busy` heartbeat.
             if applied == after && sent_at.is_some_and(|at| at.elapsed() < HEARTBEAT / 2) {
                 tokio::time::sleep(BATCH_DELAY).await;
@@ -261,7 +262,8 @@ impl<'s> Sender<'s> {
         mut through: Point,
     ) -> Result<(), ReplicationError> {
         self.add_hash(&mut through).await?;
-        let (mut effects, mut counts) = (Vec::new(), Vec::new());
+        let mut effects = Vec::new();
+        let mut counts = Vec::new();
         for change in &mut changes {
             change
                 .effects
@@ -308,7 +310,8 @@ impl<'s> Sender<'s> {
     async fn full_copy(&mut self) -> Result<(), ReplicationError> {
         self.send_keys().await?;
         let state = self.dr.cluster.raft.state();
-        let (applied, links) = (state.applied(), &self.dr.links);
+        let applied = state.applied();
+        let links = &self.dr.links;
         links.secondary(self.certificate, |link| link.full_copy_index = applied);
         let checkpoint = tokio::task::spawn_blocking(move || state.checkpoint()).await;
         let checkpoint = checkpoint.map_err(internal)?.map_err(internal)?;

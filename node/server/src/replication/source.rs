@@ -128,7 +128,8 @@ async fn respond(
         protection::check(seal, protection::of(config), purpose, config.level())
             .map_err(Refusal::WeakerSeal)?;
     }
-    let (role, deadline) = (state.role(), Instant::now() + STEP_TIMEOUT);
+    let role = state.role();
+    let deadline = Instant::now() + STEP_TIMEOUT;
     match purpose {
         // The response to its first attempt was lost.
         Purpose::Activate if known.is_active() => {}

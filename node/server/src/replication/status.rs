@@ -104,7 +104,8 @@ pub(super) async fn report(
     dr: &Replication,
     active: &ActiveCore,
 ) -> Result<StatusReport, ReplicationError> {
-    let (raft, state) = (&dr.cluster.raft, active.keys.replication());
+    let raft = &dr.cluster.raft;
+    let state = active.keys.replication();
     if state.mode == DrMode::Disabled {
         return Ok(StatusReport::default());
     }
@@ -123,7 +124,8 @@ pub(super) async fn report(
     // Before the position, which must be at least as new as the state that is reported.
     let link = dr.links.primary().clone();
     let stream = link.stream();
-    let (mut position, mut primary) = (None, PrimaryLink::Disconnected);
+    let mut position = None;
+    let mut primary = PrimaryLink::Disconnected;
     if state.is_secondary() {
         position = Position::load(raft).await?;
         let is_demoted = link.is_demoted;

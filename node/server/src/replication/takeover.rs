@@ -40,7 +40,9 @@ pub(super) async fn call_former_primary(dr: Arc<Replication>, upstream: Upstream
     loop {
         let problem = Box::pin(call_once(&dr, &upstream)).await;
         let problem = problem.unwrap_or_else(|error| Some(format_chain(&error)));
-        if let Some(problem) = problem.as_ref().filter(|_| problem != last_problem) {
+        if problem != last_problem
+            && let Some(problem) = &problem
+        {
             tracing::warn!(
                 "the former DR primary has not confirmed the promotion, and may still serve \
                  clients: {problem}"
@@ -141,7 +143,8 @@ pub(super) async fn supersede_on_leader(
 
 /// On the former primary's leader: applies [`Event::Superseded`].
 pub(crate) async fn supersede(dr: &Replication, epoch: u64) -> Result<(), ReplicationError> {
-    let (event, deadline) = (Event::Superseded { epoch }, Instant::now() + COMMIT_TIMEOUT);
+    let event = Event::Superseded { epoch };
+    let deadline = Instant::now() + COMMIT_TIMEOUT;
     if transition::commit(dr, deadline, event, EventContext::default()).await? {
         tracing::error!(
             epoch,

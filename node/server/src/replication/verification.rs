@@ -96,8 +96,10 @@ pub(super) struct PrimaryVerifier {
 impl PrimaryVerifier {
     /// The log index at which the next message of changes must end.
     pub(super) fn boundary(&self) -> Option<u64> {
-        let scan = self.scan.as_ref().filter(|_| !self.has_sent_point);
-        scan.map(|scan| scan.index)
+        if self.has_sent_point {
+            return None;
+        }
+        self.scan.as_ref().map(|scan| scan.index)
     }
 
     /// The message to send after the changes through log index `sent`, which ended at `point`.
@@ -168,7 +170,8 @@ impl<'v> SecondaryVerifier<'v> {
     /// Whether the data at `index` of this cluster's log is known to be the copy of `point`.
     /// Another leader may have stored more changes, or have been promoted.
     async fn is_copy_at(&self, point: &Point, index: u64) -> bool {
-        let (raft, keys) = (&self.dr.cluster.raft, &self.active.keys);
+        let raft = &self.dr.cluster.raft;
+        let keys = &self.active.keys;
         let applied = raft.wait_applied(index, Instant::now() + COMMIT_TIMEOUT);
         if applied.await.is_err() || keys.catch_up().await.is_err() {
             return false;
@@ -201,7 +204,8 @@ impl<'v> SecondaryVerifier<'v> {
         };
 
         let records = |digest: Option<DataDigest>| digest.map_or(0, |digest| digest.records);
-        let (primary_records, records) = (records(self.primary.take()), records(self.own.take()));
+        let primary_records = records(self.primary.take());
+        let records = records(self.own.take());
         self.scan = None;
         match &comparison {
             Comparison::Equal => tracing::info!(records, "the data equals the DR primary's"),
@@ -218,7 +222,8 @@ impl<'v> SecondaryVerifier<'v> {
             }
         }
 
-        let (now_ms, now) = (clock::now_ms(), Instant::now());
+        let now_ms = clock::now_ms();
+        let now = Instant::now();
         let links = &self.dr.links;
         let concluded = comparison.clone();
         links
@@ -259,7 +264,8 @@ impl<'v> SecondaryVerifier<'v> {
         let json = serde_json::to_vec(&stored).map_err(|_| StorageError::Malformed(PATH))?;
         let mut batch = Batch::default();
         batch.put(PATH, json, Layer::Barrier);
-        let (id, deadline) = (RequestId::random(), Instant::now() + COMMIT_TIMEOUT);
+        let id = RequestId::random();
+        let deadline = Instant::now() + COMMIT_TIMEOUT;
         let storage = self.active.core.storage();
         storage.commit(batch, &id, deadline).await.map(drop)
     }

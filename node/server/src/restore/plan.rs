@@ -55,10 +55,8 @@ pub(crate) struct RunningCluster<'a> {
 /// A snapshot below [`Feature::PausedRestore`] cannot store the pause, so its level is raised, as
 /// `operator upgrade finalize` would do afterwards. Must precede the checks.
 pub(crate) fn raise_level_for_pause(candidate: &mut RestoreCandidate) -> Result<(), SnapshotError> {
-    let (level, needed) = (
-        candidate.bundle.config.level(),
-        Feature::PausedRestore.level(),
-    );
+    let level = candidate.bundle.config.level();
+    let needed = Feature::PausedRestore.level();
     if level < needed {
         staging::set_feature_level(candidate, needed)?;
         candidate.warnings.push(format!(

@@ -100,7 +100,8 @@ impl ChainMaintainer {
         let now = Instant::now();
         self.started_at = Some(now);
 
-        let (client, retention) = (Arc::clone(client), self.retention.clone());
+        let client = Arc::clone(client);
+        let retention = self.retention.clone();
         let mut maintenance = std::mem::take(&mut self.maintenance);
         let task = async move {
             let pass = MaintenancePass {

@@ -69,7 +69,8 @@ pub(crate) async fn flush(backup: &ContinuousBackup) {
         return;
     }
     drop(core);
-    let (state, deadline) = (&backup.flush, Instant::now() + FLUSH_TIMEOUT);
+    let state = &backup.flush;
+    let deadline = Instant::now() + FLUSH_TIMEOUT;
     let applied = backup.cluster.raft.state().applied();
     state.wanted.store(applied, Ordering::Relaxed);
     while state.is_awaited() {

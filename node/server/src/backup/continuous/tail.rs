@@ -179,7 +179,8 @@ impl ChainTail {
                 && TimelineId::of(&serving.raft.state()) == self.base.timeline
         });
         let bundle = bundle.ok_or_else(|| io::Error::other("a restore has replaced the data"))?;
-        let (now, mut last_ms) = (clock::now_ms(), self.last_ms);
+        let now = clock::now_ms();
+        let mut last_ms = self.last_ms;
         for change in &mut batch.changes {
             // An unknown time counts as late, so that a restore to a time never includes a later
             // change.

@@ -169,12 +169,12 @@ impl ChainWriter {
             let leads = self.backup.cluster.raft.watch().borrow().is_ready_leader;
             let is_current =
                 leads && TimelineId::of(&self.backup.cluster.raft.state()) == self.timeline;
-            if let Some(core) = self.backup.serving.core().filter(|_| is_current) {
+            if is_current && let Some(core) = self.backup.serving.core() {
                 let is_awaited = self.backup.flush.is_awaited();
                 if self.change_attempts.is_due() || (is_awaited && self.change_attempts.errors == 0)
                 {
-                    let (began, applied) =
-                        (Instant::now(), self.backup.cluster.raft.state().applied());
+                    let began = Instant::now();
+                    let applied = self.backup.cluster.raft.state().applied();
                     let backlog = Box::pin(self.upload_changes(&core)).await;
                     match self.change_attempts.record(backlog) {
                         Some(UploadBacklog::Pending) => is_behind = true,
@@ -402,10 +402,10 @@ impl ChainWriter {
             }
         }
 
-        if !self.uploads.is_empty() || self.next.is_some() {
+        if !self.uploads.is_empty() || self.next.is_some() || !self.base_attempts.is_due() {
             return;
         }
-        let Some(client) = self.client.clone().filter(|_| self.base_attempts.is_due()) else {
+        let Some(client) = self.client.clone() else {
             return;
         };
 

@@ -97,11 +97,9 @@ impl LocationKind {
             inode = Some(tokio::fs::metadata(&destination.path_prefix).await?.ino());
         }
 
-        let (data_dir, url, now) = (
-            data_dir.to_owned(),
-            destination.url(""),
-            clock::now_ms() / 1000,
-        );
+        let data_dir = data_dir.to_owned();
+        let url = destination.url("");
+        let now = clock::now_ms() / 1000;
         let write = move || match self {
             Self::SnapshotBucket => {
                 file::update(&data_dir, SNAPSHOT_BUCKETS, |all: &mut BucketEntries| {

@@ -162,7 +162,8 @@ impl NeededSealKeysCache {
     }
 
     async fn scan_source(&mut self, source: &SnapshotSource) -> io::Result<Vec<RetainedSnapshot>> {
-        let (destination, prefix) = (&source.destination, &source.file_prefix);
+        let destination = &source.destination;
+        let prefix = &source.file_prefix;
         let client = DestinationClient::open(destination, None).await?;
         let mut files = client.list(&format!("{prefix}-")).await?;
         files.retain(|file| taken_at(&file.name, prefix).is_some());
