@@ -121,12 +121,7 @@ pub(super) fn build_config(
     let log_format = take_enum(&mut top, LOG_FORMAT, formats, LogFormat::parse, report);
     let log_file = log::take_log_file_options(&mut top, report);
     let disable_mlock = top.take_bool_or_default(DISABLE_MLOCK, report);
-    let parse_wait = |text: &str| match text {
-        "unlimited" => Some(None),
-        text => crate::values::parse_duration(text).map(Some),
-    };
-    let expected = "a duration such as \"30s\", or \"unlimited\"";
-    let dr_startup_wait = top.take_parsed(DR_STARTUP_WAIT, expected, parse_wait, report);
+    let dr_startup_wait = take_dr_startup_wait(&mut top, report);
     let ui = top.take_bool_or_default(UI, report);
 
     let has_hsm = seals.is_none() || all_seals().any(|seal| seal.hsm().is_some());
@@ -157,7 +152,7 @@ pub(super) fn build_config(
         break_glass: seals.break_glass,
         disable_sealwrap,
         strict_policies,
-        dr_startup_wait: dr_startup_wait.map_or(Some(DR_STARTUP_WAIT.default), |it| it.value),
+        dr_startup_wait,
         api_addr: api_url?.to_string(),
         cluster_addr: cluster_url?.to_string(),
         cluster_name,
@@ -174,6 +169,17 @@ pub(super) fn build_config(
         lease_limits,
         telemetry,
     })
+}
+
+/// Returns `None` for an unlimited wait.
+fn take_dr_startup_wait(top: &mut ConfigSection, report: &mut ConfigReport) -> Option<Duration> {
+    let parse_wait = |text: &str| match text {
+        "unlimited" => Some(None),
+        text => crate::values::parse_duration(text).map(Some),
+    };
+    let expected = "a duration such as \"30s\", or \"unlimited\"";
+    let wait = top.take_parsed(DR_STARTUP_WAIT, expected, parse_wait, report);
+    wait.map_or(Some(DR_STARTUP_WAIT.default), |wait| wait.value)
 }
 
 /// Reads `api_addr` from its legacy environment variables.

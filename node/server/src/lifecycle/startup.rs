@@ -169,19 +169,18 @@ fn spawn_tasks(
     bundle: &SealBundle,
     keyring: Keyring,
 ) {
-    let host = || Arc::clone(host);
     let cluster = || Arc::clone(&unsealed.cluster);
-    let key_store = || Arc::clone(&unsealed.key_store);
     let serving = || Arc::clone(&unsealed.serving);
     let supervisor = CoreSupervisor {
-        host: host(),
+        host: Arc::clone(host),
         cluster: cluster(),
-        key_store: key_store(),
+        key_store: Arc::clone(&unsealed.key_store),
         serving: serving(),
         restore_coordinator: Arc::clone(&shared.restore_coordinator),
         core_changed: Arc::clone(&shared.core_changed),
         seal_key_wakeup: Arc::clone(&unsealed.seal_key_rotation.wakeup),
     };
+
     tasks.spawn("serving", serving::supervise_core(supervisor, keyring));
     tasks.spawn(
         "restore cleanup",
@@ -207,47 +206,7 @@ fn spawn_tasks(
         replication::run(Arc::clone(&unsealed.replication)),
     );
     tasks.spawn("audit failover", audit_failover::run(cluster(), serving()));
-    tasks.spawn(
-        "unseal checks",
-        unseal_trial::run(
-            host(),
-            key_store(),
-            serving(),
-            Arc::clone(&unsealed.unseal_trial),
-        ),
-    );
-    tasks.spawn(
-        "seal failover",
-        seal_failover::run(cluster(), key_store(), Arc::clone(&unsealed.seal_failover)),
-    );
-    tasks.spawn(
-        "seal recovery",
-        unseal_trial::reopen_unavailable_seals(shared.hsm.clone()),
-    );
-    if shared.hsm.has_break_glass_key(&bundle.config) {
-        let audit = unseal::audit_startup_event(serving(), "sys/unseal/break-glass");
-        tasks.spawn("auditing break-glass", audit);
-    }
-    tasks.spawn(
-        "auditing a recovery",
-        recovery::audit_recovery(host(), serving()),
-    );
-    tasks.spawn(
-        "key rotation",
-        rotation::run_auto_rotation(key_store(), serving()),
-    );
-    tasks.spawn(
-        "seal key rotation",
-        seal_key::run(Arc::clone(&unsealed.seal_key_rotation)),
-    );
-    tasks.spawn(
-        "cluster CA rotation",
-        cluster_ca::run(cluster(), key_store(), serving()),
-    );
-    tasks.spawn(
-        "re-encryption",
-        rotation::run_rewrap(host(), key_store(), serving()),
-    );
+    spawn_key_tasks(tasks, shared, host, unsealed, bundle);
     tasks.spawn(
         "leadership tracking",
         autopilot::follow_leadership(cluster(), serving()),
@@ -265,6 +224,64 @@ fn spawn_tasks(
     tasks.spawn("readiness", async move {
         readiness.wait_until_ready(&raft).await
     });
+}
+
+/// Starts the tasks that watch the seal, audit how the node started, and rotate keys.
+fn spawn_key_tasks(
+    tasks: &CriticalTasks,
+    shared: &SharedNodeState,
+    host: &Arc<HostHandle>,
+    unsealed: &UnsealedNode,
+    bundle: &SealBundle,
+) {
+    let host = || Arc::clone(host);
+    let cluster = || Arc::clone(&unsealed.cluster);
+    let key_store = || Arc::clone(&unsealed.key_store);
+    let serving = || Arc::clone(&unsealed.serving);
+
+    tasks.spawn(
+        "unseal checks",
+        unseal_trial::run(
+            host(),
+            key_store(),
+            serving(),
+            Arc::clone(&unsealed.unseal_trial),
+        ),
+    );
+    tasks.spawn(
+        "seal failover",
+        seal_failover::run(cluster(), key_store(), Arc::clone(&unsealed.seal_failover)),
+    );
+    tasks.spawn(
+        "seal recovery",
+        unseal_trial::reopen_unavailable_seals(shared.hsm.clone()),
+    );
+
+    if shared.hsm.has_break_glass_key(&bundle.config) {
+        let audit = unseal::audit_startup_event(serving(), "sys/unseal/break-glass");
+        tasks.spawn("auditing break-glass", audit);
+    }
+    tasks.spawn(
+        "auditing a recovery",
+        recovery::audit_recovery(host(), serving()),
+    );
+
+    tasks.spawn(
+        "key rotation",
+        rotation::run_auto_rotation(key_store(), serving()),
+    );
+    tasks.spawn(
+        "seal key rotation",
+        seal_key::run(Arc::clone(&unsealed.seal_key_rotation)),
+    );
+    tasks.spawn(
+        "cluster CA rotation",
+        cluster_ca::run(cluster(), key_store(), serving()),
+    );
+    tasks.spawn(
+        "re-encryption",
+        rotation::run_rewrap(host(), key_store(), serving()),
+    );
 }
 
 /// Keeps this node's addresses and version current in the membership, by sending them to the leader

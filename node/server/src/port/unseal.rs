@@ -47,19 +47,7 @@ pub(crate) async fn handle_unseal_step(
         return outcome;
     }
 
-    let is_migration = matches!(step, UnsealStep::Share { migrate: true, .. });
-    if is_migration && can_auto_unseal(shared) {
-        // The node unseals itself with the seal that it still has.
-        wait_until_serving(shared).await;
-    }
-    let config = seal_config_for_step(shared, &step)?;
-    if is_migration {
-        let allowed = shared.seals.borrow().require_feature_level(config.level());
-        allowed.map_err(|reason| {
-            UnsealError::Refused(format!("{reason} with the previous seal configured"))
-        })?;
-    }
-
+    let config = prepare_step(shared, &step).await?;
     let unsealed = shared.unsealed();
     let is_locked = shared.hsm.health_for(Some(&config)) == SealHealth::Locked;
     if unsealed.is_none() && !is_locked {
@@ -142,6 +130,27 @@ pub(crate) async fn handle_unseal_step(
         }
     }
     Ok(())
+}
+
+/// Returns the seal configuration that `step` applies to. A step of a migration first waits for
+/// auto-unseal, and fails if the cluster's feature level does not allow the new seal.
+async fn prepare_step(
+    shared: &SharedNodeState,
+    step: &UnsealStep,
+) -> Result<SealConfig, UnsealError> {
+    let is_migration = matches!(step, UnsealStep::Share { migrate: true, .. });
+    if is_migration && can_auto_unseal(shared) {
+        // The node unseals itself with the seal that it still has.
+        wait_until_serving(shared).await;
+    }
+    let config = seal_config_for_step(shared, step)?;
+    if is_migration {
+        let allowed = shared.seals.borrow().require_feature_level(config.level());
+        allowed.map_err(|reason| {
+            UnsealError::Refused(format!("{reason} with the previous seal configured"))
+        })?;
+    }
+    Ok(config)
 }
 
 /// Whether the node is sealed, but its seal needs no unseal keys.
