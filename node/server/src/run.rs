@@ -26,6 +26,7 @@ use tokio::{
     task::JoinSet,
 };
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
 use crate::{
     cluster::leave,
@@ -44,7 +45,7 @@ use crate::{
         harden::{self, HardenError, MemoryLocking},
         low_priority, memory,
         options::{listener_settings, shared_limits},
-        scheduling, systemd,
+        scheduling, systemd, task_span,
     },
     reload,
     shared::{self, LifecycleRequest, NodePhase, SharedNodeState},
@@ -139,12 +140,10 @@ async fn serve(
     let certificates = start_tcp_listeners(&shared, &mut listener_tasks, &stop_listeners).await?;
     start_unix_listeners(&shared, &mut listener_tasks, &stop_listeners).await?;
 
-    let signal_task = tokio::spawn(watch_signals(
-        stop.clone(),
-        certificates,
-        Arc::clone(&shared),
-    ));
-    let reload_task = tokio::spawn(reload::run(Arc::clone(&shared)));
+    let signals = watch_signals(stop.clone(), certificates, Arc::clone(&shared));
+    let signal_task = tokio::spawn(signals.instrument(task_span("signals")));
+    let reload_task =
+        tokio::spawn(reload::run(Arc::clone(&shared)).instrument(task_span("seal reload")));
     let outcome = tokio::select! {
         outcome = lifecycle::run_lifecycle(Arc::clone(&shared), request_receiver, stop.clone()) => outcome,
         // A listener exits only when `stop_listeners` is cancelled, below.

@@ -20,7 +20,7 @@ use tracing::Instrument as _;
 use zeroize::Zeroizing;
 
 use super::{bundle::SealBundle, seals::hsm_config};
-use crate::process::hsm_helper;
+use crate::process::{hsm_helper, task_span};
 
 pub(crate) struct KmsPort {
     keys: Arc<ManagedKeyPool>,
@@ -55,7 +55,7 @@ impl KmsPort {
                 reloaded_keys.reload(hsm_configs(&seals.borrow_and_update()));
             }
         });
-        let span = tracing::error_span!(parent: None, "task", name = "managed key reload");
+        let span = task_span("managed key reload");
         tokio::spawn(reload.instrument(span));
         Self {
             keys,

@@ -27,7 +27,7 @@ use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 use zeroize::Zeroizing;
 
-use crate::process::jittered;
+use crate::process::{jittered, task_span};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before retrying a failed token renewal.
@@ -54,7 +54,7 @@ impl TransitSealKey {
     /// Creates the key, and starts renewing the token if `settings` enable that.
     pub fn start(settings: &Arc<TransitSealConfig>) -> Self {
         let renewal = if settings.renews_token {
-            let span = tracing::error_span!(parent: None, "task", name = "transit token renewal");
+            let span = task_span("transit token renewal");
             let renewal = renew_token_loop(Arc::clone(settings));
             Some(tokio::spawn(renewal.instrument(span)))
         } else {

@@ -7,6 +7,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
+use crate::process::task_span;
+
 /// Runs tasks until a token is cancelled, and reports a panic of any of them.
 pub(super) struct CriticalTasks {
     stop: CancellationToken,
@@ -36,8 +38,7 @@ impl CriticalTasks {
     fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         let panicked = self.panicked.clone();
         let stop = self.stop.clone();
-        // At level `error`, so that no log level hides the name.
-        let span = tracing::error_span!(parent: None, "task", name);
+        let span = task_span(name);
         tokio::spawn(async move {
             let guarded = AssertUnwindSafe(task.instrument(span)).catch_unwind();
             // The panic message has already been printed to standard error.

@@ -42,6 +42,7 @@ use strongroom_raft::RaftIdentity;
 use strongroom_seal::{hsm::SealHealth, keyring::Keyring};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
 use self::{
     create::{INIT_RESPONSE_LOST, initialize, reply_when_ready, restore},
@@ -59,7 +60,7 @@ use crate::{
         leave, open_stores,
     },
     keys::bundle::SealBundle,
-    process::jittered,
+    process::{jittered, task_span},
     shared::{ALREADY_IN_CLUSTER, JoinSource, LifecycleRequest, NodePhase, SharedNodeState},
     stop::{SEALED_BY_REQUEST, shut_down_raft},
     tasks::feature_level,
@@ -422,7 +423,8 @@ async fn run_unsealed(
             .run_until_cancelled_owned(publish_peer_info(
                 running.raft.clone(),
                 local_peer_info(shared),
-            )),
+            ))
+            .instrument(task_span("publishing peer info")),
     );
 
     let outcome = tokio::select! {

@@ -23,6 +23,7 @@ use tokio::{
     sync::{Mutex, RwLock, mpsc, watch},
 };
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
 use super::{
     critical::CriticalTasks,
@@ -43,6 +44,7 @@ use crate::{
     process::{
         jittered,
         options::{cluster_identity, forwarded_settings, peer_info, raft_options},
+        task_span,
     },
     replication, restore,
     rotation::{self, cluster_ca, seal_key},
@@ -154,7 +156,10 @@ pub(super) async fn start_unsealed_node(
     let node = Arc::new(NodePort(Arc::clone(shared)));
     let service = Service::follower_api(node, forwarded_settings(config, &shared.limits));
     let call_handler = member_calls::handler(Arc::clone(shared));
-    tokio::spawn(forwarded::serve(incoming, service, call_handler));
+    tokio::spawn(
+        forwarded::serve(incoming, service, call_handler)
+            .instrument(task_span("forwarded requests")),
+    );
     let tasks = CriticalTasks::new(stop.clone());
     spawn_tasks(&tasks, shared, &host, &unsealed, bundle, keyring);
     Ok((unsealed, tasks))

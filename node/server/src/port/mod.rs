@@ -44,14 +44,14 @@ use strongroom_core::{
 };
 use strongroom_telemetry as telemetry;
 use tokio::sync::{mpsc, oneshot};
-use tracing::Level;
+use tracing::{Instrument as _, Level};
 use zeroize::Zeroizing;
 
 use crate::{
     backup::save::Snapshot,
     cluster::join,
     keys::{core_parameters::CoreParameters, trial},
-    process::{BUILD_DATE, hostname, options::cluster_uuid},
+    process::{BUILD_DATE, hostname, options::cluster_uuid, task_span},
     restore,
     rotation::{
         self, cluster_ca, feature_level, inventory, key_change, key_status, recovery, seal_key,
@@ -660,17 +660,22 @@ impl NodeSnapshots for NodePort {
                     shared::ALREADY_IN_CLUSTER.to_owned(),
                 ));
             }
-            tokio::spawn(async move {
-                let report = shared::create_cluster_from_snapshot(&shared, file, request).await?;
-                Ok(RestoreOutcome::new(report, RestoreImpact::default()))
-            })
+            tokio::spawn(
+                async move {
+                    let report =
+                        shared::create_cluster_from_snapshot(&shared, file, request).await?;
+                    Ok(RestoreOutcome::new(report, RestoreImpact::default()))
+                }
+                .instrument(task_span("restore")),
+            )
         } else {
             let unsealed = shared.unsealed().ok_or_else(sealed_error)?;
             if !unsealed.raft.role().is_ready_leader {
                 return Err(SnapshotError::NotLeader);
             }
             tokio::spawn(
-                async move { restore::restore(&unsealed.restore_context, file, request).await },
+                async move { restore::restore(&unsealed.restore_context, file, request).await }
+                    .instrument(task_span("restore")),
             )
         };
         task.await.unwrap_or(Err(SnapshotError::Unknown))

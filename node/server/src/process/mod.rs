@@ -27,3 +27,9 @@ pub fn hostname() -> String {
         .to_string_lossy()
         .into_owned()
 }
+
+/// The span that names a background task in its log lines. Its level is `error`, so that no log
+/// level hides the name.
+pub(crate) fn task_span(name: &'static str) -> tracing::Span {
+    tracing::error_span!(parent: None, "task", name)
+}
