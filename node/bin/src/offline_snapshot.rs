@@ -52,7 +52,7 @@ enum OfflineSnapshotError {
     Write { file: PathBuf, source: io::Error },
     /// With the reason that [`SnapshotOutputFile::commit`] has reported.
     #[error("{0}")]
-    Commit(String),
+    Commit(io::Error),
 }
 
 /// Damage to the Raft log. The snapshot would have the data only up to `index`.

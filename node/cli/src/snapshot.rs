@@ -114,7 +114,9 @@ impl RunCommand for SnapshotSaveCommand {
             .map_err(|error| snapshot_error(error.to_string()))?;
         api.download(SNAPSHOT_PATH, &mut output.file)
             .map_err(|error| error.with_context("Error taking the snapshot"))?;
-        output.commit().map_err(snapshot_error)
+        output
+            .commit()
+            .map_err(|error| snapshot_error(error.to_string()))
     }
 }
 
@@ -164,30 +166,25 @@ impl SnapshotOutputFile {
 
     /// Verifies the written snapshot, syncs it and renames it to its final name. A special file is
     /// only flushed.
-    pub fn commit(mut self) -> Result<(), String> {
-        self.file.flush().map_err(|error| error.to_string())?;
+    pub fn commit(mut self) -> io::Result<()> {
+        self.file.flush()?;
         let Some(partial_path) = self.partial_path.clone() else {
             return Ok(());
         };
 
-        let written = File::open(&partial_path).map_err(|error| error.to_string())?;
+        let written = File::open(&partial_path)?;
         archive::read(written, |_, _| Ok(())).map_err(|error| {
-            format!(
+            io::Error::other(format!(
                 "incomplete snapshot, the file was discarded: {}",
                 format_chain(&error)
-            )
+            ))
         })?;
 
-        let renamed = self
-            .file
-            .sync_all()
-            .and_then(|()| fs::rename(&partial_path, &self.path));
-        renamed.map_err(|error| error.to_string())?;
+        self.file.sync_all()?;
+        fs::rename(&partial_path, &self.path)?;
         self.partial_path = None;
         let parent = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
-        File::open(parent.unwrap_or(Path::new(".")))
-            .and_then(|dir| dir.sync_all())
-            .map_err(|error| error.to_string())
+        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
     }
 }
 

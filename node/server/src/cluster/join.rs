@@ -163,7 +163,7 @@ impl From<JoinTarget> for RetryJoin {
 }
 
 /// Returns the nodes that `stanza` currently resolves to. Only `auto_join` can fail.
-pub(crate) async fn resolve_targets(stanza: &RetryJoin) -> Result<Vec<JoinTarget>, String> {
+pub(crate) async fn resolve_targets(stanza: &RetryJoin) -> Result<Vec<JoinTarget>, JoinError> {
     let target = |address| JoinTarget {
         address,
         tls: stanza.tls.clone(),
@@ -176,13 +176,8 @@ pub(crate) async fn resolve_targets(stanza: &RetryJoin) -> Result<Vec<JoinTarget
             port,
         } => {
             let url = |ip| format!("{scheme}://{}", SocketAddr::new(ip, *port));
-            Ok(provider
-                .addresses()
-                .await?
-                .into_iter()
-                .map(url)
-                .map(target)
-                .collect())
+            let addresses = provider.addresses().await.map_err(JoinError::Unavailable)?;
+            Ok(addresses.into_iter().map(url).map(target).collect())
         }
     }
 }

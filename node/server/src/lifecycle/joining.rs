@@ -80,10 +80,7 @@ async fn first_challenge(
     non_voter: bool,
 ) -> Result<ChallengeOutcome, JoinError> {
     let mut errors = Vec::new();
-    for target in join::resolve_targets(stanza)
-        .await
-        .map_err(JoinError::Unavailable)?
-    {
+    for target in join::resolve_targets(stanza).await? {
         match join::fetch_challenge(&shared.config, &shared.hsm, target, non_voter).await {
             Ok(outcome) => return Ok(outcome),
             Err(error) => errors.push(error),

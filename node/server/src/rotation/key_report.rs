@@ -24,10 +24,14 @@ use strongroom_seal::{
 use tokio::sync::Mutex;
 
 use crate::{
-    backup::{continuous::needs::RetainedChains, retained::RetainedSnapshot, state::Snapshots},
+    backup::{
+        continuous::needs::RetainedChains,
+        retained::{RetainedSnapshot, ScanError},
+        state::Snapshots,
+    },
     cluster::staging::RestoreCoordinator,
     handles::{HostHandle, KeyStore, NodeClusterHandle, ServingHandle},
-    keys::{bundle::SealBundle, core_parameters::error_text, trial},
+    keys::{bundle::SealBundle, trial},
     net::member_call::{self, MemberCallError},
 };
 
@@ -298,7 +302,7 @@ async fn collect_details(reporter: &KeyReporter, index: u64) -> KeyReportDetails
         let core = reporter
             .serving
             .core()
-            .ok_or("the node cannot read the backup configuration yet")?;
+            .ok_or(ScanError::NotServing("backup configuration"))?;
         let data_dir = &reporter.host.config.storage.path;
         reporter
             .chains
@@ -312,7 +316,7 @@ async fn collect_details(reporter: &KeyReporter, index: u64) -> KeyReportDetails
     )
     .await;
 
-    let backups_error = backups.as_ref().err().cloned();
+    let backups_error = backups.as_ref().err().map(|error| format_chain(error));
     let (backups, backed_up_through_index) = backups.unwrap_or_default();
     KeyReportDetails {
         backups,
@@ -322,7 +326,7 @@ async fn collect_details(reporter: &KeyReporter, index: u64) -> KeyReportDetails
         unseal_error,
         is_restoring,
         in_flight_snapshot_index,
-        snapshots_error: snapshots.as_ref().err().cloned(),
+        snapshots_error: snapshots.as_ref().err().map(|error| format_chain(error)),
         snapshots: snapshots.unwrap_or_default(),
     }
 }
@@ -343,12 +347,12 @@ async fn unseal_error(host: &HostHandle, key_store: &KeyStore) -> Option<String>
 async fn list_retained_snapshots(
     snapshots: &Snapshots,
     deadline: Instant,
-) -> Result<Vec<RetainedSnapshot>, String> {
+) -> Result<Vec<RetainedSnapshot>, ScanError> {
     let core = snapshots
         .serving
         .core()
-        .ok_or("the node cannot read the schedules yet")?;
-    let schedules = snapshot_auto::schedules(&core).await.map_err(error_text)?;
+        .ok_or(ScanError::NotServing("schedules"))?;
+    let schedules = snapshot_auto::schedules(&core).await?;
     let schedules: Vec<_> = schedules
         .into_iter()
         .map(|(_, schedule, _)| schedule)

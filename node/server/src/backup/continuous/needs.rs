@@ -60,7 +60,7 @@ impl RetainedChains {
         core: &Core,
         data_dir: &Path,
         deadline: Instant,
-    ) -> Result<ChainSealKeys, String> {
+    ) -> Result<ChainSealKeys, ScanError> {
         await_scan_until(deadline, Box::pin(self.scan(snapshots, core, data_dir))).await
     }
 

@@ -503,14 +503,15 @@ impl ChainWriter {
         self.progress
             .errors
             .store(u64::from(errors), Ordering::Relaxed);
-        let is_urgent = error != self.status.last_error;
-        if is_urgent && failed.is_none() && errors > 0 {
+        // The texts are compared only to log and commit a new message at once.
+        let is_new_message = error != self.status.last_error;
+        if is_new_message && failed.is_none() && errors > 0 {
             tracing::error!(%error, "continuous backup is unhealthy");
         }
-        self.is_dirty |= is_urgent || errors != self.status.consecutive_errors;
+        self.is_dirty |= is_new_message || errors != self.status.consecutive_errors;
         (self.status.consecutive_errors, self.status.last_error) = (errors, error);
 
-        let is_due = is_urgent
+        let is_due = is_new_message
             || self
                 .recorded_at
                 .is_none_or(|at| at.elapsed() >= STATUS_COMMIT_INTERVAL);

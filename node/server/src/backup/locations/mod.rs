@@ -52,7 +52,7 @@ type BackupEntries = BTreeMap<String, Vec<(String, Option<u64>, u64)>>;
 
 /// Why it is unknown which files a location holds.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum LocationError {
+pub(crate) enum LocationError {
     #[error(
         "a restore removed the location of those in {url}; configure it again, or if those files \
          are gone, delete {path}"

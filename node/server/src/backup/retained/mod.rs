@@ -24,8 +24,8 @@ use strongroom_core::{
 use tokio::sync::Mutex;
 use tracing::Instrument as _;
 
-pub(crate) use self::scan::RetainedSnapshot;
-use self::scan::{NeededSealKeysCache, ScanError, SnapshotSource, await_scan_until};
+use self::scan::{NeededSealKeysCache, SnapshotSource, await_scan_until};
+pub(crate) use self::scan::{RetainedSnapshot, ScanError};
 pub(crate) use super::locations::REPLACED;
 use super::locations::{LocationKind, SnapshotDirectory};
 
@@ -78,7 +78,7 @@ impl Retained {
         data_dir: &Path,
         schedules: &[SnapshotSchedule],
         deadline: Instant,
-    ) -> Result<Vec<RetainedSnapshot>, String> {
+    ) -> Result<Vec<RetainedSnapshot>, ScanError> {
         let data_dir = data_dir.to_owned();
         let local = schedules
             .iter()
@@ -105,7 +105,7 @@ impl RetainedInBuckets {
         core: &Core,
         data_dir: &Path,
         deadline: Instant,
-    ) -> Result<Vec<RetainedSnapshot>, String> {
+    ) -> Result<Vec<RetainedSnapshot>, ScanError> {
         let scan = async {
             let sources = Box::pin(bucket_sources(core, data_dir)).await?;
             if sources.is_empty() {

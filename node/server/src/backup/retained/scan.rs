@@ -43,7 +43,7 @@ pub(crate) struct RetainedSnapshot {
 
 /// Why it is unknown which snapshots or chains exist.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::backup) enum ScanError {
+pub(crate) enum ScanError {
     #[error("{url} cannot be listed ({}){}", format_chain(.error), deletion_hint(.api_path.as_deref()))]
     List {
         url: String,
@@ -53,6 +53,9 @@ pub(in crate::backup) enum ScanError {
     },
     #[error("they are still being read, or their location does not respond; try again")]
     Pending,
+    /// With what cannot be read.
+    #[error("the node cannot read the {0} yet")]
+    NotServing(&'static str),
     #[error(transparent)]
     Location(#[from] LocationError),
     #[error(transparent)]
@@ -69,16 +72,13 @@ fn deletion_hint(api_path: Option<&str>) -> String {
     })
 }
 
-/// Waits for `scan` until `deadline`. An error becomes the text that the seal key report sends to
-/// the leader.
+/// Waits for `scan` until `deadline`.
 pub(in crate::backup) async fn await_scan_until<T>(
     deadline: Instant,
     scan: impl Future<Output = Result<T, ScanError>>,
-) -> Result<T, String> {
+) -> Result<T, ScanError> {
     let result = tokio::time::timeout_at(deadline.into(), scan).await;
-    result
-        .unwrap_or(Err(ScanError::Pending))
-        .map_err(|error| format_chain(&error))
+    result.unwrap_or(Err(ScanError::Pending))
 }
 
 /// Where the snapshots of one schedule are.
