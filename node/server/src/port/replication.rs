@@ -17,7 +17,11 @@ use tracing::Instrument as _;
 use zeroize::Zeroizing;
 
 use super::NodePort;
-use crate::replication::{fence, operation_tokens, operations::Operation, status};
+use crate::replication::{
+    fence, operation_tokens,
+    operations::{Operation, PrimaryUpdate},
+    status,
+};
 
 impl NodePort {
     async fn operation(&self, deadline: Instant) -> Result<Operation, ClusterError> {
@@ -85,7 +89,7 @@ impl DrReplication for NodePort {
     ) -> Result<(), ClusterError> {
         self.operation(deadline)
             .await?
-            .update_primary(token, addresses, false)
+            .update_primary(token, addresses, PrimaryUpdate::Checked)
             .await
     }
 
@@ -96,7 +100,9 @@ impl DrReplication for NodePort {
         deadline: Instant,
     ) -> Result<(), ClusterError> {
         let operation = self.operation(deadline).await?;
-        operation.update_primary(token, addresses, true).await
+        operation
+            .update_primary(token, addresses, PrimaryUpdate::Forced)
+            .await
     }
 
     async fn resume(&self, deadline: Instant) -> Result<(), ClusterError> {

@@ -18,7 +18,7 @@ use super::{
     dial::{self, MAX_ADDRESSES},
     error::{MembershipError, Refusal, ReplicationError},
     membership::{MembershipProof, is_current_primary},
-    operations::Operation,
+    operations::{Operation, PrimaryUpdate},
     position::{self, Position},
     probe::{self, PROBE_TIMEOUT},
     transition::EventContext,
@@ -153,7 +153,7 @@ impl Operation {
         &self,
         token: &str,
         addresses: &[String],
-        force: bool,
+        update: PrimaryUpdate,
     ) -> Result<(), ClusterError> {
         let addresses: Result<Vec<_>, _> = addresses.iter().map(|it| host_and_port(it)).collect();
         let field = "update_primary_addrs";
@@ -161,7 +161,7 @@ impl Operation {
         if addresses.len() > MAX_ADDRESSES {
             return Err(Refusal::TooManyAddresses(MAX_ADDRESSES).into());
         } else if token.is_empty() {
-            return Box::pin(self.update_addresses(&addresses, force)).await;
+            return Box::pin(self.update_addresses(&addresses, update)).await;
         }
         let token = self.decode_token(token, Mode::Secondary)?;
         let state = self.active.keys.replication();
@@ -169,7 +169,7 @@ impl Operation {
         let event = Event::UpdatePrimary {
             epoch: token.epoch,
             issuer,
-            force,
+            force: update == PrimaryUpdate::Forced,
         };
         // A refusal must not use up the token.
         state.role().apply(event).map_err(Refusal::from)?;
@@ -221,7 +221,7 @@ impl Operation {
     async fn update_addresses(
         &self,
         addresses: &[String],
-        force: bool,
+        update: PrimaryUpdate,
     ) -> Result<(), ClusterError> {
         let state = self.active.keys.replication();
         state
@@ -233,7 +233,7 @@ impl Operation {
         }
 
         // The current session would hide a wrong address until the next one, or a promotion.
-        if !force {
+        if update == PrimaryUpdate::Checked {
             let upstream = Upstream {
                 addresses: addresses.to_vec(),
                 ..state.upstream.clone().ok_or(Refusal::NoPrimary)?

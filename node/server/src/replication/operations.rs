@@ -38,6 +38,13 @@ use crate::{
 pub(super) const MAX_SECONDARIES: usize = 16;
 const MAX_SECONDARY_ID_BYTES: usize = 128;
 
+/// Whether an operator has set `force` on a request to update a secondary's primary.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PrimaryUpdate {
+    Checked,
+    Forced,
+}
+
 /// One request on the leader.
 pub(crate) struct Operation {
     pub(super) dr: Arc<Replication>,

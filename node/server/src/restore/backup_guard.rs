@@ -17,23 +17,23 @@ pub(super) const FLUSHES_BEFORE_STAGING: usize = 3;
 pub(super) const FLUSHES_BEFORE_COMMIT: usize = 30;
 
 /// Waits up to `flushes` times for the backup to catch up. If it does not, rejects the restore.
-/// With `force`, waits once, and returns a warning instead.
 pub(super) async fn require_backed_up(
     backup: &ContinuousBackup,
     flushes: usize,
-    force: bool,
-) -> Result<Option<String>, SnapshotError> {
-    if is_backed_up(backup, if force { 1 } else { flushes }).await {
-        return Ok(None);
-    }
-    if force {
-        let warning = "the continuous backup lacks the latest changes, so they are lost for good";
-        return Ok(Some(warning.to_owned()));
+) -> Result<(), SnapshotError> {
+    if is_backed_up(backup, flushes).await {
+        return Ok(());
     }
     Err(bad_snapshot(
         "the continuous backup lacks the latest changes, which the restore would destroy; nothing \
          was changed. Check sys/storage/raft/backup/status, or save a snapshot and use -force",
     ))
+}
+
+/// Like [`require_backed_up`], for a forced restore. It waits once, and only warns.
+pub(super) async fn warn_of_lost_changes(backup: &ContinuousBackup) -> Option<String> {
+    let warning = "the continuous backup lacks the latest changes, so they are lost for good";
+    (!is_backed_up(backup, 1).await).then(|| warning.to_owned())
 }
 
 /// Like [`require_backed_up`], for a verification. It only warns, because the snapshot is intact.

@@ -126,8 +126,7 @@ pub(crate) async fn restore(
 
     if !options.force {
         // Before staging, which takes long and adds to the log that a failing backup holds.
-        let backed_up =
-            backup_guard::require_backed_up(&context.backup, FLUSHES_BEFORE_STAGING, false);
+        let backed_up = backup_guard::require_backed_up(&context.backup, FLUSHES_BEFORE_STAGING);
         Box::pin(backed_up).await?;
     }
 
@@ -197,12 +196,14 @@ async fn commit(
 
         let checked = checks::check_in_cluster(context, candidate, request).await?;
         // As late as possible, because writes after this are in no backup.
-        let backed_up = backup_guard::require_backed_up(
-            &context.backup,
-            FLUSHES_BEFORE_COMMIT,
-            request.options.force,
-        );
-        let backup_warning = Box::pin(backed_up).await?;
+        let backup_warning = if request.options.force {
+            Box::pin(backup_guard::warn_of_lost_changes(&context.backup)).await
+        } else {
+            let backed_up = backup_guard::require_backed_up(&context.backup, FLUSHES_BEFORE_COMMIT);
+            Box::pin(backed_up).await?;
+            None
+        };
+
         let keyring = checked.keyring;
         let proven_members = checked.proven_members;
         let may_commit = || {

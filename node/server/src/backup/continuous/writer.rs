@@ -104,10 +104,10 @@ fn clear_chain_status(status: &mut Status) {
     (status.oldest_ms, status.chains) = (0, 0);
 }
 
-fn report_gap(after: u64, next_base: u64) {
+fn report_gap(after: u64, next: &ChainTail) {
     tracing::warn!(
         after,
-        next_base,
+        next_base = next.base.index,
         "the backup chain cannot be extended to the next one; the states between them cannot be restored"
     );
     metrics::counter!("strongroom.backup.gaps_total").increment(1);
@@ -239,7 +239,7 @@ impl ChainWriter {
 
         if let Some(tail) = tail {
             if !self.status.chain.is_empty() && tail.base.index > self.status.last_index {
-                report_gap(self.status.last_index, tail.base.index);
+                report_gap(self.status.last_index, &tail);
             }
             self.adopt(tail);
         }
@@ -313,7 +313,7 @@ impl ChainWriter {
             if let Some(tail) = &self.tail
                 && tail.through < next.base.index
             {
-                report_gap(tail.through, next.base.index);
+                report_gap(tail.through, &next);
             }
             self.adopt(next);
             self.status.last_write_ms = clock::now_ms();
@@ -340,7 +340,7 @@ impl ChainWriter {
                 // Only a base that is due anyway gets past it: one for each failure would soon
                 // replace all retained chains.
                 if let Some(next) = &self.next {
-                    report_gap(tail.through, next.base.index);
+                    report_gap(tail.through, next);
                     self.tail = None;
                 }
                 return Err(io::Error::other(reason));

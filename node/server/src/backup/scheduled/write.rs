@@ -78,7 +78,8 @@ pub(super) async fn to_directory(
         .begin_writing(snapshots.cluster.raft.state().applied());
     let snapshot = Snapshot::take(snapshots).await;
     let snapshot = snapshot.map_err(io::Error::other)?.stamped(stamp);
-    check_local_max_space(schedule.local_max_space, used, snapshot.meta().size)?;
+    let limit = schedule.local_max_space;
+    check_local_max_space(LocalSpace { limit, used }, snapshot.meta().size)?;
 
     let directory = SnapshotDirectory::of_schedule(schedule);
     let data_dir = snapshots.host.config.storage.path.clone();
@@ -111,7 +112,14 @@ fn remove_partial_files(directory: &SnapshotDirectory) -> io::Result<()> {
     Ok(())
 }
 
-fn check_local_max_space(limit: u64, used: u64, size: u64) -> io::Result<()> {
+/// The bytes that a schedule's snapshots may use (0: any number), and those that they use.
+#[derive(Clone, Copy)]
+struct LocalSpace {
+    limit: u64,
+    used: u64,
+}
+
+fn check_local_max_space(LocalSpace { limit, used }: LocalSpace, size: u64) -> io::Result<()> {
     if limit > 0 && used.saturating_add(size) > limit {
         return Err(io::Error::other(format!(
             "the snapshot needs about {size} bytes and {used} are already used, including any snapshots that are kept from before a restore (see delete_earlier_timelines); local_max_space allows {limit}"
@@ -128,7 +136,7 @@ mod tests {
     fn space_is_counted() {
         for (limit, size, fits) in [(0, 1000, true), (100, 40, true), (100, 41, false)] {
             assert_eq!(
-                check_local_max_space(limit, 60, size).is_ok(),
+                check_local_max_space(LocalSpace { limit, used: 60 }, size).is_ok(),
                 fits,
                 "{limit} {size}"
             );
