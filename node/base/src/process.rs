@@ -6,7 +6,7 @@
 /// hung call, a compaction), and would wait for other threads. The caller must flush standard
 /// output first.
 pub fn exit(code: u8) -> ! {
-    // A build with coverage instrumentation writes its counters only at an ordinary exit.
+    // A coverage run sets this variable, and its counters are written only at an ordinary exit.
     if std::env::var_os("LLVM_PROFILE_FILE").is_some() {
         std::process::exit(code.into());
     }

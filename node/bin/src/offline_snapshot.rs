@@ -15,7 +15,7 @@ use strongroom_backup::snapshot::archive::{self, StrongroomMeta};
 use strongroom_base::{VERSION, clock, errors::format_chain};
 use strongroom_cli::{CliError, CommandContext, options::RunCommand, snapshot::SnapshotOutputFile};
 use strongroom_raft::{IdentityError, OfflineState, OpenError, RaftIdentity};
-use strongroom_server::{cluster_uuid, describe};
+use strongroom_server::{cluster_uuid, snapshot_meta};
 
 /// `operator storage snapshot`.
 #[derive(Args)]
@@ -119,7 +119,7 @@ impl OfflineSnapshotCommand {
             cluster_id: cluster_uuid(&identity.cluster_id),
             ..StrongroomMeta::default()
         };
-        let meta = describe(state, details).map_err(OfflineSnapshotError::Read)?;
+        let meta = snapshot_meta(state, details).map_err(OfflineSnapshotError::Read)?;
         if meta.strongroom.seal_keys.is_empty() {
             return Err(OfflineSnapshotError::NoData);
         }

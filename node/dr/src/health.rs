@@ -217,7 +217,7 @@ pub struct Health<'a> {
     /// superseded.
     pub is_promotable: bool,
     /// The loss of the primary would leave no promotable copy, as far as this site knows.
-    pub is_unprotected: bool,
+    pub lacks_promotable_copy: bool,
     /// The most urgent first. Empty: healthy.
     pub problems: Vec<Problem<'a>>,
     /// For the most urgent problem that a command resolves.
@@ -246,7 +246,7 @@ impl<'a> Observation<'a> {
     }
 
     fn judge_primary(&self, health: &mut Health<'a>) {
-        health.is_unprotected = !self.secondaries.iter().any(|link| link.has_copy);
+        health.lacks_promotable_copy = !self.secondaries.iter().any(|link| link.has_copy);
         if self.secondaries.is_empty() {
             health.problems.push(Problem::NoSecondary);
         }
@@ -271,7 +271,7 @@ impl<'a> Observation<'a> {
         health.is_superseded = self.role.is_superseded(self.copy);
         health.is_promotable =
             self.copy != LocalCopy::Missing && !health.is_superseded && !self.is_different;
-        health.is_unprotected = !self.role.has_primary || !health.is_promotable;
+        health.lacks_promotable_copy = !self.role.has_primary || !health.is_promotable;
 
         let mut promoted = self.secondaries.iter().filter(|link| link.is_promoted);
         if let (Some(one), Some(other)) = (promoted.next(), promoted.next()) {
@@ -432,7 +432,7 @@ mod tests {
             let health = observation.health();
             let expected = (!has_copy).then_some(Problem::SecondaryWithoutCopy("b"));
             assert_eq!(health.problems, Vec::from_iter(expected));
-            assert_eq!(health.is_unprotected, !has_copy);
+            assert_eq!(health.lacks_promotable_copy, !has_copy);
         }
     }
 }

@@ -25,7 +25,7 @@ mod unsealed_node;
 #[cfg(any(test, feature = "fuzz"))]
 pub use self::replication::fuzz;
 pub use self::{
-    backup::save::describe,
+    backup::save::snapshot_meta,
     cluster::{candidate::RestoreCandidate, format0::is_format0, init::bootstrap},
     keys::{
         adapters::{BarrierPort, SealWrapPort},

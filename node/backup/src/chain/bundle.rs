@@ -14,18 +14,18 @@ const MAX_PIECE: u32 = 1 << 20;
 
 /// The point to restore, inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Until {
+pub enum RestoreTarget {
     End,
     Index(u64),
     TimeMs(u64),
 }
 
 /// The start of the stream: magic, format, `until`, the number of change files.
-pub fn head(until: Until, change_files: u64) -> Vec<u8> {
+pub fn head(until: RestoreTarget, change_files: u64) -> Vec<u8> {
     let (kind, point) = match until {
-        Until::End => (0, 0),
-        Until::Index(index) => (1, index),
-        Until::TimeMs(ms) => (2, ms),
+        RestoreTarget::End => (0, 0),
+        RestoreTarget::Index(index) => (1, index),
+        RestoreTarget::TimeMs(ms) => (2, ms),
     };
     let mut head = MAGIC.to_vec();
     head.extend(FORMAT.to_be_bytes());
@@ -48,7 +48,7 @@ fn invalid(reason: &str) -> io::Error {
 /// Reads the stream. Malformed input is `InvalidData`.
 pub struct Reader<R> {
     input: R,
-    pub until: Until,
+    pub until: RestoreTarget,
     pub change_files: u64,
 }
 
@@ -69,9 +69,9 @@ impl<R: Read> Reader<R> {
         }
         let kind = u8::from_be_bytes(array(&mut input)?);
         let until = match (kind, u64::from_be_bytes(array(&mut input)?)) {
-            (0, 0) => Until::End,
-            (1, index) => Until::Index(index),
-            (2, ms) => Until::TimeMs(ms),
+            (0, 0) => RestoreTarget::End,
+            (1, index) => RestoreTarget::Index(index),
+            (2, ms) => RestoreTarget::TimeMs(ms),
             _ => return Err(invalid("the point to restore is invalid")),
         };
         let change_files = u64::from_be_bytes(array(&mut input)?);
@@ -119,7 +119,7 @@ impl<R: Read> Reader<R> {
 mod tests {
     use super::*;
 
-    fn read(stream: &[u8], limit: u64) -> io::Result<(Until, Vec<Vec<u8>>)> {
+    fn read(stream: &[u8], limit: u64) -> io::Result<(RestoreTarget, Vec<Vec<u8>>)> {
         let mut reader = Reader::new(stream)?;
         let (until, mut files) = (reader.until, Vec::new());
         for _ in 0..=reader.change_files {
@@ -133,7 +133,11 @@ mod tests {
 
     #[test]
     fn only_a_whole_stream_is_read() {
-        for until in [Until::End, Until::Index(7), Until::TimeMs(u64::MAX)] {
+        for until in [
+            RestoreTarget::End,
+            RestoreTarget::Index(7),
+            RestoreTarget::TimeMs(u64::MAX),
+        ] {
             let mut stream = head(until, 1);
             for part in ["ba", "se", "", "new", ""] {
                 stream.extend(piece(u32::try_from(part.len()).unwrap()));
@@ -149,7 +153,7 @@ mod tests {
             stream.push(0);
             assert!(read(&stream, 4).is_err());
         }
-        let mut stream = head(Until::End, 0);
+        let mut stream = head(RestoreTarget::End, 0);
         stream.extend(piece(MAX_PIECE + 1));
         let error = read(&stream, u64::MAX).unwrap_err();
         assert!(error.to_string().contains("too large"), "{error}");

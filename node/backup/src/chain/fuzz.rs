@@ -5,7 +5,7 @@ use bytes::{BufMut as _, Bytes};
 use strongroom_seal::config::{SealConfig, ShareConfig};
 
 use super::{
-    bundle::{self, Until},
+    bundle::{self, RestoreTarget},
     file::{ChangeFile, FORMAT, Header, MAGIC},
     names::{BaseSnapshot, ChainLink, ends, short_digest},
 };
@@ -129,7 +129,7 @@ fn changes(input: &[u8]) -> bool {
 
 fn valid_bundle() -> Vec<u8> {
     let file = [&bundle::piece(2)[..], b"ab", &bundle::piece(0)].concat();
-    [bundle::head(Until::Index(7), 1), file.clone(), file].concat()
+    [bundle::head(RestoreTarget::Index(7), 1), file.clone(), file].concat()
 }
 
 /// An accepted upload is exactly the encoding of what was read from it.

@@ -147,9 +147,9 @@ pub enum ArchiveError {
     Rows(#[source] RowsError),
     #[error("failed checking integrity of snapshot: hash check failed for {0:?}")]
     Hash(&'static str),
-    /// What the caller did with a row failed.
+    /// The I/O of the code that consumes the archive failed; the archive itself may be intact.
     #[error("the snapshot could not be used")]
-    Caller(#[source] io::Error),
+    ConsumerIo(#[source] io::Error),
 }
 
 impl From<RowsError> for ArchiveError {
@@ -261,7 +261,7 @@ pub fn read(
         let mut state = HashingStream::new(next(&mut entries, STATE)?);
         let mut reader = rows::Reader::new(&mut state)?;
         while let Some(row) = reader.next()? {
-            each(&meta, row).map_err(ArchiveError::Caller)?;
+            each(&meta, row).map_err(ArchiveError::ConsumerIo)?;
         }
         (reader.sum(), state.hash.finalize())
     };

@@ -81,7 +81,7 @@ impl ConvertSource {
         }) {
             Ok(verified) if verified.sums == first_read.sums => Ok(()),
             Ok(_) => Err(io::Error::other("the file changed while it was read")),
-            Err(ArchiveError::Caller(error)) => Err(error),
+            Err(ArchiveError::ConsumerIo(error)) => Err(error),
             Err(error) => Err(io::Error::other(error)),
         }
     }

@@ -24,7 +24,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use strongroom_backup::{
     chain::{
-        bundle::Until,
+        bundle::RestoreTarget,
         names::{BaseSnapshot, is_future_dated},
     },
     destination::{DestinationClient, ListedFile},
@@ -58,7 +58,7 @@ pub(super) struct PointInTime {
     /// The last change to restore: an RFC 3339 time, or a log index. A number is always an index.
     /// The default is the end of the backup.
     #[arg(long, value_name = "TIME|INDEX", value_parser = parse_until, conflicts_with = "file")]
-    until: Option<Until>,
+    until: Option<RestoreTarget>,
     /// A field of the backup's destination, such as aws_s3_endpoint. @FILE reads the value from a
     /// file. Can be repeated.
     #[arg(long, value_name = "FIELD=VALUE", conflicts_with = "file")]
@@ -76,13 +76,13 @@ pub(super) struct PointInTime {
     pub(super) list: bool,
 }
 
-fn parse_until(text: &str) -> Result<Until, String> {
+fn parse_until(text: &str) -> Result<RestoreTarget, String> {
     if let Ok(index) = text.parse() {
-        return Ok(Until::Index(index));
+        return Ok(RestoreTarget::Index(index));
     }
     let time = text.parse::<jiff::Timestamp>().ok();
     let ms = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
-    ms.map(Until::TimeMs).ok_or_else(|| {
+    ms.map(RestoreTarget::TimeMs).ok_or_else(|| {
         "expected a log index, or an RFC 3339 time such as 2026-01-31T14:05:00Z".to_owned()
     })
 }
@@ -209,8 +209,8 @@ impl PointInTime {
             return Err(CliError::Local(reason.to_owned()));
         }
 
-        let until = self.until.unwrap_or(Until::End);
-        if let Until::TimeMs(ms) = until
+        let until = self.until.unwrap_or(RestoreTarget::End);
+        if let RestoreTarget::TimeMs(ms) = until
             && is_future_dated(ms, clock::now_ms())
         {
             return Err(CliError::Local(format!(
@@ -224,7 +224,7 @@ impl PointInTime {
         let listing = self.list_files()?;
         let (base, links) = select::select(&listing.chains, until)
             .map_err(|error| backup_error(&format!("{error}. Use -list to see the chains.")))?;
-        if let Until::TimeMs(ms) = until {
+        if let RestoreTarget::TimeMs(ms) = until {
             misdated::check(listing.dated_files(&base.timeline), ms, clock::now_ms())
                 .map_err(|error| backup_error(&format!("{error}. Nothing was changed.")))?;
         }

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use strongroom_backup::{
     chain::{
-        bundle::Until,
+        bundle::RestoreTarget,
         names::{BaseSnapshot, ChainLink},
     },
     timeline::TimelineId,
@@ -155,20 +155,20 @@ impl ListedChain {
         self.max_index > self.end_index()
     }
 
-    fn starts_at_or_before(&self, until: Until) -> bool {
+    fn starts_at_or_before(&self, until: RestoreTarget) -> bool {
         match until {
-            Until::End => true,
-            Until::Index(index) => self.base.index <= index,
-            Until::TimeMs(ms) => self.base.time_ms <= ms,
+            RestoreTarget::End => true,
+            RestoreTarget::Index(index) => self.base.index <= index,
+            RestoreTarget::TimeMs(ms) => self.base.time_ms <= ms,
         }
     }
 
     /// The change files through the first one that reaches `until`.
-    fn through(&self, until: Until) -> &[ChainLink] {
+    fn through(&self, until: RestoreTarget) -> &[ChainLink] {
         let count = match until {
-            Until::End => self.links.len(),
-            Until::Index(index) => self.links.partition_point(|link| link.after < index),
-            Until::TimeMs(ms) => self.links.partition_point(|link| link.last_ms <= ms) + 1,
+            RestoreTarget::End => self.links.len(),
+            RestoreTarget::Index(index) => self.links.partition_point(|link| link.after < index),
+            RestoreTarget::TimeMs(ms) => self.links.partition_point(|link| link.last_ms <= ms) + 1,
         };
         self.links.get(..count).unwrap_or(&self.links)
     }
@@ -184,7 +184,7 @@ fn join_ids(ids: &BTreeSet<impl ToString>) -> String {
 /// Returns the base snapshot and the change files to upload.
 pub(super) fn select(
     chains: &[ListedChain],
-    until: Until,
+    until: RestoreTarget,
 ) -> Result<(&BaseSnapshot, &[ChainLink]), SelectError> {
     let mut chains: Vec<&ListedChain> = chains.iter().collect();
     chains.sort_by(|a, b| a.base.cmp(&b.base));
@@ -219,7 +219,7 @@ pub(super) fn last_index_before(chains: &[ListedChain], base: &BaseSnapshot) -> 
 fn select_timeline<'a>(
     chains: &[&'a ListedChain],
     newest: &'a TimelineId,
-    until: Until,
+    until: RestoreTarget,
 ) -> Result<&'a TimelineId, SelectError> {
     let mut started = BTreeSet::new();
     let mut not_ended = BTreeSet::new();
@@ -229,9 +229,9 @@ fn select_timeline<'a>(
             started.insert(timeline);
         }
         let reaches_point = match until {
-            Until::End => timeline == newest,
-            Until::Index(index) => index <= chain.max_index,
-            Until::TimeMs(ms) => ms <= chain.max_time_ms || timeline == newest,
+            RestoreTarget::End => timeline == newest,
+            RestoreTarget::Index(index) => index <= chain.max_index,
+            RestoreTarget::TimeMs(ms) => ms <= chain.max_time_ms || timeline == newest,
         };
         if reaches_point {
             not_ended.insert(timeline);
@@ -278,7 +278,7 @@ fn between_timelines(chains: &[&ListedChain], timeline: &TimelineId) -> SelectEr
 /// `chains` are those of one timeline, sorted from oldest to newest.
 fn select_chain<'a>(
     chains: &[&'a ListedChain],
-    until: Until,
+    until: RestoreTarget,
 ) -> Result<&'a ListedChain, SelectError> {
     let (mut started, later): (Vec<&ListedChain>, Vec<&ListedChain>) = chains
         .iter()
@@ -308,10 +308,10 @@ fn select_chain<'a>(
     let max_index = chains.iter().map(|chain| chain.max_index).max();
     let max_index = max_index.unwrap_or(0);
     let reaches_point = |chain: &ListedChain| match until {
-        Until::End => chain.end_index() >= max_index,
-        Until::Index(index) => chain.end_index() >= index,
+        RestoreTarget::End => chain.end_index() >= max_index,
+        RestoreTarget::Index(index) => chain.end_index() >= index,
         // No change that the chain lacks can be that early.
-        Until::TimeMs(ms) => {
+        RestoreTarget::TimeMs(ms) => {
             chain.end_ms() > ms
                 || chain.end_index() >= max_index
                 || later
@@ -322,7 +322,7 @@ fn select_chain<'a>(
     if let Some(chain) = started.iter().copied().rfind(|chain| reaches_point(chain)) {
         return Ok(chain);
     }
-    if matches!(until, Until::Index(index) if index > max_index) {
+    if matches!(until, RestoreTarget::Index(index) if index > max_index) {
         return Err(SelectError::BeyondEnd);
     }
     Err(SelectError::Gap {
@@ -359,12 +359,12 @@ mod tests {
     }
 
     /// The base's index and the number of change files.
-    fn picked(chains: &[ListedChain], until: Until) -> (u64, usize) {
+    fn picked(chains: &[ListedChain], until: RestoreTarget) -> (u64, usize) {
         let (base, links) = select(chains, until).unwrap();
         (base.index, links.len())
     }
 
-    fn refused(chains: &[ListedChain], until: Until, text: &str) {
+    fn refused(chains: &[ListedChain], until: RestoreTarget, text: &str) {
         let error = select(chains, until).unwrap_err().to_string();
         assert!(error.contains(text), "{until:?}: {error}");
     }
@@ -373,22 +373,22 @@ mod tests {
     fn files_are_selected_through_the_point() {
         let chains = [chain("a", 10, &[(10, 20), (20, 30), (30, 40)])];
         for (until, files) in [
-            (Until::End, 3),
-            (Until::Index(10), 0),
-            (Until::Index(20), 1),
-            (Until::Index(21), 2),
-            (Until::TimeMs(199), 1),
-            (Until::TimeMs(200), 2),
-            (Until::TimeMs(9999), 3),
+            (RestoreTarget::End, 3),
+            (RestoreTarget::Index(10), 0),
+            (RestoreTarget::Index(20), 1),
+            (RestoreTarget::Index(21), 2),
+            (RestoreTarget::TimeMs(199), 1),
+            (RestoreTarget::TimeMs(200), 2),
+            (RestoreTarget::TimeMs(9999), 3),
         ] {
             assert_eq!(picked(&chains, until), (10, files), "{until:?}");
         }
-        refused(&chains, Until::Index(41), "beyond the end");
-        refused(&chains, Until::Index(9), "before the oldest");
-        refused(&chains, Until::TimeMs(99), "before the oldest");
+        refused(&chains, RestoreTarget::Index(41), "beyond the end");
+        refused(&chains, RestoreTarget::Index(9), "before the oldest");
+        refused(&chains, RestoreTarget::TimeMs(99), "before the oldest");
         let first = "timeline a; its first restorable point is index 10 at 1970-01-01T00:00:00.1Z";
-        refused(&chains, Until::TimeMs(99), first);
-        refused(&[], Until::End, "no backup");
+        refused(&chains, RestoreTarget::TimeMs(99), first);
+        refused(&[], RestoreTarget::End, "no backup");
     }
 
     #[test]
@@ -397,9 +397,13 @@ mod tests {
             chain("a", 10, &[(10, 20), (20, 30)]),
             chain("a", 15, &[(15, 25)]),
         ];
-        assert_eq!(picked(&chains, Until::Index(14)), (10, 1));
-        assert_eq!(picked(&chains, Until::Index(25)), (15, 1));
-        for until in [Until::Index(26), Until::TimeMs(260), Until::End] {
+        assert_eq!(picked(&chains, RestoreTarget::Index(14)), (10, 1));
+        assert_eq!(picked(&chains, RestoreTarget::Index(25)), (15, 1));
+        for until in [
+            RestoreTarget::Index(26),
+            RestoreTarget::TimeMs(260),
+            RestoreTarget::End,
+        ] {
             assert_eq!(picked(&chains, until), (10, 2));
         }
     }
@@ -409,22 +413,22 @@ mod tests {
         let inside = [chain("a", 10, &[(10, 20), (30, 40)])];
         let between = [chain("a", 10, &[(10, 20)]), chain("a", 30, &[])];
         for chains in [&inside[..], &between[..]] {
-            assert_eq!(picked(chains, Until::Index(20)), (10, 1));
-            assert_eq!(picked(chains, Until::TimeMs(199)), (10, 1));
-            for until in [Until::Index(21), Until::TimeMs(250)] {
+            assert_eq!(picked(chains, RestoreTarget::Index(20)), (10, 1));
+            assert_eq!(picked(chains, RestoreTarget::TimeMs(199)), (10, 1));
+            for until in [RestoreTarget::Index(21), RestoreTarget::TimeMs(250)] {
                 refused(chains, until, "gap");
                 refused(chains, until, "index 20 at 1970-01-01T00:00:00.2Z");
             }
         }
-        refused(&inside, Until::End, "gap");
-        assert_eq!(picked(&between, Until::End), (30, 0));
+        refused(&inside, RestoreTarget::End, "gap");
+        assert_eq!(picked(&between, RestoreTarget::End), (30, 0));
     }
 
     #[test]
     fn an_idle_time_before_the_next_base_is_no_gap() {
         let mut chains = [chain("a", 10, &[(10, 20)]), chain("a", 20, &[(20, 90)])];
         chains[1].base.time_ms = 800;
-        assert_eq!(picked(&chains, Until::TimeMs(500)), (10, 1));
+        assert_eq!(picked(&chains, RestoreTarget::TimeMs(500)), (10, 1));
     }
 
     #[test]
@@ -436,24 +440,28 @@ mod tests {
         let same = [chain("a", 10, &[(10, 20)]), orphan("a")];
         let other = [chain("a", 10, &[(10, 20)]), orphan("b")];
         for chains in [&same, &other] {
-            for until in [Until::End, Until::Index(25), Until::TimeMs(250)] {
+            for until in [
+                RestoreTarget::End,
+                RestoreTarget::Index(25),
+                RestoreTarget::TimeMs(250),
+            ] {
                 refused(chains, until, "is missing");
             }
-            assert_eq!(picked(chains, Until::Index(15)), (10, 1));
+            assert_eq!(picked(chains, RestoreTarget::Index(15)), (10, 1));
         }
         let healed = [orphan("a"), chain("a", 40, &[])];
-        assert_eq!(picked(&healed, Until::End), (40, 0));
+        assert_eq!(picked(&healed, RestoreTarget::End), (40, 0));
     }
 
     #[test]
     fn nothing_is_guessed() {
         let mut chains = [chain("a", 10, &[(10, 40)]), chain("b", 20, &[(20, 30)])];
-        refused(&chains, Until::Index(25), "-timeline: a, b");
-        refused(&chains, Until::TimeMs(350), "-timeline: a, b");
-        assert_eq!(picked(&chains, Until::Index(15)), (10, 1));
-        assert_eq!(picked(&chains, Until::End), (20, 1));
+        refused(&chains, RestoreTarget::Index(25), "-timeline: a, b");
+        refused(&chains, RestoreTarget::TimeMs(350), "-timeline: a, b");
+        assert_eq!(picked(&chains, RestoreTarget::Index(15)), (10, 1));
+        assert_eq!(picked(&chains, RestoreTarget::End), (20, 1));
         chains[1].base.cluster = "d".to_owned();
-        refused(&chains, Until::End, "-cluster-id: c, d");
+        refused(&chains, RestoreTarget::End, "-cluster-id: c, d");
     }
 
     #[test]
@@ -463,11 +471,11 @@ mod tests {
             chain("b", 22, &[(22, 30)]),
             chain("c", 500, &[]),
         ];
-        for until in [Until::TimeMs(210), Until::Index(21)] {
+        for until in [RestoreTarget::TimeMs(210), RestoreTarget::Index(21)] {
             refused(&chains, until, "-timeline=a -until=20");
         }
-        refused(&chains, Until::TimeMs(400), "-timeline=b -until=30");
-        assert_eq!(picked(&chains[..1], Until::Index(20)), (10, 1));
+        refused(&chains, RestoreTarget::TimeMs(400), "-timeline=b -until=30");
+        assert_eq!(picked(&chains[..1], RestoreTarget::Index(20)), (10, 1));
     }
 
     #[test]
@@ -482,14 +490,15 @@ mod tests {
         for (sizes, end) in [([1, 0, 1], 20), ([1, 1, 0], 30)] {
             let chain = sized(1, sizes);
             assert_eq!((chain.has_gap(), chain.end_index()), (true, end));
-            refused(&[chain], Until::End, "gap");
+            refused(&[chain], RestoreTarget::End, "gap");
         }
     }
 
     #[test]
     fn a_date_that_is_read_as_an_index_gets_no_index_suggested() {
         for files in [&[(10, 20)][..], &[(10, 20), (30, 40)]] {
-            let error = select(&[chain("a", 10, files)], Until::Index(20_261_229)).unwrap_err();
+            let error =
+                select(&[chain("a", 10, files)], RestoreTarget::Index(20_261_229)).unwrap_err();
             let error = error.to_string();
             assert!(error.contains("log index") && !error.contains("-until="));
         }
@@ -500,6 +509,9 @@ mod tests {
         let chains = [chain("a", 10, &[(10, 30)]), chain("a", 20, &[(20, 40)])];
         assert_eq!(last_index_before(&chains, &chains[0].base), None);
         let index = last_index_before(&chains, &chains[1].base).unwrap();
-        assert_eq!((index, picked(&chains, Until::Index(index))), (19, (10, 1)));
+        assert_eq!(
+            (index, picked(&chains, RestoreTarget::Index(index))),
+            (19, (10, 1))
+        );
     }
 }

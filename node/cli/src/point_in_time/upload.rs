@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use sha2::{Digest as _, Sha256};
 use strongroom_backup::{
-    chain::bundle::{self, Until},
+    chain::bundle::{self, RestoreTarget},
     destination::DestinationClient,
 };
 use strongroom_base::errors::format_chain;
@@ -70,7 +70,7 @@ pub(super) enum UploadError {
 /// The files to upload, and the progress.
 pub(super) struct ChainUpload {
     pub(super) from: Destination,
-    pub(super) until: Until,
+    pub(super) until: RestoreTarget,
     /// The base snapshot, then the change files.
     pub(super) files: Vec<UploadFile>,
     pub(super) sent_bytes: AtomicU64,
@@ -157,7 +157,7 @@ mod tests {
                 path_prefix: dir.path().display().to_string(),
                 ..Destination::default()
             },
-            until: Until::End,
+            until: RestoreTarget::End,
             files: ["good", "bad"]
                 .map(|name| UploadFile {
                     name: name.to_owned(),
@@ -173,7 +173,7 @@ mod tests {
             sent.extend_from_slice(&piece);
         }
         let (head, three, end) = (
-            bundle::head(Until::End, 1),
+            bundle::head(RestoreTarget::End, 1),
             length_prefix(3),
             length_prefix(0),
         );

@@ -99,7 +99,7 @@ impl Snapshot {
 
         let taken = tokio::task::spawn_blocking(move || {
             let checkpoint = state.checkpoint().map_err(|error| format_chain(&error))?;
-            let meta = describe(&checkpoint, facts).map_err(|error| error.to_string())?;
+            let meta = snapshot_meta(&checkpoint, facts).map_err(|error| error.to_string())?;
             // The slot too: a client that goes away meanwhile frees no slot before the checkpoint
             // is gone.
             Ok((checkpoint, meta, slot))
@@ -265,7 +265,7 @@ impl Source for OfflineState {
 }
 
 /// What `meta.json` says, from one pass over the rows.
-pub fn describe(source: &impl Source, facts: StrongroomMeta) -> io::Result<Meta> {
+pub fn snapshot_meta(source: &impl Source, facts: StrongroomMeta) -> io::Result<Meta> {
     let mut length = rows::Length::empty();
     let mut count = 0;
     let seal_config = core_key(SEAL_CONFIG);

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use strongroom_backup::{
     chain::{
-        bundle::{Reader, Until},
+        bundle::{Reader, RestoreTarget},
         file::{ChangeFile, Header, MAX_FILE, sha256},
         merge::Overlay,
         names::is_future_dated,
@@ -41,12 +41,12 @@ const MAX_BATCH_BYTES: usize = 16 << 20;
 
 /// The directory for temporary files, and the disk reserve that they must leave free.
 #[derive(Clone)]
-pub(crate) struct Disk {
+pub(crate) struct SpoolDirectory {
     pub(crate) dir: PathBuf,
     pub(crate) reserve: Option<u64>,
 }
 
-impl Disk {
+impl SpoolDirectory {
     /// Creates an unlinked file, if `bytes` fit above the reserve.
     pub(crate) fn create_file(&self, bytes: u64) -> Result<File, SnapshotError> {
         let free_bytes = strongroom_raft::free_bytes_above_reserve(&self.dir, self.reserve);
@@ -131,7 +131,7 @@ pub(crate) struct Chain {
     reader: Reader<BufReader<File>>,
     /// The number of files that [`Chain::next_batch`] has returned.
     files_read: u64,
-    disk: Disk,
+    disk: SpoolDirectory,
     /// The changes applied so far, sorted by key. They are merged with the base at the end.
     overlay: Overlay,
     /// The point in time that `overlay` has reached.
@@ -147,7 +147,7 @@ pub(crate) struct Chain {
 impl Chain {
     /// Verifies the base, the links between the change files, and that the chain covers the
     /// requested point.
-    pub(crate) fn verify(upload: &File, disk: Disk) -> Result<Self, SnapshotError> {
+    pub(crate) fn verify(upload: &File, disk: SpoolDirectory) -> Result<Self, SnapshotError> {
         let mut reader = open_upload(upload)?;
         let size = upload.metadata().map_err(spool_error)?.len();
         let (base, mut previous_sha256) = read_base(&mut reader, disk.create_file(size)?)?;
@@ -197,23 +197,23 @@ impl Chain {
             time_ms.ok_or_else(|| refused("the base snapshot", "its creation time is invalid"))?;
         let end = last.as_ref().map_or(meta.index, |last| last.through);
         match until {
-            Until::Index(index) if !(meta.index..=end).contains(&index) => {
+            RestoreTarget::Index(index) if !(meta.index..=end).contains(&index) => {
                 let reason = format!("the backup covers indexes {} to {end}", meta.index);
                 return Err(refused(
                     &format!("index {index} cannot be restored"),
                     reason,
                 ));
             }
-            Until::TimeMs(ms) if ms < time_ms => {
+            RestoreTarget::TimeMs(ms) if ms < time_ms => {
                 let reason = format!("the base was taken at {}", clock::rfc3339(time_ms));
                 let subject = format!("{} cannot be restored", clock::rfc3339(ms));
                 return Err(refused(&subject, reason));
             }
-            Until::TimeMs(ms) if is_future_dated(ms, clock::now_ms()) => {
+            RestoreTarget::TimeMs(ms) if is_future_dated(ms, clock::now_ms()) => {
                 let subject = format!("{} cannot be restored", clock::rfc3339(ms));
                 return Err(refused(&subject, "it is in the future"));
             }
-            Until::End | Until::Index(_) | Until::TimeMs(_) => {}
+            RestoreTarget::End | RestoreTarget::Index(_) | RestoreTarget::TimeMs(_) => {}
         }
 
         // Start over and skip the base, so that `next_batch` reads the change files.
@@ -268,7 +268,7 @@ impl Chain {
         let index_before = self.point.index;
         for change in changes {
             if !self.is_past_target
-                && matches!(until, Until::TimeMs(ms) if change.time_ms > ms)
+                && matches!(until, RestoreTarget::TimeMs(ms) if change.time_ms > ms)
                 && is_future_dated(change.time_ms, clock::now_ms())
             {
                 let subject = format!(
@@ -280,9 +280,9 @@ impl Chain {
                 return Err(refused(&subject, reason));
             }
             self.is_past_target |= match until {
-                Until::End => false,
-                Until::Index(index) => change.index > index,
-                Until::TimeMs(ms) => change.time_ms > ms,
+                RestoreTarget::End => false,
+                RestoreTarget::Index(index) => change.index > index,
+                RestoreTarget::TimeMs(ms) => change.time_ms > ms,
             };
             if self.is_past_target {
                 break;
@@ -297,7 +297,7 @@ impl Chain {
             }
         }
 
-        if let Until::Index(index) = until {
+        if let RestoreTarget::Index(index) = until {
             self.point.index = index.min(header.through);
         } else if !self.is_past_target {
             self.point.index = header.through;
@@ -368,7 +368,7 @@ impl Chain {
             }
             verified => verified?,
         };
-        if !self.is_past_target && matches!(until, Until::TimeMs(ms) if ms > self.time_ms) {
+        if !self.is_past_target && matches!(until, RestoreTarget::TimeMs(ms) if ms > self.time_ms) {
             candidate.warnings.push(format!(
                 "the backup ends before the requested time, at index {} ({}): either the cluster \
                  was idle, or later changes are missing",
@@ -390,7 +390,7 @@ fn merge(
     overlay.apply(
         |visit| match archive::read(base, |_, row| visit(row)) {
             Ok(_) => Ok(()),
-            Err(archive::ArchiveError::Caller(error)) => Err(error),
+            Err(archive::ArchiveError::ConsumerIo(error)) => Err(error),
             Err(error) => Err(io::Error::other(error)),
         },
         put,

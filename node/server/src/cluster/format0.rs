@@ -1,8 +1,7 @@
 //! Recognizes a snapshot file of format 0, the storage format of early builds. The file's layout
 //! and metadata are those of format 1, so only its encrypted names distinguish it.
 //!
-//! `spool_error` reports an I/O error of a temporary file, and `ArchiveError::Caller` is an error
-//! that the archive itself did not cause.
+//! `spool_error` reports an I/O error of a temporary file.
 
 use std::{
     fs::File,
@@ -31,9 +30,9 @@ pub fn is_format0(
         return Ok(false);
     }
     let format1_prefixes = format0::later_key_prefixes(barrier)
-        .map_err(|error| ArchiveError::Caller(io::Error::other(error)))?;
+        .map_err(|error| ArchiveError::ConsumerIo(io::Error::other(error)))?;
     let mut is_format1 = false;
-    file.rewind().map_err(ArchiveError::Caller)?;
+    file.rewind().map_err(ArchiveError::ConsumerIo)?;
     archive::read(file, |_, row| {
         is_format1 |= format1_prefixes
             .iter()

@@ -1,6 +1,4 @@
 //! Constructors of the errors that a restore returns to its client.
-//!
-//! `ArchiveError::Caller` is an I/O error that the archive itself did not cause.
 
 use std::io;
 
@@ -21,7 +19,7 @@ pub(crate) fn leadership_lost() -> SnapshotError {
 }
 
 pub(crate) fn archive_error(error: ArchiveError) -> SnapshotError {
-    if let ArchiveError::Caller(error) = error {
+    if let ArchiveError::ConsumerIo(error) = error {
         return spool_error(error);
     }
     tracing::info!(error = %format_chain(&error), "rejected a snapshot file");

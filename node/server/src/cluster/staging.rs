@@ -33,6 +33,8 @@ use crate::keys::{bundle::KEYRING, snapshot_keys::SnapshotUnsealKeys};
 
 /// The approximate size of the key-value pairs in one log entry.
 const CHUNK_BYTES: usize = 512 << 10;
+/// An estimate of what a pair's encoding adds to its key and value.
+const PAIR_OVERHEAD_BYTES: usize = 16;
 const READ_AHEAD_CHUNKS: usize = 2;
 /// The limit for committing one step of a restore, including retries.
 pub(crate) const RESTORE_STEP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -265,7 +267,7 @@ fn read_chunks(
     amendments: PairChunk,
     chunks: &mpsc::Sender<PairChunk>,
 ) -> Result<VerifiedArchive, ArchiveError> {
-    file.rewind().map_err(ArchiveError::Caller)?;
+    file.rewind().map_err(ArchiveError::ConsumerIo)?;
     let send = |chunk| {
         let sent = chunks.blocking_send(chunk);
         sent.map_err(|_| io::Error::other("the restore was aborted"))
@@ -273,7 +275,7 @@ fn read_chunks(
     let mut chunk = PairChunk::new();
     let mut chunk_bytes = 0;
     let mut push = |key: Bytes, value: Bytes| {
-        let pair_bytes = key.len() + value.len() + 16;
+        let pair_bytes = key.len() + value.len() + PAIR_OVERHEAD_BYTES;
         if !chunk.is_empty() && chunk_bytes + pair_bytes > CHUNK_BYTES {
             chunk_bytes = 0;
             send(std::mem::take(&mut chunk))?;
@@ -285,10 +287,10 @@ fn read_chunks(
 
     let verified = archive::read(file, |_, pair| push(pair.key.into(), pair.value.into()))?;
     for (key, value) in amendments {
-        push(key, value).map_err(ArchiveError::Caller)?;
+        push(key, value).map_err(ArchiveError::ConsumerIo)?;
     }
     if !chunk.is_empty() {
-        send(chunk).map_err(ArchiveError::Caller)?;
+        send(chunk).map_err(ArchiveError::ConsumerIo)?;
     }
     Ok(verified)
 }

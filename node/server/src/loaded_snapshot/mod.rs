@@ -24,7 +24,7 @@ use strongroom_seal::{barrier::Barrier, hsm::Hsm, wrap::SealWrapper};
 use self::entry_file::SnapshotEntryFile;
 use crate::{
     cluster::{
-        backup_chain::Disk,
+        backup_chain::SpoolDirectory,
         candidate::RestoreCandidate,
         snapshot_error::{bad_snapshot, unavailable},
     },
@@ -71,7 +71,7 @@ async fn receive_and_index(
     let keyring = keyring.map_err(|error| unavailable(format_chain(&error)))?;
 
     let storage = &prover.host.config.storage;
-    let disk = Disk {
+    let disk = SpoolDirectory {
         dir: storage.path.clone(),
         reserve: storage.disk_reserve_bytes,
     };

@@ -557,6 +557,8 @@ impl NodeLifecycle for NodePort {
         self.0.init(request, None).await
     }
 
+    /// An unsealed node may still accept unseal keys: the new ones after a rekey, or those of a
+    /// snapshot that is being restored.
     fn lacks_unseal_keys(&self) -> bool {
         unseal::lacks_unseal_keys(&self.0)
             || self
@@ -628,6 +630,7 @@ impl NodeSnapshots for NodePort {
         Some(hex::encode(self.0.unsealed()?.raft.state().timeline()))
     }
 
+    /// The timeline as snapshot schedules record it.
     fn schedule_timeline(&self) -> Option<String> {
         let unsealed = self.0.unsealed()?;
         let timeline = crate::backup::scheduled::timeline(&unsealed.cluster);
@@ -800,8 +803,12 @@ impl NodeDiagnostics for NodePort {
         telemetry::levels::current_levels()
     }
 
-    fn set_log_level(&self, part: Option<&str>, level: Option<Level>) -> Result<(), ClusterError> {
-        telemetry::levels::set_level(part, level).map_err(ClusterError::Failed)
+    fn set_log_level(
+        &self,
+        logger: Option<&str>,
+        level: Option<Level>,
+    ) -> Result<(), ClusterError> {
+        telemetry::levels::set_level(logger, level).map_err(ClusterError::Failed)
     }
 
     fn monitor(

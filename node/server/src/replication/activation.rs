@@ -22,7 +22,7 @@ use super::{
     position::{self, Position},
     probe::{self, PROBE_TIMEOUT},
     transition::EventContext,
-    wire::{Hello, Point, Purpose},
+    wire::{Hello, Purpose, TimelinePoint},
 };
 use crate::{
     keys::replication::{ReplicationState, Upstream},
@@ -209,7 +209,7 @@ impl Operation {
         let Some(position) = Position::load(raft).await?.filter(|it| it.point.is_final) else {
             return Ok(Vec::new());
         };
-        let point = Point {
+        let point = TimelinePoint {
             is_final: false,
             ..position.point.clone()
         };

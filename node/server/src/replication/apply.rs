@@ -6,7 +6,7 @@
 //! - A barrier key is retired only when the primary's values no longer need it, and neither do this
 //!   cluster's own.
 //!
-//! `Layers` adds this cluster's seal wrap in the `Form` that a value had on the primary. A value is
+//! `Layers` adds this cluster's seal wrap in the `RowForm` that a value had on the primary. A value is
 //! *partial* if only some of several seals have wrapped it.
 
 use std::{sync::Arc, time::Instant};
@@ -23,7 +23,7 @@ use super::{
     rows::{Layers, UnreplicatedPrefixes, into_op, is_partial, size_of},
     state::Replication,
     transition::change,
-    wire::{BATCH_BYTES, Changes, Form, Point},
+    wire::{BATCH_BYTES, Changes, RowForm, TimelinePoint},
 };
 use crate::{
     handles::ActiveCore,
@@ -96,7 +96,7 @@ impl<'a> ChangeApplier<'a> {
     pub(super) async fn apply_changes(
         &mut self,
         changes: Changes,
-    ) -> Result<Point, ReplicationError> {
+    ) -> Result<TimelinePoint, ReplicationError> {
         if self.keys.is_none() {
             return Err(ProtocolError::ChangesBeforeKeys.into());
         }
@@ -112,11 +112,11 @@ impl<'a> ChangeApplier<'a> {
         let mut rows = Vec::new();
         let mut commands = Vec::new();
         for mut command in changes.commands {
-            let point = Point {
+            let point = TimelinePoint {
                 timeline: through.timeline.clone(),
                 index: command.index,
                 time_ms: command.time_ms,
-                ..Point::default()
+                ..TimelinePoint::default()
             };
             commands.push((command.rows.len(), point));
             rows.append(&mut command.rows);
@@ -129,7 +129,9 @@ impl<'a> ChangeApplier<'a> {
             barrier: &active.keys.barrier,
             wrapper: &active.keys.seal_wrapper,
         };
-        let has_direct = rows.iter().any(|row| row.form == i32::from(Form::Direct));
+        let has_direct = rows
+            .iter()
+            .any(|row| row.form == i32::from(RowForm::Direct));
         let mut effects = match layers.wrap_all(rows, in_use.seal_key).await {
             Ok(effects) => effects.into_iter(),
             // The primary's log keeps the value in this form, even after its mount has been
@@ -174,7 +176,7 @@ impl<'a> ChangeApplier<'a> {
         &mut self,
         layers: Layers<'_>,
         effects: Vec<KeyEffect>,
-        point: Point,
+        point: TimelinePoint,
         keyring_index: u64,
     ) -> Result<(), ReplicationError> {
         let raft = &self.dr.cluster.raft;
@@ -219,7 +221,7 @@ impl<'a> ChangeApplier<'a> {
     }
 
     /// Forgets the barrier keys that the primary had retired when it was at `reached`.
-    async fn retire(&self, reached: &Point) -> Result<(), ReplicationError> {
+    async fn retire(&self, reached: &TimelinePoint) -> Result<(), ReplicationError> {
         let Some(keys) = self
             .keys
             .as_ref()

@@ -1,7 +1,7 @@
 //! Connects to the leader of a primary.
 //!
-//! The secondary sends a `Hello`, and the primary accepts it with a `Welcome`. `Down` is any
-//! message from the primary; a *probe* asks whether it is demoted.
+//! The secondary sends a `Hello`, and the primary accepts it with a `Welcome`. A *probe* asks
+//! whether the primary is demoted.
 
 use std::{
     sync::{
@@ -21,9 +21,9 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use super::{
     credentials::{self, PRIMARY_NAME},
     error::{ProtocolError, Refusal, ReplicationError, internal},
-    protection::{self, has_hsm},
+    seal_strength::{self, has_hsm},
     state::Replication,
-    wire::{self, Addresses, Down, DownMessage, Hello, Purpose, Welcome},
+    wire::{self, Addresses, DownMessage, Hello, PrimaryMessage, Purpose, Welcome},
 };
 use crate::{
     handles::{HostHandle, KeyStore},
@@ -57,7 +57,7 @@ pub(super) fn own_addresses(host: &HostHandle) -> Addresses {
 
 /// A hello without a position.
 pub(super) fn hello(dr: &Replication, upstream: &Upstream, purpose: Purpose, epoch: u64) -> Hello {
-    let seal = protection::of(&dr.key_store.bundle.load().config);
+    let seal = seal_strength::of(&dr.key_store.bundle.load().config);
     let has_break_glass = seal == DrSealProtection::BreakGlass;
     Hello {
         purpose: purpose.into(),
@@ -134,7 +134,7 @@ async fn send_hello(
     has_connected.store(true, Ordering::Relaxed);
     let mut connection = wire::framed(stream);
     wire::send(&mut connection, hello.clone(), CONNECT_TIMEOUT).await?;
-    let Down::Welcome(welcome) = receive(&mut connection, WELCOME_TIMEOUT).await? else {
+    let PrimaryMessage::Welcome(welcome) = receive(&mut connection, WELCOME_TIMEOUT).await? else {
         return Err(ProtocolError::UnexpectedMessage.into());
     };
     Ok((connection, welcome))
@@ -144,7 +144,7 @@ async fn send_hello(
 pub(super) async fn receive(
     connection: &mut Connection,
     limit: Duration,
-) -> Result<Down, ReplicationError> {
+) -> Result<PrimaryMessage, ReplicationError> {
     let message: DownMessage = wire::receive_large(connection, limit).await?;
     message.into_result()
 }

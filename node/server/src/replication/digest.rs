@@ -145,9 +145,9 @@ impl RowHasher {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::wire::Form, *};
+    use super::{super::wire::RowForm, *};
 
-    fn digest(rows: &[(&'static str, &'static str)], form: Form) -> DataDigest {
+    fn digest(rows: &[(&'static str, &'static str)], form: RowForm) -> DataDigest {
         let mut hasher = RowHasher::default();
         for &(key, value) in rows {
             hasher.add(&Row {
@@ -162,8 +162,8 @@ mod tests {
     #[test]
     fn the_digest_covers_names_and_values_but_not_the_seals_layer() {
         let rows = [("a", "bc"), ("d", "e")];
-        let expected = digest(&rows, Form::Barrier);
-        assert_eq!(digest(&rows, Form::Direct), expected);
+        let expected = digest(&rows, RowForm::Barrier);
+        assert_eq!(digest(&rows, RowForm::Direct), expected);
         for other in [
             &[("a", "bc")][..],
             &[("a", "bc"), ("d", "f")],
@@ -171,7 +171,7 @@ mod tests {
             &[("ab", "c"), ("d", "e")],
             &[("a", "e"), ("d", "bc")],
         ] {
-            assert_ne!(digest(other, Form::Barrier).sha256, expected.sha256);
+            assert_ne!(digest(other, RowForm::Barrier).sha256, expected.sha256);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! A secondary's leader: keeps a session with the primary, and passes its messages to
 //! [`apply`](super::apply) or [`full_copy`](super::full_copy).
 //!
-//! `Down` is a message from the primary to the secondary. The *transit key* is exported from the
-//! TLS session and encrypts the keyring that is sent; it is unrelated to the transit engine.
+//! The *transit key* is exported from the TLS session and encrypts the keyring that is sent; it is
+//! unrelated to the transit engine.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,7 +24,7 @@ use super::{
     transition::active_core,
     verification::{self, SecondaryVerifier},
     verification_state::Comparison,
-    wire::{self, Ack, Down, Hello, Purpose},
+    wire::{self, Ack, Hello, PrimaryMessage, Purpose},
 };
 use crate::{keys::replication::Upstream, process::jittered};
 
@@ -176,11 +176,11 @@ impl Follower<'_> {
         loop {
             let mut wants_verification = false;
             match self.next(connection, index).await? {
-                Down::Keys(keys) => {
+                PrimaryMessage::Keys(keys) => {
                     Box::pin(applier.apply_keys(self.open(keys, connection)?)).await?;
                     continue;
                 }
-                Down::Changes(changes) => {
+                PrimaryMessage::Changes(changes) => {
                     wants_verification = changes.wants_verification;
                     let clock_offset_ms = changes.clock_offset_ms;
                     let reached = Box::pin(applier.apply_changes(changes)).await?;
@@ -193,16 +193,18 @@ impl Follower<'_> {
                         Some(CopyFreshness::new(&reached, clock_offset_ms, wall_time()));
                     self.has_progressed = true;
                 }
-                Down::Verify(point) => Box::pin(verifier.start_scan(&point)).await,
-                Down::Digest(digest) => verifier.receive_digest(digest),
-                Down::Welcome(_)
-                | Down::Refused(_)
-                | Down::Failed(_)
-                | Down::NeedsFullCopy(_)
-                | Down::Rows(_)
-                | Down::Copied(_)
-                | Down::Busy(_)
-                | Down::NotLeader(_) => return Err(ProtocolError::UnexpectedMessage.into()),
+                PrimaryMessage::Verify(point) => Box::pin(verifier.start_scan(&point)).await,
+                PrimaryMessage::Digest(digest) => verifier.receive_digest(digest),
+                PrimaryMessage::Welcome(_)
+                | PrimaryMessage::Refused(_)
+                | PrimaryMessage::Failed(_)
+                | PrimaryMessage::NeedsFullCopy(_)
+                | PrimaryMessage::Rows(_)
+                | PrimaryMessage::Copied(_)
+                | PrimaryMessage::Busy(_)
+                | PrimaryMessage::NotLeader(_) => {
+                    return Err(ProtocolError::UnexpectedMessage.into());
+                }
             }
             if Box::pin(verifier.poll(wants_verification)).await == Some(Comparison::Different) {
                 // Tells the primary now, because saving the data may take long.
@@ -221,17 +223,17 @@ impl Follower<'_> {
     }
 
     async fn copy(&self, connection: &mut Connection) -> Result<(), ReplicationError> {
-        let Down::Keys(keys) = self.next(connection, 0).await? else {
+        let PrimaryMessage::Keys(keys) = self.next(connection, 0).await? else {
             return Err(ProtocolError::UnexpectedMessage.into());
         };
         let keys = self.open(keys, connection)?;
         let mut copy = FullCopy::begin(self.dr, self.upstream, keys).await?;
         loop {
             let message = self.next(connection, 0).await?;
-            if let Down::Copied(copied) = message {
+            if let PrimaryMessage::Copied(copied) = message {
                 return Box::pin(copy.commit(copied)).await;
             }
-            let Down::Rows(rows) = message else {
+            let PrimaryMessage::Rows(rows) = message else {
                 return Err(ProtocolError::UnexpectedMessage.into());
             };
             let staged = Box::pin(copy.stage(rows.rows)).await?;
@@ -244,7 +246,7 @@ impl Follower<'_> {
         &self,
         connection: &mut Connection,
         index: u64,
-    ) -> Result<Down, ReplicationError> {
+    ) -> Result<PrimaryMessage, ReplicationError> {
         self.dr.links.primary().waiting_since_ms = Some(clock::now_ms());
         loop {
             dial::check_seal(&self.dr.key_store, self.has_hsm)?;
@@ -254,11 +256,11 @@ impl Follower<'_> {
             let mut link = self.dr.links.primary();
             link.is_connected = sent.is_ok();
             link.last_message_at = wall_time();
-            if let Down::Keys(keys) = &message {
+            if let PrimaryMessage::Keys(keys) = &message {
                 link.is_demoted = keys.is_demoted;
                 link.verification.is_supported = keys.level >= Feature::ReplicationGuards.level();
             }
-            if !matches!(message, Down::Busy(_)) {
+            if !matches!(message, PrimaryMessage::Busy(_)) {
                 link.waiting_since_ms = None;
                 return Ok(message);
             }
@@ -267,7 +269,7 @@ impl Follower<'_> {
 
     fn open(
         &self,
-        keys: wire::Keys,
+        keys: wire::KeysMessage,
         connection: &Connection,
     ) -> Result<PrimaryKeys, ReplicationError> {
         let key = wire::transit_key(connection.get_ref().get_ref().1)?;

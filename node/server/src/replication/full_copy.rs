@@ -27,7 +27,7 @@ use super::{
     rows::{Layers, UnreplicatedPrefixes, into_op, is_partial, size_of},
     state::Replication,
     transition::active_core,
-    wire::{BATCH_BYTES, Copied, Point, Row},
+    wire::{BATCH_BYTES, FullCopyEnd, Row, TimelinePoint},
 };
 use crate::{
     backup::continuous,
@@ -163,7 +163,7 @@ impl<'c> FullCopy<'c> {
         Ok(())
     }
 
-    pub(super) async fn commit(self, copied: Copied) -> Result<(), ReplicationError> {
+    pub(super) async fn commit(self, copied: FullCopyEnd) -> Result<(), ReplicationError> {
         if copied.rows != self.sum.rows {
             return Err(ProtocolError::IncompleteCopy.into());
         }
@@ -190,7 +190,7 @@ impl<'c> FullCopy<'c> {
     }
 
     /// The core parameters of the new data, on the condition that the current ones stay.
-    async fn core_parameters(&self, at: &Point) -> Result<Vec<Op>, ReplicationError> {
+    async fn core_parameters(&self, at: &TimelinePoint) -> Result<Vec<Op>, ReplicationError> {
         let dr = self.dr;
         // Read first, so that the command fails if any of them changes during the later reads.
         let rows = CoreParameters::read(&dr.cluster.raft).map_err(internal)?;

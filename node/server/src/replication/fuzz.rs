@@ -16,11 +16,11 @@ use super::{
     credentials::{ActivationToken, TOKEN_PREFIX},
     links::LinkToSecondary,
     position::{self, HistoryRelation},
-    protection,
+    seal_strength,
     verification_state::Comparison,
     wire::{
-        self, Ack, Addresses, Changes, Copied, DataDigest, Down, DownMessage, Form, Hello, Keys,
-        Point, Row, Rows, VerificationReport, Welcome,
+        self, Ack, Addresses, Changes, DataDigest, DownMessage, FullCopyEnd, Hello, KeysMessage,
+        PrimaryMessage, Row, RowForm, Rows, TimelinePoint, VerificationReport, Welcome,
     },
 };
 use crate::keys::replication::Upstream;
@@ -62,8 +62,8 @@ fn check_stream<M: Message + Default + PartialEq>(input: &[u8], check: impl Fn(M
     is_accepted
 }
 
-fn point() -> Point {
-    Point {
+fn point() -> TimelinePoint {
+    TimelinePoint {
         timeline: "07".repeat(16),
         index: 50,
         time_ms: 1_800_000_000_000,
@@ -109,7 +109,7 @@ fn hello_seeds() -> Vec<Vec<u8>> {
 
 fn check_hellos(input: &[u8]) -> bool {
     check_stream(input, |hello: Hello| {
-        protection::reported(&hello);
+        seal_strength::reported(&hello);
         let head = point();
         // A primary never continues from a point that it has not reached.
         if let HistoryRelation::At(index) = position::relate(hello.position.as_ref(), &head, None) {
@@ -146,20 +146,22 @@ fn check_acks(input: &[u8]) -> bool {
 
 fn down_seeds() -> Vec<Vec<u8>> {
     let keyring = Keyring::generate(1, b"certificate", b"key").unwrap();
-    let keys = Keys {
+    let keys = KeysMessage {
         keyring: keyring.encrypt(&transit_key()).unwrap(),
         level: 3,
         epoch: 2,
         addresses: vec!["a:8201".to_owned()],
-        ..Keys::default()
+        ..KeysMessage::default()
     };
-    let row = |form: Form| Row {
+    let row = |form: RowForm| Row {
         key: "key".into(),
         value: "\0\0\0\x01\x02ciphertext".into(),
         form: form.into(),
     };
     let rows = Rows {
-        rows: [Form::Deleted, Form::Barrier, Form::Direct].map(row).into(),
+        rows: [RowForm::Deleted, RowForm::Barrier, RowForm::Direct]
+            .map(row)
+            .into(),
         index: 50,
         time_ms: 1,
     };
@@ -174,32 +176,41 @@ fn down_seeds() -> Vec<Vec<u8>> {
         wants_verification: true,
         clock_offset_ms: -5,
     };
-    let copied = Copied {
+    let copied = FullCopyEnd {
         at: Some(point()),
         rows: 3,
         puts: 9,
     };
     let sessions = [
-        vec![Down::Welcome(welcome), Down::Keys(keys)],
-        vec![Down::Changes(changes), Down::Busy(true)],
-        vec![Down::Rows(rows), Down::Copied(copied)],
-        vec![Down::Verify(point()), Down::Digest(digest())],
-        vec![Down::NotLeader(true), Down::Refused("why".to_owned())],
+        vec![PrimaryMessage::Welcome(welcome), PrimaryMessage::Keys(keys)],
+        vec![PrimaryMessage::Changes(changes), PrimaryMessage::Busy(true)],
+        vec![PrimaryMessage::Rows(rows), PrimaryMessage::Copied(copied)],
+        vec![
+            PrimaryMessage::Verify(point()),
+            PrimaryMessage::Digest(digest()),
+        ],
+        vec![
+            PrimaryMessage::NotLeader(true),
+            PrimaryMessage::Refused("why".to_owned()),
+        ],
     ];
-    let stream = |session: Vec<Down>| stream_of(session.into_iter().map(DownMessage::from));
+    let stream =
+        |session: Vec<PrimaryMessage>| stream_of(session.into_iter().map(DownMessage::from));
     sessions.map(stream).into()
 }
 
 fn check_downs(input: &[u8]) -> bool {
     check_stream(input, |message: DownMessage| {
         match message.into_result().ok() {
-            Some(Down::Keys(keys)) => drop(Keyring::decrypt(&transit_key(), &keys.keyring)),
-            Some(Down::Changes(changes)) => {
+            Some(PrimaryMessage::Keys(keys)) => {
+                drop(Keyring::decrypt(&transit_key(), &keys.keyring))
+            }
+            Some(PrimaryMessage::Changes(changes)) => {
                 for row in changes.commands.iter().flat_map(|command| &command.rows) {
                     assert!(term_of(&row.value).is_none() || row.value.len() >= 4);
                 }
             }
-            Some(Down::Digest(theirs)) => match Comparison::of(&theirs, &digest()) {
+            Some(PrimaryMessage::Digest(theirs)) => match Comparison::of(&theirs, &digest()) {
                 Comparison::Equal => assert_eq!(theirs, digest()),
                 // Only a complete digest may cause a full copy.
                 Comparison::Different => {

@@ -1,7 +1,7 @@
 //! Detects a log that has been rewritten. Storage that is reverted to an earlier copy, such as a
 //! disk snapshot, keeps its timeline and uses the same indexes again.
 //!
-//! A [`Point`] therefore carries a hash of the log at its index. A point from version 0.2.0, or one
+//! A [`TimelinePoint`] therefore carries a hash of the log at its index. A point from version 0.2.0, or one
 //! that was stored below feature level 3, has none, and only the times of the changes can tell.
 //!
 //! Invariant: a log that cannot be read is an error, never a match.
@@ -10,13 +10,13 @@ use strongroom_backup::timeline::TimelineId;
 use strongroom_base::clock;
 use strongroom_raft::{ChangesError, Raft, is_safeguard_disabled};
 
-use super::wire::Point;
+use super::wire::TimelinePoint;
 
 /// How many log entries are searched for the last change before a point without a hash.
 const LOOK_BACK: u64 = 16;
 
 /// Sets the hash of a point on this cluster's own timeline, unless the log no longer has it.
-pub(super) async fn add_hash(raft: &Raft, point: &mut Point) -> Result<(), ChangesError> {
+pub(super) async fn add_hash(raft: &Raft, point: &mut TimelinePoint) -> Result<(), ChangesError> {
     if point.log_hash.is_empty() && point.is_on(&TimelineId::of(&raft.state())) {
         point.log_hash = hash_at(raft, point.index).await?;
     }
@@ -31,7 +31,7 @@ async fn hash_at(raft: &Raft, index: u64) -> Result<String, ChangesError> {
 
 /// Whether a secondary reached `point`, which is on this cluster's timeline, through log entries
 /// that this cluster no longer has.
-pub(super) async fn has_diverged(raft: &Raft, point: &Point) -> Result<bool, ChangesError> {
+pub(super) async fn has_diverged(raft: &Raft, point: &TimelinePoint) -> Result<bool, ChangesError> {
     if is_safeguard_disabled("dr-log-hash") {
         return Ok(false);
     }
@@ -44,7 +44,7 @@ pub(super) async fn has_diverged(raft: &Raft, point: &Point) -> Result<bool, Cha
 
 /// Whether `point`, which is on an earlier timeline, is in this cluster's log or older than it. The
 /// secondary is then behind, and must not be promoted in this cluster's place.
-pub(super) async fn is_in_past(raft: &Raft, point: &Point) -> Result<bool, ChangesError> {
+pub(super) async fn is_in_past(raft: &Raft, point: &TimelinePoint) -> Result<bool, ChangesError> {
     if point.index >= raft.state().applied() {
         return Ok(false);
     }
@@ -55,7 +55,7 @@ pub(super) async fn is_in_past(raft: &Raft, point: &Point) -> Result<bool, Chang
 
 /// Decides [`is_in_past`] from the timeline and the hash that were read at the point's index.
 fn log_covers(
-    point: &Point,
+    point: &TimelinePoint,
     timeline: Result<TimelineId, ChangesError>,
     hash: Result<String, ChangesError>,
 ) -> Result<bool, ChangesError> {
@@ -72,7 +72,7 @@ fn log_covers(
 }
 
 /// Whether the last change through `point` is newer than the point itself.
-async fn was_written_later(raft: &Raft, point: &Point) -> Result<bool, ChangesError> {
+async fn was_written_later(raft: &Raft, point: &TimelinePoint) -> Result<bool, ChangesError> {
     for after in (point.index.saturating_sub(LOOK_BACK)..point.index).rev() {
         let entry = match raft.changes(after, 0).await {
             Ok(entry) => entry,
@@ -95,10 +95,10 @@ mod tests {
     #[test]
     fn a_failed_read_of_the_log_is_not_a_match() {
         let timeline = |byte: u8| TimelineId::from([byte; 16]);
-        let point = Point {
+        let point = TimelinePoint {
             timeline: timeline(1).to_string(),
             log_hash: "01".to_owned(),
-            ..Point::default()
+            ..TimelinePoint::default()
         };
         let failed = || ChangesError::Failed("I/O error".to_owned());
         for (timeline, hash, expected) in [

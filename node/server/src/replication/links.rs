@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     verification_state::VerificationState,
-    wire::{Ack, Addresses, HEARTBEAT, Point, VerificationReport},
+    wire::{Ack, Addresses, HEARTBEAT, TimelinePoint, VerificationReport},
 };
 
 /// How long a secondary's request counts as current: several of its retries.
@@ -156,7 +156,7 @@ pub(super) struct CopyFreshness {
 
 impl CopyFreshness {
     /// For `clock_offset_ms`, see [`LinkToSecondary::clock_offset_ms`].
-    pub(super) fn new(point: &Point, clock_offset_ms: i64, stored_at: UnixMillis) -> Self {
+    pub(super) fn new(point: &TimelinePoint, clock_offset_ms: i64, stored_at: UnixMillis) -> Self {
         let time = UnixMillis(point.time_ms.saturating_add_signed(clock_offset_ms));
         Self {
             complete_through: time.min(stored_at),
@@ -221,9 +221,9 @@ mod tests {
     fn clock_skew_neither_adds_to_the_lag_nor_hides_it() {
         let skew = Duration::from_secs(3600);
         let delay = Duration::from_secs(7);
-        let point = Point {
+        let point = TimelinePoint {
             time_ms: PRIMARY_TIME.0,
-            ..Point::default()
+            ..TimelinePoint::default()
         };
         for own_time in [PRIMARY_TIME - skew, PRIMARY_TIME, PRIMARY_TIME + skew] {
             let mut link = LinkToSecondary::default();

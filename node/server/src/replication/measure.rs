@@ -66,7 +66,12 @@ pub(super) fn full_copy() {
     counter!(FULL_COPIES).increment(1);
 }
 
-pub(super) fn record(status: &DrStatus, is_unprotected: bool, verified_ms: u64, is_leader: bool) {
+pub(super) fn record(
+    status: &DrStatus,
+    lacks_promotable_copy: bool,
+    verified_ms: u64,
+    is_leader: bool,
+) {
     gauge!(LAST_VERIFIED)
         .set(Duration::from_millis(if is_leader { verified_ms } else { 0 }).as_secs_f64());
     let flag = |is_set: bool| f64::from(u8::from(is_set));
@@ -80,5 +85,5 @@ pub(super) fn record(status: &DrStatus, is_unprotected: bool, verified_ms: u64, 
     gauge!(DISCONNECTED).set(disconnected.count() as f64);
     gauge!(LAG).set(Duration::from_millis(if is_leader { status.lag_ms } else { 0 }).as_secs_f64());
     gauge!(FENCED).set(flag(status.fenced));
-    gauge!(UNPROTECTED).set(flag(is_leader && is_unprotected));
+    gauge!(UNPROTECTED).set(flag(is_leader && lacks_promotable_copy));
 }

@@ -7,15 +7,15 @@
 //! Invariant: a secondary stores the CA of another primary only after this check. TLS authenticates
 //! every later session by that CA.
 //!
-//! `Down` is a message from the primary to the secondary. The *transit key* is exported from the
-//! TLS session and encrypts the keyring that is sent; it is unrelated to the transit engine.
+//! The *transit key* is exported from the TLS session and encrypts the keyring that is sent; it is
+//! unrelated to the transit engine.
 
 use strongroom_seal::keyring::Keyring;
 
 use super::{
     dial,
     error::{MembershipError, ProtocolError, ReplicationError, internal},
-    wire::{self, Ack, Down, Hello},
+    wire::{self, Ack, Hello, PrimaryMessage},
 };
 use crate::keys::{
     core_parameters::COMMIT_TIMEOUT,
@@ -44,11 +44,11 @@ impl MembershipProof {
     ) -> Result<Self, ReplicationError> {
         let (mut connection, _) = dial::dial(upstream, hello).await?;
         wire::send(&mut connection, Ack::default(), COMMIT_TIMEOUT).await?;
-        let mut message = Down::Busy(true);
-        while matches!(message, Down::Busy(_)) {
+        let mut message = PrimaryMessage::Busy(true);
+        while matches!(message, PrimaryMessage::Busy(_)) {
             message = dial::receive(&mut connection, COMMIT_TIMEOUT).await?;
         }
-        let Down::Keys(keys) = message else {
+        let PrimaryMessage::Keys(keys) = message else {
             return Err(ProtocolError::UnexpectedMessage.into());
         };
         let transit_key = wire::transit_key(connection.get_ref().get_ref().1)?;

@@ -36,10 +36,10 @@ mod position;
 mod primary_keys;
 mod probe;
 mod promotion;
-mod protection;
 mod replaced;
 mod reverse_link;
 mod rows;
+mod seal_strength;
 mod send;
 mod source;
 pub(crate) mod state;
@@ -63,7 +63,8 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Authenticated connections that are served at once: each secondary may have an old and a new one.
+/// Authenticated connections that are served at once. Four per secondary leave room for its old and
+/// new sessions to overlap, and for its probes and reports, which connect separately.
 const MAX_SESSIONS: usize = 4 * operations::MAX_SECONDARIES;
 
 /// A task that runs while the cluster has certain credentials. Dropping it stops the task.
@@ -159,9 +160,11 @@ async fn supervise(dr: &Arc<Replication>, dr_connections: &mpsc::Sender<PeerStre
     }
 }
 
-/// Sets the *guest protocol*, the one for non-members. Has the cluster port accept the secondaries
-/// of the cluster's CA, if it has one, or else its primary's [check](reverse_link). `current`: the
-/// certificate that it uses for that.
+/// Sets which non-members the cluster port accepts (its *guest protocol*). A cluster with a
+/// replication CA accepts the secondaries that this CA has certified. Otherwise, a secondary
+/// accepts its primary's [reachability test](reverse_link), and any other cluster accepts nobody.
+///
+/// `current` is the certificate of the last call; nothing is done while it stays the same.
 fn listen(
     raft: &Raft,
     state: &ReplicationState,
@@ -212,7 +215,7 @@ async fn observe(dr: &Replication) {
             let is_leader = dr.cluster.raft.role().is_ready_leader;
             measure::record(
                 &report.status,
-                report.is_unprotected,
+                report.lacks_promotable_copy,
                 verified_ms.unwrap_or_default(),
                 is_leader,
             );

@@ -15,7 +15,7 @@ use super::{
     position,
     probe::POLL_INTERVAL,
     transition::EventContext,
-    wire::Point,
+    wire::TimelinePoint,
 };
 
 /// Half of the time that the secondary waits for the response.
@@ -28,7 +28,7 @@ impl Operation {
     pub(super) async fn demotion_point_for_old_secondary(
         &self,
         certificate: &str,
-    ) -> Result<Point, ReplicationError> {
+    ) -> Result<TimelinePoint, ReplicationError> {
         let raft = &self.dr.cluster.raft;
         let links = &self.dr.links;
         let applied = raft.state().applied();
@@ -38,7 +38,7 @@ impl Operation {
         }) {
             if Instant::now() >= until {
                 tracing::warn!("prevented the promotion of a DR secondary that has not caught up");
-                return Ok(Point::default());
+                return Ok(TimelinePoint::default());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

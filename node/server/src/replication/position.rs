@@ -15,7 +15,7 @@ use strongroom_seal::barrier::core_key;
 
 use super::{
     error::{ReplicationError, internal},
-    wire::Point,
+    wire::TimelinePoint,
 };
 use crate::keys::replication::ReplicationState;
 
@@ -32,7 +32,7 @@ struct StoredPosition {
     /// ID of the restore that the row was written with or after. A row that comes with a snapshot
     /// has another one, and is void.
     restore: String,
-    /// See [`Point::log_hash`]. Empty below feature level 3, and for the cluster's own demotion.
+    /// See [`TimelinePoint::log_hash`]. Empty below feature level 3, and for the cluster's own demotion.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     log_hash: String,
 }
@@ -40,7 +40,7 @@ struct StoredPosition {
 /// The stored position.
 #[derive(Clone)]
 pub(super) struct Position {
-    pub(super) point: Point,
+    pub(super) point: TimelinePoint,
     /// The index in this cluster's log.
     pub(super) mod_index: u64,
     /// The point is this cluster's own demotion.
@@ -69,7 +69,7 @@ impl Position {
         Ok((stored.restore == restore).then(|| Self {
             is_own: stored.index.is_none(),
             mod_index,
-            point: Point {
+            point: TimelinePoint {
                 timeline: stored.timeline,
                 index: stored.index.unwrap_or(mod_index),
                 time_ms: stored.time_ms,
@@ -113,7 +113,7 @@ pub(super) fn local_copy(raft: &Raft, position: Option<&Position>) -> LocalCopy 
 
 /// Stores `point` in the data that `restore` has brought, in the format of feature level `level`.
 pub(super) fn put(
-    point: &Point,
+    point: &TimelinePoint,
     restore: Option<[u8; 16]>,
     level: u32,
 ) -> Result<Op, ReplicationError> {
@@ -167,8 +167,8 @@ pub(super) enum HistoryRelation {
 
 /// `head`: the last point of this cluster's log. `fork`: its own position.
 pub(super) fn relate(
-    theirs: Option<&Point>,
-    head: &Point,
+    theirs: Option<&TimelinePoint>,
+    head: &TimelinePoint,
     fork: Option<&Position>,
 ) -> HistoryRelation {
     let Some(theirs) = theirs else {
@@ -198,9 +198,9 @@ mod tests {
 
     #[test]
     fn the_hash_is_stored_only_from_feature_level_3() {
-        let point = Point {
+        let point = TimelinePoint {
             log_hash: "01".to_owned(),
-            ..Point::default()
+            ..TimelinePoint::default()
         };
         for (level, is_stored) in [(2, false), (3, true)] {
             let Ok(Op::Put { value, .. }) = put(&point, None, level) else {
@@ -213,12 +213,12 @@ mod tests {
 
     #[test]
     fn a_secondary_continues_on_the_same_timeline_or_exactly_at_the_fork() {
-        let point = |timeline: &str, index| Point {
+        let point = |timeline: &str, index| TimelinePoint {
             timeline: timeline.to_owned(),
             index,
-            ..Point::default()
+            ..TimelinePoint::default()
         };
-        let hashed = |hash: &str| Point {
+        let hashed = |hash: &str| TimelinePoint {
             log_hash: hash.to_owned(),
             ..point("old", 50)
         };

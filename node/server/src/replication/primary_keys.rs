@@ -23,7 +23,7 @@ use zeroize::Zeroizing;
 
 use super::{
     error::{ReplicationError, internal},
-    wire::Keys,
+    wire::KeysMessage,
 };
 use crate::{
     handles::KeyStore,
@@ -56,7 +56,7 @@ pub(super) async fn export(
     key_store: &KeyStore,
     transit_key: &RootKey,
     addresses: &[String],
-) -> Result<(Keys, Vec<u32>), ReplicationError> {
+) -> Result<(KeysMessage, Vec<u32>), ReplicationError> {
     let _guard = key_store.update_lock.lock().await;
     let (bundle, _, keyring) = rotation::decrypt_stored_keys(&key_store.raft, &key_store.hsm)
         .await
@@ -75,7 +75,7 @@ pub(super) async fn export(
     }
 
     let terms = terms(&keyring);
-    let keys = Keys {
+    let keys = KeysMessage {
         keyring: keyring
             .for_secondary()
             .encrypt(transit_key)
@@ -106,7 +106,7 @@ fn is_unsealed_by_shares(config: &SealConfig) -> bool {
         .any(|kept| kept.by == KeyProtectorKind::Shares)
 }
 
-fn announcement(keys: &Keys) -> Event {
+fn announcement(keys: &KeysMessage) -> Event {
     Event::PrimaryAnnounced {
         epoch: keys.epoch,
         superseded_by: keys.superseded_by,
@@ -116,7 +116,7 @@ fn announcement(keys: &Keys) -> Event {
 /// The keys of a primary, on a secondary.
 pub(super) struct PrimaryKeys {
     transit_key: RootKey,
-    message: Keys,
+    message: KeysMessage,
     recovery_key: Zeroizing<Vec<u8>>,
     pub(super) terms: Vec<u32>,
 }
@@ -124,7 +124,7 @@ pub(super) struct PrimaryKeys {
 impl PrimaryKeys {
     /// Refuses the keys of a primary that this cluster must not follow.
     pub(super) fn accept(
-        mut message: Keys,
+        mut message: KeysMessage,
         transit_key: RootKey,
         key_store: &KeyStore,
         state: &ReplicationState,
@@ -149,7 +149,7 @@ impl PrimaryKeys {
         Keyring::decrypt(&self.transit_key, &self.message.keyring).map_err(internal)
     }
 
-    /// See [`Keys::index`].
+    /// See [`KeysMessage::index`].
     pub(super) fn index(&self) -> u64 {
         self.message.index
     }

@@ -16,14 +16,14 @@ use super::{
     dial,
     error::ReplicationError,
     state::Replication,
-    wire::{Hello, Point, Purpose},
+    wire::{Hello, Purpose, TimelinePoint},
 };
 use crate::keys::replication::Upstream;
 
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) fn log_position(point: &Point) -> LogPosition {
+pub(super) fn log_position(point: &TimelinePoint) -> LogPosition {
     LogPosition {
         timeline: point.timeline.clone(),
         index: point.index,
@@ -36,7 +36,7 @@ pub(super) fn log_position(point: &Point) -> LogPosition {
 /// probe for the promotion of version 0.2.0, and a request to step aside for a report.
 pub(super) fn hello(dr: &Replication, upstream: &Upstream, purpose: Purpose, epoch: u64) -> Hello {
     Hello {
-        position: Some(Point::default()),
+        position: Some(TimelinePoint::default()),
         ..dial::hello(dr, upstream, purpose, epoch)
     }
 }

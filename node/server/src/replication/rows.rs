@@ -19,7 +19,7 @@ use tokio::{sync::mpsc, task::JoinHandle};
 
 use super::{
     error::{ProtocolError, ReplicationError, internal},
-    wire::{BATCH_BYTES, Form, Row},
+    wire::{BATCH_BYTES, Row, RowForm},
 };
 use crate::cluster::candidate::is_transient;
 
@@ -78,9 +78,9 @@ impl Layers<'_> {
 
     pub(super) async fn open(self, effect: KeyEffect) -> Result<Row, ReplicationError> {
         let (key, form, value) = match effect {
-            KeyEffect::Delete { key } => (key, Form::Deleted, Bytes::new()),
+            KeyEffect::Delete { key } => (key, RowForm::Deleted, Bytes::new()),
             KeyEffect::Put { key, value } if wrap::wrapped_by(&value).is_none() => {
-                (key, Form::Barrier, value)
+                (key, RowForm::Barrier, value)
             }
             KeyEffect::Put { key, value } => {
                 let opened = Box::pin(self.unwrap(&self.path(&key)?, &value)).await;
@@ -95,18 +95,19 @@ impl Layers<'_> {
         })
     }
 
-    async fn unwrap(self, path: &str, stored: &[u8]) -> Result<(Form, Bytes), HsmError> {
+    async fn unwrap(self, path: &str, stored: &[u8]) -> Result<(RowForm, Bytes), HsmError> {
         if wrap::is_direct(stored) {
             return Ok((
-                Form::Direct,
+                RowForm::Direct,
                 self.wrapper.unwrap_direct(path, stored).await?,
             ));
         }
         match self.wrapper.unwrap(path, stored).await {
-            Err(HsmError::Rejected) => {
-                Ok((Form::HsmSealed, self.wrapper.hsm_open(path, stored).await?))
-            }
-            opened => Ok((Form::SealWrapped, opened?)),
+            Err(HsmError::Rejected) => Ok((
+                RowForm::HsmSealed,
+                self.wrapper.hsm_open(path, stored).await?,
+            )),
+            opened => Ok((RowForm::SealWrapped, opened?)),
         }
     }
 
@@ -128,14 +129,14 @@ impl Layers<'_> {
 
     async fn wrap(self, row: Row, seal_key: u32) -> Result<KeyEffect, ReplicationError> {
         let Row { key, value, form } = row;
-        let form = Form::try_from(form).map_err(|_| ProtocolError::UnknownLayer)?;
+        let form = RowForm::try_from(form).map_err(|_| ProtocolError::UnknownLayer)?;
         let wrapper = self.wrapper;
         let wrapped = match form {
-            Form::Deleted => return Ok(KeyEffect::Delete { key }),
-            Form::Barrier => return Ok(KeyEffect::Put { key, value }),
-            Form::SealWrapped => Box::pin(wrapper.wrap(&self.path(&key)?, &value)).await,
-            Form::HsmSealed => Box::pin(wrapper.hsm_seal(&self.path(&key)?, &value)).await,
-            Form::Direct => Box::pin(wrapper.wrap_direct(&self.path(&key)?, &value)).await,
+            RowForm::Deleted => return Ok(KeyEffect::Delete { key }),
+            RowForm::Barrier => return Ok(KeyEffect::Put { key, value }),
+            RowForm::SealWrapped => Box::pin(wrapper.wrap(&self.path(&key)?, &value)).await,
+            RowForm::HsmSealed => Box::pin(wrapper.hsm_seal(&self.path(&key)?, &value)).await,
+            RowForm::Direct => Box::pin(wrapper.wrap_direct(&self.path(&key)?, &value)).await,
         };
         let value = wrapped.map_err(ReplicationError::Wrap)?;
         if wrap::wrapped_by(&value).is_some_and(|version| version < seal_key) {

@@ -8,8 +8,8 @@
 //! - A demoted primary sends nothing past its demotion.
 //! - A point's time is not before that of its last change; see [`history`].
 //!
-//! `Down` is a message from the primary to the secondary. The *transit key* is exported from the
-//! TLS session and encrypts the keyring that is sent; it is unrelated to the transit engine.
+//! The *transit key* is exported from the TLS session and encrypts the keyring that is sent; it is
+//! unrelated to the transit engine.
 
 use std::{
     sync::Arc,
@@ -31,11 +31,12 @@ use super::{
     error::{FullCopyReason, ReplicationError, internal},
     history,
     position::{self, Position},
-    primary_keys, protection,
+    primary_keys,
     rows::{Layers, UnreplicatedPrefixes, is_unreadable, key_of, read_batches},
+    seal_strength,
     state::Replication,
     verification::PrimaryVerifier,
-    wire::{BATCH_BYTES, Changes, Copied, Down, HEARTBEAT, Point, Rows},
+    wire::{BATCH_BYTES, Changes, FullCopyEnd, HEARTBEAT, PrimaryMessage, Rows, TimelinePoint},
 };
 use crate::{
     handles::ActiveCore,
@@ -46,12 +47,12 @@ use crate::{
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// The point at `index`, which is the last one as of now.
-pub(super) fn head(timeline: &TimelineId, index: u64) -> Point {
-    Point {
+pub(super) fn head(timeline: &TimelineId, index: u64) -> TimelinePoint {
+    TimelinePoint {
         timeline: timeline.to_string(),
         index,
         time_ms: clock::now_ms(),
-        ..Point::default()
+        ..TimelinePoint::default()
     }
 }
 
@@ -72,7 +73,7 @@ pub(super) struct Sender<'s> {
     certificate: &'s str,
     timeline: TimelineId,
     transit_key: RootKey,
-    queue: mpsc::Sender<Down>,
+    queue: mpsc::Sender<PrimaryMessage>,
     local: Arc<UnreplicatedPrefixes>,
     sent: KeyVersions,
     /// The terms of the last keyring that was sent.
@@ -88,7 +89,7 @@ impl<'s> Sender<'s> {
         certificate: &'s str,
         timeline: TimelineId,
         transit_key: RootKey,
-        queue: mpsc::Sender<Down>,
+        queue: mpsc::Sender<PrimaryMessage>,
     ) -> Result<Self, ReplicationError> {
         Ok(Self {
             local: Arc::new(UnreplicatedPrefixes::new(&active.keys.barrier)?),
@@ -100,7 +101,7 @@ impl<'s> Sender<'s> {
             queue,
             sent: KeyVersions::default(),
             terms: Vec::new(),
-            has_hsm: protection::has_hsm(&dr.key_store.bundle.load().config),
+            has_hsm: seal_strength::has_hsm(&dr.key_store.bundle.load().config),
         })
     }
 
@@ -116,7 +117,7 @@ impl<'s> Sender<'s> {
         }
     }
 
-    async fn send(&self, message: Down) -> Result<(), ReplicationError> {
+    async fn send(&self, message: PrimaryMessage) -> Result<(), ReplicationError> {
         self.queue
             .send(message)
             .await
@@ -178,7 +179,7 @@ impl<'s> Sender<'s> {
         let (keys, terms) = Box::pin(export).await?;
         self.check().await?;
         (self.sent, self.terms) = (current, terms);
-        self.send(Down::Keys(keys)).await
+        self.send(PrimaryMessage::Keys(keys)).await
     }
 
     async fn stream_changes(&mut self, mut after: u64) -> Result<(), ReplicationError> {
@@ -215,7 +216,7 @@ impl<'s> Sender<'s> {
                 read.changes.retain(|change| change.index <= boundary);
                 read.through = boundary;
             }
-            let mut through = Point {
+            let mut through = TimelinePoint {
                 time_ms: match read.changes.last() {
                     Some(last) if read.through < applied => last.time_ms,
                     Some(_) | None => now_ms,
@@ -250,7 +251,7 @@ impl<'s> Sender<'s> {
     }
 
     /// At every feature level: a secondary that was finalized first stores the hash already.
-    async fn add_hash(&self, point: &mut Point) -> Result<(), ReplicationError> {
+    async fn add_hash(&self, point: &mut TimelinePoint) -> Result<(), ReplicationError> {
         history::add_hash(&self.dr.cluster.raft, point)
             .await
             .map_err(internal)
@@ -259,7 +260,7 @@ impl<'s> Sender<'s> {
     async fn send_changes(
         &self,
         mut changes: Vec<AppliedChange>,
-        mut through: Point,
+        mut through: TimelinePoint,
     ) -> Result<(), ReplicationError> {
         self.add_hash(&mut through).await?;
         let mut effects = Vec::new();
@@ -304,7 +305,7 @@ impl<'s> Sender<'s> {
             wants_verification: link.wants_verification,
             clock_offset_ms: link.clock_offset_ms,
         });
-        self.send(Down::Changes(changes)).await
+        self.send(PrimaryMessage::Changes(changes)).await
     }
 
     async fn full_copy(&mut self) -> Result<(), ReplicationError> {
@@ -338,7 +339,7 @@ impl<'s> Sender<'s> {
                 error
             })?;
             self.check().await?;
-            self.send(Down::Rows(Rows {
+            self.send(PrimaryMessage::Rows(Rows {
                 rows,
                 ..Rows::default()
             }))
@@ -346,17 +347,17 @@ impl<'s> Sender<'s> {
         }
         reading.await.map_err(internal)?.map_err(internal)?;
 
-        let copied = Copied {
+        let copied = FullCopyEnd {
             at: Some(at),
             rows: count,
             puts,
         };
-        self.send(Down::Copied(copied)).await
+        self.send(PrimaryMessage::Copied(copied)).await
     }
 }
 
-fn final_point(demotion: &Position, now_ms: u64) -> Point {
-    Point {
+fn final_point(demotion: &Position, now_ms: u64) -> TimelinePoint {
+    TimelinePoint {
         time_ms: now_ms,
         ..demotion.point.clone()
     }

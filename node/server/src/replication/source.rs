@@ -1,9 +1,9 @@
 //! The primary's side of a connection: authenticates the secondary, and transmits what [`send`]
 //! produces.
 //!
-//! `Down` is a message from the primary to the secondary. A *probe* asks whether this cluster is
-//! demoted; a *report* says that the caller has been promoted. The *transit key* is exported from
-//! the TLS session and encrypts the keyring that is sent; it is unrelated to the transit engine.
+//! A *probe* asks whether this cluster is demoted; a *report* says that the caller has been
+//! promoted. The *transit key* is exported from the TLS session and encrypts the keyring that is
+//! sent; it is unrelated to the transit engine.
 
 use std::{
     sync::Arc,
@@ -29,12 +29,14 @@ use super::{
     measure,
     operations::Operation,
     position::{self, HistoryRelation, Position},
-    protection,
+    seal_strength,
     send::{self, Sender},
     state::Replication,
     takeover,
     transition::{active_core, change},
-    wire::{self, Ack, Down, DownMessage, HEARTBEAT, Hello, Point, Purpose, Welcome},
+    wire::{
+        self, Ack, DownMessage, HEARTBEAT, Hello, PrimaryMessage, Purpose, TimelinePoint, Welcome,
+    },
 };
 use crate::{
     handles::ActiveCore,
@@ -74,7 +76,7 @@ pub(super) async fn serve(dr: Arc<Replication>, stream: PeerStream) {
     let for_any_node = [Purpose::Promoted, Purpose::Probe].map(i32::from);
     let last = if dr.cluster.raft.role().is_ready_leader || for_any_node.contains(&hello.purpose) {
         match Box::pin(respond(&dr, &certificate, &hello, &mut connection)).await {
-            Ok(Some(welcome)) => DownMessage::from(Down::Welcome(welcome)),
+            Ok(Some(welcome)) => DownMessage::from(PrimaryMessage::Welcome(welcome)),
             Ok(None) => return,
             Err(error) => {
                 tracing::debug!(error = %format_chain(&error), "a secondary's request failed");
@@ -82,7 +84,7 @@ pub(super) async fn serve(dr: Arc<Replication>, stream: PeerStream) {
             }
         }
     } else {
-        Down::NotLeader(true).into()
+        PrimaryMessage::NotLeader(true).into()
     };
     // The secondary reports the failure.
     let _ = wire::send(&mut connection, last, STEP_TIMEOUT).await;
@@ -121,11 +123,11 @@ async fn respond(
     }
     let (id, known) = authenticated?;
 
-    let seal = protection::reported(hello);
+    let seal = seal_strength::reported(hello);
     dr.links.secondary(certificate, |link| link.seal = seal);
     if matches!(purpose, Purpose::Activate | Purpose::Replicate) && !known.allow_without_hsm {
         let config = &dr.key_store.bundle.load().config;
-        protection::check(seal, protection::of(config), purpose, config.level())
+        seal_strength::check(seal, seal_strength::of(config), purpose, config.level())
             .map_err(Refusal::WeakerSeal)?;
     }
     let role = state.role();
@@ -297,7 +299,7 @@ async fn replicate(
         HistoryRelation::At(index) if !hello.wants_full_copy => Some(index),
         HistoryRelation::At(_) | HistoryRelation::Behind | HistoryRelation::Diverged => None,
     };
-    let welcome = Down::Welcome(Welcome {
+    let welcome = PrimaryMessage::Welcome(Welcome {
         node: Some(own_addresses(&dr.host)),
         is_full_copy: after.is_none(),
         has_diverged: relation == HistoryRelation::Diverged,
@@ -348,7 +350,7 @@ async fn replicate(
 async fn is_ahead(
     dr: &Replication,
     active: &ActiveCore,
-    theirs: &Point,
+    theirs: &TimelinePoint,
     fork: Option<&Position>,
 ) -> Result<bool, ReplicationError> {
     let raft = &dr.cluster.raft;
@@ -375,7 +377,7 @@ async fn transfer(
     certificate: &str,
     connection: &mut Connection,
     produce: impl Future<Output = ()>,
-    mut queued: mpsc::Receiver<Down>,
+    mut queued: mpsc::Receiver<PrimaryMessage>,
 ) -> ReplicationError {
     let (mut sink, mut acks) = connection.split();
     let write = async move {
@@ -383,7 +385,7 @@ async fn transfer(
             let message = match timeout(HEARTBEAT, queued.recv()).await {
                 Ok(Some(message)) => message,
                 Ok(None) => break tokio::time::sleep(LINGER).await,
-                Err(_) => Down::Busy(true),
+                Err(_) => PrimaryMessage::Busy(true),
             };
             wire::send(&mut sink, DownMessage::from(message), IDLE_TIMEOUT).await?;
         }

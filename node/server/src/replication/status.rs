@@ -16,7 +16,7 @@ use super::{
     links::{LinkToPrimary, wall_time},
     operation_tokens,
     position::{self, Position},
-    protection, replaced,
+    replaced, seal_strength,
     state::Replication,
     transition::active_core,
     verification,
@@ -97,7 +97,7 @@ pub(crate) async fn local(dr: &Replication) -> Result<DrStatus, ReplicationError
 #[derive(Default)]
 pub(super) struct StatusReport {
     pub(super) status: DrStatus,
-    pub(super) is_unprotected: bool,
+    pub(super) lacks_promotable_copy: bool,
 }
 
 pub(super) async fn report(
@@ -113,7 +113,7 @@ pub(super) async fn report(
     status.mode = state.mode;
     status.cluster_id.clone_from(&state.set_id);
     status.epoch = state.epoch;
-    status.seal_protection = protection::of(&dr.key_store.bundle.load().config);
+    status.seal_protection = seal_strength::of(&dr.key_store.bundle.load().config);
     status.last_wal = raft.state().applied();
     if let Some(authority) = &state.authority {
         let recovery_key_index = lag::recovery_key_index(raft).await?;
@@ -154,7 +154,7 @@ pub(super) async fn report(
     add_health(&mut status, &health);
     Ok(StatusReport {
         status,
-        is_unprotected: health.is_unprotected,
+        lacks_promotable_copy: health.lacks_promotable_copy,
     })
 }
 
@@ -270,7 +270,7 @@ fn add_secondaries(
         let mut peer = peer(link.node.clone(), link.is_connected(), link.last_message_at);
         peer.node_id.clone_from(id);
         peer.seal_protection = link.seal;
-        peer.has_weaker_seal = protection::is_weaker(link.seal, status.seal_protection);
+        peer.has_weaker_seal = seal_strength::is_weaker(link.seal, status.seal_protection);
         peer.last_remote_wal = link.confirmed;
         if let Some(backlog) = link.backlog {
             peer.lag_ms = saturating_millis(now.saturating_duration_since(backlog.since));

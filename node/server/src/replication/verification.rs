@@ -11,8 +11,6 @@
 //! Invariants
 //! - Both checkpoints hold the data as of the same point in the primary's history.
 //! - A verification that a session's end interrupts starts again in the next session.
-//!
-//! `Down` is a message from the primary to the secondary.
 
 use std::{
     sync::Arc,
@@ -39,7 +37,7 @@ use super::{
     position::Position,
     state::Replication,
     verification_state::Comparison,
-    wire::{DataDigest, Down, Point, VerificationReport},
+    wire::{DataDigest, PrimaryMessage, TimelinePoint, VerificationReport},
 };
 use crate::{
     handles::ActiveCore,
@@ -108,23 +106,23 @@ impl PrimaryVerifier {
         dr: &Replication,
         active: &Arc<ActiveCore>,
         request_id: u64,
-        (sent, point): (u64, Point),
-    ) -> Option<Down> {
+        (sent, point): (u64, TimelinePoint),
+    ) -> Option<PrimaryMessage> {
         if request_id != 0 && request_id != self.request_id {
             (self.request_id, self.scan, self.has_sent_point) = (request_id, None, false);
             match DigestScan::start(dr, active).await {
                 Ok(scan) => self.scan = Some(scan),
-                Err(error) => return Some(Down::Digest(digest_or_error(Err(error)))),
+                Err(error) => return Some(PrimaryMessage::Digest(digest_or_error(Err(error)))),
             }
         }
         let scan = self.scan.as_mut()?;
         if !self.has_sent_point {
             self.has_sent_point = scan.index == sent;
-            return self.has_sent_point.then_some(Down::Verify(point));
+            return self.has_sent_point.then_some(PrimaryMessage::Verify(point));
         }
         let digest = digest_or_error(scan.try_finish()?);
         self.scan = None;
-        Some(Down::Digest(digest))
+        Some(PrimaryMessage::Digest(digest))
     }
 }
 
@@ -155,7 +153,7 @@ impl<'v> SecondaryVerifier<'v> {
     }
 
     /// Starts the scan of this cluster's data, which the primary expects to be at `point`.
-    pub(super) async fn start_scan(&mut self, point: &Point) {
+    pub(super) async fn start_scan(&mut self, point: &TimelinePoint) {
         (self.scan, self.own, self.primary) = (None, None, None);
         match DigestScan::start(self.dr, &self.active).await {
             Ok(scan) if self.is_copy_at(point, scan.index).await => self.scan = Some(scan),
@@ -169,7 +167,7 @@ impl<'v> SecondaryVerifier<'v> {
 
     /// Whether the data at `index` of this cluster's log is known to be the copy of `point`.
     /// Another leader may have stored more changes, or have been promoted.
-    async fn is_copy_at(&self, point: &Point, index: u64) -> bool {
+    async fn is_copy_at(&self, point: &TimelinePoint, index: u64) -> bool {
         let raft = &self.dr.cluster.raft;
         let keys = &self.active.keys;
         let applied = raft.wait_applied(index, Instant::now() + COMMIT_TIMEOUT);

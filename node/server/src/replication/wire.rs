@@ -55,7 +55,7 @@ pub(super) enum Purpose {
 
 /// A point in a primary's history.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Point {
+pub(super) struct TimelinePoint {
     #[prost(string, tag = "1")]
     pub(super) timeline: String,
     #[prost(uint64, tag = "2")]
@@ -72,7 +72,7 @@ pub(super) struct Point {
     pub(super) log_hash: String,
 }
 
-impl Point {
+impl TimelinePoint {
     pub(super) fn is_on(&self, timeline: &TimelineId) -> bool {
         self.timeline == timeline.as_str()
     }
@@ -106,7 +106,7 @@ pub(super) struct Hello {
     pub(super) node: Option<Addresses>,
     /// `None`: it has no copy.
     #[prost(message, optional, tag = "7")]
-    pub(super) position: Option<Point>,
+    pub(super) position: Option<TimelinePoint>,
     #[prost(bool, tag = "8")]
     pub(super) wants_full_copy: bool,
     /// Takes precedence over `has_hsm`. `None` from version 0.2.0.
@@ -187,7 +187,7 @@ pub(super) struct Welcome {
     /// The response to [`Purpose::Probe`]: where the primary's history ends. `None`: it serves
     /// clients.
     #[prost(message, optional, tag = "4")]
-    pub(super) demotion: Option<Point>,
+    pub(super) demotion: Option<TimelinePoint>,
     /// With `demotion`: the primary's `superseded_by`. `None` from version 0.2.0.
     #[prost(uint64, optional, tag = "5")]
     pub(super) superseded_by: Option<u64>,
@@ -196,7 +196,7 @@ pub(super) struct Welcome {
 /// What a secondary takes over besides values. It is at least as new as the values that follow it.
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
-pub(super) struct Keys {
+pub(super) struct KeysMessage {
     /// Encrypted by the session's [`transit_key`].
     #[prost(bytes = "vec", tag = "1")]
     pub(super) keyring: Vec<u8>,
@@ -229,7 +229,7 @@ pub(super) struct Keys {
 /// What a row does, and the layer that its value had on the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
-pub(super) enum Form {
+pub(super) enum RowForm {
     Deleted = 0,
     Barrier = 1,
     SealWrapped = 2,
@@ -245,7 +245,7 @@ pub(super) struct Row {
     pub(super) key: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub(super) value: Bytes,
-    /// A [`Form`].
+    /// A [`RowForm`].
     #[prost(int32, tag = "3")]
     pub(super) form: i32,
 }
@@ -270,7 +270,7 @@ pub(super) struct Changes {
     #[prost(message, repeated, tag = "1")]
     pub(super) commands: Vec<Rows>,
     #[prost(message, optional, tag = "2")]
-    pub(super) through: Option<Point>,
+    pub(super) through: Option<TimelinePoint>,
     /// An operator of the primary has requested a verification.
     #[prost(bool, tag = "3")]
     pub(super) wants_verification: bool,
@@ -281,9 +281,9 @@ pub(super) struct Changes {
 
 /// The end of a full copy.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Copied {
+pub(super) struct FullCopyEnd {
     #[prost(message, optional, tag = "1")]
-    pub(super) at: Option<Point>,
+    pub(super) at: Option<TimelinePoint>,
     #[prost(uint64, tag = "2")]
     pub(super) rows: u64,
     /// See [`strongroom_raft::State::put_count`].
@@ -294,7 +294,7 @@ pub(super) struct Copied {
 /// What a primary sends downstream, to its secondary.
 #[derive(Clone, PartialEq, prost::Oneof)]
 #[prost(skip_debug)]
-pub(super) enum Down {
+pub(super) enum PrimaryMessage {
     #[prost(message, tag = "1")]
     Welcome(Welcome),
     /// A retry would be refused too.
@@ -307,13 +307,13 @@ pub(super) enum Down {
     #[prost(string, tag = "4")]
     NeedsFullCopy(String),
     #[prost(message, tag = "5")]
-    Keys(Keys),
+    Keys(KeysMessage),
     #[prost(message, tag = "6")]
     Changes(Changes),
     #[prost(message, tag = "7")]
     Rows(Rows),
     #[prost(message, tag = "8")]
-    Copied(Copied),
+    Copied(FullCopyEnd),
     /// The next message takes longer than [`HEARTBEAT`].
     #[prost(bool, tag = "9")]
     Busy(bool),
@@ -322,8 +322,8 @@ pub(super) enum Down {
     /// The changes so far end at the checkpoint of a verification. Only if the secondary has
     /// requested one.
     #[prost(message, tag = "11")]
-    Verify(Point),
-    /// The digest of that checkpoint. A failure may come without a [`Down::Verify`].
+    Verify(TimelinePoint),
+    /// The digest of that checkpoint. A failure may come without a [`PrimaryMessage::Verify`].
     #[prost(message, tag = "12")]
     Digest(DataDigest),
 }
@@ -331,9 +331,12 @@ pub(super) enum Down {
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub(super) struct DownMessage {
-    #[prost(oneof = "Down", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
-    pub(super) down: Option<Down>,
-    /// With [`Down::Failed`], which version 0.2.0 can display: the failure is
+    #[prost(
+        oneof = "PrimaryMessage",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+    )]
+    pub(super) down: Option<PrimaryMessage>,
+    /// With [`PrimaryMessage::Failed`], which version 0.2.0 can display: the failure is
     /// [`ReplicationError::SecondaryAhead`].
     #[prost(bool, tag = "13")]
     pub(super) is_secondary_ahead: bool,
@@ -341,16 +344,16 @@ pub(super) struct DownMessage {
 
 impl DownMessage {
     /// The message, or the error with which it ends the session.
-    pub(super) fn into_result(self) -> Result<Down, ReplicationError> {
+    pub(super) fn into_result(self) -> Result<PrimaryMessage, ReplicationError> {
         match self.down {
             None => Err(ProtocolError::UnknownMessage.into()),
-            Some(Down::NotLeader(_)) => Err(ReplicationError::PeerNotLeader),
-            Some(Down::Refused(why)) => Err(Refusal::ByPrimary(why).into()),
-            Some(Down::Failed(_)) if self.is_secondary_ahead => {
+            Some(PrimaryMessage::NotLeader(_)) => Err(ReplicationError::PeerNotLeader),
+            Some(PrimaryMessage::Refused(why)) => Err(Refusal::ByPrimary(why).into()),
+            Some(PrimaryMessage::Failed(_)) if self.is_secondary_ahead => {
                 Err(ReplicationError::SecondaryAhead)
             }
-            Some(Down::Failed(why)) => Err(ReplicationError::OnPrimary(why)),
-            Some(Down::NeedsFullCopy(why)) => Err(FullCopyReason::ByPrimary(why).into()),
+            Some(PrimaryMessage::Failed(why)) => Err(ReplicationError::OnPrimary(why)),
+            Some(PrimaryMessage::NeedsFullCopy(why)) => Err(FullCopyReason::ByPrimary(why).into()),
             Some(down) => Ok(down),
         }
     }
@@ -365,8 +368,8 @@ impl From<ReplicationError> for DownMessage {
     }
 }
 
-impl From<Down> for DownMessage {
-    fn from(down: Down) -> Self {
+impl From<PrimaryMessage> for DownMessage {
+    fn from(down: PrimaryMessage) -> Self {
         Self {
             down: Some(down),
             is_secondary_ahead: false,
@@ -374,7 +377,7 @@ impl From<Down> for DownMessage {
     }
 }
 
-impl From<ReplicationError> for Down {
+impl From<ReplicationError> for PrimaryMessage {
     fn from(error: ReplicationError) -> Self {
         let text = format_chain(&error);
         if matches!(error, ReplicationError::Refused(_)) {

@@ -35,7 +35,7 @@ pub(super) fn snapshot_rows(file: Arc<File>, mut prefixes: Vec<Vec<u8>>) -> Stor
         });
         match read {
             Ok(_) => Ok(()),
-            Err(ArchiveError::Caller(error)) => Err(error),
+            Err(ArchiveError::ConsumerIo(error)) => Err(error),
             Err(error) => Err(io::Error::other(error)),
         }
     })

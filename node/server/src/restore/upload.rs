@@ -26,7 +26,7 @@ use strongroom_seal::{
 
 use super::key_proof::{self, KeyProver};
 use crate::cluster::{
-    backup_chain::{Chain, Disk, position, refused, with_restorable_index},
+    backup_chain::{Chain, SpoolDirectory, position, refused, with_restorable_index},
     candidate::{self, RestoreCandidate, is_transient},
     snapshot_error::unavailable,
 };
@@ -79,7 +79,7 @@ pub(crate) async fn receive(
         return verified.await.map(ReceivedUpload::Ready);
     }
 
-    let disk = Disk {
+    let disk = SpoolDirectory {
         dir: storage.path.clone(),
         reserve: storage.disk_reserve_bytes,
     };
