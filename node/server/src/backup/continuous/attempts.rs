@@ -8,8 +8,10 @@ use std::{
 };
 
 use strongroom_base::errors::format_chain;
+use strongroom_kit::backoff::backoff_delay;
 
-const MAX_BACKOFF_SECS: u64 = 30;
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(30);
 
 /// When one kind of work is due, and how it has failed.
 pub(super) struct RetryState {
@@ -47,8 +49,8 @@ impl RetryState {
                 if error != self.error {
                     tracing::error!(%error, "continuous backup failed");
                 }
-                let secs = 2_u64.saturating_pow(self.errors).min(MAX_BACKOFF_SECS);
-                self.pause = Some((Instant::now(), Duration::from_secs(secs)));
+                let pause = backoff_delay(FIRST_PAUSE, MAX_PAUSE, self.errors);
+                self.pause = Some((Instant::now(), pause));
                 self.errors = self.errors.saturating_add(1);
                 self.error = error;
                 None

@@ -20,6 +20,7 @@ use strongroom_backup::{
     retention::chains::ChainRetention,
 };
 use strongroom_core::backup::BackupInventory;
+use strongroom_kit::backoff::backoff_delay;
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
@@ -246,7 +247,7 @@ pub(super) struct PassOutcome {
 
 fn replacement_delay(damaged_in_a_row: u32) -> Duration {
     match damaged_in_a_row.checked_sub(2) {
-        Some(doublings) => REPLACEMENT_DELAY.saturating_mul(2_u32.saturating_pow(doublings)),
+        Some(doublings) => backoff_delay(REPLACEMENT_DELAY, Duration::MAX, doublings),
         None => Duration::ZERO,
     }
 }
