@@ -243,7 +243,7 @@ fn sums(meta: &[u8], state: &[u8]) -> Vec<u8> {
 /// Rows that `each` has got are worth nothing before this returns.
 ///
 /// # Errors
-/// See [`ArchiveError`]; `Caller` for an error of `each`.
+/// See [`ArchiveError`]; `ConsumerIo` for an error of `each`.
 pub fn read(
     input: impl Read,
     mut each: impl FnMut(&Meta, Row) -> io::Result<()>,

@@ -6,8 +6,8 @@
 //! - A barrier key is retired only when the primary's values no longer need it, and neither do this
 //!   cluster's own.
 //!
-//! `Layers` adds this cluster's seal wrap in the `RowForm` that a value had on the primary. A value is
-//! *partial* if only some of several seals have wrapped it.
+//! `Layers` adds this cluster's seal wrap in the `RowForm` that a value had on the primary. A value
+//! is *partial* if only some of several seals have wrapped it.
 
 use std::{sync::Arc, time::Instant};
 

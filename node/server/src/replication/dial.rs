@@ -23,7 +23,7 @@ use super::{
     error::{ProtocolError, Refusal, ReplicationError, internal},
     seal_strength::{self, has_hsm},
     state::Replication,
-    wire::{self, Addresses, DownMessage, Hello, PrimaryMessage, Purpose, Welcome},
+    wire::{self, Addresses, Hello, PrimaryEnvelope, PrimaryMessage, Purpose, Welcome},
 };
 use crate::{
     handles::{HostHandle, KeyStore},
@@ -145,6 +145,6 @@ pub(super) async fn receive(
     connection: &mut Connection,
     limit: Duration,
 ) -> Result<PrimaryMessage, ReplicationError> {
-    let message: DownMessage = wire::receive_large(connection, limit).await?;
+    let message: PrimaryEnvelope = wire::receive_large(connection, limit).await?;
     message.into_result()
 }

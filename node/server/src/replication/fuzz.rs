@@ -19,8 +19,9 @@ use super::{
     seal_strength,
     verification_state::Comparison,
     wire::{
-        self, Ack, Addresses, Changes, DataDigest, DownMessage, FullCopyEnd, Hello, KeysMessage,
-        PrimaryMessage, Row, RowForm, Rows, TimelinePoint, VerificationReport, Welcome,
+        self, Ack, Addresses, Changes, DataDigest, FullCopyEnd, Hello, KeysMessage,
+        PrimaryEnvelope, PrimaryMessage, Row, RowForm, Rows, TimelinePoint, VerificationReport,
+        Welcome,
     },
 };
 use crate::keys::replication::Upstream;
@@ -195,12 +196,12 @@ fn down_seeds() -> Vec<Vec<u8>> {
         ],
     ];
     let stream =
-        |session: Vec<PrimaryMessage>| stream_of(session.into_iter().map(DownMessage::from));
+        |session: Vec<PrimaryMessage>| stream_of(session.into_iter().map(PrimaryEnvelope::from));
     sessions.map(stream).into()
 }
 
 fn check_downs(input: &[u8]) -> bool {
-    check_stream(input, |message: DownMessage| {
+    check_stream(input, |message: PrimaryEnvelope| {
         match message.into_result().ok() {
             Some(PrimaryMessage::Keys(keys)) => {
                 drop(Keyring::decrypt(&transit_key(), &keys.keyring))

@@ -1,8 +1,9 @@
 //! Detects a log that has been rewritten. Storage that is reverted to an earlier copy, such as a
 //! disk snapshot, keeps its timeline and uses the same indexes again.
 //!
-//! A [`TimelinePoint`] therefore carries a hash of the log at its index. A point from version 0.2.0, or one
-//! that was stored below feature level 3, has none, and only the times of the changes can tell.
+//! A [`TimelinePoint`] therefore carries a hash of the log at its index. A point from version
+//! 0.2.0, or one that was stored below feature level 3, has none, and only the times of the changes
+//! can tell.
 //!
 //! Invariant: a log that cannot be read is an error, never a match.
 

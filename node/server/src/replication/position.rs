@@ -32,7 +32,8 @@ struct StoredPosition {
     /// ID of the restore that the row was written with or after. A row that comes with a snapshot
     /// has another one, and is void.
     restore: String,
-    /// See [`TimelinePoint::log_hash`]. Empty below feature level 3, and for the cluster's own demotion.
+    /// See [`TimelinePoint::log_hash`]. Empty below feature level 3, and for the cluster's own
+    /// demotion.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     log_hash: String,
 }

@@ -35,7 +35,8 @@ use super::{
     takeover,
     transition::{active_core, change},
     wire::{
-        self, Ack, DownMessage, HEARTBEAT, Hello, PrimaryMessage, Purpose, TimelinePoint, Welcome,
+        self, Ack, HEARTBEAT, Hello, PrimaryEnvelope, PrimaryMessage, Purpose, TimelinePoint,
+        Welcome,
     },
 };
 use crate::{
@@ -76,7 +77,7 @@ pub(super) async fn serve(dr: Arc<Replication>, stream: PeerStream) {
     let for_any_node = [Purpose::Promoted, Purpose::Probe].map(i32::from);
     let last = if dr.cluster.raft.role().is_ready_leader || for_any_node.contains(&hello.purpose) {
         match Box::pin(respond(&dr, &certificate, &hello, &mut connection)).await {
-            Ok(Some(welcome)) => DownMessage::from(PrimaryMessage::Welcome(welcome)),
+            Ok(Some(welcome)) => PrimaryEnvelope::from(PrimaryMessage::Welcome(welcome)),
             Ok(None) => return,
             Err(error) => {
                 tracing::debug!(error = %format_chain(&error), "a secondary's request failed");
@@ -305,7 +306,7 @@ async fn replicate(
         has_diverged: relation == HistoryRelation::Diverged,
         ..Welcome::default()
     });
-    wire::send(connection, DownMessage::from(welcome), STEP_TIMEOUT).await?;
+    wire::send(connection, PrimaryEnvelope::from(welcome), STEP_TIMEOUT).await?;
     // It disconnects instead if it has to save its data first.
     let ack = wire::receive::<Ack>(connection, STEP_TIMEOUT).await?;
 
@@ -387,7 +388,7 @@ async fn transfer(
                 Ok(None) => break tokio::time::sleep(LINGER).await,
                 Err(_) => PrimaryMessage::Busy(true),
             };
-            wire::send(&mut sink, DownMessage::from(message), IDLE_TIMEOUT).await?;
+            wire::send(&mut sink, PrimaryEnvelope::from(message), IDLE_TIMEOUT).await?;
         }
         Ok::<_, ReplicationError>(ReplicationError::SessionOver)
     };

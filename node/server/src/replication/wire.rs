@@ -330,22 +330,22 @@ pub(super) enum PrimaryMessage {
 
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
-pub(super) struct DownMessage {
+pub(super) struct PrimaryEnvelope {
     #[prost(
         oneof = "PrimaryMessage",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
     )]
-    pub(super) down: Option<PrimaryMessage>,
+    pub(super) message: Option<PrimaryMessage>,
     /// With [`PrimaryMessage::Failed`], which version 0.2.0 can display: the failure is
     /// [`ReplicationError::SecondaryAhead`].
     #[prost(bool, tag = "13")]
     pub(super) is_secondary_ahead: bool,
 }
 
-impl DownMessage {
+impl PrimaryEnvelope {
     /// The message, or the error with which it ends the session.
     pub(super) fn into_result(self) -> Result<PrimaryMessage, ReplicationError> {
-        match self.down {
+        match self.message {
             None => Err(ProtocolError::UnknownMessage.into()),
             Some(PrimaryMessage::NotLeader(_)) => Err(ReplicationError::PeerNotLeader),
             Some(PrimaryMessage::Refused(why)) => Err(Refusal::ByPrimary(why).into()),
@@ -354,24 +354,24 @@ impl DownMessage {
             }
             Some(PrimaryMessage::Failed(why)) => Err(ReplicationError::OnPrimary(why)),
             Some(PrimaryMessage::NeedsFullCopy(why)) => Err(FullCopyReason::ByPrimary(why).into()),
-            Some(down) => Ok(down),
+            Some(message) => Ok(message),
         }
     }
 }
 
-impl From<ReplicationError> for DownMessage {
+impl From<ReplicationError> for PrimaryEnvelope {
     fn from(error: ReplicationError) -> Self {
         Self {
             is_secondary_ahead: matches!(error, ReplicationError::SecondaryAhead),
-            down: Some(error.into()),
+            message: Some(error.into()),
         }
     }
 }
 
-impl From<PrimaryMessage> for DownMessage {
-    fn from(down: PrimaryMessage) -> Self {
+impl From<PrimaryMessage> for PrimaryEnvelope {
+    fn from(message: PrimaryMessage) -> Self {
         Self {
-            down: Some(down),
+            message: Some(message),
             is_secondary_ahead: false,
         }
     }
@@ -490,8 +490,8 @@ mod tests {
 
     #[test]
     fn a_secondary_learns_that_it_is_ahead_from_the_flag_and_not_from_the_text() {
-        let bytes = DownMessage::from(ReplicationError::SecondaryAhead).encode_to_vec();
-        let mut message = DownMessage::decode(bytes.as_slice()).unwrap();
+        let bytes = PrimaryEnvelope::from(ReplicationError::SecondaryAhead).encode_to_vec();
+        let mut message = PrimaryEnvelope::decode(bytes.as_slice()).unwrap();
         let result = message.clone().into_result();
         assert!(matches!(result, Err(ReplicationError::SecondaryAhead)));
 
