@@ -5,6 +5,8 @@
 
 use std::collections::{HashMap, HashSet};
 
+use strongroom_kit::time::UnixMillis;
+
 use crate::timeline::TimelineId;
 
 /// Hex digits of a SHA-256 in the name of a change file.
@@ -13,8 +15,8 @@ const SHORT_DIGEST_LEN: usize = 16;
 const MAX_CLOCK_SKEW_MS: u64 = 5000;
 
 /// Whether a time in a backup is in the future, and so does not tell when its change was made.
-pub fn is_future_dated(time_ms: u64, now_ms: u64) -> bool {
-    time_ms > now_ms.saturating_add(MAX_CLOCK_SKEW_MS)
+pub fn is_future_dated(time_ms: u64, now: UnixMillis) -> bool {
+    time_ms > now.0.saturating_add(MAX_CLOCK_SKEW_MS)
 }
 
 /// The snapshot that a chain starts with. Sorts by age. IDs and digests are in hex.

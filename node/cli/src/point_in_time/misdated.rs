@@ -5,6 +5,7 @@
 
 use strongroom_backup::chain::names::is_future_dated;
 use strongroom_base::clock::rfc3339;
+use strongroom_kit::time::UnixMillis;
 
 /// How far a destination's clock may be behind the cluster's.
 const MAX_STORAGE_SKEW_MS: u64 = 60_000;
@@ -43,7 +44,7 @@ pub(super) fn check(
         files.split_at(files.partition_point(|file| file.recorded_ms <= until_ms));
     let in_the_future = later
         .first()
-        .filter(|next| is_future_dated(next.recorded_ms, now_ms));
+        .filter(|next| is_future_dated(next.recorded_ms, UnixMillis(now_ms)));
 
     // When the clock has reached that time, this remains: a file repeats a time that had not come
     // when it was stored.

@@ -35,6 +35,7 @@ use strongroom_base::{
     errors::format_chain,
 };
 use strongroom_core::destination::Destination;
+use strongroom_kit::time::UnixMillis;
 
 use self::{
     misdated::DatedFile,
@@ -211,7 +212,7 @@ impl PointInTime {
 
         let until = self.until.unwrap_or(RestoreTarget::End);
         if let RestoreTarget::TimeMs(ms) = until
-            && is_future_dated(ms, clock::now_ms())
+            && is_future_dated(ms, UnixMillis(clock::now_ms()))
         {
             return Err(CliError::Local(format!(
                 "-until is {}, which is in the future: it is now {}. Check the time zone, or omit \

@@ -24,6 +24,7 @@ use strongroom_backup::{
 };
 use strongroom_base::clock;
 use strongroom_core::{ports::SnapshotError, restore::RestoredPointInTime};
+use strongroom_kit::time::UnixMillis;
 use strongroom_raft::AppliedChange;
 use strongroom_seal::{config::SealConfig, needs::Wrapping};
 
@@ -209,7 +210,7 @@ impl Chain {
                 let subject = format!("{} cannot be restored", clock::rfc3339(ms));
                 return Err(refused(&subject, reason));
             }
-            RestoreTarget::TimeMs(ms) if is_future_dated(ms, clock::now_ms()) => {
+            RestoreTarget::TimeMs(ms) if is_future_dated(ms, UnixMillis(clock::now_ms())) => {
                 let subject = format!("{} cannot be restored", clock::rfc3339(ms));
                 return Err(refused(&subject, "it is in the future"));
             }
@@ -269,7 +270,7 @@ impl Chain {
         for change in changes {
             if !self.is_past_target
                 && matches!(until, RestoreTarget::TimeMs(ms) if change.time_ms > ms)
-                && is_future_dated(change.time_ms, clock::now_ms())
+                && is_future_dated(change.time_ms, UnixMillis(clock::now_ms()))
             {
                 let subject = format!(
                     "the change at index {} is dated in the future",

@@ -474,7 +474,7 @@ impl ChainWriter {
 
     fn clock_error(&self) -> Option<String> {
         let last_ms = self.tail.as_ref()?.last_ms;
-        is_future_dated(last_ms, clock::now_ms()).then(|| {
+        is_future_dated(last_ms, UnixMillis(clock::now_ms())).then(|| {
             "the backup's time is ahead of the leader's clock, so new changes can be restored by index but not by time; \
              correct the clocks of all nodes, and if one was ahead, write the configuration with another path_prefix"
                 .to_owned()
