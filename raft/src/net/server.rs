@@ -419,11 +419,13 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                     let Some(frame) = frame.transpose()? else {
                         return Ok(());
                     };
+
                     if !self.handler.has_space_for_entries() {
                         // Delayed, since the leader would retry immediately.
                         tokio::time::sleep(DISK_FULL_DELAY).await;
                         return Err(io::Error::other(PeerError::DiskFull));
                     }
+
                     submit_append(&self.cluster, &mut session, frame)?;
                 }
                 (seq, result) = next_append_result(&mut session) => {
@@ -435,6 +437,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                     if !should_continue {
                         session = None;
                     }
+
                     let frame = Frame {
                         kind: FrameKind::AppendReply,
                         flags: 0,
@@ -455,6 +458,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                     let Some(frame) = frame.transpose()? else {
                         return Ok(());
                     };
+
                     if frame.kind != FrameKind::Call {
                         return Err(io::Error::other(PeerError::UnexpectedMessage("a call")));
                     }
@@ -462,6 +466,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                     if self.is_known_removed(from) {
                         return Err(io::Error::other(PeerError::NotMember));
                     }
+
                     let message = PeerCallMessage::decode(frame.body).map_err(io::Error::other)?;
                     in_flight.push(async move { (frame.seq, self.handle_call(message.call, from).await) });
                 }

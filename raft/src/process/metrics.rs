@@ -78,6 +78,7 @@ pub(crate) fn count_as_f64(number: usize) -> f64 {
 impl RaftInstruments {
     fn register() -> Self {
         describe();
+
         // The label `asks` names whom a probe queries, and `why` the reason for a refusal.
         let probe = |target: &'static str| ReadIndexInstruments {
             duration: histogram!("strongroom.read_index_seconds", "asks" => target),
@@ -87,6 +88,7 @@ impl RaftInstruments {
         let rejected = |reason: &'static str| counter!("strongroom.refused_total", "why" => reason);
         let role_change =
             |role: &'static str| counter!("strongroom.role_changes_total", "to" => role);
+
         Self {
             log_sync: histogram!("strongroom.log_sync_seconds"),
             log_sync_appends: histogram!("strongroom.log_sync_appends"),
@@ -115,6 +117,7 @@ fn describe() {
         "vault.raft.state.candidate",
         "Elections that this node started"
     );
+
     describe_histogram!(
         "strongroom.log_sync_seconds",
         "Duration of one sync of the Raft log to disk"
@@ -127,11 +130,13 @@ fn describe() {
         "strongroom.log_entries_total",
         "Entries appended to the Raft log"
     );
+
     describe_histogram!(
         "strongroom.apply_seconds",
         "Time to apply one batch of log entries to the state"
     );
     describe_histogram!("strongroom.apply_entries", "Entries in one applied batch");
+
     describe_histogram!(
         "strongroom.commit_seconds",
         "Time from proposing a write until it is applied"
@@ -144,6 +149,7 @@ fn describe() {
         "strongroom.sent_command_failures_total",
         "Commands forwarded to the leader whose outcome did not arrive"
     );
+
     describe_histogram!(
         "strongroom.read_index_seconds",
         "Duration of a read index request"
@@ -156,10 +162,12 @@ fn describe() {
         "strongroom.read_index_failures_total",
         "Read index requests that failed"
     );
+
     describe_counter!(
         "strongroom.refused_total",
         "Requests and writes rejected because too many were in flight"
     );
+
     describe_counter!(
         "strongroom.role_changes_total",
         "Leadership changes that this node has observed"

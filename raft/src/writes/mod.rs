@@ -81,6 +81,7 @@ impl CommandProposer {
             batcher::MAX_BATCH_DELAY,
             &tasks,
         );
+
         Self {
             cluster,
             vitals,

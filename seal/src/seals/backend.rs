@@ -179,6 +179,7 @@ impl SealBackend {
             SealKeyLocation::Hsm(_) if seal_keys.keys().is_empty() => {}
             SealKeyLocation::Hsm(module) => {
                 let pinned = self.pin_keys(module, &seal_keys, search).await;
+
                 // This HSM's part of the active key is gone, but another seal can open that key.
                 // Pin the prepared key anyway, so that a rotation can replace the lost part. The
                 // error is still returned.

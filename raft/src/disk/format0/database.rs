@@ -70,7 +70,8 @@ pub(super) fn open(path: &Path, known_families: &[&str]) -> io::Result<DB> {
 /// uses only when it recycles log files. Recycling was never enabled, so such a record is damage,
 /// and RocksDB would read it in an endless loop.
 fn reject_recycled_record_types(path: &Path) -> io::Result<()> {
-    let (file, mut block) = (File::open(path)?, Vec::with_capacity(WAL_BLOCK_BYTES));
+    let file = File::open(path)?;
+    let mut block = Vec::with_capacity(WAL_BLOCK_BYTES);
     while (&file)
         .take(WAL_BLOCK_BYTES as u64)
         .read_to_end(&mut block)?

@@ -131,7 +131,8 @@ fn fuzz_damaged_log(input: &[u8]) -> bool {
             *byte ^= bits;
         }
     }
-    let (recovered, written) = (read_entries(&files).0, sample_entries());
+    let recovered = read_entries(&files).0;
+    let written = sample_entries();
     assert!(written.starts_with(&recovered));
     recovered == written
 }

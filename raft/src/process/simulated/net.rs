@@ -122,19 +122,23 @@ impl Tcp {
 
     pub(crate) async fn connect(&self, to: impl ToString) -> io::Result<TcpStream> {
         let to: SocketAddr = to.to_string().parse().map_err(io::Error::other)?;
-        let (client, from) = (self.0.clone(), self.0.address);
+        let client = self.0.clone();
+        let from = client.address;
         wait_for_delivery(from, to).await;
         wait_for_delivery(to, from).await;
         let (server, backlog) = network(|network| network.ports.get(&to).cloned())
             .filter(|(server, _)| !server.killed.is_cancelled())
             .ok_or(io::ErrorKind::ConnectionRefused)?;
-        let ((dialed, near), (accepted, far)) = (duplex(BUFFER_BYTES), duplex(BUFFER_BYTES));
+
+        let (dialed, near) = duplex(BUFFER_BYTES);
+        let (accepted, far) = duplex(BUFFER_BYTES);
         backlog
             .try_send((TcpStream(accepted), from))
             .map_err(|_| io::ErrorKind::ConnectionRefused)?;
         let reset = network(|network| network.reset.clone());
         tokio::spawn(async move {
-            let ((from_client, to_client), (from_server, to_server)) = (split(near), split(far));
+            let (from_client, to_client) = split(near);
+            let (from_server, to_server) = split(far);
             tokio::select! {
                 () = relay_bytes(&client, to, from_client, to_server) => {}
                 () = relay_bytes(&server, from, from_server, to_client) => {}

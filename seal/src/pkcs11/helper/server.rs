@@ -186,6 +186,7 @@ async fn handle_request(
             return Ok((HelperResponse::Plaintext, Some(plaintext.await?)));
         }
     };
+
     Ok((response, None))
 }
 

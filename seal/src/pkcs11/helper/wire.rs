@@ -128,10 +128,11 @@ pub(super) fn encode(message: &impl Serialize, secret: &[u8]) -> io::Result<Secr
     let json = serde_json::to_vec(message)?;
     let mut frame = Zeroizing::new(Vec::with_capacity(8 + json.len() + secret.len()));
     for part in [&json, secret] {
-        let len = u32::try_from(part.len())
-            .ok()
-            .filter(|_| part.len() <= MAX_FRAME_PART_BYTES);
-        frame.extend_from_slice(&len.ok_or(io::ErrorKind::InvalidInput)?.to_be_bytes());
+        if part.len() > MAX_FRAME_PART_BYTES {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
+        let len = u32::try_from(part.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
+        frame.extend_from_slice(&len.to_be_bytes());
         frame.extend_from_slice(part);
     }
     Ok(frame.into())

@@ -178,6 +178,7 @@ fn encrypt(
             } else {
                 session.encrypt(&oaep_mechanism(key.oaep_hash), key.encrypt, plaintext)?
             };
+
             let message = mac_input(aad, &[], &ciphertext);
             let mac = key.hmac.map(|hmac| compute_mac(session, hmac, &message));
             Ok(SealCiphertext {
@@ -209,6 +210,7 @@ fn decrypt(
             if !matches!(encrypted.iv.len(), GCM_IV_LEN | LONG_GCM_IV_LEN) {
                 return Err(HsmError::Rejected.into());
             }
+
             let mut iv = encrypted.iv.to_vec();
             let params = GcmParams::new(&mut iv, aad, TAG_BITS.into())?;
             let mechanism = Pkcs11Mechanism::AesGcm(params);
@@ -219,6 +221,7 @@ fn decrypt(
             let mac = encrypted.mac.ok_or(HsmError::Rejected)?;
             let message = mac_input(aad, &iv, encrypted.ciphertext);
             session.verify(&Pkcs11Mechanism::Sha256Hmac, key.hmac()?, &message, mac)?;
+
             session.decrypt(
                 &Pkcs11Mechanism::AesCbcPad(iv),
                 key.decrypt,
@@ -231,6 +234,7 @@ fn decrypt(
                 let message = mac_input(aad, &[], encrypted.ciphertext);
                 session.verify(&Pkcs11Mechanism::Sha256Hmac, hmac, &message, mac)?;
             }
+
             session.decrypt(
                 &oaep_mechanism(key.oaep_hash),
                 key.decrypt,
@@ -318,6 +322,7 @@ fn encrypt_locally(
                 .to_owned(),
         )
     };
+
     let algorithm = match hash {
         OaepHash::Sha1 => &rsa::OAEP_SHA1_MGF1SHA1,
         OaepHash::Sha224 => return Err(unsupported_key()),
@@ -325,6 +330,7 @@ fn encrypt_locally(
         OaepHash::Sha384 => &rsa::OAEP_SHA384_MGF1SHA384,
         OaepHash::Sha512 => &rsa::OAEP_SHA512_MGF1SHA512,
     };
+
     let key: Result<PublicEncryptingKey, _> = PublicKeyComponents {
         n: modulus,
         e: exponent,
@@ -333,6 +339,7 @@ fn encrypt_locally(
     let key = key
         .and_then(OaepPublicEncryptingKey::new)
         .map_err(|_| unsupported_key())?;
+
     let mut buffer = vec![0; key.ciphertext_size()];
     let ciphertext = key.encrypt(algorithm, plaintext, &mut buffer, None);
     Ok(ciphertext.map_err(|_| unsupported_key())?.to_vec())
