@@ -122,8 +122,14 @@ pub(crate) struct ClusterPortServer<H> {
     /// Cancels the current connection of each peer, by Raft ID and purpose.
     pub(crate) current_connections: Mutex<HashMap<(u64, u32), CancellationToken>>,
     pub(crate) snapshot_receiver: SnapshotReceiver,
-    /// The time and reason of the last logged rejection of each node.
-    pub(crate) logged_rejections: Mutex<HashMap<u64, (Instant, String)>>,
+    /// The last logged rejection of each node, by Raft ID.
+    pub(crate) logged_rejections: Mutex<HashMap<u64, LoggedRejection>>,
+}
+
+/// A rejection that is not logged again for an hour.
+pub(crate) struct LoggedRejection {
+    logged_at: Instant,
+    reason: String,
 }
 
 impl<H: ClusterPortHandler> ClusterPortServer<H> {
@@ -374,12 +380,16 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         const HOUR: Duration = Duration::from_secs(3600);
         let now = Instant::now();
         let mut rejections = lock(&self.logged_rejections);
-        rejections.retain(|_, (logged_at, _)| now.duration_since(*logged_at) < HOUR);
+        rejections.retain(|_, rejection| now.duration_since(rejection.logged_at) < HOUR);
         let already_logged = rejections
             .get(&from)
-            .is_some_and(|(_, logged_reason)| logged_reason == reason);
+            .is_some_and(|rejection| rejection.reason == reason);
         if !already_logged && rejections.len() < MAX_CONNECTIONS {
-            rejections.insert(from, (now, reason.to_owned()));
+            let rejection = LoggedRejection {
+                logged_at: now,
+                reason: reason.to_owned(),
+            };
+            rejections.insert(from, rejection);
             tracing::warn!(node = from, "rejected a connection: {reason}");
         }
     }
