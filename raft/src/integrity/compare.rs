@@ -45,13 +45,16 @@ pub(crate) enum VerifyScope {
     DigestAndScrub,
 }
 
-/// Why a member did not respond to a call of a verification.
+/// Why a member did not handle a call of a verification.
 #[derive(Debug, thiserror::Error)]
 enum MemberCallError {
     #[error("this node has no cluster network")]
     NoNetwork,
     #[error("it is unreachable")]
     Unreachable(#[source] PeerCallError),
+    /// The member responded, but its version does not have the call.
+    #[error("{UNKNOWN_CALL_MESSAGE}")]
+    UnknownCall,
 }
 
 /// One member in a verification.
@@ -225,7 +228,7 @@ impl IntegrityMonitor {
         };
         let (status, detail) = match reply {
             Ok(PeerReply::Done(_)) => return,
-            Ok(PeerReply::Failed(reason)) if reason == UNKNOWN_CALL_MESSAGE => (
+            Err(MemberCallError::UnknownCall) => (
                 VerifyStatus::Unsupported,
                 "its version cannot verify its data; upgrade it".to_owned(),
             ),
@@ -255,7 +258,7 @@ impl IntegrityMonitor {
                 }
                 return;
             }
-            Err(_)
+            Err(MemberCallError::NoNetwork | MemberCallError::Unreachable(_))
                 if member.last_response.elapsed()
                     < self.election_timeouts(UNRESPONSIVE_ELECTION_TIMEOUTS) =>
             {
@@ -274,7 +277,8 @@ impl IntegrityMonitor {
 
     /// A member that misses the verdict learns it from the next comparison.
     async fn send_verdict(&self, id: u64, verdict: &PollIntegrityCheckCall) {
-        if let Err(error) = self.poll_member(id, verdict).await {
+        let reply = self.poll_member(id, verdict).await;
+        if let Err(error @ (MemberCallError::NoNetwork | MemberCallError::Unreachable(_))) = reply {
             tracing::warn!(
                 node = id,
                 error = %error_chain(&error),
@@ -298,8 +302,13 @@ impl IntegrityMonitor {
     async fn call_member(&self, id: u64, call: PeerCall) -> Result<PeerReply, MemberCallError> {
         let links = self.cluster.links.as_ref();
         let link = links.ok_or(MemberCallError::NoNetwork)?.control_link(id);
-        let reply = link.call(call, self.election_timeouts(2)).await;
-        reply.map_err(MemberCallError::Unreachable)
+        match link.call(call, self.election_timeouts(2)).await {
+            // Older versions report an unknown call only with this text.
+            Ok(PeerReply::Failed(reason)) if reason == UNKNOWN_CALL_MESSAGE => {
+                Err(MemberCallError::UnknownCall)
+            }
+            reply => reply.map_err(MemberCallError::Unreachable),
+        }
     }
 }
 
