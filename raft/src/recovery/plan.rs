@@ -36,6 +36,9 @@ pub(super) struct ListedPeer {
     pub(super) report: Result<PeerRecoveryReport, InquiryError>,
 }
 
+/// The listed nodes that take part in the recovery, by Raft ID.
+type RecoveryParticipants<'a> = BTreeMap<u64, (&'a PeersFileEntry, &'a PeerRecoveryReport)>;
+
 /// The next step of a quorum recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum QuorumRecoveryStep {
@@ -61,7 +64,7 @@ pub(super) fn plan(
 ) -> QuorumRecoveryStep {
     // Separate the nodes that take part in the recovery from those that are missing: unreachable,
     // unknown or still running.
-    let mut participants = BTreeMap::new();
+    let mut participants = RecoveryParticipants::new();
     let mut missing = Vec::new();
     for node in listed {
         let name = &node.peer.name;
@@ -89,23 +92,12 @@ pub(super) fn plan(
     }
 
     // Missing nodes are awaited unless the others are a quorum of the old and the new membership.
-    let has_majority = |voters: &BTreeSet<u64>| {
-        voters
-            .iter()
-            .filter(|id| participants.contains_key(id))
-            .count()
-            >= majority(voters.len())
-    };
     let voters: BTreeSet<u64> = listed
         .iter()
         .filter(|node| node.peer.is_voter)
         .filter_map(|node| node.raft_id)
         .collect();
-    let has_quorums = listed.iter().all(|node| node.raft_id.is_some())
-        && has_majority(&voters)
-        && !old_membership.get_joint_config().is_empty()
-        && old_membership.get_joint_config().iter().all(has_majority);
-    if !missing.is_empty() && !has_quorums {
+    if !missing.is_empty() && !has_both_quorums(&participants, &voters, old_membership, listed) {
         return QuorumRecoveryStep::Wait(format!(
             "waiting for {}; start and unseal every listed node, and list only nodes that have \
              their data",
@@ -113,31 +105,8 @@ pub(super) fn plan(
         ));
     }
 
-    let most_up_to_date = participants.iter().max_by_key(|(id, (peer, report))| {
-        (
-            log_id_from_proto(report.last),
-            !report.is_damaged,
-            peer.is_voter,
-            **id,
-        )
-    });
-    if let Some((_, (peer, _))) = most_up_to_date.filter(|(id, _)| **id != own_id) {
-        return QuorumRecoveryStep::Wait(format!(
-            "waiting for `{}`, whose log is the most up to date, to start the cluster",
-            peer.name
-        ));
-    }
-
-    let mut reports = participants.values();
-    if reports.all(|(peer, report)| report.is_damaged && !peer.allow_damaged) {
-        return QuorumRecoveryStep::Wait(ALL_DAMAGED_MESSAGE.to_owned());
-    }
-    // A Raft ID is the index of the entry that was written when the node joined, so a shorter log
-    // has never caught up.
-    if own_report.last.is_none_or(|last| last.index < own_id) {
-        let reason = "this node has not received the cluster's data since it joined; recover from \
-                      another node, or restore a snapshot";
-        return QuorumRecoveryStep::Wait(reason.to_owned());
+    if let Some(reason) = reason_not_to_begin(own_id, own_report, &participants) {
+        return QuorumRecoveryStep::Wait(reason);
     }
 
     let epochs = participants.values().map(|(_, report)| report.epoch);
@@ -153,6 +122,62 @@ pub(super) fn plan(
         },
         Err(error) => QuorumRecoveryStep::Wait(error.to_string()),
     }
+}
+
+/// Whether every listed node is a member, and the `participants` are a quorum of both the old
+/// membership and the new one.
+fn has_both_quorums(
+    participants: &RecoveryParticipants<'_>,
+    new_voters: &BTreeSet<u64>,
+    old_membership: &Membership,
+    listed: &[ListedPeer],
+) -> bool {
+    let has_majority = |voters: &BTreeSet<u64>| {
+        voters
+            .iter()
+            .filter(|id| participants.contains_key(id))
+            .count()
+            >= majority(voters.len())
+    };
+    listed.iter().all(|node| node.raft_id.is_some())
+        && has_majority(new_voters)
+        && !old_membership.get_joint_config().is_empty()
+        && old_membership.get_joint_config().iter().all(has_majority)
+}
+
+/// Why node `own_id` must not begin the new epoch, although enough nodes have reported.
+fn reason_not_to_begin(
+    own_id: u64,
+    own_report: &PeerRecoveryReport,
+    participants: &RecoveryParticipants<'_>,
+) -> Option<String> {
+    let most_up_to_date = participants.iter().max_by_key(|(id, (peer, report))| {
+        (
+            log_id_from_proto(report.last),
+            !report.is_damaged,
+            peer.is_voter,
+            **id,
+        )
+    });
+    if let Some((_, (peer, _))) = most_up_to_date.filter(|(id, _)| **id != own_id) {
+        return Some(format!(
+            "waiting for `{}`, whose log is the most up to date, to start the cluster",
+            peer.name
+        ));
+    }
+
+    let mut reports = participants.values();
+    if reports.all(|(peer, report)| report.is_damaged && !peer.allow_damaged) {
+        return Some(ALL_DAMAGED_MESSAGE.to_owned());
+    }
+    // A Raft ID is the index of the entry that was written when the node joined, so a shorter log
+    // has never caught up.
+    if own_report.last.is_none_or(|last| last.index < own_id) {
+        let reason = "this node has not received the cluster's data since it joined; recover from \
+                      another node, or restore a snapshot";
+        return Some(reason.to_owned());
+    }
+    None
 }
 
 /// The epoch of the last entry in a node's log.
