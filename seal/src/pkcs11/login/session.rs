@@ -9,7 +9,7 @@
 //! A *client PIN* is one that an API client supplied for a managed key. It is *new* until a token
 //! has accepted it.
 
-use std::{path::Path, time::Duration};
+use std::{io, path::Path, time::Duration};
 
 use cryptoki::{
     context::{Function, Pkcs11},
@@ -50,24 +50,11 @@ pub(crate) fn log_in(
     guard: &mut PinGuard,
     before_login: impl FnOnce(),
 ) -> Result<Session, HsmError> {
-    let session = match pkcs11.open_rw_session_no_drop(slot) {
-        Err(Pkcs11Error::Pkcs11(RvError::TokenWriteProtected, _)) => {
-            pkcs11.open_ro_session_no_drop(slot)
-        }
-        other => other,
-    }
-    .map_err(|error| into_hsm_error(error.into()))?;
+    let session = open_session(pkcs11, slot)?;
 
     let token = token_name(info);
     let client_pin = config.client_pin.as_ref();
-    let (data_dir, seal_guard) = match client_pin {
-        Some(client_pin) => (&*client_pin.data_dir, None),
-        None => (
-            guard_file::parent_dir(&config.pin_guard),
-            Some(&*config.pin_guard),
-        ),
-    };
-    let rejected = RejectedPins::lock(data_dir, &token, seal_guard, LOGIN_LOCK_TIMEOUT);
+    let rejected = lock_rejected_pins(config, &token);
     let rejected = rejected.map_err(|error| guard.map_lock_error(&error))?;
     let was_rejected = rejected.contains(pin);
     let was_rejected = was_rejected.map_err(|error| guard.map_lock_error(&error))?;
@@ -119,17 +106,7 @@ pub(crate) fn log_in(
         Err(Pkcs11Error::Pkcs11(RvError::PinIncorrect, Function::Login))
     } else {
         let result = session.login(UserType::User, Some(&auth_pin));
-        let recorded = match guard::classify_login(&result) {
-            HsmLoginOutcome::Refused => rejected.add(pin, was_accepted_before),
-            HsmLoginOutcome::Accepted => rejected.record_accepted(),
-            HsmLoginOutcome::Locked
-            | HsmLoginOutcome::PinNotChecked
-            | HsmLoginOutcome::WrongPinOrOutage
-            | HsmLoginOutcome::Unknown => Ok(()),
-        };
-        if let Err(error) = recorded {
-            tracing::error!(%error, "failed to update this node's record of rejected PINs");
-        }
+        update_rejected_pins(&rejected, pin, &result, was_accepted_before);
         result
     };
 
@@ -143,4 +120,47 @@ pub(crate) fn log_in(
     }
     login.record_outcome(result)?;
     Ok(session)
+}
+
+/// Opens a read-write session, or a read-only one if the token is write-protected.
+fn open_session(pkcs11: &Pkcs11, slot: Slot) -> Result<Session, HsmError> {
+    match pkcs11.open_rw_session_no_drop(slot) {
+        Err(Pkcs11Error::Pkcs11(RvError::TokenWriteProtected, _)) => {
+            pkcs11.open_ro_session_no_drop(slot)
+        }
+        other => other,
+    }
+    .map_err(|error| into_hsm_error(error.into()))
+}
+
+/// Locks this node's record of the PINs that `token` has rejected.
+fn lock_rejected_pins<'a>(config: &HsmConfig, token: &'a str) -> io::Result<RejectedPins<'a>> {
+    let (data_dir, seal_guard) = match &config.client_pin {
+        Some(client_pin) => (&*client_pin.data_dir, None),
+        None => (
+            guard_file::parent_dir(&config.pin_guard),
+            Some(&*config.pin_guard),
+        ),
+    };
+    RejectedPins::lock(data_dir, token, seal_guard, LOGIN_LOCK_TIMEOUT)
+}
+
+/// Records the `result` of C_Login with `pin`. A failure to record it is only logged.
+fn update_rejected_pins(
+    rejected: &RejectedPins<'_>,
+    pin: &SecretString,
+    result: &Result<(), Pkcs11Error>,
+    was_accepted_before: bool,
+) {
+    let recorded = match guard::classify_login(result) {
+        HsmLoginOutcome::Refused => rejected.add(pin, was_accepted_before),
+        HsmLoginOutcome::Accepted => rejected.record_accepted(),
+        HsmLoginOutcome::Locked
+        | HsmLoginOutcome::PinNotChecked
+        | HsmLoginOutcome::WrongPinOrOutage
+        | HsmLoginOutcome::Unknown => Ok(()),
+    };
+    if let Err(error) = recorded {
+        tracing::error!(%error, "failed to update this node's record of rejected PINs");
+    }
 }
