@@ -124,6 +124,7 @@ impl<E: Sync + 'static> Endpoint<E> {
             ask: request_schema,
             answer: response_schema,
         };
+
         Self {
             row,
             handler,

@@ -185,6 +185,7 @@ pub(crate) fn parse_sans<'a>(
     extensions: impl IntoIterator<Item = &'a ParsedExtension<'a>>,
 ) -> Result<SubjectAltNames, Failure> {
     let mut names = SubjectAltNames::default();
+
     for extension in extensions {
         let ParsedExtension::SubjectAlternativeName(san) = extension else {
             continue;
@@ -211,6 +212,7 @@ pub(crate) fn parse_sans<'a>(
             }
         }
     }
+
     Ok(names)
 }
 

@@ -66,6 +66,7 @@ pub(crate) fn render_one_time_link(
     let origin = headers
         .get(header::ORIGIN)
         .and_then(|origin| origin.to_str().ok());
+
     Ok(html! {
         div.card {
             h2 { "One-time link" }

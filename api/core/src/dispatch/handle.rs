@@ -97,6 +97,7 @@ impl<'a> Execution<'a> {
         };
         // Already set, to the same value, if the request is executed a second time.
         let _ = routed.request.shared.mount_type.set(target.table.name());
+
         Self {
             routed,
             target,

@@ -124,11 +124,13 @@ pub(super) async fn handle(
         live_mount: target.mount,
         path: source_path(routed, target, access)?,
     };
+
     let fields = access.remove_from(request.fields, request.operation);
     let request = Request {
         fields: &fields,
         ..*request
     };
+
     if request.operation == Operation::Write {
         source.recover(transaction, &request).await
     } else {

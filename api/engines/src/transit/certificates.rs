@@ -70,6 +70,7 @@ fn signature_algorithm(kind: TransitKeyType) -> Result<(Vec<u8>, &'static str), 
             return Err(crypto_failure(()));
         }
     };
+
     Ok((encode_der(SEQUENCE, &[&identifier])?, hash))
 }
 

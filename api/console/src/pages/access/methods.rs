@@ -22,6 +22,7 @@ use crate::{
 pub(crate) async fn list_auth_methods(user: ConsoleUser) -> PageResult {
     let response = user.require_success(user.get("sys/auth").await)?;
     let methods: BTreeMap<String, MountInfo> = response.parse_data()?;
+
     let content = html! {
         (super::render_access_tabs(&user, "Auth methods"))
         div.page-header {
@@ -65,6 +66,7 @@ pub(crate) async fn list_auth_methods(user: ConsoleUser) -> PageResult {
             }
         }
     };
+
     user.render_page("Auth methods", NavigationArea::Access, &content)
 }
 

@@ -49,6 +49,7 @@ fn render_details(status: &ContinuousBackupStatus, now_ms: u64) -> Markup {
         ("Restorable from", &status.restorable_from),
         ("Last write", &status.last_write_time),
     ];
+
     html! {
         dl.properties {
             dt { "Backup" }

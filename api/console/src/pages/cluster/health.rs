@@ -483,6 +483,7 @@ impl ClusterHealthView {
             .secrets_engines
             .iter()
             .filter(|mount| !matches!(mount.mount_type.as_str(), "system" | "identity"));
+
         html! {
             section #wrap {
                 h2 { "Encryption at rest" }

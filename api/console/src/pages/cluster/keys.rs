@@ -234,6 +234,7 @@ fn render_seal_keys(rewrap_status: &RewrapStatus, seals: &SealBackendStatus) -> 
         let mut backends = seals.backends.iter();
         backends.any(|seal| seal.name == name && seal.healthy == Some(false))
     };
+
     html! {
         section #seal-keys {
             h2 { "Seal keys" }

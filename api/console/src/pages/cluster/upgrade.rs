@@ -17,6 +17,7 @@ pub(crate) async fn show_upgrade(user: ConsoleUser) -> PageResult {
     let is_upgrading = members
         .iter()
         .any(|member| member.max_level > status.active);
+
     let content = html! {
         (super::render_cluster_tabs(&user, "Upgrade"))
         h1 { "Feature level " (status.active) }
@@ -54,5 +55,6 @@ pub(crate) async fn show_upgrade(user: ConsoleUser) -> PageResult {
             }
         }
     };
+
     user.render_page("Upgrade", NavigationArea::Cluster, &content)
 }

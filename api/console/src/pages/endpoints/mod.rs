@@ -223,6 +223,7 @@ pub(crate) async fn list_mounts(user: ConsoleUser) -> PageResult {
     let engines = engines.map(|mount| (mount.path.clone(), mount));
     let methods = user.auth_methods.iter();
     let methods = methods.map(|mount| (format!("auth/{}", mount.path), mount));
+
     let content = html! {
         div.page-header {
             div {
@@ -253,6 +254,7 @@ pub(crate) async fn list_mounts(user: ConsoleUser) -> PageResult {
             }
         }
     };
+
     user.render_page(TITLE, NavigationArea::Secrets, &content)
 }
 

@@ -154,6 +154,7 @@ pub(super) async fn check_existence(
     body: &serde_json::Value,
 ) -> Result<Existence, ApiResponse> {
     let name = json_str(body, "name");
+
     let (response, is_present) = match path.pattern.as_str() {
         // GitHub's maps read as empty if they do not exist.
         "map/teams/{name}" | "map/users/{name}" => {
@@ -194,6 +195,7 @@ pub(super) async fn check_existence(
             (response, is_present)
         }
     };
+
     existence_from_response(response, is_present)
 }
 

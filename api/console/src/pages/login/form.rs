@@ -31,6 +31,7 @@ pub(crate) async fn render_login_page(
     if status.initialized == Some(false) {
         return setup::render_init_page(api, None).await;
     }
+
     let content = html! {
         div.columns.login-page {
             div {
@@ -69,6 +70,7 @@ pub(crate) async fn render_login_page(
             }
         }
     };
+
     page::unauthenticated_page("Log in", cluster_name, &content)
 }
 

@@ -21,6 +21,7 @@ pub(crate) fn render_unseal_form(status: &SealStatus, error: Option<&str>) -> Ma
             }
         };
     }
+
     let keys_entered = status.progress;
     let threshold = status.t;
     html! {

@@ -87,10 +87,12 @@ pub(crate) async fn render_init_page(
     let Ok(status) = response.parse_body() else {
         return page::malformed_response_page();
     };
+
     let (name, purpose) = share_name_and_purpose(is_manual_unseal(&status));
     let value_or_default = |name: &str, default: &str| {
         error.map_or(default.to_owned(), |(_, form)| form.get(name).to_owned())
     };
+
     let content = html! {
         div.narrow {
             div.page-header {
@@ -135,6 +137,7 @@ pub(crate) async fn render_init_page(
             }
         }
     };
+
     page::unauthenticated_page("Initialize", "not initialized", &content)
 }
 

@@ -88,6 +88,7 @@ pub(super) async fn show_create_form(
 ) -> PageResult {
     let tab_url = |form| with_query(&location.url(), &[("new", form)]);
     let is_json = draft.json.is_some();
+
     let content = html! {
         div.page-header {
             (page::breadcrumb(&ancestor_links_for_new_secret(location), "New secret"))
@@ -127,6 +128,7 @@ pub(super) async fn show_create_form(
             }
         }
     };
+
     user.render_page("New secret", NavigationArea::Secrets, &content)
 }
 
@@ -151,6 +153,7 @@ fn render_entry_table(draft: &SecretDraft, value_heading: &str) -> Markup {
         .new_entries
         .iter()
         .chain((!has_empty_row).then_some(&empty));
+
     html! {
         table.key-values.gap-above {
             caption.sr-only { "Keys and values" }

@@ -222,6 +222,7 @@ fn render(
         (_, delete_version_after),
         (_, cas_required),
     ] = SETTINGS;
+
     let content = html! {
         div.page-header {
             div {
@@ -279,5 +280,6 @@ fn render(
             }
         }
     };
+
     user.render_page(&location.full_path(), NavigationArea::Secrets, &content)
 }

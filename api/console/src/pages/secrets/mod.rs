@@ -44,6 +44,7 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
         .into_iter()
         .filter(|mount| !matches!(mount.mount_type.as_str(), "system" | "identity"))
         .collect();
+
     let content = html! {
         div.page-header {
             div {
@@ -133,6 +134,7 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
             }
         }
     };
+
     user.render_page("Secrets", NavigationArea::Secrets, &content)
 }
 

@@ -550,6 +550,7 @@ fn render_versions(
     let is_shown_readable = history
         .version(shown_version)
         .is_some_and(|version| !version.is_deleted && !version.is_destroyed);
+
     html! {
         section {
             h2 { "Versions" }

@@ -37,6 +37,7 @@ pub(super) async fn show_form(
     let loaded = find_loaded_snapshot(user).await;
     let loaded_id = loaded.as_ref().map(|(id, _)| id.as_str());
     let snapshot_id = form.get_non_empty("snapshot_id").or(loaded_id);
+
     let content = html! {
         div.page-header {
             div {
@@ -68,6 +69,7 @@ pub(super) async fn show_form(
             p.gap-above { button.button.primary name="do" value="recover" { "Recover secret" } }
         }
     };
+
     user.render_page("Recover a secret", NavigationArea::Secrets, &content)
 }
 

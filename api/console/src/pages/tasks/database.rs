@@ -318,6 +318,7 @@ async fn show_credentials(task: &TaskRequest, path: &str) -> PageResult {
         lease_duration,
         ..
     } = response.parse_body()?;
+
     let content = html! {
         @if !lease_id.is_empty() {
             (page::alert(Severity::Warning, &html! {
@@ -346,6 +347,7 @@ async fn show_credentials(task: &TaskRequest, path: &str) -> PageResult {
             }
         }
     };
+
     let back = html! { a.button href=(task.current_url()) { "Back to the role" } };
     task.render_page(
         &format!("Credentials of {}", task.item_name),

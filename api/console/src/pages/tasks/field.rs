@@ -240,6 +240,7 @@ impl TaskField {
         body: &mut Map<String, Value>,
     ) -> Result<(), String> {
         let or_zero = if text.is_empty() { "0" } else { text };
+
         let value = match self.kind {
             InputKind::Checkbox => json!(!text.is_empty()),
             InputKind::Duration => json!(format!("{or_zero}s")),
@@ -281,6 +282,7 @@ impl TaskField {
             | InputKind::ServerChoice(_)
             | InputKind::Hidden => json!(text),
         };
+
         body.insert(self.name.to_owned(), value);
         Ok(())
     }

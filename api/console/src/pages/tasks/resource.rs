@@ -318,6 +318,7 @@ impl TaskResource {
             _ if response.is_ok() => true,
             _ => return Err(response.error_message()),
         };
+
         if exists {
             return Err(format!(
                 "A {noun} named “{name}” already exists. Choose another name, or edit the existing \

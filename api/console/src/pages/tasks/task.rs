@@ -297,6 +297,7 @@ impl TaskRequest {
         let is_landing = self.section == self.engine.first_section()
             && self.item_name.is_empty()
             && self.action().is_empty();
+
         let content = html! {
             div.mount {
                 p {
@@ -321,6 +322,7 @@ impl TaskRequest {
             }
             (content)
         };
+
         let title = format!("{title} – {}", self.mount);
         self.user.render_page(&title, self.engine.area(), &content)
     }

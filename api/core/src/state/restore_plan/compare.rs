@@ -193,6 +193,7 @@ impl StateComparison<'_> {
         let mut restored_rows = (self.snapshot.source.rows)(vec![Vec::new()]);
         let mut restored = restored_rows.try_next().await?;
         let mut current = current_rows.try_next().await?;
+
         loop {
             consume_budget().await;
             let (key, order) = match (&restored, &current) {

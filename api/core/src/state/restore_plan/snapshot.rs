@@ -132,6 +132,7 @@ impl<'a> SnapshotToRestore<'a> {
             unreadable_mounts: 0,
             settings: BTreeMap::new(),
         };
+
         while let Some((key, stored)) = rows.try_next().await? {
             let Some(path) = barrier.path(&key)? else {
                 continue;

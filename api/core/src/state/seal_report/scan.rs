@@ -218,6 +218,7 @@ impl SealReportPosition {
         let json = BASE64_URL_SAFE_NO_PAD.decode(json).ok()?;
         let (folder, encoded_counts): (String, Vec<EncodedHeaderCount>) =
             serde_json::from_slice(&json).ok()?;
+
         let mut tally = HeaderCounts::new();
         for (class, outer, version, parts, count) in encoded_counts {
             let class = classes
@@ -232,6 +233,7 @@ impl SealReportPosition {
             };
             tally.insert((class, header), count);
         }
+
         Some(Self {
             folder,
             after: BASE64_URL_SAFE_NO_PAD.decode(after).ok()?,

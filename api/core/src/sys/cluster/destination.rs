@@ -481,6 +481,7 @@ impl Destination {
                 ("azure_endpoint", text(&self.endpoint)),
             ],
         };
+
         let all = fields
             .into_iter()
             .chain([("path_prefix", text(&self.path_prefix))]);

@@ -482,6 +482,7 @@ pub(super) async fn execute_pending_revocations(
     let result =
         revocation::revoke_matching(core, pending, |_| true, OnRevocationFailure::Retry, clock)
             .await;
+
     let table = core.mount_table().await?;
     result.map_err(|error| {
         // These errors are not the engine's, so the message does not suggest `revoke-force`.

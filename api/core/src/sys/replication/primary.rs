@@ -141,6 +141,7 @@ async fn secondary_token(cx: SysContext<'_>, request: TokenRequest) -> Result<Re
         // The token takes the place of a wrapping token, whose TTL a policy may limit.
         ttl = ttl.min(sys.wrap_ttl.unwrap_or(ttl));
     }
+
     let wanted = SecondaryTokenRequest {
         id: request.id,
         ttl,
@@ -149,6 +150,7 @@ async fn secondary_token(cx: SysContext<'_>, request: TokenRequest) -> Result<Re
     };
     let token = Secret::from(dr(sys)?.secondary_token(wanted, sys.deadline).await?);
     sys.mark_changed();
+
     if !public_key.is_empty() {
         return Response::from_data(&TokenResponse { token });
     }

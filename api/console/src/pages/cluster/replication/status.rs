@@ -299,6 +299,7 @@ pub(super) fn render_details(dr: &ReplicationStatus) -> Markup {
 pub(super) fn render_peers(dr: &ReplicationStatus, may_revoke: bool) -> Markup {
     let peers = dr.primaries.iter().chain(&dr.secondaries);
     let peers: Vec<_> = peers.collect();
+
     html! {
         @if !peers.is_empty() {
             section {
@@ -332,6 +333,7 @@ pub(super) fn render_peers(dr: &ReplicationStatus, may_revoke: bool) -> Markup {
 fn render_peer_row(peer: &ReplicationPeer, may_revoke: bool) -> Markup {
     let id = peer.node_id.as_str();
     let connection = &peer.connection_status;
+
     html! {
         tr {
             @if id.is_empty() { td { "Primary" } } @else { td.mono { (id) } }

@@ -57,11 +57,13 @@ fn render_filtered_list(task: &TaskRequest, inventory: &CertificateInventory) ->
     let filter = task.query.get("show");
     let search_term = raw_search_term.trim().case_insensitive_key();
     let now_ms = task.user.api.now_ms();
+
     let entries = inventory.entries.iter();
     let entries = entries
         .filter(|entry| matches_filter(entry, filter, now_ms) && entry.matches(&search_term));
     let entries: Vec<_> = entries.collect();
     let (page_entries, pagination) = listing::paginate(task, &entries);
+
     html! {
         (inventory.render_warnings(task))
         form.filter method="get" action=(task.current_url()) role="search" {

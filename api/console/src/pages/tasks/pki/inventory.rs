@@ -193,6 +193,7 @@ pub(super) fn render_table(task: &TaskRequest, entries: &[&CertificateInventoryE
             }
         }
     };
+
     let headings = [
         "Common name",
         "DNS SANs",

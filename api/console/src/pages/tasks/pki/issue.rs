@@ -92,9 +92,11 @@ fn render_issued_certificate(task: &TaskRequest, response: &ApiResponse, role: &
     let pem = issued.certificate;
     let private_key = issued.private_key;
     let chain = issued.ca_chain.join("\n");
+
     // The key must reach the user even if the certificate cannot be parsed.
     let certificate = CertificateSummary::parse(pem).unwrap_or_default();
     let name = certificate.name();
+
     let content = html! {
         @if !private_key.is_empty() {
             (page::alert(Severity::Warning, &html! {
@@ -133,6 +135,7 @@ fn render_issued_certificate(task: &TaskRequest, response: &ApiResponse, role: &
             }
         }
     };
+
     let actions = html! { a.button href=(issue_url(task, role)) { "Issue another" } };
     task.render_page(&format!("Issued {name}"), &actions, &content)
 }

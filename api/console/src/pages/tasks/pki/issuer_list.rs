@@ -26,9 +26,11 @@ pub(super) async fn render_table(
     let mut ids = listing_data.keys.clone();
     ids.sort_by_key(|id| !info_of(id).is_default);
     let (ids, pagination) = listing::paginate(task, &ids);
+
     let paths: Vec<_> = ids.iter().map(|id| format!("issuer/{id}/json")).collect();
     let issuers = task.get_concurrently(&paths).await;
     let now_ms = task.user.api.now_ms();
+
     let rows = html! {
         @for (id, response) in ids.iter().zip(&issuers) {
             @let info = info_of(id);
@@ -55,6 +57,7 @@ pub(super) async fn render_table(
             }
         }
     };
+
     let headings = ["Common name", "Issuer name", "Type", "Expires", "Use"];
     Ok(html! { (listing::render_table("Issuers", &headings, &rows)) (pagination) })
 }
