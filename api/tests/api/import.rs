@@ -229,6 +229,54 @@ async fn batches_are_applied_once_and_in_order() {
 }
 
 #[tokio::test]
+async fn a_cluster_with_only_oidc_settings_quotas_or_web_settings_is_not_empty() {
+    for (path, body, kind) in [
+        ("identity/oidc/provider/p", json!({}), "OIDC providers"),
+        ("identity/oidc/scope/s", json!({}), "OIDC scopes"),
+        ("identity/oidc/assignment/a", json!({}), "OIDC assignments"),
+        (
+            "identity/oidc/key/k",
+            json!({ "algorithm": "ES256" }),
+            "OIDC keys",
+        ),
+        (
+            "identity/oidc/config",
+            json!({ "issuer": "https://a.test" }),
+            "an OIDC issuer",
+        ),
+        ("sys/quotas/rate-limit/q", json!({ "rate": 1000 }), "quotas"),
+        (
+            "sys/quotas/lease-count/q",
+            json!({ "max_leases": 9 }),
+            "quotas",
+        ),
+        (
+            "sys/config/cors",
+            json!({ "allowed_origins": ["*"] }),
+            "CORS settings",
+        ),
+        (
+            "sys/config/ui/headers/x-a",
+            json!({ "values": ["b"] }),
+            "UI headers",
+        ),
+    ] {
+        let lab = empty(1, 2).await;
+        lab.set(path, body).await;
+        assert_refused(&try_begin(&lab).await, 400, kind);
+    }
+}
+
+#[tokio::test]
+async fn the_built_in_oidc_key_and_provider_leave_a_cluster_empty() {
+    let lab = empty(1, 2).await;
+    let key = json!({ "algorithm": "ES256" });
+    lab.set("identity/oidc/key/default", key).await;
+    lab.set("identity/oidc/provider/default", json!({})).await;
+    begin(&lab).await;
+}
+
+#[tokio::test]
 async fn a_discard_returns_to_empty_and_the_same_source_can_be_imported_again() {
     let (lab, sys, kv) = (empty(3, 2).await, system(), Mount::new("kv/", "kv", ""));
     let default = get(&lab, "sys/policy/default").await;
