@@ -14,16 +14,24 @@ const MAX_ROOT_TOKENS: usize = 100;
 /// The maximum number of names of one kind that an error message lists.
 const MAX_LISTED_NAMES: usize = 5;
 /// Folders of the identity store, and what users call their records.
-const IDENTITY_FOLDERS: [(&str, &str); 5] = [
+const IDENTITY_FOLDERS: [(&str, &str); 7] = [
     ("entity", "entities"),
     ("group", "groups"),
     ("mfa-method", "MFA methods"),
+    ("oidc-assignment", "OIDC assignments"),
     ("oidc-client", "OIDC clients"),
     ("oidc-role", "OIDC roles"),
+    ("oidc-scope", "OIDC scopes"),
+];
+/// Like [`IDENTITY_FOLDERS`], with a built-in record named `default`. That one does not count: it
+/// cannot be deleted, so the cluster could never become empty again.
+const IDENTITY_FOLDERS_WITH_DEFAULT: [(&str, &str); 2] = [
+    ("oidc-key", "OIDC keys"),
+    ("oidc-provider", "OIDC providers"),
 ];
 
-/// Describes the cluster's data that an import would overwrite or mix with. The result is empty if
-/// there is none.
+/// Describes the cluster's data that an import would overwrite or mix with, or that a discard
+/// would delete. The result is empty if there is none.
 pub(crate) async fn describe_existing_data(
     storage: &Storage,
     table: &MountTable,
@@ -72,6 +80,17 @@ pub(crate) async fn describe_existing_data(
         folders.extend(
             IDENTITY_FOLDERS.map(|(name, kind)| (format!("{}/{name}", mount.folder()), kind)),
         );
+        for (name, kind) in IDENTITY_FOLDERS_WITH_DEFAULT {
+            let folder = format!("{}/{name}", mount.folder());
+            let mut names = storage.list_up_to(&folder, MAX_LISTED_NAMES + 2).await?;
+            names.retain(|name| name != "default");
+            existing_data.extend(format_names(kind, names));
+        }
+        let path = format!("{}/oidc-config", mount.folder());
+        let key = storage.stored_key(&path)?;
+        if storage.read(&path, &key, None).await?.is_some() {
+            existing_data.push("an OIDC issuer".to_owned());
+        }
     }
     if let Some(mount) = table.mounts.get("cubbyhole/") {
         folders.push((mount.folder(), "cubbyhole secrets"));
@@ -80,6 +99,17 @@ pub(crate) async fn describe_existing_data(
         if storage.count(&folder, 1).await? > 0 {
             existing_data.push(kind.to_owned());
         }
+    }
+
+    let quotas = table.quotas();
+    if !quotas.rate_limits.is_empty() || !quotas.lease_counts.is_empty() {
+        existing_data.push("quotas".to_owned());
+    }
+    if table.web_settings().cors.enabled {
+        existing_data.push("CORS settings".to_owned());
+    }
+    if !table.web_settings().headers.is_empty() {
+        existing_data.push("UI headers".to_owned());
     }
 
     if storage
