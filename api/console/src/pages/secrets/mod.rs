@@ -329,6 +329,32 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_edit_does_not_silently_drop_the_keys_of_a_deleted_version() {
+        for (form, is_written) in [
+            ("do=fields&cas=3&old=kept&value=&old=edited&value=x", false),
+            // The form lists no stored keys, as after that refusal.
+            ("do=fields&cas=3&name=edited&text=x", true),
+        ] {
+            let api = MockConsoleApi::with_kv_mount()
+                .with_error(ApiMethod::Patch, "secret/data/a", 404)
+                .with_error(ApiMethod::Get, "secret/data/a", 404)
+                .with_response(ApiMethod::Post, "secret/data/a", json!({}));
+            let (_, page, api) = send_as_browser(api, "POST", "/ui/secrets/secret/a", form).await;
+
+            let asked = api.requests.lock().unwrap();
+            let was_written = asked
+                .iter()
+                .any(|(method, path, _)| *method == ApiMethod::Post && path == "secret/data/a");
+            assert_eq!(was_written, is_written, "{form}");
+            if !is_written {
+                assert!(page.contains("deleted while you were editing"), "{page}");
+                assert!(page.contains(r#"name="name" value="edited""#), "{page}");
+                assert!(!page.contains(r#"name="old""#), "{page}");
+            }
+        }
+    }
+
+    #[tokio::test]
     async fn an_unauthenticated_user_is_sent_to_the_login() {
         // The API responds with 403 to every request.
         let (response, _, _) =
