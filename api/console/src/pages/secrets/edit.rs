@@ -30,13 +30,20 @@ use crate::{
 /// The name of the JSON form's only value in its baseline.
 pub(super) const JSON_BASELINE_KEY: &str = "data";
 
+/// The user's input for a key that the secret had when the form was loaded.
+pub(super) struct ExistingSecretEntry {
+    name: String,
+    /// Empty keeps the stored value.
+    new_value: String,
+    is_removed: bool,
+}
+
 /// The user's input in one of these forms.
 #[derive(Default)]
 pub(super) struct SecretDraft {
     /// The name of a new secret.
     pub(super) name: String,
-    /// The existing keys: name, new value, and whether the key is to be removed.
-    pub(super) existing_entries: Vec<(String, String, bool)>,
+    pub(super) existing_entries: Vec<ExistingSecretEntry>,
     /// The name and value of each new key.
     pub(super) new_entries: Vec<(String, String)>,
     /// The data of a new secret, if it is entered as JSON.
@@ -53,7 +60,11 @@ impl SecretDraft {
         Self {
             name: form.get("secret").trim().to_owned(),
             existing_entries: existing_entries
-                .map(|(name, value)| (name.to_owned(), value.to_owned(), removed.contains(&name)))
+                .map(|(name, value)| ExistingSecretEntry {
+                    name: name.to_owned(),
+                    new_value: value.to_owned(),
+                    is_removed: removed.contains(&name),
+                })
                 .collect(),
             new_entries: new_entries
                 .map(|(name, value)| (name.trim().to_owned(), value.to_owned()))
@@ -65,14 +76,13 @@ impl SecretDraft {
 
     /// The changed keys. Null removes a key.
     pub(super) fn changes(&self) -> Map<String, Value> {
-        let existing_entries = self
-            .existing_entries
-            .iter()
-            .filter_map(|(name, value, removed)| match (removed, value.as_str()) {
-                (true, _) => Some((name.clone(), Value::Null)),
+        let existing_entries = self.existing_entries.iter().filter_map(|entry| {
+            match (entry.is_removed, entry.new_value.as_str()) {
+                (true, _) => Some((entry.name.clone(), Value::Null)),
                 (false, "") => None,
-                (false, value) => Some((name.clone(), value.into())),
-            });
+                (false, value) => Some((entry.name.clone(), value.into())),
+            }
+        });
         let new_entries = self.new_entries.iter().filter(|(name, _)| !name.is_empty());
         let new_entries = new_entries.map(|(name, value)| (name.clone(), value.as_str().into()));
         existing_entries.chain(new_entries).collect()
@@ -165,7 +175,8 @@ fn render_entry_table(draft: &SecretDraft, value_heading: &str) -> Markup {
                 }
             }
             tbody {
-                @for (name, value, removed) in &draft.existing_entries {
+                @for entry in &draft.existing_entries {
+                    @let name = &entry.name;
                     tr {
                         td {
                             input type="hidden" name="old" value=(name);
@@ -174,14 +185,15 @@ fn render_entry_table(draft: &SecretDraft, value_heading: &str) -> Markup {
                         td {
                             (render_masked_textarea(
                                 "value",
-                                value,
+                                &entry.new_value,
                                 "unchanged",
                                 &format!("New value of {name}"),
                             ))
                         }
                         td {
                             label.checkbox {
-                                input type="checkbox" name="remove" value=(name) checked[*removed];
+                                input type="checkbox" name="remove" value=(name)
+                                    checked[entry.is_removed];
                                 " Remove" span.sr-only { " " (name) }
                             }
                         }
@@ -269,7 +281,11 @@ pub(super) async fn show_edit_form(
             ))
         }
     };
-    let existing_entries = names.into_iter().map(|name| (name, String::new(), false));
+    let existing_entries = names.into_iter().map(|name| ExistingSecretEntry {
+        name,
+        new_value: String::new(),
+        is_removed: false,
+    });
     let draft = SecretDraft {
         existing_entries: existing_entries.collect(),
         cas,
