@@ -87,6 +87,18 @@ impl SecretDraft {
         let new_entries = new_entries.map(|(name, value)| (name.clone(), value.as_str().into()));
         existing_entries.chain(new_entries).collect()
     }
+
+    /// Turns the existing keys that have a new value into new keys, and drops the others.
+    pub(super) fn forget_stored_keys(&mut self) {
+        let mut entries: Vec<_> = self
+            .existing_entries
+            .drain(..)
+            .filter(|entry| !entry.is_removed && !entry.new_value.is_empty())
+            .map(|entry| (entry.name, entry.new_value))
+            .collect();
+        entries.append(&mut self.new_entries);
+        self.new_entries = entries;
+    }
 }
 
 /// Shows the form for a new secret in a folder.

@@ -255,13 +255,13 @@ async fn save_fields(
     } else if location.mount.is_versioned {
         match expected.check_not_recreated(user, location).await {
             Ok(()) => {
-                let response = merge_versioned(user, location, changes, expected.cas).await;
+                let response = merge_versioned(user, location, changes, &mut draft).await;
                 check_write_response(user, location, &response, &mut expected).await
             }
             Err(reason) => Err(reason.into()),
         }
     } else {
-        merge_unversioned(user, location, changes, form).await
+        merge_unversioned(user, location, changes, &mut draft, form).await
     };
 
     let Err(FormSaveError { reason, details }) = saved else {
@@ -276,16 +276,29 @@ async fn save_fields(
     edit::show_fields_form(user, location, &draft, &hidden_inputs, Some(&reason)).await
 }
 
-/// The values of a version; empty if there is none.
-async fn read_values_or_empty(
+/// The stored values that `draft` changes; empty for a new secret.
+///
+/// Fails if the form lists keys that are gone, which check-and-set misses: deleting or destroying a
+/// version does not change the current version number. `draft` then keeps only what the user has
+/// entered, so that the next attempt saves what the form shows.
+async fn read_values_to_merge(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
-    version: u64,
+    draft: &mut SecretDraft,
 ) -> Result<Map<String, Value>, ApiResponse> {
-    match read::read_values(user, location, version).await {
-        Err(response) if response.status == 404 => Ok(Map::new()),
-        values => values,
+    match read::read_values(user, location, draft.cas.unwrap_or_default()).await {
+        Err(response) if response.status == 404 => {}
+        values => return values,
     }
+    // With version 0, the user has already been told that the secret was deleted.
+    if draft.existing_entries.is_empty() || draft.cas == Some(0) {
+        return Ok(Map::new());
+    }
+
+    draft.forget_stored_keys();
+    let reason = "The secret’s data was deleted while you were editing. Your input is kept below; \
+                  saving again stores only these keys.";
+    Err(ApiResponse::error(409, reason))
 }
 
 /// `values` with `changes`, in which null removes a key.
@@ -308,9 +321,10 @@ async fn merge_unversioned(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
     changes: Map<String, Value>,
+    draft: &mut SecretDraft,
     form: &FormParams,
 ) -> Result<(), FormSaveError> {
-    let values = read_values_or_empty(user, location, 0)
+    let values = read_values_to_merge(user, location, draft)
         .await
         .map_err(|response| response.error_message())?;
     let edits = changes.iter().map(|(name, value)| FieldEdit {
@@ -342,8 +356,9 @@ async fn merge_versioned(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
     changes: Map<String, Value>,
-    cas: Option<u64>,
+    draft: &mut SecretDraft,
 ) -> ApiResponse {
+    let cas = draft.cas;
     if read::SecretCapabilities::load(user, location).await.patch {
         let response = user
             .patch(
@@ -356,7 +371,7 @@ async fn merge_versioned(
         }
     }
     // Without `patch`, read the secret and write all of it back with the changes.
-    match read_values_or_empty(user, location, cas.unwrap_or_default()).await {
+    match read_values_to_merge(user, location, draft).await {
         Ok(values) => write_secret(user, location, apply_changes(values, changes), cas).await,
         Err(response) => response,
     }
@@ -496,10 +511,10 @@ async fn replace_data(
 ) -> Result<(), FormSaveError> {
     let values = parse_json_object(form.get("json"))?;
     if !location.mount.is_versioned {
-        let current = match read_values_or_empty(user, location, 0).await {
+        let current = match read::read_values(user, location, 0).await {
             Ok(current) => current,
             // A user who cannot read the secret got an empty form.
-            Err(response) if response.status == 403 => Map::new(),
+            Err(response) if matches!(response.status, 403 | 404) => Map::new(),
             Err(response) => return Err(response.error_message().into()),
         };
         let edit = FieldEdit {
