@@ -28,6 +28,20 @@ pub(crate) struct KvVersionMetadata {
     pub(crate) destroyed: bool,
 }
 
+/// KV version 2's `data/{path}`, without the values.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct KvSecret {
+    pub(crate) metadata: KvSecretVersion,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct KvSecretVersion {
+    pub(crate) created_time: String,
+    pub(crate) version: u64,
+}
+
 /// The listing of a KV folder. Only that of `detailed-metadata` has `key_info`.
 #[derive(Default, Deserialize)]
 #[serde(default)]

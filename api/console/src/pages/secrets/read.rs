@@ -8,7 +8,7 @@ use super::location::SecretLocation;
 use crate::{
     client::{
         api::{ApiResponse, MalformedResponse},
-        responses::engines::KvMetadata,
+        responses::engines::{KvMetadata, KvSecret},
     },
     layout::{
         page::{self, NavigationArea, Severity},
@@ -99,13 +99,10 @@ pub(super) fn render_created_time_input(created_time: &str) -> Markup {
     }
 }
 
-/// A version's `created_time` in a response from `metadata/` or, for the version that was read,
-/// `data/`. Empty if there is none.
-pub(super) fn created_time(response: &ApiResponse, version: u64) -> &str {
-    let pointer = format!("/data/versions/{version}/created_time");
-    let time = response.body.pointer(&pointer);
-    let time = time.or_else(|| response.body.pointer("/data/metadata/created_time"));
-    time.and_then(Value::as_str).unwrap_or_default()
+/// A version's `created_time`; empty if there is no such version.
+pub(super) fn created_time(metadata: &KvMetadata, version: u64) -> &str {
+    let version = metadata.versions.get(&version);
+    version.map_or("", |version| version.created_time.as_str())
 }
 
 /// The version that a write must name for check-and-set, and its `created_time`. They come from the
@@ -118,22 +115,27 @@ pub(super) async fn read_current_version(
     if !location.mount.is_versioned {
         return Ok(None);
     }
-    for (endpoint, pointer) in [
-        ("metadata", "/data/current_version"),
-        ("data", "/data/metadata/version"),
-    ] {
-        let response = user.get(&location.api_path(endpoint)).await;
-        match response.status {
-            200 | 404 => {
-                let version = response.body.pointer(pointer).and_then(Value::as_u64);
-                let version = version.unwrap_or_default();
-                return Ok(Some((version, created_time(&response, version).to_owned())));
-            }
-            403 => {}
-            _ => return Err(response),
+
+    let response = user.get(&location.api_path("metadata")).await;
+    match response.status {
+        200 | 404 => {
+            let metadata: KvMetadata = response.parse_data().unwrap_or_default();
+            let version = metadata.current_version;
+            return Ok(Some((version, created_time(&metadata, version).to_owned())));
         }
+        403 => {}
+        _ => return Err(response),
     }
-    Ok(None)
+
+    let response = user.get(&location.api_path("data")).await;
+    match response.status {
+        200 | 404 => {
+            let KvSecret { metadata } = response.parse_data().unwrap_or_default();
+            Ok(Some((metadata.version, metadata.created_time)))
+        }
+        403 => Ok(None),
+        _ => Err(response),
+    }
 }
 
 /// The values of a version; 0 is the newest.

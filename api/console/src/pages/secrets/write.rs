@@ -12,7 +12,7 @@ use super::{
     metadata, read,
 };
 use crate::{
-    client::api::ApiResponse,
+    client::{api::ApiResponse, responses::engines::KvMetadata},
     layout::page::NavigationArea,
     pages::wrapping,
     request::{
@@ -120,7 +120,8 @@ async fn require_same_version(
     }
     // A load balancer may send the form twice.
     let is_already_removed = action == "remove" && response.status == 404;
-    if is_already_removed || read::created_time(&response, version) == created_time {
+    let metadata: KvMetadata = response.parse_data().unwrap_or_default();
+    if is_already_removed || read::created_time(&metadata, version) == created_time {
         return Ok(());
     }
     let reason = "The version on the page no longer exists: the secret may have been deleted and \
