@@ -66,13 +66,10 @@ pub mod ports {
     };
     #[doc(hidden)]
     #[allow(deprecated)]
-    pub use crate::compat::ports::*;
-    pub use crate::{
-        compat::Node,
-        sys::node::{
-            LocalNode, NodeCluster, NodeDiagnostics, NodeHealth, NodeKeyManagement, NodeLifecycle,
-            NodeParts, NodeShares, NodeSnapshots,
-        },
+    pub use crate::compat::{Node, ports::*};
+    pub use crate::sys::node::{
+        LocalNode, NodeCluster, NodeDiagnostics, NodeHealth, NodeKeyManagement, NodeLifecycle,
+        NodeParts, NodeShares, NodeSnapshots,
     };
 }
 

@@ -1,4 +1,5 @@
 //! An outside program that implements the `Node` trait of version 0.2.0 still compiles and works.
+#![allow(deprecated, reason = "the test is about a deprecated trait")]
 
 use std::{sync::Arc, time::Instant};
 

@@ -41,12 +41,16 @@ struct Adapter(Arc<dyn Node>);
 
 impl Service {
     /// [`Service::client_api`] for a [`Node`].
+    #[doc(hidden)]
+    #[deprecated(since = "0.3.0", note = "use `client_api`")]
     #[must_use]
     pub fn for_clients(node: Arc<dyn Node>, settings: HttpSettings) -> Self {
         Self::client_api(Arc::new(Adapter(node)), settings)
     }
 
     /// [`Service::follower_api`] for a [`Node`].
+    #[doc(hidden)]
+    #[deprecated(since = "0.3.0", note = "use `follower_api`")]
     #[must_use]
     pub fn for_followers(node: Arc<dyn Node>, settings: HttpSettings) -> Self {
         Self::follower_api(Arc::new(Adapter(node)), settings)
@@ -60,6 +64,8 @@ macro_rules! released_trait {
         /// The whole node as one trait, as in version 0.2.0. It gets no new methods: new programs
         /// implement [`LocalNode`].
         #[allow(missing_docs, reason = "documented on `LocalNode` and its parts")]
+        #[doc(hidden)]
+        #[deprecated(since = "0.3.0", note = "implement `LocalNode`")]
         #[async_trait]
         pub trait Node: Send + Sync + 'static {
             $($own)*
