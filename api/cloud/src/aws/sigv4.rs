@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use strongroom_kit::{
     ZeroizingVec,
     crypto::Sha256,
-    remote::{OutboundRequest, OutboundResponse, Retry, ServerTrust},
+    remote::{OutboundError, OutboundRequest, OutboundResponse, Retry, ServerTrust},
 };
 use url::Url;
 use zeroize::Zeroizing;
@@ -42,6 +42,20 @@ pub fn is_transient(response: &OutboundResponse) -> bool {
         || (!response.is_success() && CODES.contains(&&*xml::error_code(response)))
 }
 
+/// Why a signed request got no response. The messages are for operators and contain no key.
+#[derive(Debug, thiserror::Error)]
+pub enum SigV4Error {
+    /// The URL is invalid.
+    #[error(transparent)]
+    Url(#[from] url::ParseError),
+    /// The time is out of range.
+    #[error(transparent)]
+    Time(#[from] jiff::Error),
+    /// The request failed.
+    #[error(transparent)]
+    Send(#[from] OutboundError),
+}
+
 /// Signs and sends requests to one service in one region, with one access key.
 pub struct SigV4Signer<'a> {
     /// The access key ID.
@@ -71,6 +85,7 @@ impl SigV4Signer<'_> {
     ) -> Result<OutboundResponse, String> {
         self.post_retrying(url, form, now, max_response_bytes, RETRY)
             .await
+            .map_err(|error| error.to_string())
     }
 
     pub async fn post_retrying(
@@ -80,7 +95,7 @@ impl SigV4Signer<'_> {
         now: u64,
         max_response_bytes: usize,
         retry: Retry,
-    ) -> Result<OutboundResponse, String> {
+    ) -> Result<OutboundResponse, SigV4Error> {
         let body = form.into_bytes().into();
         self.send(url, None, body, now, max_response_bytes, retry)
             .await
@@ -101,6 +116,7 @@ impl SigV4Signer<'_> {
     ) -> Result<OutboundResponse, String> {
         self.send(url, Some(target), json, now, MAX_JSON_RESPONSE_BYTES, retry)
             .await
+            .map_err(|error| error.to_string())
     }
 
     async fn send(
@@ -111,9 +127,9 @@ impl SigV4Signer<'_> {
         now: u64,
         max_response_bytes: usize,
         retry: Retry,
-    ) -> Result<OutboundResponse, String> {
-        let url = Url::parse(url).map_err(|error| error.to_string())?;
-        let now = Timestamp::from_second(now.cast_signed()).map_err(|error| error.to_string())?;
+    ) -> Result<OutboundResponse, SigV4Error> {
+        let url = Url::parse(url)?;
+        let now = Timestamp::from_second(now.cast_signed())?;
         let time = now.strftime("%Y%m%dT%H%M%SZ").to_string();
 
         let mut headers = vec![("host", url.authority()), ("x-amz-date", &time)];
@@ -136,7 +152,7 @@ impl SigV4Signer<'_> {
         for (name, value) in headers {
             request = request.header(name, value);
         }
-        request.send().await.map_err(|error| error.to_string())
+        Ok(request.send().await?)
     }
 
     /// Computes the `Authorization` header of a POST request. `headers` must be sorted by name.

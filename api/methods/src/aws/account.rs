@@ -238,7 +238,8 @@ impl AwsAccount {
             .await;
 
         let failed = |reason: &str| format!("{}:{action} failed: {reason}", api.service);
-        let response = response.map_err(|reason| AwsLookupError::Unavailable(failed(&reason)))?;
+        let response =
+            response.map_err(|error| AwsLookupError::Unavailable(failed(&error.to_string())))?;
         if response.status == 200 {
             return Ok(response.body);
         }

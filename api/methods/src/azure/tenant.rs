@@ -10,7 +10,7 @@ use serde::Deserialize;
 use strongroom_kit::{
     Failure,
     fetch_cache::{CacheMaxAges, FetchCache},
-    remote::{OutboundRequest, Retry, ServerTrust},
+    remote::{OutboundError, OutboundRequest, Retry, ServerTrust},
 };
 
 use crate::jose::keys::JwtSignatureError;
@@ -59,21 +59,22 @@ pub(super) async fn discover(urls: &[String], retry: Retry) -> Result<Arc<AzureT
         .await
 }
 
-async fn fetch_discovery_document(url: &str, retry: Retry) -> Result<AzureTenant, String> {
+async fn fetch_discovery_document(url: &str, retry: Retry) -> Result<AzureTenant, OutboundError> {
     let url = format!("{url}/.well-known/openid-configuration");
     let trust = ServerTrust::default();
     let response = OutboundRequest::get(&url, &trust)
         .with_retry(retry)
         .send()
-        .await;
-    let response = response.map_err(|error| error.to_string())?;
+        .await?;
     if response.status != 200 {
-        return Err(format!("status {}", response.status));
+        return Err(OutboundError::Broken(format!("status {}", response.status)));
     }
     let tenant = serde_json::from_slice::<AzureTenant>(&response.body).ok();
     // An empty issuer would match every token.
     let tenant = tenant.filter(|tenant| !id_from_issuer(&tenant.issuer).is_empty());
-    tenant.ok_or_else(|| "the response is not a tenant's discovery document".to_owned())
+    tenant.ok_or_else(|| {
+        OutboundError::Broken("the response is not a tenant's discovery document".to_owned())
+    })
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use strongroom_kit::{Data, Endpoint, Failure, read};
 
 use crate::{
     message::{client::CLIENT_ADDR_HEADER, headers::CONSISTENCY},
-    ports::NodeVitals,
+    ports::{ForwardError, NodeVitals},
     sys::{Sys, SysContext},
 };
 
@@ -99,7 +99,7 @@ async fn read_node(
     }
     match fetch_node_report(cx, &params.name, "", HEALTH_REPORT_TIMEOUT).await {
         Ok(report) => Ok(Data(NodeHealthResponse::Remote(report))),
-        Err(reason) => Err(Failure::Unavailable(reason)),
+        Err(error) => Err(Failure::Unavailable(error.to_string())),
     }
 }
 
@@ -111,7 +111,9 @@ async fn read_all_nodes(cx: SysContext<'_>, (): ()) -> Result<Data<NodesHealthRe
     let reports = others.map(async |name| {
         let report = fetch_node_report(cx, &name, "", HEALTH_REPORT_TIMEOUT).await;
         let report = report.map_or_else(
-            |error| NodeHealthResponse::Unreachable { error },
+            |error| NodeHealthResponse::Unreachable {
+                error: error.to_string(),
+            },
             NodeHealthResponse::Remote,
         );
         (name, report)
@@ -141,22 +143,27 @@ async fn read_unseal_trial(
     params: NodeNamePath,
 ) -> Result<Data<UnsealTrialResponse>, Failure> {
     let result = run_unseal_trial(cx, &params.name).await;
-    result.map(Data).map_err(Failure::Unavailable)
+    result
+        .map(Data)
+        .map_err(|error| Failure::Unavailable(error.to_string()))
 }
 
 /// Tests whether the node `name` could auto-unseal. Returns an error if that node is not serving
 /// requests.
-async fn run_unseal_trial(cx: SysContext<'_>, name: &str) -> Result<UnsealTrialResponse, String> {
+async fn run_unseal_trial(
+    cx: SysContext<'_>,
+    name: &str,
+) -> Result<UnsealTrialResponse, NodeQueryError> {
     let node = &cx.engine.node;
     if node.health().vitals().name != name {
         let report = fetch_node_report(cx, name, "/unseal-trial", UNSEAL_TRIAL_TIMEOUT).await?;
-        return serde_json::from_value(report).map_err(|error| error.to_string());
+        return Ok(serde_json::from_value(report)?);
     }
     if node.health().is_leaving() {
-        return Err("the node is shutting down".to_owned());
+        return Err(NodeQueryError::ShuttingDown);
     }
     if node.health().storage_damage().is_some() {
-        return Err("the node's storage is damaged".to_owned());
+        return Err(NodeQueryError::StorageDamaged);
     }
     let obstacle = if node.seal_status().recovery_seal {
         node.health().try_unseal().await
@@ -191,8 +198,8 @@ async fn restart_check(
 /// The reasons not to stop a node, based on its own unseal trial and those of the other voters.
 /// `voters` is the total number of voters.
 fn restart_blockers(
-    target_trial: &Result<UnsealTrialResponse, String>,
-    other_trials: &[Result<UnsealTrialResponse, String>],
+    target_trial: &Result<UnsealTrialResponse, NodeQueryError>,
+    other_trials: &[Result<UnsealTrialResponse, NodeQueryError>],
     voters: usize,
 ) -> Vec<String> {
     let mut reasons = Vec::new();
@@ -223,13 +230,32 @@ fn restart_blockers(
     reasons
 }
 
+/// Why a node gave no report about itself.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NodeQueryError {
+    #[error(transparent)]
+    InvalidRequest(#[from] http::Error),
+    #[error(transparent)]
+    Unreachable(#[from] ForwardError),
+    #[error(transparent)]
+    MalformedResponse(#[from] serde_json::Error),
+    #[error("the node is sealed or still starting")]
+    NotServing,
+    #[error("the node is shutting down")]
+    ShuttingDown,
+    #[error("the node's storage is damaged")]
+    StorageDamaged,
+    #[error("the node responded with status {0}")]
+    Status(u16),
+}
+
 /// Reads `sys/nodes/{name}{path_suffix}` from the node `name` itself.
 async fn fetch_node_report(
     cx: SysContext<'_>,
     name: &str,
     path_suffix: &str,
     timeout: Duration,
-) -> Result<Value, String> {
+) -> Result<Value, NodeQueryError> {
     let encoded = percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC);
     let path = format!("nodes/{encoded}{path_suffix}");
     // A stale read, because a node's health matters most when there is no leader.
@@ -244,14 +270,13 @@ pub(super) async fn read_from_node(
     path: &str,
     consistency: &'static str,
     timeout: Duration,
-) -> Result<Value, String> {
+) -> Result<Value, NodeQueryError> {
     let token = cx.engine.token.as_ref().map_or("", |token| token.as_str());
     let request = Request::get(format!("/v1/sys/{path}"))
         .header("x-vault-token", token)
         .header(&CLIENT_ADDR_HEADER, cx.request.client.to_string())
         .header(&CONSISTENCY, consistency)
-        .body(Bytes::new())
-        .map_err(|error| error.to_string())?;
+        .body(Bytes::new())?;
 
     let deadline = cx.engine.deadline.min(Instant::now() + timeout);
     let response = cx
@@ -259,21 +284,13 @@ pub(super) async fn read_from_node(
         .node
         .cluster()
         .ask_member(name, request, deadline)
-        .await;
-    let response = response.map_err(|error| error.to_string())?;
+        .await?;
 
     match response.status() {
         StatusCode::OK => {}
-        StatusCode::SERVICE_UNAVAILABLE => {
-            return Err("the node is sealed or still starting".to_owned());
-        }
-        status => {
-            return Err(format!(
-                "the node responded with status {}",
-                status.as_u16()
-            ));
-        }
+        StatusCode::SERVICE_UNAVAILABLE => return Err(NodeQueryError::NotServing),
+        status => return Err(NodeQueryError::Status(status.as_u16())),
     }
-    let body: Value = serde_json::from_slice(response.body()).map_err(|error| error.to_string())?;
+    let body: Value = serde_json::from_slice(response.body())?;
     Ok(body.get("data").cloned().unwrap_or_default())
 }

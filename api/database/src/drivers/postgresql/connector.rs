@@ -83,7 +83,7 @@ impl TargetSessionAttrs {
         })
     }
 
-    async fn accepts(self, client: &Client) -> Result<bool, String> {
+    async fn accepts(self, client: &Client) -> Result<bool, tokio_postgres::Error> {
         let (query, expected) = match self {
             Self::Any => return Ok(true),
             Self::ReadWrite => ("SHOW transaction_read_only", "off"),
@@ -91,9 +91,7 @@ impl TargetSessionAttrs {
             Self::Primary => ("SELECT pg_catalog.pg_is_in_recovery()", "f"),
             Self::Standby | Self::PreferStandby => ("SELECT pg_catalog.pg_is_in_recovery()", "t"),
         };
-        let values = query_column(client, query)
-            .await
-            .map_err(|error| error_message(&error))?;
+        let values = query_column(client, query).await?;
         Ok(values == [expected])
     }
 }
@@ -215,7 +213,7 @@ impl PostgresqlConnector {
                 Ok(Ok(_)) => {
                     errors.push("the server does not match target_session_attrs".to_owned())
                 }
-                Ok(Err(error)) => errors.push(error),
+                Ok(Err(error)) => errors.push(error_message(&error)),
                 Err(_) => errors.push("timed out".to_owned()),
             }
         }
@@ -232,7 +230,7 @@ impl PostgresqlConnector {
         fallback.ok_or_else(failed)
     }
 
-    async fn open_session(&self, host: &Config) -> Result<HostSession, String> {
+    async fn open_session(&self, host: &Config) -> Result<HostSession, tokio_postgres::Error> {
         let mut outcome = self.log_in(host.clone()).await;
         // The error of a server whose `pg_hba.conf` has no entry for this kind of connection.
         let no_hba_entry_code = Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION);
@@ -246,11 +244,8 @@ impl PostgresqlConnector {
             outcome = self.log_in(plaintext_config).await.or(outcome);
         }
 
-        let client = outcome.map_err(|error| error_message(&error))?;
-        client
-            .batch_execute(&self.setup_sql)
-            .await
-            .map_err(|error| error_message(&error))?;
+        let client = outcome?;
+        client.batch_execute(&self.setup_sql).await?;
         let matches_target = self.target_session_attrs.accepts(&client).await?;
         Ok(HostSession {
             client,
