@@ -79,6 +79,13 @@ pub(super) enum AdmissionPermit<'s> {
     NodeStatus,
 }
 
+/// Where admission has found a request's token. Only a lookup can wait.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TokenSource {
+    Cache,
+    Lookup,
+}
+
 /// The parts of a request's head that admission needs.
 pub(super) struct AdmissionRequest<'a> {
     pub(super) operation: Operation,
@@ -129,7 +136,12 @@ impl HttpServer {
                 && let Some(cached_token) =
                     self.filter_unexpired(core.tokens().peek_cached(core.storage(), token))
             {
-                return self.admit_authenticated(core, cached_token, &admission, false);
+                return self.admit_authenticated(
+                    core,
+                    cached_token,
+                    &admission,
+                    TokenSource::Cache,
+                );
             }
             return Box::pin(self.admit_after_lookup(admission, deadline)).await;
         }
@@ -173,7 +185,7 @@ impl HttpServer {
         core: Arc<Core>,
         cached_token: CachedToken,
         admission: &AdmissionRequest<'_>,
-        has_waited: bool,
+        source: TokenSource,
     ) -> Result<AdmittedRequest<'_>, ApiError> {
         admission.connection.mark_authenticated();
         let pool = self.settings.limits.pool(self.from_follower);
@@ -181,7 +193,7 @@ impl HttpServer {
             core: Some(core),
             cached_token: Some(cached_token),
             permit: AdmissionPermit::Authenticated(pool.try_acquire()?),
-            has_waited,
+            has_waited: source == TokenSource::Lookup,
         })
     }
 
@@ -278,7 +290,7 @@ impl HttpServer {
         let lookup = lookup.await.map_err(|_| TOO_MANY_UNAUTHENTICATED)?;
         match lookup {
             Ok((core, Some(cached_token))) => {
-                self.admit_authenticated(core, cached_token, &admission, true)
+                self.admit_authenticated(core, cached_token, &admission, TokenSource::Lookup)
             }
             Ok((core, None)) => self.admit_unauthenticated(core, &admission),
             Err(error) => self.admit_if_hsm_failed(error, &admission, reached_token_lookup),

@@ -143,7 +143,7 @@ impl<'a> MountStorage<'a> {
         } else {
             Some(Layer::Direct { cached: false })
         };
-        self.storage.read_with(path, key, layer, false).await
+        self.storage.read_uncached(path, key, layer).await
     }
 
     /// Allows the engine to commit writes before the end of the request.

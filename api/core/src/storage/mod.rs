@@ -219,6 +219,17 @@ impl Storage {
         self.read_with(path, key, layer, may_cache).await
     }
 
+    /// Like [`Storage::read`], but the seal unwraps the value on every read, and it is not cached.
+    pub(crate) async fn read_uncached(
+        &self,
+        path: &str,
+        key: &[u8],
+        layer: Option<Layer>,
+    ) -> Result<Option<StorageEntry>, StorageError> {
+        let may_cache = false;
+        self.read_with(path, key, layer, may_cache).await
+    }
+
     /// Like [`Storage::read`]. Unless `may_cache`, the seal unwraps the value on every read, and it
     /// is not cached.
     pub(crate) async fn read_with(

@@ -300,7 +300,7 @@ impl StateComparison<'_> {
     ) -> Result<Option<Zeroizing<Vec<u8>>>, SnapshotReadError> {
         let storage = self.core.storage();
         let key = storage.stored_key(path)?;
-        let entry = storage.read_with(path, &key, None, false).await?;
+        let entry = storage.read_uncached(path, &key, None).await?;
         Ok(entry.map(|entry| entry.value))
     }
 }

@@ -69,14 +69,20 @@ struct RetainedFolderIndex {
     _slot: SharedFolderIndexSlot,
     bytes: usize,
     last_used_at: Instant,
-    /// Whether another page may follow the one last returned.
-    has_more: bool,
+    progress: ListingProgress,
+}
+
+/// Whether another page may follow the one last returned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ListingProgress {
+    MayContinue,
+    Finished,
 }
 
 impl RetainedFolderIndex {
     /// Whether a client is probably still paging through the folder.
     fn is_active(&self) -> bool {
-        self.has_more && self.last_used_at.elapsed() < ACTIVE_WINDOW
+        self.progress == ListingProgress::MayContinue && self.last_used_at.elapsed() < ACTIVE_WINDOW
     }
 }
 
@@ -99,19 +105,18 @@ impl FolderIndexCache {
     }
 
     /// Retains a slot of size `bytes` for later requests, and evicts others if a limit is exceeded.
-    /// `has_more` says whether another page may follow.
     pub(super) fn retain_slot(
         self: &Arc<Self>,
         key: &FolderIndexKey,
         slot: &SharedFolderIndexSlot,
         bytes: usize,
-        has_more: bool,
+        progress: ListingProgress,
     ) {
         let retained = RetainedFolderIndex {
             _slot: Arc::clone(slot),
             bytes,
             last_used_at: Instant::now(),
-            has_more,
+            progress,
         };
         // Declared before the guard, so that evicted indexes are freed after the lock is released.
         let mut evicted = Vec::new();
@@ -179,7 +184,7 @@ mod tests {
             has_labels: false,
         };
         let slot = slots.get_or_create(&key);
-        slots.retain_slot(&key, &slot, bytes, true);
+        slots.retain_slot(&key, &slot, bytes, ListingProgress::MayContinue);
         Arc::downgrade(&slot)
     }
 

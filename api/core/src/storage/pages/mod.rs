@@ -23,7 +23,7 @@ use tokio::time::Instant;
 pub(super) use self::index_cache::FolderIndexCache;
 use self::{
     index::{CatchUpOutcome, FolderIndex},
-    index_cache::{FolderIndexKey, FolderIndexSlot},
+    index_cache::{FolderIndexKey, FolderIndexSlot, ListingProgress},
 };
 use super::{MAX_LISTED, Storage, StorageError};
 
@@ -109,7 +109,7 @@ impl Storage {
             };
         }
         let FolderIndexSlot::Indexed(index) = &mut *slot else {
-            cache.retain_slot(&key, &shared_slot, 0, true);
+            cache.retain_slot(&key, &shared_slot, 0, ListingProgress::MayContinue);
             return Ok(None);
         };
 
@@ -118,7 +118,12 @@ impl Storage {
             // Retain the index before reading labels, so that the next request continues if this
             // one times out.
             if should_retain {
-                cache.retain_slot(&key, &shared_slot, index.bytes(), true);
+                cache.retain_slot(
+                    &key,
+                    &shared_slot,
+                    index.bytes(),
+                    ListingProgress::MayContinue,
+                );
             }
             index.read_labels(read_label).await?;
         }
@@ -127,9 +132,14 @@ impl Storage {
         let bytes = index.bytes();
         if bytes > index_cache::MAX_BYTES {
             *slot = FolderIndexSlot::TooLarge(Instant::now());
-            cache.retain_slot(&key, &shared_slot, 0, true);
+            cache.retain_slot(&key, &shared_slot, 0, ListingProgress::MayContinue);
         } else if should_retain {
-            cache.retain_slot(&key, &shared_slot, bytes, page.is_full(names.len()));
+            let progress = if page.is_full(names.len()) {
+                ListingProgress::MayContinue
+            } else {
+                ListingProgress::Finished
+            };
+            cache.retain_slot(&key, &shared_slot, bytes, progress);
         }
         Ok(Some(names))
     }

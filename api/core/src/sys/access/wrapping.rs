@@ -115,7 +115,7 @@ async fn take_wrapped_response(
     let origin =
         ResponseOrigin::for_wrapped_response(storage, &mounts, &cached_token.entry, &path).await?;
     let key = storage.stored_key(&path)?;
-    let stored = storage.read_with(&path, &key, None, false).await?;
+    let stored = storage.read_uncached(&path, &key, None).await?;
     let stored = stored.ok_or_else(invalid_wrapping_token)?;
     let wrapped: WrappedResponseRecord = strongroom_kit::record::decode(&stored.value)
         .map_err(|_| Failure::Internal("the stored wrapped response is malformed".to_owned()))?;
