@@ -72,7 +72,9 @@ impl ExpirySweeper {
             return Ok(());
         }
 
-        let (version, import) = core.mount_table().await?.import.clone();
+        let loaded = core.mount_table().await?.import.clone();
+        let version = loaded.mod_index;
+        let import = loaded.value;
         self.import_reminder.update(&import);
         if std::mem::replace(&mut self.import_version, version) != version {
             // Imported leases may lie in buckets that were swept before.

@@ -58,7 +58,7 @@ impl WrappedResponsePass {
             .map(|(count, mount)| (mount.uuid.clone(), count));
         let trigger = Some(ConversionTrigger {
             restore_count: storage.barrier().keys_in_use().restores,
-            import_version: table.import.0,
+            import_version: table.import.mod_index,
             mount_changes: mount_changes.collect(),
         });
         if self.trigger != trigger {

@@ -61,37 +61,50 @@ pub struct MountTable {
     next_change_number: Option<u64>,
     /// The `sys/` mount of each namespace but the root, by the namespace's path.
     pub(crate) namespaces: Map<String, Arc<Mount>>,
-    /// The log index of the audit table's last write, and the table.
-    pub(crate) audit: (u64, Arc<audit::AuditTable>),
-    /// The log index of the quotas' last write, and the quotas.
-    quotas: (u64, Arc<Quotas>),
-    /// The log index of the web settings' last write, and the settings.
-    web: (u64, Arc<WebSettings>),
-    /// The log index of the import state's last write, and the state.
-    pub(crate) import: (u64, Arc<ImportState>),
+    audit: LoadedSettings<audit::AuditTable>,
+    quotas: LoadedSettings<Quotas>,
+    web: LoadedSettings<WebSettings>,
+    pub(crate) import: LoadedSettings<ImportState>,
+}
+
+/// The settings of one kind, as they were read from storage.
+#[derive(Debug, Default)]
+pub(crate) struct LoadedSettings<T> {
+    /// The log index of their last write; 0 if they are not stored.
+    pub(crate) mod_index: u64,
+    pub(crate) value: Arc<T>,
+}
+
+// A derived implementation would require `T: Clone`.
+impl<T> Clone for LoadedSettings<T> {
+    fn clone(&self) -> Self {
+        Self {
+            mod_index: self.mod_index,
+            value: Arc::clone(&self.value),
+        }
+    }
 }
 
 impl MountTable {
     pub(crate) fn audit_table(&self) -> &audit::AuditTable {
-        &self.audit.1
+        &self.audit.value
     }
 
     /// Brings the running audit devices up to date with this table.
     pub(crate) fn configure_audit(&self, broker: &audit::AuditBroker) {
-        let (mod_index, table) = &self.audit;
-        broker.apply_table(*mod_index, table);
+        broker.apply_table(self.audit.mod_index, &self.audit.value);
     }
 
     pub(crate) fn quotas(&self) -> &Quotas {
-        &self.quotas.1
+        &self.quotas.value
     }
 
     pub(crate) fn web_settings(&self) -> &Arc<WebSettings> {
-        &self.web.1
+        &self.web.value
     }
 
     pub(crate) fn import_state(&self) -> &ImportState {
-        &self.import.1
+        &self.import.value
     }
 
     /// The mount that serves `path` (without the leading `/v1/`), and the path relative to that
@@ -571,17 +584,20 @@ impl MountTableCache {
 /// Reads the settings of one kind and their log index. Reuses `cached` if they have not changed.
 async fn read_settings<T: StoredRecord + Default>(
     storage: &Storage,
-    cached: &(u64, Arc<T>),
-) -> Result<(u64, Arc<T>), StorageError> {
+    cached: &LoadedSettings<T>,
+) -> Result<LoadedSettings<T>, StorageError> {
     let path = format!("sys/{}", T::FOLDER);
     let Some(stored) = storage.get(&path, Layer::Barrier).await? else {
-        return Ok((0, Arc::default()));
+        return Ok(LoadedSettings::default());
     };
-    if stored.mod_index == cached.0 {
+    if stored.mod_index == cached.mod_index {
         return Ok(cached.clone());
     }
     let settings = stored.to_record(T::FOLDER)?;
-    Ok((stored.mod_index, Arc::new(settings)))
+    Ok(LoadedSettings {
+        mod_index: stored.mod_index,
+        value: Arc::new(settings),
+    })
 }
 
 /// If `batch` writes settings, also bumps the table version, so that every node reloads them.

@@ -88,7 +88,7 @@ impl StateComparison<'_> {
         let storage = self.core.storage();
         let source = self.snapshot.source;
         let table = self.core.mounts().current(storage).await?;
-        if table.import.1.is_unactivated() && !will_pause && !self.snapshot.stays_paused() {
+        if table.import_state().is_unactivated() && !will_pause && !self.snapshot.stays_paused() {
             self.impact.add(ImpactKind::PauseEnded, None);
         }
         if source.feature_level < storage.feature_level() {
@@ -113,7 +113,7 @@ impl StateComparison<'_> {
         let Ok(restored) = self.snapshot.setting::<AuditTable>() else {
             return self.impact.add(ImpactKind::ValuesNotCompared, None);
         };
-        let current = &table.audit.1.devices;
+        let current = &table.audit_table().devices;
         for (path, device) in current {
             if restored.devices.get(path) != Some(device) {
                 self.impact.add(ImpactKind::AuditDevicesLost, Some(path));

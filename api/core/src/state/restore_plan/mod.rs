@@ -25,5 +25,5 @@ use crate::storage::StorageError;
 /// When the mount table cannot be read.
 pub async fn is_paused(core: &Core) -> Result<bool, StorageError> {
     let table = core.mounts().current(core.storage()).await?;
-    Ok(table.import.1.paused_restore.is_some())
+    Ok(table.import_state().paused_restore.is_some())
 }
