@@ -270,10 +270,8 @@ impl IdentityNameKey<'_> {
     /// A second index entry, by Vault's case folding, for the few names in which that differs from
     /// the legacy form.
     fn folded_index_path<R: IdentityRecord>(self) -> String {
-        let (mount, name) = (
-            self.mount_accessor.unwrap_or_default(),
-            self.name.fold_case(),
-        );
+        let mount = self.mount_accessor.unwrap_or_default();
+        let name = self.name.fold_case();
         [
             R::FOLDER,
             "-folded/",

@@ -105,8 +105,10 @@ fn send_write(path: &str, fields: &Value, body: &[u8]) -> Option<Vec<u8>> {
         "{failure:?}"
     );
     let (response, _) = result.ok()?;
-    let data = response.data.as_ref().map(|data| data.to_vec());
-    data.filter(|_| response.status.is_none_or(|status| status == 200))
+    if response.status.is_some_and(|status| status != 200) {
+        return None;
+    }
+    response.data.as_ref().map(|data| data.to_vec())
 }
 
 fn subject() -> Vec<u8> {

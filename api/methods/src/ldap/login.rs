@@ -99,22 +99,7 @@ pub(super) async fn login(
             .is_some();
     let attempt = LockoutAttempt::begin(cx, &lockout_name, is_known_user).await?;
 
-    let is_password_valid = directory
-        .bind_user(discovered.as_ref(), password)
-        .await
-        .map_err(directory_unavailable)?;
-    let user = match discovered {
-        _ if !is_password_valid => None,
-        Some(user) => Some(user),
-        // `None` counts as a wrong password. The directory also accepts other spellings of a name,
-        // each with its own failure count, so any other result would let a client guess without
-        // limit.
-        None => directory
-            .read_bound_user(password)
-            .await
-            .map_err(directory_unavailable)?,
-    };
-    let Some(user) = user else {
+    let Some(user) = authenticate_user(&mut directory, discovered, password).await? else {
         attempt.record_failure(cx)?;
         // Commit the failure before the login lock admits the next guess.
         cx.store.commit_now().await?;
@@ -156,6 +141,29 @@ pub(super) async fn login(
         cx.store.put(&lockout_name, &KnownLdapUser {})?;
     }
     Ok(Ok(grant))
+}
+
+/// Binds as the user, and returns the user's entry. `None` counts as a wrong password.
+async fn authenticate_user(
+    directory: &mut LdapUserLookup<'_>,
+    discovered: Option<LdapEntry>,
+    password: &str,
+) -> Result<Option<LdapEntry>, Failure> {
+    let is_password_valid = directory
+        .bind_user(discovered.as_ref(), password)
+        .await
+        .map_err(directory_unavailable)?;
+    match discovered {
+        _ if !is_password_valid => Ok(None),
+        Some(user) => Ok(Some(user)),
+        // An entry that is not found counts as a wrong password too. The directory also accepts
+        // other spellings of a name, each with its own failure count, so any other result would let
+        // a client guess without limit.
+        None => directory
+            .read_bound_user(password)
+            .await
+            .map_err(directory_unavailable),
+    }
 }
 
 /// Checks that `name` is valid as the key under which failed logins are counted. Keys that begin

@@ -169,7 +169,8 @@ impl StateComparison<'_> {
         for mount in table.mounts.values() {
             self.current_mounts.insert(mount);
         }
-        let (restored, current) = (&self.snapshot.mounts.0, &self.current_mounts.0);
+        let restored = &self.snapshot.mounts.0;
+        let current = &self.current_mounts.0;
         for (mounts, others, kind) in [
             (current, restored, ImpactKind::MountsLost),
             (restored, current, ImpactKind::MountsRevived),
@@ -202,12 +203,19 @@ impl StateComparison<'_> {
                 (None, Some((key, _))) => (key, Ordering::Greater),
                 (Some((left, _)), Some((right, _))) => (left.min(right), left.cmp(right)),
             };
+            let restored_row = if order.is_le() {
+                restored.as_ref()
+            } else {
+                None
+            };
+            let current_row = if order.is_ge() {
+                current.as_ref()
+            } else {
+                None
+            };
             let pair = ValuePair {
-                restored: restored
-                    .as_ref()
-                    .filter(|_| order.is_le())
-                    .map(|row| &row.1),
-                current: current.as_ref().filter(|_| order.is_ge()).map(|row| &row.1),
+                restored: restored_row.map(|row| &row.1),
+                current: current_row.map(|row| &row.1),
             };
             if pair.restored != pair.current && self.compare_value(key, pair).await.is_err() {
                 self.impact.add(ImpactKind::ValuesNotCompared, None);

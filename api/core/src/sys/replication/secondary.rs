@@ -125,7 +125,8 @@ async fn update_primary(
 ) -> Result<Response, Failure> {
     let sys = cx.engine;
     let token = encoding::trimmed(request.token.reveal());
-    let (dr, addresses) = (dr(sys)?, &request.update_primary_addrs);
+    let dr = dr(sys)?;
+    let addresses = &request.update_primary_addrs;
     if request.force {
         dr.force_update_primary(token, addresses, sys.deadline)
             .await?;
