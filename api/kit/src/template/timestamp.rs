@@ -1,13 +1,7 @@
 //! Formats a time in UTC by a Go layout, which spells out the reference time
 //! `Mon Jan 2 15:04:05 MST 2006`.
 
-#[rustfmt::skip]
-const MONTHS: [&str; 12] = [
-    "January", "February", "March", "April", "May", "June", "July", "August", "September", "October", "November", "December",
-];
-/// Starts with the weekday of 1970-01-01.
-#[rustfmt::skip]
-const WEEKDAYS: [&str; 7] = ["Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday"];
+use jiff::{Timestamp, tz::TimeZone};
 
 /// Formats `now_ms`, in milliseconds since the Unix epoch, with a Go `layout`.
 pub(super) fn format(layout: &str, now_ms: u64) -> String {
@@ -56,24 +50,23 @@ pub(super) fn is_rejected_at_level_1(layout: &str) -> bool {
 /// Each element of a layout with its value. An element comes before those that are a prefix of it.
 #[rustfmt::skip]
 fn layout_elements(seconds: u64) -> Vec<(&'static str, String)> {
-    let days = seconds / 86_400;
-    let hour = seconds / 3600 % 24;
-    let minute = seconds / 60 % 60;
-    let second = seconds % 60;
+    let timestamp = Timestamp::from_second(seconds.cast_signed()).unwrap_or(Timestamp::MAX);
+    let time = TimeZone::UTC.to_datetime(timestamp);
+    let year = time.year();
+    let month = time.month();
+    let day = time.day();
+    let day_of_year = time.day_of_year();
+    let hour = time.hour();
+    let minute = time.minute();
+    let second = time.second();
     let hour_12 = (hour + 11) % 12 + 1;
     let meridiem = if hour < 12 { "AM" } else { "PM" };
-
-    let (year, month, day) = civil_from_days(days);
-    let day_of_year = (1..=days).take_while(|back| civil_from_days(days - back).0 == year).count() + 1;
-    let name = |names: &[&'static str], index: u64| {
-        usize::try_from(index).ok().and_then(|index| names.get(index).copied()).unwrap_or_default()
-    };
-    let month_name = name(&MONTHS, month - 1);
-    let weekday = name(&WEEKDAYS, days % 7);
+    let month_name = time.strftime("%B").to_string();
+    let weekday = time.strftime("%A").to_string();
 
     let mut elements = vec![
-        ("January", month_name.to_owned()), ("Jan", format!("{month_name:.3}")),
-        ("Monday", weekday.to_owned()), ("Mon", format!("{weekday:.3}")),
+        ("January", month_name.clone()), ("Jan", format!("{month_name:.3}")),
+        ("Monday", weekday.clone()), ("Mon", format!("{weekday:.3}")),
         ("2006", format!("{year:04}")), ("_2006", format!("_{year:04}")), ("06", format!("{:02}", year % 100)),
         ("15", format!("{hour:02}")), ("03", format!("{hour_12:02}")), ("3", hour_12.to_string()),
         ("01", format!("{month:02}")), ("1", month.to_string()),
@@ -106,26 +99,4 @@ fn format_fraction(layout: &str, millis: u64) -> Option<(String, usize)> {
         text = text.trim_end_matches('0').trim_end_matches(separator);
     }
     Some((text.to_owned(), digits.len() + 1))
-}
-
-/// Converts days since 1970-01-01 to the year, month and day of the Gregorian calendar.
-///
-/// Source: Hinnant, "chrono-Compatible Low-Level Date Algorithms", `civil_from_days`.
-fn civil_from_days(days: u64) -> (u64, u64, u64) {
-    // An era is 400 years, counted from 0000-03-01. Years start in March, so a leap day comes last.
-    let days = days + 719_468;
-    let era = days / 146_097;
-    let day_of_era = days % 146_097;
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let months_since_march = (5 * day_of_year + 2) / 153;
-
-    let day = day_of_year - (153 * months_since_march + 2) / 5 + 1;
-    let month = if months_since_march < 10 {
-        months_since_march + 3
-    } else {
-        months_since_march - 9
-    };
-    (year_of_era + era * 400 + u64::from(month <= 2), month, day)
 }
