@@ -28,7 +28,8 @@ use crate::{
     ports::Timer,
 };
 
-/// Maximum number of requests in flight in each pool: as many as one listener accepts connections.
+/// Maximum number of requests in flight in a pool: as many as one listener accepts connections. The
+/// pool of unauthenticated requests with a body is smaller, by [`BRIEF_SLOTS_PER_BODY_SLOT`].
 const MAX_REQUESTS: usize = 8192;
 /// Memory for the bodies of clients' requests; forwarded requests get as much again. A body costs a
 /// few times its size while it is decoded.

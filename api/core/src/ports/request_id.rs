@@ -144,7 +144,9 @@ impl RequestId {
         Some(Self::new(Uuid::parse_str(id).ok()?, first_seen_index))
     }
 
-    /// Records that a change which the request asked for has been committed.
+    /// Records that the request has changed something: by a commit, or outside the request's
+    /// command, such as the cluster's membership. Its response then needs no confirmation by a
+    /// quorum.
     pub(crate) fn mark_changed(&self) {
         self.has_changed_state.store(true, Ordering::Relaxed);
     }

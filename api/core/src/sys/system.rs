@@ -189,7 +189,7 @@ impl Sys {
 
     /// Records that the handler has changed something outside the request's final command, so that
     /// the pipeline does not treat the request as not executed.
-    pub(crate) fn mark_changed(&self) {
+    pub(crate) fn mark_changed_outside_command(&self) {
         self.request_id.mark_changed();
     }
 

@@ -129,7 +129,9 @@ async fn require_same_version(
     Err(user.error_page(&ApiResponse::error(409, reason)))
 }
 
-/// Deletes the version that was shown (0: the page did not know), not one that was written since.
+/// Deletes the newest version, after checking that it is the one that was shown (0: the page did
+/// not know). The API has no check-and-set for this, so a version that is written between the check
+/// and the deletion is deleted instead. Nothing is checked if the user may not read the version.
 async fn delete_shown_version(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,

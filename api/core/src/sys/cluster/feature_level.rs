@@ -96,7 +96,7 @@ async fn finalize_upgrade(
         .cluster()
         .raise_feature_level(level, sys.deadline)
         .await?;
-    sys.mark_changed();
+    sys.mark_changed_outside_command();
     let response = Response::from_data(&FeatureLevelResponse::from(&levels))?;
     Ok(match levels.unconfirmed().as_slice() {
         [] => response,

@@ -63,7 +63,7 @@ async fn join_answer(
     params: JoinAnswerRequest,
 ) -> Result<Data<JoinGrant>, Failure> {
     let grant = cx.engine.node.cluster().join_answer(params).await?;
-    cx.engine.mark_changed();
+    cx.engine.mark_changed_outside_command();
     Ok(Data(grant))
 }
 
@@ -92,7 +92,7 @@ async fn step_down(cx: SysContext<'_>, params: StepDownRequest) -> Result<(), Fa
         .deadline
         .min(Instant::now() + LEADERSHIP_TRANSFER_TIMEOUT);
     cx.engine.node.cluster().step_down(to, deadline).await?;
-    cx.engine.mark_changed();
+    cx.engine.mark_changed_outside_command();
     Ok(())
 }
 
@@ -132,7 +132,7 @@ async fn change_peer(
         .cluster()
         .change_peer(change, &params.server_id, deadline)
         .await?;
-    cx.engine.mark_changed();
+    cx.engine.mark_changed_outside_command();
     Ok(())
 }
 

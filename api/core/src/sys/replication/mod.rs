@@ -103,7 +103,7 @@ fn unconfirmed_secondaries(status: &DrStatus) -> Option<String> {
 
 /// The response to a change that the node has committed.
 fn changed(sys: &Sys, warnings: Vec<String>) -> Response {
-    sys.mark_changed();
+    sys.mark_changed_outside_command();
     Response {
         warnings,
         ..Response::default()

@@ -149,7 +149,7 @@ async fn secondary_token(cx: SysContext<'_>, request: TokenRequest) -> Result<Re
         allow_without_hsm: request.allow_without_hsm,
     };
     let token = Secret::from(dr(sys)?.secondary_token(wanted, sys.deadline).await?);
-    sys.mark_changed();
+    sys.mark_changed_outside_command();
 
     if !public_key.is_empty() {
         return Response::from_data(&TokenResponse { token });

@@ -61,7 +61,7 @@ async fn public_key(
 ) -> Result<Data<PublicKeyResponse>, Failure> {
     let sys = cx.engine;
     let secondary_public_key = dr(sys)?.generate_public_key(sys.deadline).await?;
-    sys.mark_changed();
+    sys.mark_changed_outside_command();
     Ok(Data(PublicKeyResponse {
         secondary_public_key,
     }))

@@ -52,7 +52,7 @@ async fn rotate_barrier_key(cx: SysContext<'_>, _: UntypedParams) -> Result<(), 
         .key_management()
         .rotate_barrier_key(&sys.request_id, sys.deadline)
         .await?;
-    sys.mark_changed();
+    sys.mark_changed_outside_command();
     Ok(())
 }
 
@@ -102,7 +102,7 @@ async fn rotate_cluster_ca(cx: SysContext<'_>, _: UntypedParams) -> Result<(), F
         .key_management()
         .rotate_cluster_ca(&sys.request_id, sys.deadline)
         .await?;
-    sys.mark_changed();
+    sys.mark_changed_outside_command();
     Ok(())
 }
 
@@ -113,7 +113,7 @@ async fn rotate_seal_key(cx: SysContext<'_>, _: UntypedParams) -> Result<Respons
         .key_management()
         .rotate_seal_key(&sys.request_id, sys.deadline)
         .await?;
-    sys.mark_changed();
+    sys.mark_changed_outside_command();
     Ok(Response {
         warnings: not_active_reason.into_iter().collect(),
         ..Response::default()
@@ -127,7 +127,7 @@ async fn cancel_seal_key_change(cx: SysContext<'_>, (): ()) -> Result<Response, 
         .key_management()
         .cancel_seal_key_change()
         .await?;
-    cx.engine.mark_changed();
+    cx.engine.mark_changed_outside_command();
     Ok(Response {
         warnings,
         ..Response::default()

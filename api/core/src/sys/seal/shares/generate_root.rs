@@ -365,7 +365,7 @@ async fn generate_token(
         replication::dr(sys)?
             .add_operation_token(&token, sys.deadline)
             .await?;
-        sys.mark_changed();
+        sys.mark_changed_outside_command();
         // A rekey that arrived since the first check has revoked only the tokens before this one.
         if !sys.node.shares().is_recovery_key(shares).await? {
             let dr = replication::dr(sys)?;

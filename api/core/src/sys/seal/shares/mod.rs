@@ -268,7 +268,7 @@ impl<P> AttemptSlotState<P> {
         });
         // The request must not be executed again, because it would then find an attempt in
         // progress.
-        cx.engine.mark_changed();
+        cx.engine.mark_changed_outside_command();
     }
 
     /// Returns the attempt with this nonce, if it can accept a share now.
@@ -316,7 +316,7 @@ impl<P> AttemptSlotState<P> {
                 self.last_rejected_at = Some(Instant::now());
                 // The request must not be executed again, because this share would become the first
                 // of the next set.
-                cx.engine.mark_changed();
+                cx.engine.mark_changed_outside_command();
                 tracing::warn!("the submitted shares do not reconstruct the recovery key");
                 Err(Failure::BadRequest(format!(
                     "{operation_name} aborted: the shares do not reconstruct the recovery key; \

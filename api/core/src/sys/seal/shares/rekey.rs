@@ -550,8 +550,9 @@ pub(in crate::sys) async fn encrypt_shares_with_pgp(
         let text = Zeroizing::new(hex::encode(&share));
         key.encrypt(text.as_bytes()).map(Zeroizing::new)
     });
-    // Unlike a request's job, a background job is not rejected when the CPU pool is full. After
-    // initialization, these are the only copies of the shares.
+    // Unlike a request's job, a background job is not rejected when the CPU pool is full. That
+    // matters to `sys/init`, which calls this when the cluster is already initialized and these are
+    // the only copies of the shares.
     run_background(move || encrypted.collect()).await?
 }
 
@@ -606,7 +607,7 @@ async fn rotate_root_key(cx: SysContext<'_>, (): ()) -> Result<(), Failure> {
         .shares()
         .rotate_root_key(&sys.request_id, sys.deadline)
         .await?;
-    sys.mark_changed();
+    sys.mark_changed_outside_command();
     Ok(())
 }
 
@@ -677,7 +678,7 @@ async fn restart_verification(cx: SysContext<'_>, (): ()) -> Result<Response, Fa
         .ok_or_else(|| not_started_error(context.operation_name))?;
     if let Some(unverified) = &mut attempt.params.unverified_key {
         unverified.collected_shares = ShareCollection::new();
-        cx.engine.mark_changed();
+        cx.engine.mark_changed_outside_command();
     }
     rekey_response(cx, RekeyVerificationResponse::from_rekey(&attempt.params))
 }
@@ -718,7 +719,7 @@ async fn submit_verification_share(
 
     if !cx.engine.node.shares().add_up_to(&shares, &unverified.key) {
         unverified.collected_shares = ShareCollection::new();
-        cx.engine.mark_changed();
+        cx.engine.mark_changed_outside_command();
         return Err(Failure::BadRequest(format!(
             "{} verification failed: the shares do not reconstruct the new key; \
              at least one is incorrect, and all must be submitted again",
