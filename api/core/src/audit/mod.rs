@@ -32,6 +32,7 @@ mod writer;
 
 use std::{
     collections::BTreeMap,
+    io,
     path::{Path, PathBuf},
     sync::{Arc, LazyLock, Mutex, PoisonError, Weak},
     time::{Duration, Instant},
@@ -151,9 +152,10 @@ impl AuditDeviceRecord {
 
     /// Checks on this node that the device can work alongside those of `table`. The error is for
     /// the operator who enables it.
-    pub(crate) async fn probe(&self, table: &AuditTable) -> Result<(), String> {
-        self.validate()?;
-        let target = AuditDeviceSettings::parse(&self.kind, &self.options)?.target;
+    pub(crate) async fn probe(&self, table: &AuditTable) -> Result<(), AuditProbeError> {
+        self.validate().map_err(AuditProbeError::Settings)?;
+        let settings = AuditDeviceSettings::parse(&self.kind, &self.options);
+        let target = settings.map_err(AuditProbeError::Settings)?.target;
         let error_prefix = match &target {
             AuditTarget::File { path, .. } => {
                 format!(
@@ -167,6 +169,11 @@ impl AuditDeviceRecord {
             | AuditTarget::Socket { .. } => "audit backend failed test message".to_owned(),
         };
 
+        let unusable = move |error: io::Error| AuditProbeError::Target {
+            prefix: error_prefix.clone(),
+            error,
+        };
+
         let other_files: Vec<_> = table
             .devices
             .iter()
@@ -174,9 +181,9 @@ impl AuditDeviceRecord {
             .collect();
         let own_file = self.file_path();
         let check = {
-            let error_prefix = error_prefix.clone();
+            let unusable = unusable.clone();
             move || {
-                AuditSink::probe(&target).map_err(|error| format!("{error_prefix}: {error}"))?;
+                AuditSink::probe(&target).map_err(unusable)?;
                 own_file.map_or(Ok(()), |file| check_file_unused(&file, &other_files))
             }
         };
@@ -186,10 +193,10 @@ impl AuditDeviceRecord {
         let (result_tx, result_rx) = oneshot::channel();
         let thread_builder = std::thread::Builder::new().name("audit-try".to_owned());
         let spawned = thread_builder.spawn(move || result_tx.send(check()));
-        spawned.map_err(|error| format!("{error_prefix}: {error}"))?;
+        spawned.map_err(&unusable)?;
         match timeout(WRITE_TIMEOUT, result_rx).await {
             Ok(Ok(result)) => result,
-            Ok(Err(_)) | Err(_) => Err(format!("{error_prefix}: timed out")),
+            Ok(Err(_)) | Err(_) => Err(unusable(io::Error::other("timed out"))),
         }
     }
 
@@ -214,14 +221,26 @@ impl AuditDeviceRecord {
     }
 }
 
+/// Why a device cannot be enabled on this node.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AuditProbeError {
+    #[error("{0}")]
+    Settings(String),
+    #[error("{prefix}: {error}")]
+    Target { prefix: String, error: io::Error },
+    #[error("\"file_path\" {file:?} already in use on device: \"{device}/\"")]
+    FileInUse { file: PathBuf, device: String },
+}
+
 /// Rejects a file that another device already writes, under any name: two writers would break each
 /// other's hash chain. `others` pairs each device's path with its file.
-fn check_file_unused(file: &Path, others: &[(String, PathBuf)]) -> Result<(), String> {
+fn check_file_unused(file: &Path, others: &[(String, PathBuf)]) -> Result<(), AuditProbeError> {
     let mut others = others.iter();
     match others.find(|(_, other)| other == file || sink::is_same_file(other, file)) {
-        Some((device, _)) => Err(format!(
-            "\"file_path\" {file:?} already in use on device: \"{device}/\""
-        )),
+        Some((device, _)) => Err(AuditProbeError::FileInUse {
+            file: file.to_owned(),
+            device: device.clone(),
+        }),
         None => Ok(()),
     }
 }

@@ -295,14 +295,17 @@ async fn devices_follow_the_stored_table() {
 async fn only_logs_are_written_to() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("authorized_keys");
-    assert_eq!(file(&path).probe(&AuditTable::default()).await, Ok(()));
-    assert_eq!(
-        file(&path).probe(&AuditTable::default()).await,
-        Ok(()),
-        "it is empty"
-    );
+    file(&path).probe(&AuditTable::default()).await.unwrap();
+    file(&path)
+        .probe(&AuditTable::default())
+        .await
+        .expect("it is empty");
     fs::write(&path, "ssh-ed25519 AAAA\n").unwrap();
-    let refused = file(&path).probe(&AuditTable::default()).await.unwrap_err();
+    let refused = file(&path)
+        .probe(&AuditTable::default())
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(
         refused.ends_with("for writing: the file contains data other than audit records"),
         "{refused}"
@@ -310,7 +313,8 @@ async fn only_logs_are_written_to() {
     let refused = file(folder.path())
         .probe(&AuditTable::default())
         .await
-        .unwrap_err();
+        .unwrap_err()
+        .to_string();
     assert!(
         refused.starts_with("sanity check failed; unable to open"),
         "{refused}"

@@ -170,6 +170,9 @@ async fn test_device(
         options: request.options.unwrap_or_default(),
         salt: pending.salt.clone(),
     };
-    device.probe(audit).await?;
+    device
+        .probe(audit)
+        .await
+        .map_err(|error| error.to_string())?;
     Ok(device)
 }

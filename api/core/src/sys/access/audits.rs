@@ -131,7 +131,10 @@ async fn enable_device(
             cx.store.feature_level(),
         )?;
     }
-    device.probe(&table).await.map_err(Failure::BadRequest)?;
+    device
+        .probe(&table)
+        .await
+        .map_err(|error| Failure::BadRequest(error.to_string()))?;
     table.devices.insert(path.to_owned(), device);
     cx.store.put("", &table)
 }
