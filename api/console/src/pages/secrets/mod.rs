@@ -44,6 +44,7 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
         .into_iter()
         .filter(|mount| !matches!(mount.mount_type.as_str(), "system" | "identity"))
         .collect();
+
     let content = html! {
         div.page-header {
             div {
@@ -133,6 +134,7 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
             }
         }
     };
+
     user.render_page("Secrets", NavigationArea::Secrets, &content)
 }
 
@@ -322,6 +324,32 @@ mod tests {
                 let asked = api.requests.lock().unwrap();
                 let was_sent = asked.iter().any(|it| it.0 == method && it.1 == path);
                 assert_eq!(was_sent, is_sent, "{form}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn an_edit_does_not_silently_drop_the_keys_of_a_deleted_version() {
+        for (form, is_written) in [
+            ("do=fields&cas=3&old=kept&value=&old=edited&value=x", false),
+            // The form lists no stored keys, as after that refusal.
+            ("do=fields&cas=3&name=edited&text=x", true),
+        ] {
+            let api = MockConsoleApi::with_kv_mount()
+                .with_error(ApiMethod::Patch, "secret/data/a", 404)
+                .with_error(ApiMethod::Get, "secret/data/a", 404)
+                .with_response(ApiMethod::Post, "secret/data/a", json!({}));
+            let (_, page, api) = send_as_browser(api, "POST", "/ui/secrets/secret/a", form).await;
+
+            let asked = api.requests.lock().unwrap();
+            let was_written = asked
+                .iter()
+                .any(|(method, path, _)| *method == ApiMethod::Post && path == "secret/data/a");
+            assert_eq!(was_written, is_written, "{form}");
+            if !is_written {
+                assert!(page.contains("deleted while you were editing"), "{page}");
+                assert!(page.contains(r#"name="name" value="edited""#), "{page}");
+                assert!(!page.contains(r#"name="old""#), "{page}");
             }
         }
     }

@@ -61,7 +61,7 @@ async fn public_key(
 ) -> Result<Data<PublicKeyResponse>, Failure> {
     let sys = cx.engine;
     let secondary_public_key = dr(sys)?.generate_public_key(sys.deadline).await?;
-    sys.mark_changed();
+    sys.mark_changed_outside_command();
     Ok(Data(PublicKeyResponse {
         secondary_public_key,
     }))
@@ -125,7 +125,8 @@ async fn update_primary(
 ) -> Result<Response, Failure> {
     let sys = cx.engine;
     let token = encoding::trimmed(request.token.reveal());
-    let (dr, addresses) = (dr(sys)?, &request.update_primary_addrs);
+    let dr = dr(sys)?;
+    let addresses = &request.update_primary_addrs;
     if request.force {
         dr.force_update_primary(token, addresses, sys.deadline)
             .await?;
