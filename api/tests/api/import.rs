@@ -229,7 +229,7 @@ async fn batches_are_applied_once_and_in_order() {
 }
 
 #[tokio::test]
-async fn a_cluster_with_only_oidc_settings_quotas_or_web_settings_is_not_empty() {
+async fn a_cluster_with_only_oidc_settings_is_not_empty() {
     for (path, body, kind) in [
         ("identity/oidc/provider/p", json!({}), "OIDC providers"),
         ("identity/oidc/scope/s", json!({}), "OIDC scopes"),
@@ -243,22 +243,6 @@ async fn a_cluster_with_only_oidc_settings_quotas_or_web_settings_is_not_empty()
             "identity/oidc/config",
             json!({ "issuer": "https://a.test" }),
             "an OIDC issuer",
-        ),
-        ("sys/quotas/rate-limit/q", json!({ "rate": 1000 }), "quotas"),
-        (
-            "sys/quotas/lease-count/q",
-            json!({ "max_leases": 9 }),
-            "quotas",
-        ),
-        (
-            "sys/config/cors",
-            json!({ "allowed_origins": ["*"] }),
-            "CORS settings",
-        ),
-        (
-            "sys/config/ui/headers/x-a",
-            json!({ "values": ["b"] }),
-            "UI headers",
         ),
     ] {
         let lab = empty(1, 2).await;

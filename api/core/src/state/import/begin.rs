@@ -30,8 +30,8 @@ const IDENTITY_FOLDERS_WITH_DEFAULT: [(&str, &str); 2] = [
     ("oidc-provider", "OIDC providers"),
 ];
 
-/// Describes the cluster's data that an import would overwrite or mix with, or that a discard
-/// would delete. The result is empty if there is none.
+/// Describes the cluster's data that an import would overwrite or mix with. The result is empty if
+/// there is none. Quotas and web settings do not count: operators may set them before an import.
 pub(crate) async fn describe_existing_data(
     storage: &Storage,
     table: &MountTable,
@@ -99,17 +99,6 @@ pub(crate) async fn describe_existing_data(
         if storage.count(&folder, 1).await? > 0 {
             existing_data.push(kind.to_owned());
         }
-    }
-
-    let quotas = table.quotas();
-    if !quotas.rate_limits.is_empty() || !quotas.lease_counts.is_empty() {
-        existing_data.push("quotas".to_owned());
-    }
-    if table.web_settings().cors.enabled {
-        existing_data.push("CORS settings".to_owned());
-    }
-    if !table.web_settings().headers.is_empty() {
-        existing_data.push("UI headers".to_owned());
     }
 
     if storage
