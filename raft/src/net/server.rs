@@ -122,8 +122,14 @@ pub(crate) struct ClusterPortServer<H> {
     /// Cancels the current connection of each peer, by Raft ID and purpose.
     pub(crate) current_connections: Mutex<HashMap<(u64, u32), CancellationToken>>,
     pub(crate) snapshot_receiver: SnapshotReceiver,
-    /// The time and reason of the last logged rejection of each node.
-    pub(crate) logged_rejections: Mutex<HashMap<u64, (Instant, String)>>,
+    /// The last logged rejection of each node, by Raft ID.
+    pub(crate) logged_rejections: Mutex<HashMap<u64, LoggedRejection>>,
+}
+
+/// A rejection that is not logged again for an hour.
+pub(crate) struct LoggedRejection {
+    logged_at: Instant,
+    reason: String,
 }
 
 impl<H: ClusterPortHandler> ClusterPortServer<H> {
@@ -374,12 +380,16 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         const HOUR: Duration = Duration::from_secs(3600);
         let now = Instant::now();
         let mut rejections = lock(&self.logged_rejections);
-        rejections.retain(|_, (logged_at, _)| now.duration_since(*logged_at) < HOUR);
+        rejections.retain(|_, rejection| now.duration_since(rejection.logged_at) < HOUR);
         let already_logged = rejections
             .get(&from)
-            .is_some_and(|(_, logged_reason)| logged_reason == reason);
+            .is_some_and(|rejection| rejection.reason == reason);
         if !already_logged && rejections.len() < MAX_CONNECTIONS {
-            rejections.insert(from, (now, reason.to_owned()));
+            let rejection = LoggedRejection {
+                logged_at: now,
+                reason: reason.to_owned(),
+            };
+            rejections.insert(from, rejection);
             tracing::warn!(node = from, "rejected a connection: {reason}");
         }
     }
@@ -419,11 +429,13 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                     let Some(frame) = frame.transpose()? else {
                         return Ok(());
                     };
+
                     if !self.handler.has_space_for_entries() {
                         // Delayed, since the leader would retry immediately.
                         tokio::time::sleep(DISK_FULL_DELAY).await;
                         return Err(io::Error::other(PeerError::DiskFull));
                     }
+
                     submit_append(&self.cluster, &mut session, frame)?;
                 }
                 (seq, result) = next_append_result(&mut session) => {
@@ -435,6 +447,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                     if !should_continue {
                         session = None;
                     }
+
                     let frame = Frame {
                         kind: FrameKind::AppendReply,
                         flags: 0,
@@ -455,6 +468,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                     let Some(frame) = frame.transpose()? else {
                         return Ok(());
                     };
+
                     if frame.kind != FrameKind::Call {
                         return Err(io::Error::other(PeerError::UnexpectedMessage("a call")));
                     }
@@ -462,6 +476,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                     if self.is_known_removed(from) {
                         return Err(io::Error::other(PeerError::NotMember));
                     }
+
                     let message = PeerCallMessage::decode(frame.body).map_err(io::Error::other)?;
                     in_flight.push(async move { (frame.seq, self.handle_call(message.call, from).await) });
                 }

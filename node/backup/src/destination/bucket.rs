@@ -83,13 +83,17 @@ impl Bucket {
     pub(super) fn s3(to: &Destination, transport: Transport) -> io::Result<Self> {
         let mut endpoint = url::Url::parse(&to.endpoint_url()).map_err(io::Error::other)?;
         // An IP address has no subdomains, and a wildcard certificate covers no name with a dot.
-        let domain = endpoint
-            .domain()
-            .filter(|_| !to.force_path_style && !to.bucket.contains('.'));
+        let is_path_style = to.force_path_style || to.bucket.contains('.');
+        let domain = if is_path_style {
+            None
+        } else {
+            endpoint.domain()
+        };
         let host = domain.map(|domain| format!("{}.{domain}", to.bucket));
         if let Some(host) = &host {
             endpoint.set_host(Some(host)).map_err(io::Error::other)?;
         }
+
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(&to.bucket)
             .with_endpoint(endpoint.as_str().trim_end_matches('/'))
@@ -110,6 +114,7 @@ impl Bucket {
                 builder = builder.with_config(key.parse().map_err(failed)?, value);
             }
         }
+
         let checksummed = builder.clone().with_checksum_algorithm(Checksum::SHA256);
         Ok(Self {
             checksummed: Some(Arc::new(checksummed.build().map_err(failed)?)),
@@ -151,7 +156,8 @@ impl Bucket {
         key: &str,
         content: &mut (impl AsyncRead + Unpin),
     ) -> io::Result<()> {
-        let (path, first) = (path(key)?, next_part(content).await?);
+        let path = path(key)?;
+        let first = next_part(content).await?;
         let mut unfinished = self.start(&path, first).await.map_err(failed)?;
         let Some(upload) = &mut unfinished.0 else {
             return Ok(());
@@ -193,7 +199,8 @@ impl Bucket {
     /// The objects directly in `folder`, which is empty or ends with a slash.
     pub(super) async fn list(&self, folder: &str, prefix: &str) -> io::Result<Vec<ListedFile>> {
         let start = format!("{folder}{prefix}");
-        let (mut found, mut page_token) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut page_token = None;
         for _ in 0..MAX_PAGES {
             let options = PaginatedListOptions {
                 page_token,
@@ -204,6 +211,7 @@ impl Bucket {
                 .list_paginated(Some(&start), options)
                 .await
                 .map_err(failed)?;
+
             for object in page.result.objects {
                 let key = object.location.to_string();
                 let name = key.strip_prefix(folder);
@@ -221,6 +229,7 @@ impl Bucket {
                     });
                 }
             }
+
             if found.len() > MAX_LISTED {
                 break;
             }

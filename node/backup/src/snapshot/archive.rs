@@ -147,9 +147,9 @@ pub enum ArchiveError {
     Rows(#[source] RowsError),
     #[error("failed checking integrity of snapshot: hash check failed for {0:?}")]
     Hash(&'static str),
-    /// What the caller did with a row failed.
+    /// The I/O of the code that consumes the archive failed; the archive itself may be intact.
     #[error("the snapshot could not be used")]
-    Caller(#[source] io::Error),
+    ConsumerIo(#[source] io::Error),
 }
 
 impl From<RowsError> for ArchiveError {
@@ -243,7 +243,7 @@ fn sums(meta: &[u8], state: &[u8]) -> Vec<u8> {
 /// Rows that `each` has got are worth nothing before this returns.
 ///
 /// # Errors
-/// See [`ArchiveError`]; `Caller` for an error of `each`.
+/// See [`ArchiveError`]; `ConsumerIo` for an error of `each`.
 pub fn read(
     input: impl Read,
     mut each: impl FnMut(&Meta, Row) -> io::Result<()>,
@@ -261,7 +261,7 @@ pub fn read(
         let mut state = HashingStream::new(next(&mut entries, STATE)?);
         let mut reader = rows::Reader::new(&mut state)?;
         while let Some(row) = reader.next()? {
-            each(&meta, row).map_err(ArchiveError::Caller)?;
+            each(&meta, row).map_err(ArchiveError::ConsumerIo)?;
         }
         (reader.sum(), state.hash.finalize())
     };

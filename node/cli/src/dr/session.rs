@@ -189,6 +189,7 @@ impl SwitchoverSession<'_, '_> {
         for warning in warnings.iter().chain(&skipped) {
             self.warn(warning);
         }
+
         let unchanged =
             if serves_clients(old) && serves_clients(new) && old.cluster_id == new.cluster_id {
                 let own_ids = self.old.own_cluster_id().zip(self.new.own_cluster_id());
@@ -201,13 +202,18 @@ impl SwitchoverSession<'_, '_> {
             } else {
                 "The roles are unchanged; \"strongroom operator dr status\" shows them.".to_owned()
             };
-        let operator = self.operator.clone().filter(|_| problems.is_empty());
+        let operator = if problems.is_empty() {
+            self.operator.clone()
+        } else {
+            None
+        };
         let Some(operator) = operator else {
             return Err(format!(
                 "The checks failed:\n  * {}\n{unchanged} Correct this, and run the command again.",
                 problems.join("\n  * ")
             ));
         };
+
         match skipped.len() {
             0 => self.print_line("All checks passed."),
             count => self.print_line(&format!(
@@ -219,6 +225,7 @@ impl SwitchoverSession<'_, '_> {
         } else if self.interrupted.load(Ordering::Relaxed) {
             return Err(format!("Interrupted. {unchanged}"));
         }
+
         self.print_line(&format!("Demoting {}.", self.old.address));
         let demoted_at = Instant::now();
         let demoted = steps::change_mode(
@@ -257,6 +264,7 @@ impl SwitchoverSession<'_, '_> {
         if old.mode != DrMode::Primary {
             return findings;
         }
+
         let lifetime = self.flags.timeout * MAX_TIMED_WAITS;
         let needed = [site::DEMOTE, site::SECONDARY_TOKEN, site::REVOKE_SECONDARY];
         let needed = needed.map(|path| (path, SUDO));
@@ -268,6 +276,7 @@ impl SwitchoverSession<'_, '_> {
             self.operator = self.create_operator_token(&mut findings, lifetime + TTL_MARGIN);
             primary_check_token = self.operator.clone().unwrap_or(primary_check_token);
         }
+
         if !self.flags.direct_address {
             findings.direct_address(&mut self.old, &primary_check_token);
         }
@@ -277,6 +286,7 @@ impl SwitchoverSession<'_, '_> {
                 the secondary's nodes";
             findings.warnings.push(warning.to_owned());
         }
+
         let needed = [site::PROMOTE, site::PUBLIC_KEY, site::UPDATE_PRIMARY];
         let needed = needed.map(|path| (path, UPDATE));
         let name = "the operator token (a batch token that both clusters must accept)";
@@ -294,6 +304,7 @@ impl SwitchoverSession<'_, '_> {
                 "the primary is at feature level {level}, and the secondary at {other}; finalize the upgrade of both first"
             ));
         }
+
         if let Some(token) = accepted {
             findings.managed_keys(
                 (&mut self.old, &primary_check_token),
@@ -315,6 +326,7 @@ impl SwitchoverSession<'_, '_> {
                 &addresses,
             );
         }
+
         if !self.flags.allow_without_hsm {
             findings.break_glass(old, new);
             findings.hsm(
@@ -402,6 +414,7 @@ impl SwitchoverSession<'_, '_> {
             };
             return Err(self.abort(&why, operator, is_certain, demoted_at));
         }
+
         self.print_line(&format!("Promoting {}.", self.new.address));
         let address = self.flags.primary_cluster_addr.as_deref();
         let body = address.map_or(json!({}), |it| json!({ "primary_cluster_addr": it }));
@@ -416,6 +429,7 @@ impl SwitchoverSession<'_, '_> {
             let why = format!("Error promoting the secondary: {}", failed.error);
             self.abort(&why, operator, failed.is_certain, demoted_at)
         })?;
+
         for warning in &warnings {
             self.warn(warning);
         }
@@ -464,11 +478,13 @@ impl SwitchoverSession<'_, '_> {
             }
             Ok(_) | Err(_) => json!({}),
         };
-        let (old, timeout) = (&mut self.old, self.flags.timeout);
+        let old = &mut self.old;
+        let timeout = self.flags.timeout;
         let mut promote = |body: &Value| {
             let request = (site::PROMOTE, body);
             steps::change_mode(old, operator, request, DrMode::Primary, timeout)
         };
+
         let promoted = match promote(&body) {
             // The token's policy may deny the parameter. Serving clients matters more.
             Err(failed) if failed.error.is_denied() && body != json!({}) => promote(&json!({})),
@@ -503,6 +519,7 @@ impl SwitchoverSession<'_, '_> {
                 "{error}\nIts nodes must be able to reach the cluster port of the new primary's nodes."
             ))
         })?;
+
         self.wait_until_following()?;
         match credential::leftover_policies(&mut self.new, &self.caller) {
             Ok(mut names) => {

@@ -47,6 +47,7 @@ pub(super) fn change_mode(
         Ok(response) => return Ok(strings(response.get("warnings"))),
         Err(error) => error,
     };
+
     let status = retry(ELECTION_TIMEOUT, || {
         let status = cluster.status()?;
         // A repeated request is rejected if the first one took effect, which a follower may report
@@ -73,7 +74,8 @@ pub(super) fn drain(
 ) -> Result<(), SiteError> {
     let is_interrupted = |_: &SiteError| interrupted.load(Ordering::Relaxed);
     poll(timeout, is_interrupted, || {
-        let (demoted, secondary) = (old.status()?, new.status()?);
+        let demoted = old.status()?;
+        let secondary = new.status()?;
         let is_drained = demoted.mode == DrMode::Secondary
             && secondary.drained
             && secondary.last_remote_wal == demoted.last_wal;
@@ -110,6 +112,7 @@ pub(super) fn attach(
         if primary.secondaries.iter().any(|peer| peer.node_id == id) {
             new.put(caller_token, site::REVOKE_SECONDARY, &json!({ "id": id }))?;
         }
+
         let request = json!({
             "id": id,
             "ttl": "5m",
@@ -129,7 +132,8 @@ pub(super) fn stream(
     timeout: Duration,
 ) -> Result<(), SiteError> {
     retry(timeout, || {
-        let (epoch, status) = (primary.status()?.epoch, secondary.status()?);
+        let epoch = primary.status()?.epoch;
+        let status = secondary.status()?;
         if status.state == DrState::StreamWals && status.promotable && status.epoch == epoch {
             return Ok(());
         }

@@ -24,7 +24,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use strongroom_backup::{
     chain::{
-        bundle::Until,
+        bundle::RestoreTarget,
         names::{BaseSnapshot, is_future_dated},
     },
     destination::{DestinationClient, ListedFile},
@@ -35,6 +35,7 @@ use strongroom_base::{
     errors::format_chain,
 };
 use strongroom_core::destination::Destination;
+use strongroom_kit::time::UnixMillis;
 
 use self::{
     misdated::DatedFile,
@@ -58,7 +59,7 @@ pub(super) struct PointInTime {
     /// The last change to restore: an RFC 3339 time, or a log index. A number is always an index.
     /// The default is the end of the backup.
     #[arg(long, value_name = "TIME|INDEX", value_parser = parse_until, conflicts_with = "file")]
-    until: Option<Until>,
+    until: Option<RestoreTarget>,
     /// A field of the backup's destination, such as aws_s3_endpoint. @FILE reads the value from a
     /// file. Can be repeated.
     #[arg(long, value_name = "FIELD=VALUE", conflicts_with = "file")]
@@ -76,13 +77,13 @@ pub(super) struct PointInTime {
     pub(super) list: bool,
 }
 
-fn parse_until(text: &str) -> Result<Until, String> {
+fn parse_until(text: &str) -> Result<RestoreTarget, String> {
     if let Ok(index) = text.parse() {
-        return Ok(Until::Index(index));
+        return Ok(RestoreTarget::Index(index));
     }
     let time = text.parse::<jiff::Timestamp>().ok();
     let ms = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
-    ms.map(Until::TimeMs).ok_or_else(|| {
+    ms.map(RestoreTarget::TimeMs).ok_or_else(|| {
         "expected a log index, or an RFC 3339 time such as 2026-01-31T14:05:00Z".to_owned()
     })
 }
@@ -155,7 +156,8 @@ impl PointInTime {
 
     async fn list_destination(&self, from: Destination) -> io::Result<BackupListing> {
         let client = Box::pin(DestinationClient::open(&from, None)).await?;
-        let (mut chains, mut listed) = (Box::pin(orphans::find(&client)).await?, HashMap::new());
+        let mut chains = Box::pin(orphans::find(&client)).await?;
+        let mut listed = HashMap::new();
         chains.retain(|chain| self.includes(&chain.base));
         for file in Box::pin(client.list("backup-base-")).await? {
             let base = BaseSnapshot::parse(&file.name).filter(|base| self.includes(base));
@@ -207,9 +209,10 @@ impl PointInTime {
             let reason = "-from cannot be used with -output-curl-string or -output-policy";
             return Err(CliError::Local(reason.to_owned()));
         }
-        let until = self.until.unwrap_or(Until::End);
-        if let Until::TimeMs(ms) = until
-            && is_future_dated(ms, clock::now_ms())
+
+        let until = self.until.unwrap_or(RestoreTarget::End);
+        if let RestoreTarget::TimeMs(ms) = until
+            && is_future_dated(ms, UnixMillis(clock::now_ms()))
         {
             return Err(CliError::Local(format!(
                 "-until is {}, which is in the future: it is now {}. Check the time zone, or omit \
@@ -218,10 +221,11 @@ impl PointInTime {
                 rfc3339(clock::now_ms())
             )));
         }
+
         let listing = self.list_files()?;
         let (base, links) = select::select(&listing.chains, until)
             .map_err(|error| backup_error(&format!("{error}. Use -list to see the chains.")))?;
-        if let Until::TimeMs(ms) = until {
+        if let RestoreTarget::TimeMs(ms) = until {
             misdated::check(listing.dated_files(&base.timeline), ms, clock::now_ms())
                 .map_err(|error| backup_error(&format!("{error}. Nothing was changed.")))?;
         }
@@ -231,6 +235,7 @@ impl PointInTime {
             base.timeline,
             links.len()
         ));
+
         let mut files = vec![UploadFile {
             name: base.name(),
             digest: base.sha256.clone(),
@@ -253,6 +258,7 @@ impl PointInTime {
             sent_bytes: AtomicU64::new(0),
             failure: OnceLock::new(),
         });
+
         let mut progress = ProgressPrinter::new(&mut *cx.err);
         let response = api.upload_stream(target, &|| Arc::clone(&upload).start(), &mut || {
             let sent = upload.sent_bytes.load(Ordering::Relaxed);

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use sha2::{Digest as _, Sha256};
 use strongroom_backup::{
-    chain::bundle::{self, Until},
+    chain::bundle::{self, RestoreTarget},
     destination::DestinationClient,
 };
 use strongroom_base::errors::format_chain;
@@ -70,7 +70,7 @@ pub(super) enum UploadError {
 /// The files to upload, and the progress.
 pub(super) struct ChainUpload {
     pub(super) from: Destination,
-    pub(super) until: Until,
+    pub(super) until: RestoreTarget,
     /// The base snapshot, then the change files.
     pub(super) files: Vec<UploadFile>,
     pub(super) sent_bytes: AtomicU64,
@@ -110,6 +110,7 @@ impl ChainUpload {
         let client = client.map_err(UploadError::Open)?;
         let changes = self.files.len().saturating_sub(1) as u64;
         send(out, bundle::head(self.until, changes).into()).await?;
+
         for file in &self.files {
             let read_error = |source| UploadError::Read {
                 name: file.name.clone(),
@@ -127,6 +128,7 @@ impl ChainUpload {
                     self.sent_bytes.fetch_add(len as u64, Ordering::Relaxed);
                 }
             }
+
             if !hex::encode(hash.finalize()).starts_with(&file.digest) {
                 return Err(UploadError::Damaged {
                     name: file.name.clone(),
@@ -155,7 +157,7 @@ mod tests {
                 path_prefix: dir.path().display().to_string(),
                 ..Destination::default()
             },
-            until: Until::End,
+            until: RestoreTarget::End,
             files: ["good", "bad"]
                 .map(|name| UploadFile {
                     name: name.to_owned(),
@@ -171,7 +173,7 @@ mod tests {
             sent.extend_from_slice(&piece);
         }
         let (head, three, end) = (
-            bundle::head(Until::End, 1),
+            bundle::head(RestoreTarget::End, 1),
             length_prefix(3),
             length_prefix(0),
         );

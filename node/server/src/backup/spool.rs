@@ -32,11 +32,10 @@ pub(super) async fn spool(
     let index = snapshot.meta().index;
     let taken_at = UnixMillis(clock::now_ms());
     let storage = &snapshots.host.config.storage;
-    let (data, reserve, runtime) = (
-        storage.path.clone(),
-        storage.disk_reserve_bytes,
-        Handle::current(),
-    );
+    let data = storage.path.clone();
+    let reserve = storage.disk_reserve_bytes;
+    let runtime = Handle::current();
+
     let write = move || -> io::Result<File> {
         check_disk_reserve(
             strongroom_raft::free_bytes_above_reserve(&data, reserve)?,
@@ -54,6 +53,7 @@ pub(super) async fn spool(
         file.rewind()?;
         Ok(file)
     };
+
     let file = tokio::task::spawn_blocking(write).await?.map_err(|error| {
         io::Error::new(
             error.kind(),

@@ -44,14 +44,14 @@ use strongroom_core::{
 };
 use strongroom_telemetry as telemetry;
 use tokio::sync::{mpsc, oneshot};
-use tracing::Level;
+use tracing::{Instrument as _, Level};
 use zeroize::Zeroizing;
 
 use crate::{
     backup::save::Snapshot,
     cluster::join,
     keys::{core_parameters::CoreParameters, trial},
-    process::{BUILD_DATE, hostname, options::cluster_uuid},
+    process::{BUILD_DATE, hostname, options::cluster_uuid, task_span},
     restore,
     rotation::{
         self, cluster_ca, feature_level, inventory, key_change, key_status, recovery, seal_key,
@@ -557,6 +557,8 @@ impl NodeLifecycle for NodePort {
         self.0.init(request, None).await
     }
 
+    /// An unsealed node may still accept unseal keys: the new ones after a rekey, or those of a
+    /// snapshot that is being restored.
     fn lacks_unseal_keys(&self) -> bool {
         unseal::lacks_unseal_keys(&self.0)
             || self
@@ -628,6 +630,7 @@ impl NodeSnapshots for NodePort {
         Some(hex::encode(self.0.unsealed()?.raft.state().timeline()))
     }
 
+    /// The timeline as snapshot schedules record it.
     fn schedule_timeline(&self) -> Option<String> {
         let unsealed = self.0.unsealed()?;
         let timeline = crate::backup::scheduled::timeline(&unsealed.cluster);
@@ -660,17 +663,22 @@ impl NodeSnapshots for NodePort {
                     shared::ALREADY_IN_CLUSTER.to_owned(),
                 ));
             }
-            tokio::spawn(async move {
-                let report = shared::create_cluster_from_snapshot(&shared, file, request).await?;
-                Ok(RestoreOutcome::new(report, RestoreImpact::default()))
-            })
+            tokio::spawn(
+                async move {
+                    let report =
+                        shared::create_cluster_from_snapshot(&shared, file, request).await?;
+                    Ok(RestoreOutcome::new(report, RestoreImpact::default()))
+                }
+                .instrument(task_span("restore")),
+            )
         } else {
             let unsealed = shared.unsealed().ok_or_else(sealed_error)?;
             if !unsealed.raft.role().is_ready_leader {
                 return Err(SnapshotError::NotLeader);
             }
             tokio::spawn(
-                async move { restore::restore(&unsealed.restore_context, file, request).await },
+                async move { restore::restore(&unsealed.restore_context, file, request).await }
+                    .instrument(task_span("restore")),
             )
         };
         task.await.unwrap_or(Err(SnapshotError::Unknown))
@@ -795,8 +803,12 @@ impl NodeDiagnostics for NodePort {
         telemetry::levels::current_levels()
     }
 
-    fn set_log_level(&self, part: Option<&str>, level: Option<Level>) -> Result<(), ClusterError> {
-        telemetry::levels::set_level(part, level).map_err(ClusterError::Failed)
+    fn set_log_level(
+        &self,
+        logger: Option<&str>,
+        level: Option<Level>,
+    ) -> Result<(), ClusterError> {
+        telemetry::levels::set_level(logger, level).map_err(ClusterError::Failed)
     }
 
     fn monitor(

@@ -18,11 +18,11 @@ use super::{
     dial::{self, MAX_ADDRESSES},
     error::{MembershipError, Refusal, ReplicationError},
     membership::{MembershipProof, is_current_primary},
-    operations::Operation,
+    operations::{Operation, PrimaryUpdate},
     position::{self, Position},
     probe::{self, PROBE_TIMEOUT},
     transition::EventContext,
-    wire::{Hello, Point, Purpose},
+    wire::{Hello, Purpose, TimelinePoint},
 };
 use crate::{
     keys::replication::{ReplicationState, Upstream},
@@ -89,6 +89,7 @@ impl Operation {
         if is_current_primary(&state, upstream) {
             return Ok(None);
         }
+
         let position = Position::load(&self.dr.cluster.raft).await;
         let position = position?;
         let purpose = Purpose::Replicate;
@@ -97,6 +98,7 @@ impl Operation {
             position: position.map(|position| position.point),
             ..dial::hello(&self.dr, upstream, purpose, state.epoch)
         };
+
         let until = self.deadline.min(Instant::now() + LEADER_TIMEOUT);
         let why = loop {
             let request = Box::pin(MembershipProof::request(upstream, &hello));
@@ -151,7 +153,7 @@ impl Operation {
         &self,
         token: &str,
         addresses: &[String],
-        force: bool,
+        update: PrimaryUpdate,
     ) -> Result<(), ClusterError> {
         let addresses: Result<Vec<_>, _> = addresses.iter().map(|it| host_and_port(it)).collect();
         let field = "update_primary_addrs";
@@ -159,7 +161,7 @@ impl Operation {
         if addresses.len() > MAX_ADDRESSES {
             return Err(Refusal::TooManyAddresses(MAX_ADDRESSES).into());
         } else if token.is_empty() {
-            return Box::pin(self.update_addresses(&addresses, force)).await;
+            return Box::pin(self.update_addresses(&addresses, update)).await;
         }
         let token = self.decode_token(token, Mode::Secondary)?;
         let state = self.active.keys.replication();
@@ -167,7 +169,7 @@ impl Operation {
         let event = Event::UpdatePrimary {
             epoch: token.epoch,
             issuer,
-            force,
+            force: update == PrimaryUpdate::Forced,
         };
         // A refusal must not use up the token.
         state.role().apply(event).map_err(Refusal::from)?;
@@ -207,7 +209,7 @@ impl Operation {
         let Some(position) = Position::load(raft).await?.filter(|it| it.point.is_final) else {
             return Ok(Vec::new());
         };
-        let point = Point {
+        let point = TimelinePoint {
             is_final: false,
             ..position.point.clone()
         };
@@ -219,7 +221,7 @@ impl Operation {
     async fn update_addresses(
         &self,
         addresses: &[String],
-        force: bool,
+        update: PrimaryUpdate,
     ) -> Result<(), ClusterError> {
         let state = self.active.keys.replication();
         state
@@ -229,8 +231,9 @@ impl Operation {
         if addresses.is_empty() {
             return Err(Refusal::NothingToUpdate.into());
         }
+
         // The current session would hide a wrong address until the next one, or a promotion.
-        if !force {
+        if update == PrimaryUpdate::Checked {
             let upstream = Upstream {
                 addresses: addresses.to_vec(),
                 ..state.upstream.clone().ok_or(Refusal::NoPrimary)?
@@ -240,6 +243,7 @@ impl Operation {
                 return Err(Refusal::UnreachableAddresses.into());
             }
         }
+
         self.change(Mode::Secondary, |state, _| {
             let upstream = state.upstream.as_mut().ok_or(Refusal::NoPrimary)?;
             (upstream.addresses, upstream.is_pinned) = (addresses.to_vec(), true);

@@ -6,8 +6,8 @@
 //! - A barrier key is retired only when the primary's values no longer need it, and neither do this
 //!   cluster's own.
 //!
-//! `Layers` adds this cluster's seal wrap in the `Form` that a value had on the primary. A value is
-//! *partial* if only some of several seals have wrapped it.
+//! `Layers` adds this cluster's seal wrap in the `RowForm` that a value had on the primary. A value
+//! is *partial* if only some of several seals have wrapped it.
 
 use std::{sync::Arc, time::Instant};
 
@@ -23,7 +23,7 @@ use super::{
     rows::{Layers, UnreplicatedPrefixes, into_op, is_partial, size_of},
     state::Replication,
     transition::change,
-    wire::{BATCH_BYTES, Changes, Form, Point},
+    wire::{BATCH_BYTES, Changes, RowForm, TimelinePoint},
 };
 use crate::{
     handles::ActiveCore,
@@ -70,6 +70,7 @@ impl<'a> ChangeApplier<'a> {
         if !local_keys.adopt_terms(keys.keyring()?) {
             return Err(FullCopyReason::KeysDiverged.into());
         }
+
         let recovery = keys.recovery_key_ops(&dr.key_store).await?;
         let mut state = (*self.active.keys.replication()).clone();
         if keys.update(&mut state)? || terms(&local_keys) != before || !recovery.is_empty() {
@@ -95,7 +96,7 @@ impl<'a> ChangeApplier<'a> {
     pub(super) async fn apply_changes(
         &mut self,
         changes: Changes,
-    ) -> Result<Point, ReplicationError> {
+    ) -> Result<TimelinePoint, ReplicationError> {
         if self.keys.is_none() {
             return Err(ProtocolError::ChangesBeforeKeys.into());
         }
@@ -107,13 +108,15 @@ impl<'a> ChangeApplier<'a> {
         if !active.keys.replication().follows(self.upstream) {
             return Err(ReplicationError::NotFollowing);
         }
-        let (mut rows, mut commands) = (Vec::new(), Vec::new());
+
+        let mut rows = Vec::new();
+        let mut commands = Vec::new();
         for mut command in changes.commands {
-            let point = Point {
+            let point = TimelinePoint {
                 timeline: through.timeline.clone(),
                 index: command.index,
                 time_ms: command.time_ms,
-                ..Point::default()
+                ..TimelinePoint::default()
             };
             commands.push((command.rows.len(), point));
             rows.append(&mut command.rows);
@@ -121,11 +124,14 @@ impl<'a> ChangeApplier<'a> {
         if rows.iter().any(|row| self.local.contains(&row.key)) {
             return Err(ProtocolError::LocalValue.into());
         }
+
         let layers = Layers {
             barrier: &active.keys.barrier,
             wrapper: &active.keys.seal_wrapper,
         };
-        let has_direct = rows.iter().any(|row| row.form == i32::from(Form::Direct));
+        let has_direct = rows
+            .iter()
+            .any(|row| row.form == i32::from(RowForm::Direct));
         let mut effects = match layers.wrap_all(rows, in_use.seal_key).await {
             Ok(effects) => effects.into_iter(),
             // The primary's log keeps the value in this form, even after its mount has been
@@ -135,7 +141,10 @@ impl<'a> ChangeApplier<'a> {
             }
             Err(error) => return Err(error),
         };
-        let (mut batch, mut bytes, mut last) = (Vec::new(), 0, None);
+
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let mut last = None;
         for (count, command_end) in commands {
             let command: Vec<_> = effects.by_ref().take(count).collect();
             let command_bytes: usize = command.iter().map(size_of).sum();
@@ -150,6 +159,7 @@ impl<'a> ChangeApplier<'a> {
             batch.extend(command);
             last = Some(command_end);
         }
+
         let stored = &self.position.point;
         if !batch.is_empty()
             || (&stored.timeline, stored.index, stored.is_final)
@@ -166,7 +176,7 @@ impl<'a> ChangeApplier<'a> {
         &mut self,
         layers: Layers<'_>,
         effects: Vec<KeyEffect>,
-        point: Point,
+        point: TimelinePoint,
         keyring_index: u64,
     ) -> Result<(), ReplicationError> {
         let raft = &self.dr.cluster.raft;
@@ -183,6 +193,7 @@ impl<'a> ChangeApplier<'a> {
             ops.push(layers.partial_wrap_marker_op()?);
         }
         ops.extend(effects.into_iter().map(into_op));
+
         let command = Command {
             restores: self.active.restores,
             ops,
@@ -200,6 +211,7 @@ impl<'a> ChangeApplier<'a> {
             Err(error) => return Err(internal(error)),
         };
         fail_point("dr-applied");
+
         self.position = Position {
             point,
             mod_index: applied.index,
@@ -209,7 +221,7 @@ impl<'a> ChangeApplier<'a> {
     }
 
     /// Forgets the barrier keys that the primary had retired when it was at `reached`.
-    async fn retire(&self, reached: &Point) -> Result<(), ReplicationError> {
+    async fn retire(&self, reached: &TimelinePoint) -> Result<(), ReplicationError> {
         let Some(keys) = self
             .keys
             .as_ref()
@@ -226,12 +238,14 @@ impl<'a> ChangeApplier<'a> {
         if retired.is_empty() {
             return Ok(());
         }
+
         let rewrap = rewrap::status(self.active.core.storage())
             .await
             .map_err(internal)?;
         if !rewrap.is_complete {
             return Ok(());
         }
+
         let changed = change(
             self.dr,
             Instant::now() + COMMIT_TIMEOUT,

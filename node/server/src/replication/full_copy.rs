@@ -27,7 +27,7 @@ use super::{
     rows::{Layers, UnreplicatedPrefixes, into_op, is_partial, size_of},
     state::Replication,
     transition::active_core,
-    wire::{BATCH_BYTES, Copied, Point, Row},
+    wire::{BATCH_BYTES, FullCopyEnd, Row, TimelinePoint},
 };
 use crate::{
     backup::continuous,
@@ -129,7 +129,8 @@ impl<'c> FullCopy<'c> {
         }
         self.check_seal_key()?;
         let effects = self.layers().wrap_all(rows, self.seal_key).await?;
-        let (mut chunk, mut bytes) = (Vec::new(), 0);
+        let mut chunk = Vec::new();
+        let mut bytes = 0;
         for effect in effects {
             self.has_partly_wrapped |= is_partial(&effect);
             let more = size_of(&effect);
@@ -153,7 +154,8 @@ impl<'c> FullCopy<'c> {
         for (key, value) in &rows {
             self.sum.add(key, value);
         }
-        let (id, seq) = (self.permit.id, self.chunks);
+        let id = self.permit.id;
+        let seq = self.chunks;
         self.chunks += 1;
         self.step(RestoreStep::Chunk { id, seq, rows }, Vec::new())
             .await?;
@@ -161,9 +163,11 @@ impl<'c> FullCopy<'c> {
         Ok(())
     }
 
-    pub(super) async fn commit(self, copied: Copied) -> Result<(), ReplicationError> {
-        let at = copied.at.filter(|_| copied.rows == self.sum.rows);
-        let at = at.ok_or(ProtocolError::IncompleteCopy)?;
+    pub(super) async fn commit(self, copied: FullCopyEnd) -> Result<(), ReplicationError> {
+        if copied.rows != self.sum.rows {
+            return Err(ProtocolError::IncompleteCopy.into());
+        }
+        let at = copied.at.ok_or(ProtocolError::IncompleteCopy)?;
         Box::pin(continuous::flush(&self.dr.backup)).await;
         for _ in 0..COMMIT_ATTEMPTS {
             let step = RestoreStep::Commit {
@@ -186,13 +190,14 @@ impl<'c> FullCopy<'c> {
     }
 
     /// The core parameters of the new data, on the condition that the current ones stay.
-    async fn core_parameters(&self, at: &Point) -> Result<Vec<Op>, ReplicationError> {
+    async fn core_parameters(&self, at: &TimelinePoint) -> Result<Vec<Op>, ReplicationError> {
         let dr = self.dr;
         // Read first, so that the command fails if any of them changes during the later reads.
         let rows = CoreParameters::read(&dr.cluster.raft).map_err(internal)?;
         self.active.keys.catch_up().await.map_err(internal)?;
         self.check_seal_key()?;
         let is_first = Position::load(&dr.cluster.raft).await?.is_none();
+
         let mut puts = Vec::new();
         for name in [SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY] {
             puts.extend(rows.require(name).ok().map(|value| (name, value.to_vec())));
@@ -201,6 +206,7 @@ impl<'c> FullCopy<'c> {
         let recovery = self.keys.recovery_key_puts(&dr.key_store, &rows).await?;
         let is_rekeyed = !recovery.is_empty();
         puts.extend(recovery);
+
         let _guard = dr.key_store.update_lock.lock().await;
         let (_, root_key, own) = rotation::decrypt_stored_keys(&dr.cluster.raft, &dr.host.hsm)
             .await
@@ -215,6 +221,7 @@ impl<'c> FullCopy<'c> {
             // The shares of the replaced data have generated them.
             operation_tokens::revoke_all(&mut state);
         }
+
         let mut keyring = keyring.with_ca_of(&own);
         state.store(&mut keyring).map_err(internal)?;
         puts.push((
@@ -228,6 +235,7 @@ impl<'c> FullCopy<'c> {
             .await
             .map_err(internal)?,
         ));
+
         let mut ops = rows.to_raft_ops(CoreParameterChange {
             checks: vec![SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY, KEYRING],
             puts,
@@ -240,7 +248,8 @@ impl<'c> FullCopy<'c> {
 
     /// The cluster's local values under the primary's keys, on the condition that they stay.
     async fn local_values(&self) -> Result<Vec<Op>, ReplicationError> {
-        let (raft, restores) = (&self.dr.cluster.raft, self.active.restores);
+        let raft = &self.dr.cluster.raft;
+        let restores = self.active.restores;
         let old = Layers {
             barrier: &self.active.keys.barrier,
             wrapper: &self.active.keys.seal_wrapper,
@@ -261,7 +270,9 @@ impl<'c> FullCopy<'c> {
         if keys.len() >= MAX_LOCAL_VALUES {
             return Err(ReplicationError::TooManyLocalValues(MAX_LOCAL_VALUES));
         }
-        let (mut ops, mut rows) = (Vec::new(), Vec::new());
+
+        let mut ops = Vec::new();
+        let mut rows = Vec::new();
         for key in keys {
             let Some((index, value)) = raft.get_at(restores, &key).await.map_err(internal)? else {
                 continue;
@@ -283,6 +294,7 @@ impl<'c> FullCopy<'c> {
                 form: row.form,
             });
         }
+
         let effects = self.layers().wrap_all(rows, self.seal_key).await?;
         if self.has_partly_wrapped || effects.iter().any(is_partial) {
             ops.push(self.layers().partial_wrap_marker_op()?);

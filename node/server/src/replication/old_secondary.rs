@@ -15,7 +15,7 @@ use super::{
     position,
     probe::POLL_INTERVAL,
     transition::EventContext,
-    wire::Point,
+    wire::TimelinePoint,
 };
 
 /// Half of the time that the secondary waits for the response.
@@ -28,15 +28,17 @@ impl Operation {
     pub(super) async fn demotion_point_for_old_secondary(
         &self,
         certificate: &str,
-    ) -> Result<Point, ReplicationError> {
-        let (raft, links) = (&self.dr.cluster.raft, &self.dr.links);
-        let (applied, until) = (raft.state().applied(), Instant::now() + CATCH_UP);
+    ) -> Result<TimelinePoint, ReplicationError> {
+        let raft = &self.dr.cluster.raft;
+        let links = &self.dr.links;
+        let applied = raft.state().applied();
+        let until = Instant::now() + CATCH_UP;
         while !links.secondary(certificate, |it| {
             it.is_connected() && it.confirmed >= applied
         }) {
             if Instant::now() >= until {
                 tracing::warn!("prevented the promotion of a DR secondary that has not caught up");
-                return Ok(Point::default());
+                return Ok(TimelinePoint::default());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

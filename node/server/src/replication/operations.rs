@@ -38,6 +38,13 @@ use crate::{
 pub(super) const MAX_SECONDARIES: usize = 16;
 const MAX_SECONDARY_ID_BYTES: usize = 128;
 
+/// Whether an operator has set `force` on a request to update a secondary's primary.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PrimaryUpdate {
+    Checked,
+    Forced,
+}
+
 /// One request on the leader.
 pub(crate) struct Operation {
     pub(super) dr: Arc<Replication>,
@@ -209,9 +216,12 @@ impl Operation {
         if id.is_empty() || id.len() > MAX_SECONDARY_ID_BYTES || id.contains(char::is_control) {
             return Err(Refusal::InvalidId(MAX_SECONDARY_ID_BYTES).into());
         }
+
         let mut token = Zeroizing::default();
         self.change(Mode::Primary, |state, _| {
-            let (set_id, epoch, now_ms) = (state.set_id.clone(), state.epoch, clock::now_ms());
+            let set_id = state.set_id.clone();
+            let epoch = state.epoch;
+            let now_ms = clock::now_ms();
             let authority = authority(state)?;
             let secondaries = &mut authority.secondaries;
             secondaries.retain(|_, known| known.is_active() || now_ms < known.expires_ms);
@@ -220,6 +230,7 @@ impl Operation {
             } else if secondaries.len() >= MAX_SECONDARIES {
                 return Err(Refusal::TooManySecondaries(MAX_SECONDARIES).into());
             }
+
             let (key, public_key) = match request.public_key.as_str() {
                 "" => credentials::generate_key()?,
                 given => (Secret::default(), given.to_owned()),
@@ -233,6 +244,7 @@ impl Operation {
                 allow_without_hsm: request.allow_without_hsm,
             };
             authority.secondaries.insert(id.clone(), known);
+
             let upstream = Upstream {
                 secondary_id: id.clone(),
                 primary_id: cluster_uuid(&self.dr.cluster.id),
@@ -252,6 +264,7 @@ impl Operation {
             Ok(Vec::new())
         })
         .await?;
+
         tracing::warn!(
             secondary = id,
             "issued an activation token, which grants a copy of all data"

@@ -8,8 +8,8 @@
 //! - A demoted primary sends nothing past its demotion.
 //! - A point's time is not before that of its last change; see [`history`].
 //!
-//! `Down` is a message from the primary to the secondary. The *transit key* is exported from the
-//! TLS session and encrypts the keyring that is sent; it is unrelated to the transit engine.
+//! The *transit key* is exported from the TLS session and encrypts the keyring that is sent; it is
+//! unrelated to the transit engine.
 
 use std::{
     sync::Arc,
@@ -31,11 +31,12 @@ use super::{
     error::{FullCopyReason, ReplicationError, internal},
     history,
     position::{self, Position},
-    primary_keys, protection,
+    primary_keys,
     rows::{Layers, UnreplicatedPrefixes, is_unreadable, key_of, read_batches},
+    seal_strength,
     state::Replication,
     verification::PrimaryVerifier,
-    wire::{BATCH_BYTES, Changes, Copied, Down, HEARTBEAT, Point, Rows},
+    wire::{BATCH_BYTES, Changes, FullCopyEnd, HEARTBEAT, PrimaryMessage, Rows, TimelinePoint},
 };
 use crate::{
     handles::ActiveCore,
@@ -46,12 +47,12 @@ use crate::{
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// The point at `index`, which is the last one as of now.
-pub(super) fn head(timeline: &TimelineId, index: u64) -> Point {
-    Point {
+pub(super) fn head(timeline: &TimelineId, index: u64) -> TimelinePoint {
+    TimelinePoint {
         timeline: timeline.to_string(),
         index,
         time_ms: clock::now_ms(),
-        ..Point::default()
+        ..TimelinePoint::default()
     }
 }
 
@@ -72,7 +73,7 @@ pub(super) struct Sender<'s> {
     certificate: &'s str,
     timeline: TimelineId,
     transit_key: RootKey,
-    queue: mpsc::Sender<Down>,
+    queue: mpsc::Sender<PrimaryMessage>,
     local: Arc<UnreplicatedPrefixes>,
     sent: KeyVersions,
     /// The terms of the last keyring that was sent.
@@ -88,7 +89,7 @@ impl<'s> Sender<'s> {
         certificate: &'s str,
         timeline: TimelineId,
         transit_key: RootKey,
-        queue: mpsc::Sender<Down>,
+        queue: mpsc::Sender<PrimaryMessage>,
     ) -> Result<Self, ReplicationError> {
         Ok(Self {
             local: Arc::new(UnreplicatedPrefixes::new(&active.keys.barrier)?),
@@ -100,7 +101,7 @@ impl<'s> Sender<'s> {
             queue,
             sent: KeyVersions::default(),
             terms: Vec::new(),
-            has_hsm: protection::has_hsm(&dr.key_store.bundle.load().config),
+            has_hsm: seal_strength::has_hsm(&dr.key_store.bundle.load().config),
         })
     }
 
@@ -116,7 +117,7 @@ impl<'s> Sender<'s> {
         }
     }
 
-    async fn send(&self, message: Down) -> Result<(), ReplicationError> {
+    async fn send(&self, message: PrimaryMessage) -> Result<(), ReplicationError> {
         self.queue
             .send(message)
             .await
@@ -178,7 +179,7 @@ impl<'s> Sender<'s> {
         let (keys, terms) = Box::pin(export).await?;
         self.check().await?;
         (self.sent, self.terms) = (current, terms);
-        self.send(Down::Keys(keys)).await
+        self.send(PrimaryMessage::Keys(keys)).await
     }
 
     async fn stream_changes(&mut self, mut after: u64) -> Result<(), ReplicationError> {
@@ -186,7 +187,8 @@ impl<'s> Sender<'s> {
         let mut sent_at: Option<Instant> = None;
         let mut verifier = PrimaryVerifier::default();
         loop {
-            let (now_ms, applied) = (clock::now_ms(), raft.state().applied());
+            let now_ms = clock::now_ms();
+            let applied = raft.state().applied();
             // When idle, send empty changes before the connection would send a `Busy` heartbeat.
             if applied == after && sent_at.is_some_and(|at| at.elapsed() < HEARTBEAT / 2) {
                 tokio::time::sleep(BATCH_DELAY).await;
@@ -209,11 +211,12 @@ impl<'s> Sender<'s> {
                     Some(_) | None => return Err(FullCopyReason::LogPurged.into()),
                 },
             };
+
             if let Some(boundary) = verifier.boundary().filter(|index| *index < read.through) {
                 read.changes.retain(|change| change.index <= boundary);
                 read.through = boundary;
             }
-            let mut through = Point {
+            let mut through = TimelinePoint {
                 time_ms: match read.changes.last() {
                     Some(last) if read.through < applied => last.time_ms,
                     Some(_) | None => now_ms,
@@ -228,9 +231,11 @@ impl<'s> Sender<'s> {
             if let Some(last) = read.changes.last() {
                 through.time_ms = through.time_ms.max(last.time_ms);
             }
+
             self.send_keys().await?;
             self.send_changes(read.changes, through.clone()).await?;
             (after, sent_at) = (read.through, Some(Instant::now()));
+
             let request_id = self
                 .dr
                 .links
@@ -246,7 +251,7 @@ impl<'s> Sender<'s> {
     }
 
     /// At every feature level: a secondary that was finalized first stores the hash already.
-    async fn add_hash(&self, point: &mut Point) -> Result<(), ReplicationError> {
+    async fn add_hash(&self, point: &mut TimelinePoint) -> Result<(), ReplicationError> {
         history::add_hash(&self.dr.cluster.raft, point)
             .await
             .map_err(internal)
@@ -255,10 +260,11 @@ impl<'s> Sender<'s> {
     async fn send_changes(
         &self,
         mut changes: Vec<AppliedChange>,
-        mut through: Point,
+        mut through: TimelinePoint,
     ) -> Result<(), ReplicationError> {
         self.add_hash(&mut through).await?;
-        let (mut effects, mut counts) = (Vec::new(), Vec::new());
+        let mut effects = Vec::new();
+        let mut counts = Vec::new();
         for change in &mut changes {
             change
                 .effects
@@ -266,6 +272,7 @@ impl<'s> Sender<'s> {
             counts.push(change.effects.len());
             effects.append(&mut change.effects);
         }
+
         let rows = self
             .layers()
             .unwrap_effects(effects)
@@ -283,6 +290,7 @@ impl<'s> Sender<'s> {
         {
             return Err(FullCopyReason::KeyRetired.into());
         }
+
         let mut rows = rows.into_iter();
         let commands = changes.iter().zip(counts).filter(|(_, count)| *count > 0);
         let commands = commands.map(|(change, count)| Rows {
@@ -297,16 +305,18 @@ impl<'s> Sender<'s> {
             wants_verification: link.wants_verification,
             clock_offset_ms: link.clock_offset_ms,
         });
-        self.send(Down::Changes(changes)).await
+        self.send(PrimaryMessage::Changes(changes)).await
     }
 
     async fn full_copy(&mut self) -> Result<(), ReplicationError> {
         self.send_keys().await?;
         let state = self.dr.cluster.raft.state();
-        let (applied, links) = (state.applied(), &self.dr.links);
+        let applied = state.applied();
+        let links = &self.dr.links;
         links.secondary(self.certificate, |link| link.full_copy_index = applied);
         let checkpoint = tokio::task::spawn_blocking(move || state.checkpoint()).await;
         let checkpoint = checkpoint.map_err(internal)?.map_err(internal)?;
+
         let mut at = head(&self.timeline, checkpoint.index());
         let demotion = self.check().await?;
         if self.current_keys().await? != self.sent {
@@ -317,6 +327,7 @@ impl<'s> Sender<'s> {
         }
         let puts = checkpoint.put_count();
         self.add_hash(&mut at).await?;
+
         let (mut read, reading) = read_batches(checkpoint, Arc::clone(&self.local));
         let mut count = 0;
         while let Some(batch) = read.recv().await {
@@ -328,24 +339,25 @@ impl<'s> Sender<'s> {
                 error
             })?;
             self.check().await?;
-            self.send(Down::Rows(Rows {
+            self.send(PrimaryMessage::Rows(Rows {
                 rows,
                 ..Rows::default()
             }))
             .await?;
         }
         reading.await.map_err(internal)?.map_err(internal)?;
-        let copied = Copied {
+
+        let copied = FullCopyEnd {
             at: Some(at),
             rows: count,
             puts,
         };
-        self.send(Down::Copied(copied)).await
+        self.send(PrimaryMessage::Copied(copied)).await
     }
 }
 
-fn final_point(demotion: &Position, now_ms: u64) -> Point {
-    Point {
+fn final_point(demotion: &Position, now_ms: u64) -> TimelinePoint {
+    TimelinePoint {
         time_ms: now_ms,
         ..demotion.point.clone()
     }

@@ -1,9 +1,9 @@
 //! The primary's side of a connection: authenticates the secondary, and transmits what [`send`]
 //! produces.
 //!
-//! `Down` is a message from the primary to the secondary. A *probe* asks whether this cluster is
-//! demoted; a *report* says that the caller has been promoted. The *transit key* is exported from
-//! the TLS session and encrypts the keyring that is sent; it is unrelated to the transit engine.
+//! A *probe* asks whether this cluster is demoted; a *report* says that the caller has been
+//! promoted. The *transit key* is exported from the TLS session and encrypts the keyring that is
+//! sent; it is unrelated to the transit engine.
 
 use std::{
     sync::Arc,
@@ -29,12 +29,15 @@ use super::{
     measure,
     operations::Operation,
     position::{self, HistoryRelation, Position},
-    protection,
+    seal_strength,
     send::{self, Sender},
     state::Replication,
     takeover,
     transition::{active_core, change},
-    wire::{self, Ack, Down, DownMessage, HEARTBEAT, Hello, Point, Purpose, Welcome},
+    wire::{
+        self, Ack, HEARTBEAT, Hello, PrimaryEnvelope, PrimaryMessage, Purpose, TimelinePoint,
+        Welcome,
+    },
 };
 use crate::{
     handles::ActiveCore,
@@ -68,12 +71,13 @@ pub(super) async fn serve(dr: Arc<Replication>, stream: PeerStream) {
     let Ok(hello) = wire::receive::<Hello>(&mut connection, STEP_TIMEOUT).await else {
         return;
     };
+
     // Any node takes the report of a promotion: the address that the promoted cluster has may not
     // be the leader's. A probe must get its response during an election too.
     let for_any_node = [Purpose::Promoted, Purpose::Probe].map(i32::from);
     let last = if dr.cluster.raft.role().is_ready_leader || for_any_node.contains(&hello.purpose) {
         match Box::pin(respond(&dr, &certificate, &hello, &mut connection)).await {
-            Ok(Some(welcome)) => DownMessage::from(Down::Welcome(welcome)),
+            Ok(Some(welcome)) => PrimaryEnvelope::from(PrimaryMessage::Welcome(welcome)),
             Ok(None) => return,
             Err(error) => {
                 tracing::debug!(error = %format_chain(&error), "a secondary's request failed");
@@ -81,7 +85,7 @@ pub(super) async fn serve(dr: Arc<Replication>, stream: PeerStream) {
             }
         }
     } else {
-        Down::NotLeader(true).into()
+        PrimaryMessage::NotLeader(true).into()
     };
     // The secondary reports the failure.
     let _ = wire::send(&mut connection, last, STEP_TIMEOUT).await;
@@ -120,14 +124,15 @@ async fn respond(
     }
     let (id, known) = authenticated?;
 
-    let seal = protection::reported(hello);
+    let seal = seal_strength::reported(hello);
     dr.links.secondary(certificate, |link| link.seal = seal);
     if matches!(purpose, Purpose::Activate | Purpose::Replicate) && !known.allow_without_hsm {
         let config = &dr.key_store.bundle.load().config;
-        protection::check(seal, protection::of(config), purpose, config.level())
+        seal_strength::check(seal, seal_strength::of(config), purpose, config.level())
             .map_err(Refusal::WeakerSeal)?;
     }
-    let (role, deadline) = (state.role(), Instant::now() + STEP_TIMEOUT);
+    let role = state.role();
+    let deadline = Instant::now() + STEP_TIMEOUT;
     match purpose {
         // The response to its first attempt was lost.
         Purpose::Activate if known.is_active() => {}
@@ -295,13 +300,13 @@ async fn replicate(
         HistoryRelation::At(index) if !hello.wants_full_copy => Some(index),
         HistoryRelation::At(_) | HistoryRelation::Behind | HistoryRelation::Diverged => None,
     };
-    let welcome = Down::Welcome(Welcome {
+    let welcome = PrimaryMessage::Welcome(Welcome {
         node: Some(own_addresses(&dr.host)),
         is_full_copy: after.is_none(),
         has_diverged: relation == HistoryRelation::Diverged,
         ..Welcome::default()
     });
-    wire::send(connection, DownMessage::from(welcome), STEP_TIMEOUT).await?;
+    wire::send(connection, PrimaryEnvelope::from(welcome), STEP_TIMEOUT).await?;
     // It disconnects instead if it has to save its data first.
     let ack = wire::receive::<Ack>(connection, STEP_TIMEOUT).await?;
 
@@ -346,7 +351,7 @@ async fn replicate(
 async fn is_ahead(
     dr: &Replication,
     active: &ActiveCore,
-    theirs: &Point,
+    theirs: &TimelinePoint,
     fork: Option<&Position>,
 ) -> Result<bool, ReplicationError> {
     let raft = &dr.cluster.raft;
@@ -373,7 +378,7 @@ async fn transfer(
     certificate: &str,
     connection: &mut Connection,
     produce: impl Future<Output = ()>,
-    mut queued: mpsc::Receiver<Down>,
+    mut queued: mpsc::Receiver<PrimaryMessage>,
 ) -> ReplicationError {
     let (mut sink, mut acks) = connection.split();
     let write = async move {
@@ -381,12 +386,13 @@ async fn transfer(
             let message = match timeout(HEARTBEAT, queued.recv()).await {
                 Ok(Some(message)) => message,
                 Ok(None) => break tokio::time::sleep(LINGER).await,
-                Err(_) => Down::Busy(true),
+                Err(_) => PrimaryMessage::Busy(true),
             };
-            wire::send(&mut sink, DownMessage::from(message), IDLE_TIMEOUT).await?;
+            wire::send(&mut sink, PrimaryEnvelope::from(message), IDLE_TIMEOUT).await?;
         }
         Ok::<_, ReplicationError>(ReplicationError::SessionOver)
     };
+
     let read = async {
         loop {
             match wire::receive::<Ack>(&mut acks, IDLE_TIMEOUT).await {
@@ -401,6 +407,7 @@ async fn transfer(
         produce.await;
         std::future::pending().await
     };
+
     tokio::select! {
         written = write => written.unwrap_or_else(|why| why),
         why = read => why,

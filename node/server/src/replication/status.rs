@@ -16,7 +16,7 @@ use super::{
     links::{LinkToPrimary, wall_time},
     operation_tokens,
     position::{self, Position},
-    protection, replaced,
+    replaced, seal_strength,
     state::Replication,
     transition::active_core,
     verification,
@@ -56,6 +56,7 @@ pub(crate) async fn current(dr: &Replication) -> Option<DrStatus> {
             }
         }
     }
+
     let mut status = match local(dr).await {
         Ok(status) => status,
         Err(error) => {
@@ -96,14 +97,15 @@ pub(crate) async fn local(dr: &Replication) -> Result<DrStatus, ReplicationError
 #[derive(Default)]
 pub(super) struct StatusReport {
     pub(super) status: DrStatus,
-    pub(super) is_unprotected: bool,
+    pub(super) lacks_promotable_copy: bool,
 }
 
 pub(super) async fn report(
     dr: &Replication,
     active: &ActiveCore,
 ) -> Result<StatusReport, ReplicationError> {
-    let (raft, state) = (&dr.cluster.raft, active.keys.replication());
+    let raft = &dr.cluster.raft;
+    let state = active.keys.replication();
     if state.mode == DrMode::Disabled {
         return Ok(StatusReport::default());
     }
@@ -111,7 +113,7 @@ pub(super) async fn report(
     status.mode = state.mode;
     status.cluster_id.clone_from(&state.set_id);
     status.epoch = state.epoch;
-    status.seal_protection = protection::of(&dr.key_store.bundle.load().config);
+    status.seal_protection = seal_strength::of(&dr.key_store.bundle.load().config);
     status.last_wal = raft.state().applied();
     if let Some(authority) = &state.authority {
         let recovery_key_index = lag::recovery_key_index(raft).await?;
@@ -122,7 +124,8 @@ pub(super) async fn report(
     // Before the position, which must be at least as new as the state that is reported.
     let link = dr.links.primary().clone();
     let stream = link.stream();
-    let (mut position, mut primary) = (None, PrimaryLink::Disconnected);
+    let mut position = None;
+    let mut primary = PrimaryLink::Disconnected;
     if state.is_secondary() {
         position = Position::load(raft).await?;
         let is_demoted = link.is_demoted;
@@ -151,7 +154,7 @@ pub(super) async fn report(
     add_health(&mut status, &health);
     Ok(StatusReport {
         status,
-        is_unprotected: health.is_unprotected,
+        lacks_promotable_copy: health.lacks_promotable_copy,
     })
 }
 
@@ -267,11 +270,12 @@ fn add_secondaries(
         let mut peer = peer(link.node.clone(), link.is_connected(), link.last_message_at);
         peer.node_id.clone_from(id);
         peer.seal_protection = link.seal;
-        peer.has_weaker_seal = protection::is_weaker(link.seal, status.seal_protection);
+        peer.has_weaker_seal = seal_strength::is_weaker(link.seal, status.seal_protection);
         peer.last_remote_wal = link.confirmed;
         if let Some(backlog) = link.backlog {
             peer.lag_ms = saturating_millis(now.saturating_duration_since(backlog.since));
         }
+
         if known.is_active() {
             peer.recovery_keys_unconfirmed = link.confirmed < recovery_key_index;
             status.known_secondaries.push(id.clone());
@@ -303,6 +307,7 @@ fn add_primary(
         (None, _) => 0,
     };
     (peer.last_remote_wal, peer.lag_ms) = (status.last_remote_wal, status.lag_ms);
+
     status.state = match link.copied_rows {
         Some(_) => DrState::MerkleSync,
         None if is_connected && link.error.is_empty() && link.freshness.is_some() => {
@@ -316,6 +321,7 @@ fn add_primary(
         "transient_failure"
     }
     .clone_into(&mut status.connection_state);
+
     status.synced_records = link.copied_rows.unwrap_or_default();
     status.secondary_id.clone_from(&upstream.secondary_id);
     let addresses = upstream.addresses.iter();

@@ -11,8 +11,6 @@
 //! Invariants
 //! - Both checkpoints hold the data as of the same point in the primary's history.
 //! - A verification that a session's end interrupts starts again in the next session.
-//!
-//! `Down` is a message from the primary to the secondary.
 
 use std::{
     sync::Arc,
@@ -39,7 +37,7 @@ use super::{
     position::Position,
     state::Replication,
     verification_state::Comparison,
-    wire::{DataDigest, Down, Point, VerificationReport},
+    wire::{DataDigest, PrimaryMessage, TimelinePoint, VerificationReport},
 };
 use crate::{
     handles::ActiveCore,
@@ -96,8 +94,10 @@ pub(super) struct PrimaryVerifier {
 impl PrimaryVerifier {
     /// The log index at which the next message of changes must end.
     pub(super) fn boundary(&self) -> Option<u64> {
-        let scan = self.scan.as_ref().filter(|_| !self.has_sent_point);
-        scan.map(|scan| scan.index)
+        if self.has_sent_point {
+            return None;
+        }
+        self.scan.as_ref().map(|scan| scan.index)
     }
 
     /// The message to send after the changes through log index `sent`, which ended at `point`.
@@ -106,23 +106,23 @@ impl PrimaryVerifier {
         dr: &Replication,
         active: &Arc<ActiveCore>,
         request_id: u64,
-        (sent, point): (u64, Point),
-    ) -> Option<Down> {
+        (sent, point): (u64, TimelinePoint),
+    ) -> Option<PrimaryMessage> {
         if request_id != 0 && request_id != self.request_id {
             (self.request_id, self.scan, self.has_sent_point) = (request_id, None, false);
             match DigestScan::start(dr, active).await {
                 Ok(scan) => self.scan = Some(scan),
-                Err(error) => return Some(Down::Digest(digest_or_error(Err(error)))),
+                Err(error) => return Some(PrimaryMessage::Digest(digest_or_error(Err(error)))),
             }
         }
         let scan = self.scan.as_mut()?;
         if !self.has_sent_point {
             self.has_sent_point = scan.index == sent;
-            return self.has_sent_point.then_some(Down::Verify(point));
+            return self.has_sent_point.then_some(PrimaryMessage::Verify(point));
         }
         let digest = digest_or_error(scan.try_finish()?);
         self.scan = None;
-        Some(Down::Digest(digest))
+        Some(PrimaryMessage::Digest(digest))
     }
 }
 
@@ -153,7 +153,7 @@ impl<'v> SecondaryVerifier<'v> {
     }
 
     /// Starts the scan of this cluster's data, which the primary expects to be at `point`.
-    pub(super) async fn start_scan(&mut self, point: &Point) {
+    pub(super) async fn start_scan(&mut self, point: &TimelinePoint) {
         (self.scan, self.own, self.primary) = (None, None, None);
         match DigestScan::start(self.dr, &self.active).await {
             Ok(scan) if self.is_copy_at(point, scan.index).await => self.scan = Some(scan),
@@ -167,8 +167,9 @@ impl<'v> SecondaryVerifier<'v> {
 
     /// Whether the data at `index` of this cluster's log is known to be the copy of `point`.
     /// Another leader may have stored more changes, or have been promoted.
-    async fn is_copy_at(&self, point: &Point, index: u64) -> bool {
-        let (raft, keys) = (&self.dr.cluster.raft, &self.active.keys);
+    async fn is_copy_at(&self, point: &TimelinePoint, index: u64) -> bool {
+        let raft = &self.dr.cluster.raft;
+        let keys = &self.active.keys;
         let applied = raft.wait_applied(index, Instant::now() + COMMIT_TIMEOUT);
         if applied.await.is_err() || keys.catch_up().await.is_err() {
             return false;
@@ -199,8 +200,10 @@ impl<'v> SecondaryVerifier<'v> {
             (primary, None) if !primary.error.is_empty() => Comparison::of(primary, primary),
             (_, None) => return None,
         };
+
         let records = |digest: Option<DataDigest>| digest.map_or(0, |digest| digest.records);
-        let (primary_records, records) = (records(self.primary.take()), records(self.own.take()));
+        let primary_records = records(self.primary.take());
+        let records = records(self.own.take());
         self.scan = None;
         match &comparison {
             Comparison::Equal => tracing::info!(records, "the data equals the DR primary's"),
@@ -216,7 +219,9 @@ impl<'v> SecondaryVerifier<'v> {
                 tracing::warn!("comparing the data with the DR primary's failed: {why}");
             }
         }
-        let (now_ms, now) = (clock::now_ms(), Instant::now());
+
+        let now_ms = clock::now_ms();
+        let now = Instant::now();
         let links = &self.dr.links;
         let concluded = comparison.clone();
         links
@@ -257,7 +262,8 @@ impl<'v> SecondaryVerifier<'v> {
         let json = serde_json::to_vec(&stored).map_err(|_| StorageError::Malformed(PATH))?;
         let mut batch = Batch::default();
         batch.put(PATH, json, Layer::Barrier);
-        let (id, deadline) = (RequestId::random(), Instant::now() + COMMIT_TIMEOUT);
+        let id = RequestId::random();
+        let deadline = Instant::now() + COMMIT_TIMEOUT;
         let storage = self.active.core.storage();
         storage.commit(batch, &id, deadline).await.map(drop)
     }
@@ -390,6 +396,7 @@ impl Operation {
             link.verification.report.is_verifying = true;
             return Ok(vec![upstream.secondary_id.clone()]);
         }
+
         let all = state.authority.iter().flat_map(|it| &it.secondaries);
         let mut active: Vec<_> = all.filter(|(_, known)| known.is_active()).collect();
         if active.is_empty() {

@@ -88,7 +88,7 @@ impl StateComparison<'_> {
         let storage = self.core.storage();
         let source = self.snapshot.source;
         let table = self.core.mounts().current(storage).await?;
-        if table.import.1.is_unactivated() && !will_pause && !self.snapshot.stays_paused() {
+        if table.import_state().is_unactivated() && !will_pause && !self.snapshot.stays_paused() {
             self.impact.add(ImpactKind::PauseEnded, None);
         }
         if source.feature_level < storage.feature_level() {
@@ -113,7 +113,7 @@ impl StateComparison<'_> {
         let Ok(restored) = self.snapshot.setting::<AuditTable>() else {
             return self.impact.add(ImpactKind::ValuesNotCompared, None);
         };
-        let current = &table.audit.1.devices;
+        let current = &table.audit_table().devices;
         for (path, device) in current {
             if restored.devices.get(path) != Some(device) {
                 self.impact.add(ImpactKind::AuditDevicesLost, Some(path));
@@ -169,7 +169,8 @@ impl StateComparison<'_> {
         for mount in table.mounts.values() {
             self.current_mounts.insert(mount);
         }
-        let (restored, current) = (&self.snapshot.mounts.0, &self.current_mounts.0);
+        let restored = &self.snapshot.mounts.0;
+        let current = &self.current_mounts.0;
         for (mounts, others, kind) in [
             (current, restored, ImpactKind::MountsLost),
             (restored, current, ImpactKind::MountsRevived),
@@ -193,6 +194,7 @@ impl StateComparison<'_> {
         let mut restored_rows = (self.snapshot.source.rows)(vec![Vec::new()]);
         let mut restored = restored_rows.try_next().await?;
         let mut current = current_rows.try_next().await?;
+
         loop {
             consume_budget().await;
             let (key, order) = match (&restored, &current) {
@@ -201,12 +203,19 @@ impl StateComparison<'_> {
                 (None, Some((key, _))) => (key, Ordering::Greater),
                 (Some((left, _)), Some((right, _))) => (left.min(right), left.cmp(right)),
             };
+            let restored_row = if order.is_le() {
+                restored.as_ref()
+            } else {
+                None
+            };
+            let current_row = if order.is_ge() {
+                current.as_ref()
+            } else {
+                None
+            };
             let pair = ValuePair {
-                restored: restored
-                    .as_ref()
-                    .filter(|_| order.is_le())
-                    .map(|row| &row.1),
-                current: current.as_ref().filter(|_| order.is_ge()).map(|row| &row.1),
+                restored: restored_row.map(|row| &row.1),
+                current: current_row.map(|row| &row.1),
             };
             if pair.restored != pair.current && self.compare_value(key, pair).await.is_err() {
                 self.impact.add(ImpactKind::ValuesNotCompared, None);
@@ -299,7 +308,7 @@ impl StateComparison<'_> {
     ) -> Result<Option<Zeroizing<Vec<u8>>>, SnapshotReadError> {
         let storage = self.core.storage();
         let key = storage.stored_key(path)?;
-        let entry = storage.read_with(path, &key, None, false).await?;
+        let entry = storage.read_uncached(path, &key, None).await?;
         Ok(entry.map(|entry| entry.value))
     }
 }

@@ -141,6 +141,7 @@ async fn secondary_token(cx: SysContext<'_>, request: TokenRequest) -> Result<Re
         // The token takes the place of a wrapping token, whose TTL a policy may limit.
         ttl = ttl.min(sys.wrap_ttl.unwrap_or(ttl));
     }
+
     let wanted = SecondaryTokenRequest {
         id: request.id,
         ttl,
@@ -148,7 +149,8 @@ async fn secondary_token(cx: SysContext<'_>, request: TokenRequest) -> Result<Re
         allow_without_hsm: request.allow_without_hsm,
     };
     let token = Secret::from(dr(sys)?.secondary_token(wanted, sys.deadline).await?);
-    sys.mark_changed();
+    sys.mark_changed_outside_command();
+
     if !public_key.is_empty() {
         return Response::from_data(&TokenResponse { token });
     }

@@ -20,6 +20,7 @@ use strongroom_backup::{
     retention::chains::ChainRetention,
 };
 use strongroom_core::backup::BackupInventory;
+use strongroom_kit::backoff::backoff_delay;
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
@@ -100,7 +101,8 @@ impl ChainMaintainer {
         let now = Instant::now();
         self.started_at = Some(now);
 
-        let (client, retention) = (Arc::clone(client), self.retention.clone());
+        let client = Arc::clone(client);
+        let retention = self.retention.clone();
         let mut maintenance = std::mem::take(&mut self.maintenance);
         let task = async move {
             let pass = MaintenancePass {
@@ -245,7 +247,7 @@ pub(super) struct PassOutcome {
 
 fn replacement_delay(damaged_in_a_row: u32) -> Duration {
     match damaged_in_a_row.checked_sub(2) {
-        Some(doublings) => REPLACEMENT_DELAY.saturating_mul(2_u32.saturating_pow(doublings)),
+        Some(doublings) => backoff_delay(REPLACEMENT_DELAY, Duration::MAX, doublings),
         None => Duration::ZERO,
     }
 }

@@ -132,6 +132,7 @@ impl ChainTail {
         if TimelineId::of(&snapshots.cluster.raft.state()) != timeline {
             return Err(io::Error::other("a restore has replaced the data"));
         }
+
         let digest = move || {
             let sha256 = file::sha256_of_stream(&mut file)?;
             file.rewind().map(|()| (file, sha256))
@@ -148,6 +149,7 @@ impl ChainTail {
             index,
             sha256,
         };
+
         let name = base.name();
         with_timeout(
             BASE_TIMEOUT,
@@ -177,7 +179,8 @@ impl ChainTail {
                 && TimelineId::of(&serving.raft.state()) == self.base.timeline
         });
         let bundle = bundle.ok_or_else(|| io::Error::other("a restore has replaced the data"))?;
-        let (now, mut last_ms) = (clock::now_ms(), self.last_ms);
+        let now = clock::now_ms();
+        let mut last_ms = self.last_ms;
         for change in &mut batch.changes {
             // An unknown time counts as late, so that a restore to a time never includes a later
             // change.

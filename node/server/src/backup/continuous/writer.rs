@@ -104,10 +104,10 @@ fn clear_chain_status(status: &mut Status) {
     (status.oldest_ms, status.chains) = (0, 0);
 }
 
-fn report_gap(after: u64, next_base: u64) {
+fn report_gap(after: u64, next: &ChainTail) {
     tracing::warn!(
         after,
-        next_base,
+        next_base = next.base.index,
         "the backup chain cannot be extended to the next one; the states between them cannot be restored"
     );
     metrics::counter!("strongroom.backup.gaps_total").increment(1);
@@ -130,6 +130,7 @@ impl ChainWriter {
         status.timeline = timeline.to_string();
         status.revision.clone_from(&config.revision);
         status.node.clone_from(&backup.host.config.storage.node_id);
+
         let retention = ChainRetention {
             cluster: hex::encode(backup.cluster.id),
             timeline: timeline.clone(),
@@ -140,6 +141,7 @@ impl ChainWriter {
                 EarlierTimelines::Kept
             },
         };
+
         let location = config.destination.url("");
         Self {
             backup,
@@ -167,12 +169,12 @@ impl ChainWriter {
             let leads = self.backup.cluster.raft.watch().borrow().is_ready_leader;
             let is_current =
                 leads && TimelineId::of(&self.backup.cluster.raft.state()) == self.timeline;
-            if let Some(core) = self.backup.serving.core().filter(|_| is_current) {
+            if is_current && let Some(core) = self.backup.serving.core() {
                 let is_awaited = self.backup.flush.is_awaited();
                 if self.change_attempts.is_due() || (is_awaited && self.change_attempts.errors == 0)
                 {
-                    let (began, applied) =
-                        (Instant::now(), self.backup.cluster.raft.state().applied());
+                    let began = Instant::now();
+                    let applied = self.backup.cluster.raft.state().applied();
                     let backlog = Box::pin(self.upload_changes(&core)).await;
                     match self.change_attempts.record(backlog) {
                         Some(UploadBacklog::Pending) => is_behind = true,
@@ -192,6 +194,7 @@ impl ChainWriter {
                 self.maintain();
                 Box::pin(self.record(&core)).await;
             }
+
             if !is_behind {
                 tokio::time::sleep(TICK).await;
             }
@@ -209,6 +212,7 @@ impl ChainWriter {
         let snapshots = &self.backup.snapshots;
         let client = snapshots.open_destination(&self.config.destination).await?;
         let mut bases = store::bases(&client, &hex::encode(self.backup.cluster.id)).await?;
+
         let marked = backup::mark_used(
             core,
             &self.config.destination,
@@ -221,6 +225,7 @@ impl ChainWriter {
             &self.config.destination,
         );
         store::with_timeout(store::TIMEOUT, Box::pin(remembered)).await?;
+
         bases.retain(|base, _| base.timeline == self.timeline && self.status.last_index > 0);
         let bases: Vec<_> = bases.into_keys().collect();
         let usable = self.status.last_index..=self.backup.cluster.raft.state().applied();
@@ -231,9 +236,10 @@ impl ChainWriter {
                 .store(next.through, Ordering::Relaxed);
         }
         self.next = next;
+
         if let Some(tail) = tail {
             if !self.status.chain.is_empty() && tail.base.index > self.status.last_index {
-                report_gap(self.status.last_index, tail.base.index);
+                report_gap(self.status.last_index, &tail);
             }
             self.adopt(tail);
         }
@@ -307,7 +313,7 @@ impl ChainWriter {
             if let Some(tail) = &self.tail
                 && tail.through < next.base.index
             {
-                report_gap(tail.through, next.base.index);
+                report_gap(tail.through, &next);
             }
             self.adopt(next);
             self.status.last_write_ms = clock::now_ms();
@@ -334,7 +340,7 @@ impl ChainWriter {
                 // Only a base that is due anyway gets past it: one for each failure would soon
                 // replace all retained chains.
                 if let Some(next) = &self.next {
-                    report_gap(tail.through, next.base.index);
+                    report_gap(tail.through, next);
                     self.tail = None;
                 }
                 return Err(io::Error::other(reason));
@@ -395,12 +401,14 @@ impl ChainWriter {
                 self.change_attempts.pause = None;
             }
         }
-        if !self.uploads.is_empty() || self.next.is_some() {
+
+        if !self.uploads.is_empty() || self.next.is_some() || !self.base_attempts.is_due() {
             return;
         }
-        let Some(client) = self.client.clone().filter(|_| self.base_attempts.is_due()) else {
+        let Some(client) = self.client.clone() else {
             return;
         };
+
         if let Some(tail) = &self.tail {
             let age_ms = clock::now_ms().saturating_sub(tail.base.time_ms);
             // The clock does not tell the age of a base that is dated in the future.
@@ -417,6 +425,7 @@ impl ChainWriter {
                 return;
             }
         }
+
         self.progress.next_base.store(
             self.backup.cluster.raft.state().applied(),
             Ordering::Relaxed,
@@ -465,7 +474,7 @@ impl ChainWriter {
 
     fn clock_error(&self) -> Option<String> {
         let last_ms = self.tail.as_ref()?.last_ms;
-        is_future_dated(last_ms, clock::now_ms()).then(|| {
+        is_future_dated(last_ms, UnixMillis(clock::now_ms())).then(|| {
             "the backup's time is ahead of the leader's clock, so new changes can be restored by index but not by time; \
              correct the clocks of all nodes, and if one was ahead, write the configuration with another path_prefix"
                 .to_owned()
@@ -490,22 +499,26 @@ impl ChainWriter {
                 ))
             })
             .unwrap_or_default();
+
         self.progress
             .errors
             .store(u64::from(errors), Ordering::Relaxed);
-        let is_urgent = error != self.status.last_error;
-        if is_urgent && failed.is_none() && errors > 0 {
+        // The texts are compared only to log and commit a new message at once.
+        let is_new_message = error != self.status.last_error;
+        if is_new_message && failed.is_none() && errors > 0 {
             tracing::error!(%error, "continuous backup is unhealthy");
         }
-        self.is_dirty |= is_urgent || errors != self.status.consecutive_errors;
+        self.is_dirty |= is_new_message || errors != self.status.consecutive_errors;
         (self.status.consecutive_errors, self.status.last_error) = (errors, error);
-        let is_due = is_urgent
+
+        let is_due = is_new_message
             || self
                 .recorded_at
                 .is_none_or(|at| at.elapsed() >= STATUS_COMMIT_INTERVAL);
         if !self.is_dirty || !is_due {
             return;
         }
+
         let recorded = Box::pin(backup::record(
             core,
             &self.status,

@@ -52,7 +52,7 @@ type BackupEntries = BTreeMap<String, Vec<(String, Option<u64>, u64)>>;
 
 /// Why it is unknown which files a location holds.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum LocationError {
+pub(crate) enum LocationError {
     #[error(
         "a restore removed the location of those in {url}; configure it again, or if those files \
          are gone, delete {path}"
@@ -96,11 +96,10 @@ impl LocationKind {
         if destination.storage_type == StorageType::Local {
             inode = Some(tokio::fs::metadata(&destination.path_prefix).await?.ino());
         }
-        let (data_dir, url, now) = (
-            data_dir.to_owned(),
-            destination.url(""),
-            clock::now_ms() / 1000,
-        );
+
+        let data_dir = data_dir.to_owned();
+        let url = destination.url("");
+        let now = clock::now_ms() / 1000;
         let write = move || match self {
             Self::SnapshotBucket => {
                 file::update(&data_dir, SNAPSHOT_BUCKETS, |all: &mut BucketEntries| {
@@ -115,6 +114,7 @@ impl LocationKind {
                 })
             }
         };
+
         let span = tracing::Span::current();
         tokio::task::spawn_blocking(move || span.in_scope(write)).await?
     }
