@@ -155,6 +155,7 @@ fn schedules_in_separate_directories_of_one_node() {
             a_second_schedule_with_the_same_files_is_refused,
             a_file_with_a_future_name_does_not_displace_the_new_snapshot,
             files_of_unknown_origin_are_kept_and_stop_no_other_deletion,
+            a_schedule_without_space_still_applies_its_retention,
             // Last: it leaves a schedule that runs every second.
             a_schedule_keeps_the_files_of_another_also_after_that_is_deleted,
         ]
@@ -172,6 +173,28 @@ fn a_second_schedule_with_the_same_files_is_refused(cluster: &mut Cluster) {
         assert_eq!(status, 400, "{spelling:?}");
     }
     schedule(cluster, "first", &link, "24h", 31);
+}
+
+fn a_schedule_without_space_still_applies_its_retention(cluster: &mut Cluster) {
+    let dir = new_directory(cluster, "full");
+    let named = |number: u8| dir.join(format!("vault-snapshot-160000000000{number}000000.snap"));
+    for number in 0..4 {
+        save(cluster, &named(number));
+    }
+    // Only reading it back shows that the newest is damaged.
+    let newest = fs::read(named(3)).unwrap();
+    fs::write(named(3), &newest[..newest.len() * 3 / 4]).unwrap();
+
+    let body = json!({"storage_type": "local", "path_prefix": dir, "interval": "24h", "retain": 2, "local_max_space": 1});
+    let path = format!("{AUTO}/config/full");
+    let _ = cluster.client(1).put(&path, &body).expect(204);
+    let status = wait_data(cluster, &format!("{AUTO}/status/full"), |status| {
+        status["consecutive_errors"] != 0
+    });
+    let error = status["last_snapshot_error"].as_str().unwrap();
+    assert!(error.contains("local_max_space allows 1"), "{error}");
+    assert_eq!(snapshots(&dir), BTreeSet::from([1, 2, 3].map(named)));
+    unschedule(cluster, "full");
 }
 
 /// The link is created after both schedules were accepted.

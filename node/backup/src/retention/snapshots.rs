@@ -119,6 +119,17 @@ impl ScheduleRetention {
         let expired = super::superseded(files.iter().filter_map(candidate), &saved, self.retain);
         expired.into_iter().map(|file| file.name.as_str()).collect()
     }
+
+    /// Like [`Self::superseded`], after a snapshot could not be written: the last own one takes
+    /// its place. A wrong time in a name can only keep more files, because later states stay.
+    pub fn superseded_without_new<'f>(&self, files: &'f [SnapshotFile]) -> Vec<&'f str> {
+        let is_past = |file: &SnapshotFile| file.name_time_ns / 1_000_000 <= self.now_ms;
+        files
+            .iter()
+            .filter(|file| self.ownership(file) == Ownership::Own)
+            .max_by_key(|file| (is_past(file), file.name_time_ns))
+            .map_or_else(Vec::new, |last| self.superseded(files, &last.name))
+    }
 }
 
 impl SnapshotFile {
@@ -203,6 +214,35 @@ mod tests {
             ..file("a", 0, snapshot("c", 1))
         };
         assert_eq!(retention(1).ownership(&named_by_date), Foreign);
+    }
+
+    #[test]
+    fn without_a_new_snapshot_the_last_own_one_supersedes() {
+        let files = [
+            file("a", 10, snapshot("c s before", 1)),
+            file("b", 20, snapshot("c s before", 2)),
+            file("clock ahead", 9000, snapshot("c s now", 3)),
+            file("last", 60, snapshot("c s now", 4)),
+            file("damaged", 70, SnapshotContent::Unreadable(String::new())),
+            file("other cluster", 80, snapshot("d s now", 5)),
+        ];
+        for (count, retain, keeps_history, want) in [
+            (6, 1, false, "a,b,clock ahead"),
+            (6, 3, false, "a"),
+            (6, 4, false, ""),
+            (6, 1, true, "clock ahead"),
+            // The current timeline has no snapshot yet.
+            (2, 1, false, "a"),
+            (2, 1, true, ""),
+            (0, 1, false, ""),
+        ] {
+            let schedule = ScheduleRetention {
+                restored_ms: keeps_history.then_some(START_MS + 50),
+                ..retention(retain)
+            };
+            let found = schedule.superseded_without_new(&files[..count]);
+            assert_eq!(found.join(","), want, "{count} {retain} {keeps_history}");
+        }
     }
 
     #[test]

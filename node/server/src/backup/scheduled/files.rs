@@ -139,11 +139,12 @@ impl ScheduleFiles {
             .sum()
     }
 
-    /// Finds what the snapshot named `newest` supersedes. It can take long, and deletes nothing.
+    /// Finds what the new snapshot, named `newest`, supersedes. Without one, the last intact
+    /// snapshot takes its place. It can take long, and deletes nothing.
     pub(super) async fn plan(
         &self,
         retention: &ScheduleRetention,
-        newest: &str,
+        newest: Option<&str>,
     ) -> Result<PrunePlan, PruneError> {
         let listed = self.list().await.map_err(PruneError::List)?;
         let versions: HashSet<_> = listed
@@ -155,12 +156,14 @@ impl ScheduleFiles {
             .verified
             .retain(|version| versions.contains(version));
 
-        let saved = listed.iter().find(|(_, file)| file.name == newest);
-        let (_, saved) = saved.ok_or(PruneError::NewestMissing)?;
-        let verified = Box::pin(self.verify(saved)).await;
-        if let Err(source) = verified.map_err(PruneError::NewestUnreadable)? {
-            let name = newest.to_owned();
-            return Err(PruneError::NewestDamaged { name, source });
+        if let Some(newest) = newest {
+            let saved = listed.iter().find(|(_, file)| file.name == newest);
+            let (_, saved) = saved.ok_or(PruneError::NewestMissing)?;
+            let verified = Box::pin(self.verify(saved)).await;
+            if let Err(source) = verified.map_err(PruneError::NewestUnreadable)? {
+                let name = newest.to_owned();
+                return Err(PruneError::NewestDamaged { name, source });
+            }
         }
         if u32::try_from(listed.len()).is_ok_and(|count| count <= retention.retain) {
             return Ok(PrunePlan::default());
@@ -174,7 +177,8 @@ impl ScheduleFiles {
             if let SnapshotContent::Unreadable(reason) = file.content {
                 return Some(PruneError::Unreadable { name, reason });
             }
-            (is_ambiguous && name != newest).then_some(PruneError::Ambiguous { name })
+            (is_ambiguous && Some(name.as_str()) != newest)
+                .then_some(PruneError::Ambiguous { name })
         });
         Ok(PrunePlan { expired, problem })
     }
@@ -202,17 +206,17 @@ impl ScheduleFiles {
     async fn expired(
         &self,
         retention: &ScheduleRetention,
-        newest: &str,
+        newest: Option<&str>,
         listed: &[(u64, ListedFile)],
         files: &mut [SnapshotFile],
     ) -> Vec<String> {
         let mut failures = 0;
         loop {
-            let expired: Vec<String> = retention
-                .superseded(files, newest)
-                .into_iter()
-                .map(str::to_owned)
-                .collect();
+            let superseded = match newest {
+                Some(newest) => retention.superseded(files, newest),
+                None => retention.superseded_without_new(files),
+            };
+            let expired: Vec<String> = superseded.into_iter().map(str::to_owned).collect();
             if expired.is_empty() {
                 return expired;
             }

@@ -3,6 +3,8 @@
 //! Invariants
 //! - Nothing is deleted before the attempt is committed, so a node that has lost its leadership or
 //!   cannot write deletes nothing.
+//! - Retention also runs if the snapshot could not be written, because the destination may be full.
+//!   It does not after an earlier failure, when a restore may still be unnoticed.
 //! - A schedule that was restored from another cluster fails until it is written again: that
 //!   cluster may still use the location.
 //!
@@ -54,6 +56,8 @@ enum ScheduleJobError {
     NoLocation,
     #[error("{0}")]
     Destination(String, #[source] io::Error),
+    #[error("{0}")]
+    NotWritten(String, #[source] io::Error),
     #[error("{RETENTION_SUSPENDED}")]
     Suspended,
     #[error(transparent)]
@@ -98,7 +102,7 @@ impl ScheduleJob {
 
         let error = match saved {
             Ok(url) => {
-                let pruned = Box::pin(self.prune(&url, outcome.last_start_ms)).await;
+                let pruned = Box::pin(self.prune(Some(&url), outcome.last_start_ms)).await;
                 outcome.last_url = url;
                 pruned.err().map(|error| {
                     // A damaged snapshot counts as not saved, so the next one is due sooner.
@@ -113,6 +117,13 @@ impl ScheduleJob {
             }
             Err(error) if outcome.is_retention_suspended() => {
                 Some(format!("{}; {RETENTION_SUSPENDED}", format_chain(&error)))
+            }
+            Err(error @ ScheduleJobError::NotWritten(..)) => {
+                let error = format_chain(&error);
+                Some(match Box::pin(self.prune(None, started)).await {
+                    Ok(()) => error,
+                    Err(not_pruned) => format!("{error}; {}", format_chain(&not_pruned)),
+                })
             }
             Err(error) => Some(format_chain(&error)),
         };
@@ -186,7 +197,7 @@ impl ScheduleJob {
             let saved = write::to_bucket(snapshots, lock, &files.client, &name, stamp);
             Box::pin(saved).await
         };
-        saved.map_err(at_destination)?;
+        saved.map_err(|error| ScheduleJobError::NotWritten(files.to.url(""), error))?;
 
         let url = files.to.url(&name);
         let file = url.strip_prefix("file://").unwrap_or(&url);
@@ -250,7 +261,12 @@ impl ScheduleJob {
         Ok(())
     }
 
-    async fn prune(&self, newest_url: &str, last_start_ms: u64) -> Result<(), ScheduleJobError> {
+    /// `saved_url`: the new snapshot, if one was written.
+    async fn prune(
+        &self,
+        saved_url: Option<&str>,
+        last_start_ms: u64,
+    ) -> Result<(), ScheduleJobError> {
         if self.outcome.is_retention_suspended() {
             return Err(ScheduleJobError::Suspended);
         }
@@ -270,7 +286,7 @@ impl ScheduleJob {
             is_location_shared,
             ..self.retention()
         };
-        let plan = Box::pin(files.plan(&retention, file_name(newest_url))).await?;
+        let plan = Box::pin(files.plan(&retention, saved_url.map(file_name))).await?;
 
         // After the downloads: a restore, or a higher `retain`, may have come in the meantime.
         let committed = self.record(|stored| SnapshotScheduleStatus {
