@@ -1,4 +1,4 @@
-//! Refuses a restore to a time that a wrong clock has made ambiguous.
+//! Refuses a restore to a time that a wrong clock has made ambiguous, or warns of one.
 //!
 //! Times in a backup never decrease. After a clock was ahead, changes keep its time until that is
 //! reached, so a restore to a time in between would omit changes that were made before it.
@@ -33,12 +33,13 @@ pub(super) struct MisdatedError {
     last_correct: u64,
 }
 
-/// `files`: those of the timeline to restore.
+/// `files`: those of the timeline to restore. Returns a warning if the wrong clock may be the
+/// destination's, which does no harm.
 pub(super) fn check(
     mut files: Vec<DatedFile>,
     until_ms: u64,
     now_ms: u64,
-) -> Result<(), MisdatedError> {
+) -> Result<Option<MisdatedError>, MisdatedError> {
     files.sort();
     let (earlier, later) =
         files.split_at(files.partition_point(|file| file.recorded_ms <= until_ms));
@@ -59,18 +60,50 @@ pub(super) fn check(
         })
     };
 
+    // A change from before the requested time can be in a file that was stored after it.
+    let stored_in_time = oldest_ms..=until_ms.saturating_add(MAX_STORAGE_SKEW_MS);
+    let suspect = later.iter().find(|file| {
+        stored_in_time.contains(&file.stored_ms)
+            && is_future_dated(file.recorded_ms, UnixMillis(file.stored_ms))
+    });
+
+    let misdated = |file: &DatedFile| MisdatedError {
+        file: *file,
+        last_correct: earlier.last().map_or(0, |file| file.index),
+    };
     match in_the_future.or_else(stored_early) {
-        Some(file) => Err(MisdatedError {
-            file: *file,
-            last_correct: earlier.last().map_or(0, |file| file.index),
-        }),
-        None => Ok(()),
+        Some(file) => Err(misdated(file)),
+        None => Ok(suspect.map(misdated)),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_short_clock_step_causes_a_warning() {
+        // In seconds: recorded, stored. At second 100, the clock was briefly at second 130.
+        let stepped = [(1, 2), (98, 99), (130, 101), (130, 103), (140, 141)];
+        let ordinary = [(1, 2), (98, 99), (103, 101), (103, 103), (140, 141)];
+        for (times, until, is_warned_of) in [
+            (stepped, 100, true),
+            (stepped, 102, true),
+            (stepped, 30, false),
+            (stepped, 130, false),
+            (ordinary, 102, false),
+        ] {
+            let files = (1..)
+                .zip(times)
+                .map(|(index, (recorded, stored))| DatedFile {
+                    recorded_ms: recorded * 1000,
+                    index,
+                    stored_ms: stored * 1000,
+                });
+            let warning = check(files.collect(), until * 1000, 200_000).unwrap();
+            assert_eq!(warning.is_some(), is_warned_of, "{times:?} {until}");
+        }
+    }
 
     #[test]
     fn only_times_after_a_clock_was_ahead_are_refused() {

@@ -226,8 +226,11 @@ impl PointInTime {
         let (base, links) = select::select(&listing.chains, until)
             .map_err(|error| backup_error(&format!("{error}. Use -list to see the chains.")))?;
         if let RestoreTarget::TimeMs(ms) = until {
-            misdated::check(listing.dated_files(&base.timeline), ms, clock::now_ms())
+            let warning = misdated::check(listing.dated_files(&base.timeline), ms, clock::now_ms())
                 .map_err(|error| backup_error(&format!("{error}. Nothing was changed.")))?;
+            if let Some(warning) = warning {
+                cx.print_stderr(&format!("WARNING! {warning}."));
+            }
         }
         cx.print_stderr(&format!(
             "Using the base snapshot of {} on timeline {}. Change files: {}",
