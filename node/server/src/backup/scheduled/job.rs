@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Nothing is deleted before the attempt is committed, so a node that has lost its leadership or
-//!   cannot write deletes nothing.
+//!   its quorum deletes nothing.
 //! - Retention also runs if the snapshot could not be written, because the destination may be full.
 //!   It does not after an earlier failure, when a restore may still be unnoticed.
 //! - A schedule that was restored from another cluster fails until it is written again: that
