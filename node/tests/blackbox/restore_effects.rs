@@ -178,6 +178,10 @@ fn a_paused_restore_writes_no_backup_until_it_is_activated() {
     let restored = snapshot(&cluster, &paused).ok();
     assert_prints(&restored, &["is paused", "feature level from 1 to 3"]);
     cluster.wait_unsealed(1);
+    // The drill's next restore forgets -paused.
+    let restored = snapshot(&cluster, &["restore", "-force", &file]).ok();
+    assert_prints(&restored, &["is paused", "operator import -activate"]);
+    cluster.wait_unsealed(1);
     let dir = cluster.dir().join("backups");
     fs::create_dir(&dir).unwrap();
     configure_backups(&cluster, &dir);

@@ -21,6 +21,7 @@
 //! - The cluster keeps its members, cluster ID, CA and DR replication state. Everything else comes
 //!   from the snapshot: tokens, mounts, secrets, the seal configuration and the recovery key. Only
 //!   CRL numbers and the paused state are amended, in the same step.
+//! - A cluster that a restore has paused stays paused through every later restore.
 //! - Memory use does not grow with the snapshot.
 
 mod backup_guard;
@@ -91,6 +92,7 @@ pub(crate) async fn restore(
         creates_cluster: false,
         ..options
     };
+    request.paused |= checks::is_cluster_paused(context).await?;
 
     let received = Box::pin(upload::receive(&context.prover, upload, options)).await?;
     let ReceivedUpload::Ready(mut candidate) = received else {
