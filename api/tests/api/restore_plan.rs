@@ -231,6 +231,7 @@ async fn a_paused_restore_changes_no_other_system_and_cannot_be_discarded() {
 
     for request_line in [
         "POST transit/keys/k/rotate",
+        "POST sys/rotate/seal",
         "POST sys/import/discard",
         "POST sys/import/begin/a",
         "POST sys/storage/raft/backup/new-chain",

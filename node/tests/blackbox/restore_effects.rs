@@ -96,7 +96,10 @@ fn a_restore_reports_what_it_undoes_and_crl_numbers_increase() {
 
     write(&cluster.client(1), "kv/private-name", "new");
     put(&cluster, "transit/keys/payments/rotate", &json!({}));
-    put(&cluster, "sys/rotate", &json!({}));
+    // This rotates the barrier key too.
+    put(&cluster, "sys/rotate/seal", &json!({}));
+    let rotated = cluster.dir().join("rotated.snap").display().to_string();
+    let _ = snapshot(&cluster, &["save", &rotated]).ok();
     let audit_log = cluster.dir().join("audit.log");
     let device = json!({"type": "file", "options": {"file_path": audit_log}});
     put(&cluster, "sys/audit/file", &device);
@@ -160,6 +163,12 @@ fn a_restore_reports_what_it_undoes_and_crl_numbers_increase() {
     assert_prints(&restored, &["the new cluster is not paused"]);
     cluster.wait_unsealed(1);
     assert!(crl_number(&cluster) > published);
+
+    // A paused copy cannot know whether the original needs a retired seal key.
+    let _ = snapshot(&cluster, &["restore", "-paused", "-force", &rotated]).ok();
+    cluster.wait_unsealed(1);
+    let keys = cluster.client(1).get("sys/sealwrap/keys").expect(200);
+    assert!(keys.text().contains("the original may still need this key"));
     cluster.assert_no_panics();
 }
 

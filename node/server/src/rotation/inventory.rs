@@ -19,6 +19,7 @@ use std::{path::Path, time::Instant};
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_core::{
     ports::StoreError,
+    restore_plan,
     rewrap::ValueCounts,
     seal_keys::{KeyPurpose, KeyRetentionReason, PhysicalKey, PhysicalKeyState, ReasonCode},
     storage::StorageError,
@@ -82,6 +83,11 @@ pub(crate) async fn physical_keys(
             let message = "the cluster's keys or members changed during the check; try again";
             inventory.add_global_keep_reason(ReasonCode::ClusterChanged, message.to_owned());
         }
+    }
+    if restore_plan::is_paused(&active_core.core).await? {
+        let message = "this cluster is a paused restore, and the original may still need this \
+            key; ask the original";
+        inventory.add_global_keep_reason(ReasonCode::RestoreInProgress, message.to_owned());
     }
     Ok(inventory.finish())
 }

@@ -13,6 +13,7 @@ use strongroom_kit::{
 use super::seal_keys::physical_keys;
 use crate::{
     state::{
+        restore_plan,
         rewrap::{self, RewrapProgress},
         rotation::RotationConfig,
         seal_keys::{KeyPurpose, PhysicalKey},
@@ -108,6 +109,14 @@ async fn rotate_cluster_ca(cx: SysContext<'_>, _: UntypedParams) -> Result<(), F
 
 async fn rotate_seal_key(cx: SysContext<'_>, _: UntypedParams) -> Result<Response, Failure> {
     let sys = cx.engine;
+    // The keys of an import that is not activated are its own, so it may rotate them.
+    if restore_plan::is_paused(sys.core()?).await? {
+        return Err(Failure::bad_request(
+            "the cluster was restored into the paused state and may share its seals with the \
+             original, so the seal key is not rotated; run `strongroom operator import -activate` \
+             after stopping the original",
+        ));
+    }
     let not_active_reason = sys
         .node
         .key_management()
