@@ -95,7 +95,7 @@ async fn lost_and_revived_keys_passwords_and_secrets_are_named() {
             "allowed_roles": format!("role-{role}"),
         })
     };
-    for name in ["rotated", "tuned"] {
+    for name in ["rotated", "tuned", "deleted"] {
         let path = format!("database/config/{name}");
         lab.set(&path, connection("old", 1)).await;
     }
@@ -114,6 +114,7 @@ async fn lost_and_revived_keys_passwords_and_secrets_are_named() {
     lab.set("database/config/rotated", connection("new", 1))
         .await;
     lab.set("database/config/tuned", connection("old", 2)).await;
+    call(&lab, "DELETE database/config/deleted").await;
     lab.set("kv/a", json!({ "v": 2 })).await;
     lab.set("kv/new", json!({ "v": 1 })).await;
     call(&lab, "DELETE kv/deleted").await;
@@ -128,6 +129,7 @@ async fn lost_and_revived_keys_passwords_and_secrets_are_named() {
         "transit_versions_lost": [2, ["transit/replaced/1", "transit/rotated/2"]],
         "transit_versions_revived": [1, ["transit/deleted/1"]],
         "passwords_lost": [1, ["database/rotated"]],
+        "passwords_revived": [1, ["database/deleted"]],
         "secrets_lost": [3, ["kv/", "v2/"]],
         "secrets_revived": [1, ["kv/"]],
         "access_changed": [1, ["sys/kv"]],

@@ -34,6 +34,7 @@ pub(crate) enum ImpactKind {
     CertificatesLost,
     TransitVersionsRevived,
     KeysRevived,
+    PasswordsRevived,
     TokensRevived,
     WrappingTokensRevived,
     SecretIdsRevived,
@@ -102,6 +103,10 @@ impl ImpactKind {
                 "{n} deleted, trimmed or restricted transit key(s) or version(s) are usable again"
             }
             Self::KeysRevived => "{n} deleted CA, OIDC, TOTP, MFA or managed key(s) return",
+            Self::PasswordsRevived => {
+                "{n} deleted static role(s) or connection(s) return, and may at once overwrite \
+                 passwords in external systems"
+            }
             Self::TokensRevived => "{n} revoked or used token(s) are valid again: revoke them",
             Self::WrappingTokensRevived => "{n} wrapping token(s) can be unwrapped again",
             Self::SecretIdsRevived => {
