@@ -82,7 +82,8 @@ impl RunCommand for SealMayDestroyCommand {
             let id = self.id.map(|id| format!(" and the ID \"{id}\""));
             return Err(CliError::Local(format!(
                 "The cluster has no seal key with the label \"{}\"{}. \
-                 \"strongroom operator seal keys\" lists them.",
+                 \"strongroom operator seal keys\" lists them. A key that it does not list may \
+                 still be needed by backups or snapshots from before a restore.",
                 self.label,
                 id.unwrap_or_default()
             )));

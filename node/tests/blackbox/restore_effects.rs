@@ -114,6 +114,7 @@ fn a_restore_reports_what_it_undoes_and_crl_numbers_increase() {
         "transit/payments/2",
         "1 KV secret(s) are lost",
         "an earlier barrier key",
+        "forgets these seal keys",
         "continuous backup is turned off",
         "1 snapshot schedule(s) are removed",
         "1 audit device(s) are disabled",

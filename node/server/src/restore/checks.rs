@@ -399,7 +399,8 @@ fn needs_only_active_key(candidate: &RestoreCandidate, current: &SealConfig) -> 
         })
 }
 
-/// Warns if the snapshot's active seal key is not the cluster's.
+/// Warns if the snapshot's active seal key is not the cluster's, and names the keys that
+/// `sys/sealwrap/keys` no longer lists afterwards.
 fn seal_key_change_warning(restored: &SealConfig, current: &SealConfig) -> Option<String> {
     let is_shamir = restored
         .active()
@@ -412,7 +413,27 @@ fn seal_key_change_warning(restored: &SealConfig, current: &SealConfig) -> Optio
         "after the restore, the cluster depends on the snapshot's seal keys again: repeat any \
          later `operator seal rotate`, and check sys/sealwrap/keys before destroying any key"
     };
-    Some(warning.to_owned())
+
+    let physical_keys = |config: &SealConfig| {
+        let keys = config.parts().flat_map(|part| config.physical_keys(part));
+        keys.collect::<Vec<_>>()
+    };
+    let known = physical_keys(restored);
+    let mut forgotten: Vec<_> = physical_keys(current)
+        .iter()
+        .filter(|key| !known.iter().any(|other| other.is_same_key(key)))
+        .map(|key| format!("`{}`", key.label))
+        .collect();
+    if forgotten.is_empty() {
+        return Some(warning.to_owned());
+    }
+    forgotten.sort();
+    forgotten.dedup();
+    Some(format!(
+        "{warning}. The cluster forgets these seal keys; keep them while backups or snapshots from \
+         before the restore exist: {}",
+        forgotten.join(", ")
+    ))
 }
 
 fn build_report(
