@@ -136,6 +136,14 @@ async fn lost_and_revived_keys_passwords_and_secrets_are_named() {
         "mounts_lost": [1, ["v2/"]],
     });
     assert_eq!(compare(&lab, &saved).await, want);
+
+    let saved = save(&lab);
+    lab.set("v2/destroy/a", json!({ "versions": [1] })).await;
+    let found = compare(&lab, &saved).await;
+    assert_eq!(found["secrets_revived"], json!([1, ["v2/"]]));
+    call(&lab, "DELETE v2/metadata/a").await;
+    let want = json!({ "secrets_revived": [2, ["v2/"]] });
+    assert_eq!(compare(&lab, &saved).await, want);
 }
 
 #[tokio::test]

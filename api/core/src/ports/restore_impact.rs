@@ -121,7 +121,7 @@ impl ImpactKind {
             Self::MountsLost => "{n} mount(s) are removed with their data",
             Self::MountsRevived => "{n} disabled mount(s) return with their data",
             Self::SecretsLost => "{n} KV secret(s) are lost or revert to an earlier state",
-            Self::SecretsRevived => "{n} deleted KV secret(s) return",
+            Self::SecretsRevived => "{n} deleted or destroyed KV secret(s) or version(s) return",
             Self::BarrierKeyReverted => {
                 "an earlier barrier key is active again: run `operator rotate`"
             }

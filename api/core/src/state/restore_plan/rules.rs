@@ -12,6 +12,9 @@ use crate::{
     state::{catalog::catalog, leases::is_secret_lease_id},
 };
 
+/// The folder in which KV version 2 has one value for each version that is not destroyed.
+const KV_VERSIONS_FOLDER: &str = "./versions";
+
 /// How a stored value differs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Difference {
@@ -159,10 +162,15 @@ pub(super) fn find_rule(
         })
 }
 
-/// Each secret has one value: its metadata in version 2, and its data in version 1.
+/// In version 1, each secret has one value. In version 2, its metadata shows that it has changed,
+/// and the data of each version shows that the version returns.
 fn find_kv_rule(mount: &MountSummary, path: &str, difference: Difference) -> Option<MatchedRule> {
     let is_in = |folder| strip_folder(path, folder).is_some();
-    if is_in(catalog().kv_internal_folder()) && !is_in(catalog().kv_metadata_folder()) {
+    let compared_folder = match difference {
+        Difference::Created | Difference::Rewritten => catalog().kv_metadata_folder(),
+        Difference::Deleted => KV_VERSIONS_FOLDER,
+    };
+    if is_in(catalog().kv_internal_folder()) && !is_in(compared_folder) {
         return None;
     }
     let (condition, kind) = match difference {
