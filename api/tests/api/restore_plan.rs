@@ -95,7 +95,7 @@ async fn lost_and_revived_keys_passwords_and_secrets_are_named() {
             "allowed_roles": format!("role-{role}"),
         })
     };
-    for name in ["rotated", "tuned"] {
+    for name in ["rotated", "tuned", "deleted"] {
         let path = format!("database/config/{name}");
         lab.set(&path, connection("old", 1)).await;
     }
@@ -114,6 +114,7 @@ async fn lost_and_revived_keys_passwords_and_secrets_are_named() {
     lab.set("database/config/rotated", connection("new", 1))
         .await;
     lab.set("database/config/tuned", connection("old", 2)).await;
+    call(&lab, "DELETE database/config/deleted").await;
     lab.set("kv/a", json!({ "v": 2 })).await;
     lab.set("kv/new", json!({ "v": 1 })).await;
     call(&lab, "DELETE kv/deleted").await;
@@ -128,11 +129,20 @@ async fn lost_and_revived_keys_passwords_and_secrets_are_named() {
         "transit_versions_lost": [2, ["transit/replaced/1", "transit/rotated/2"]],
         "transit_versions_revived": [1, ["transit/deleted/1"]],
         "passwords_lost": [1, ["database/rotated"]],
+        "passwords_revived": [1, ["database/deleted"]],
         "secrets_lost": [3, ["kv/", "v2/"]],
         "secrets_revived": [1, ["kv/"]],
         "access_changed": [1, ["sys/kv"]],
         "mounts_lost": [1, ["v2/"]],
     });
+    assert_eq!(compare(&lab, &saved).await, want);
+
+    let saved = save(&lab);
+    lab.set("v2/destroy/a", json!({ "versions": [1] })).await;
+    let found = compare(&lab, &saved).await;
+    assert_eq!(found["secrets_revived"], json!([1, ["v2/"]]));
+    call(&lab, "DELETE v2/metadata/a").await;
+    let want = json!({ "secrets_revived": [2, ["v2/"]] });
     assert_eq!(compare(&lab, &saved).await, want);
 }
 
@@ -231,6 +241,7 @@ async fn a_paused_restore_changes_no_other_system_and_cannot_be_discarded() {
 
     for request_line in [
         "POST transit/keys/k/rotate",
+        "POST sys/rotate/seal",
         "POST sys/import/discard",
         "POST sys/import/begin/a",
         "POST sys/storage/raft/backup/new-chain",

@@ -96,7 +96,10 @@ fn a_restore_reports_what_it_undoes_and_crl_numbers_increase() {
 
     write(&cluster.client(1), "kv/private-name", "new");
     put(&cluster, "transit/keys/payments/rotate", &json!({}));
-    put(&cluster, "sys/rotate", &json!({}));
+    // This rotates the barrier key too.
+    put(&cluster, "sys/rotate/seal", &json!({}));
+    let rotated = cluster.dir().join("rotated.snap").display().to_string();
+    let _ = snapshot(&cluster, &["save", &rotated]).ok();
     let audit_log = cluster.dir().join("audit.log");
     let device = json!({"type": "file", "options": {"file_path": audit_log}});
     put(&cluster, "sys/audit/file", &device);
@@ -111,6 +114,7 @@ fn a_restore_reports_what_it_undoes_and_crl_numbers_increase() {
         "transit/payments/2",
         "1 KV secret(s) are lost",
         "an earlier barrier key",
+        "forgets these seal keys",
         "continuous backup is turned off",
         "1 snapshot schedule(s) are removed",
         "1 audit device(s) are disabled",
@@ -160,6 +164,12 @@ fn a_restore_reports_what_it_undoes_and_crl_numbers_increase() {
     assert_prints(&restored, &["the new cluster is not paused"]);
     cluster.wait_unsealed(1);
     assert!(crl_number(&cluster) > published);
+
+    // A paused copy cannot know whether the original needs a retired seal key.
+    let _ = snapshot(&cluster, &["restore", "-paused", "-force", &rotated]).ok();
+    cluster.wait_unsealed(1);
+    let keys = cluster.client(1).get("sys/sealwrap/keys").expect(200);
+    assert!(keys.text().contains("the original may still need this key"));
     cluster.assert_no_panics();
 }
 
@@ -177,6 +187,10 @@ fn a_paused_restore_writes_no_backup_until_it_is_activated() {
     lose_the_node(&mut cluster);
     let restored = snapshot(&cluster, &paused).ok();
     assert_prints(&restored, &["is paused", "feature level from 1 to 3"]);
+    cluster.wait_unsealed(1);
+    // The drill's next restore forgets -paused.
+    let restored = snapshot(&cluster, &["restore", "-force", &file]).ok();
+    assert_prints(&restored, &["is paused", "operator import -activate"]);
     cluster.wait_unsealed(1);
     let dir = cluster.dir().join("backups");
     fs::create_dir(&dir).unwrap();
