@@ -53,6 +53,8 @@ pub struct Observation<'a> {
     /// On a secondary, its data was found to differ from the primary's: see
     /// [`Stream::is_different`](crate::Stream::is_different).
     pub is_different: bool,
+    /// The leader can use its seal, which a promotion needs.
+    pub has_seal: bool,
     /// On a secondary, its link.
     pub primary: PrimaryLink,
     /// On a primary or a demoted primary, its secondaries.
@@ -71,6 +73,9 @@ pub enum Problem<'a> {
     /// Two sites serve.
     #[error("the secondaries {0:?} and {1:?} have both been promoted")]
     TwoPromoted(&'a str, &'a str),
+    /// See [`Observation::has_seal`].
+    #[error("the secondary cannot be promoted until its seal is available; see sys/seal-status")]
+    SealUnavailable,
     /// See [`Role::is_superseded`].
     #[error("another cluster has been promoted, and the secondary does not have its data yet")]
     Superseded,
@@ -213,8 +218,8 @@ pub struct Health<'a> {
     pub is_fenced: bool,
     /// See [`Role::is_superseded`].
     pub is_superseded: bool,
-    /// The site is a secondary with a complete copy that is not known to differ, and is not
-    /// superseded.
+    /// The site is a secondary with a complete copy that is not known to differ, is not
+    /// superseded, and can use its seal.
     pub is_promotable: bool,
     /// The loss of the primary would leave no promotable copy, as far as this site knows.
     pub lacks_promotable_copy: bool,
@@ -269,13 +274,18 @@ impl<'a> Observation<'a> {
 
     fn judge_secondary(&self, health: &mut Health<'a>) {
         health.is_superseded = self.role.is_superseded(self.copy);
-        health.is_promotable =
-            self.copy != LocalCopy::Missing && !health.is_superseded && !self.is_different;
+        health.is_promotable = self.copy != LocalCopy::Missing
+            && !health.is_superseded
+            && !self.is_different
+            && self.has_seal;
         health.lacks_promotable_copy = !self.role.has_primary || !health.is_promotable;
 
         let mut promoted = self.secondaries.iter().filter(|link| link.is_promoted);
         if let (Some(one), Some(other)) = (promoted.next(), promoted.next()) {
             health.problems.push(Problem::TwoPromoted(one.id, other.id));
+        }
+        if !self.has_seal {
+            health.problems.push(Problem::SealUnavailable);
         }
         if health.is_superseded {
             health.problems.push(Problem::Superseded);
@@ -300,6 +310,9 @@ impl<'a> Observation<'a> {
 
     fn remedy(&self, problem: Problem<'_>) -> Option<Remedy> {
         match problem {
+            Problem::TwoPromoted(..) => Some(Remedy::DemoteOneSecondary),
+            // It could store neither a promotion nor another primary.
+            _ if self.role.mode == Mode::Secondary && !self.has_seal => None,
             Problem::Fenced(FenceCause::SecondaryAhead) => Some(Remedy::PromoteSecondary),
             Problem::SecondaryAhead => Some(Remedy::PromoteSecondaryOrSelf),
             Problem::Ahead => Some(Remedy::PromoteAhead),
@@ -315,7 +328,6 @@ impl<'a> Observation<'a> {
             Problem::FormerPrimaryUnconfirmed if self.role.mode == Mode::Primary => {
                 Some(Remedy::DemoteFormerPrimary)
             }
-            Problem::TwoPromoted(..) => Some(Remedy::DemoteOneSecondary),
             Problem::Superseded => match self.primary {
                 // The new primary's data is arriving.
                 PrimaryLink::Copying | PrimaryLink::Streaming => None,
@@ -328,6 +340,7 @@ impl<'a> Observation<'a> {
             }
             Problem::NoSecondary => Some(Remedy::AddSecondary),
             Problem::FormerPrimaryUnconfirmed
+            | Problem::SealUnavailable
             | Problem::NoCopy
             | Problem::Copying
             | Problem::SecondaryPromoted(_)
@@ -357,6 +370,7 @@ mod tests {
             fence,
             copy: LocalCopy::Own,
             is_different: false,
+            has_seal: true,
             primary: PrimaryLink::Disconnected,
             secondaries,
         }
@@ -404,6 +418,23 @@ mod tests {
     }
 
     #[test]
+    fn a_secondary_without_its_seal_is_neither_promotable_nor_told_to_promote() {
+        for link in [
+            PrimaryLink::Streaming,
+            PrimaryLink::Disconnected,
+            PrimaryLink::Demoted,
+            PrimaryLink::Ahead,
+        ] {
+            let mut site = secondary(link);
+            site.has_seal = false;
+            let health = site.health();
+            assert_eq!(health.problems[0], Problem::SealUnavailable);
+            assert!(!health.is_promotable && health.lacks_promotable_copy);
+            assert_eq!(health.remedy, None);
+        }
+    }
+
+    #[test]
     fn a_copy_that_differs_is_not_promotable() {
         let mut site = secondary(PrimaryLink::Disconnected);
         assert!(site.health().is_promotable);
@@ -420,6 +451,7 @@ mod tests {
                 fence: Fence::Lifted,
                 copy: LocalCopy::Missing,
                 is_different: false,
+                has_seal: true,
                 primary: PrimaryLink::Disconnected,
                 secondaries: &[SecondaryLink {
                     id: "b",

@@ -357,6 +357,7 @@ impl World {
             fence: self.sites[id].fence,
             copy: self.copy(id),
             is_different: false,
+            has_seal: !self.sites[id].has_lost_seal,
             primary: match self.sites[id].session {
                 Session::Closed => PrimaryLink::Disconnected,
                 Session::Copying => PrimaryLink::Copying,

@@ -9,6 +9,7 @@ use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::ports::replication::{DrConnection, DrMode, DrPeer, DrState, DrStatus};
 use strongroom_dr::{Health, Observation, PrimaryLink, Problem, SecondaryLink};
 use strongroom_kit::time::{UnixMillis, format_timestamp, saturating_millis};
+use strongroom_seal::hsm::SealHealth;
 
 use super::{
     error::{ReplicationError, internal},
@@ -147,6 +148,7 @@ pub(super) async fn report(
         fence: fence::current(dr),
         copy: position::local_copy(raft, position.as_ref()),
         is_different: stream.is_different,
+        has_seal: has_seal(dr),
         primary,
         secondaries: &secondaries,
     };
@@ -156,6 +158,13 @@ pub(super) async fn report(
         status,
         lacks_promotable_copy: health.lacks_promotable_copy,
     })
+}
+
+/// As for the transfer of leadership, a seal that operators unlock does not count as lost.
+fn has_seal(dr: &Replication) -> bool {
+    let health = dr.key_store.seal_health();
+    matches!(health, SealHealth::Ok | SealHealth::Locked)
+        && dr.key_store.seal_proof_failure().is_none()
 }
 
 fn secondary_links<'s>(

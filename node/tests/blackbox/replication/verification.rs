@@ -74,6 +74,9 @@ fn a_comparison_fails_without_the_hsm_although_the_data_keys_are_cached() {
     wait_verified(&sites.primary, &json!(""));
     sites.secondary.token(1).take_away();
     sites.secondary.wait_warning(1, "HSM: ");
+    dr::wait_status(&sites.secondary, "the lost seal", |status| {
+        status["promotable"] == false && status["problems"][0].to_string().contains("seal-status")
+    });
     let response = sites.primary.client(1).put(MERKLE_CHECK, &json!({}));
     assert_ne!(response.json()["data"]["result"], "equal");
     dr::wait_status(&sites.secondary, "the failure", |status| {
