@@ -37,6 +37,8 @@ pub enum PrimaryLink {
     Streaming,
     /// It is connected to a demoted primary.
     Demoted,
+    /// It is connected to a primary that reports a [`Fence`].
+    Fenced,
     /// The primary refuses it, because the secondary has writes that the primary has lost.
     Ahead,
 }
@@ -94,6 +96,9 @@ pub enum Problem<'a> {
     /// See [`PrimaryLink::Demoted`].
     #[error("the primary is demoted")]
     PrimaryDemoted,
+    /// See [`PrimaryLink::Fenced`].
+    #[error("the primary is fenced and serves no clients; see its status")]
+    PrimaryFenced,
     /// See [`PrimaryLink::Disconnected`].
     #[error("the primary is disconnected")]
     PrimaryDisconnected,
@@ -302,6 +307,7 @@ impl<'a> Observation<'a> {
             _ if !self.role.has_primary => Some(Problem::NoPrimary),
             PrimaryLink::Disconnected => Some(Problem::PrimaryDisconnected),
             PrimaryLink::Demoted => Some(Problem::PrimaryDemoted),
+            PrimaryLink::Fenced => Some(Problem::PrimaryFenced),
             PrimaryLink::Ahead => Some(Problem::Ahead),
             PrimaryLink::Copying => Some(Problem::Copying),
             PrimaryLink::Streaming => None,
@@ -330,7 +336,7 @@ impl<'a> Observation<'a> {
             }
             Problem::Superseded => match self.primary {
                 // The new primary's data is arriving.
-                PrimaryLink::Copying | PrimaryLink::Streaming => None,
+                PrimaryLink::Copying | PrimaryLink::Streaming | PrimaryLink::Fenced => None,
                 PrimaryLink::Disconnected | PrimaryLink::Demoted | PrimaryLink::Ahead => {
                     Some(Remedy::FollowNewPrimary)
                 }
@@ -341,6 +347,7 @@ impl<'a> Observation<'a> {
             Problem::NoSecondary => Some(Remedy::AddSecondary),
             Problem::FormerPrimaryUnconfirmed
             | Problem::SealUnavailable
+            | Problem::PrimaryFenced
             | Problem::NoCopy
             | Problem::Copying
             | Problem::SecondaryPromoted(_)

@@ -182,7 +182,7 @@ pub enum Obstacle {
 pub enum Service {
     /// It was not asked to step aside.
     Unchanged,
-    /// It has resumed, or never stopped.
+    /// It is a primary again, or still. A probe does not show whether it is fenced.
     Resumed,
     /// It was asked to resume, and has not responded since.
     Unknown,
@@ -204,7 +204,7 @@ impl Service {
     fn explanation(self) -> &'static str {
         match self {
             Self::Unchanged => "",
-            Self::Resumed => ". The primary serves clients",
+            Self::Resumed => ". The primary serves clients unless its status has fenced=true",
             Self::Unknown => {
                 ". The primary was asked to serve clients again, and has not responded since; \
                  check its status"

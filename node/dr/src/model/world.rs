@@ -352,6 +352,7 @@ impl World {
             }
         };
         let is_demoted = |primary| self.disk(primary).role.is_demoted();
+        let is_fenced = |primary| self.mode(primary) == Mode::Primary && !self.serves(primary);
         let observation = Observation {
             role: self.disk(id).role,
             fence: self.sites[id].fence,
@@ -363,6 +364,9 @@ impl World {
                 Session::Copying => PrimaryLink::Copying,
                 Session::Streaming if self.primary_of(id).is_some_and(is_demoted) => {
                     PrimaryLink::Demoted
+                }
+                Session::Streaming if self.primary_of(id).is_some_and(is_fenced) => {
+                    PrimaryLink::Fenced
                 }
                 Session::Streaming => PrimaryLink::Streaming,
             },
@@ -383,7 +387,9 @@ impl World {
                 Mode::Primary => self.serves(id) && self.others(id).any(follows),
                 Mode::Secondary => {
                     let primary = self.primary_of(id);
-                    is_promotable && primary.is_some_and(|it| self.mode(it) == Mode::Primary)
+                    is_promotable
+                        && primary
+                            .is_some_and(|it| self.mode(it) == Mode::Primary && self.serves(it))
                 }
             };
             self.with_health(id, |health| {

@@ -24,7 +24,7 @@ use super::{
     transition::active_core,
     verification::{self, SecondaryVerifier},
     verification_state::Comparison,
-    wire::{self, Ack, Hello, PrimaryMessage, Purpose},
+    wire::{self, Ack, Hello, PrimaryEnvelope, PrimaryMessage, Purpose},
 };
 use crate::{keys::replication::Upstream, process::jittered};
 
@@ -252,8 +252,11 @@ impl Follower<'_> {
             dial::check_seal(&self.dr.key_store, self.has_hsm)?;
             // What has arrived may say why the primary has closed the connection.
             let sent = wire::send(connection, self.ack(index), IDLE_TIMEOUT).await;
-            let message = dial::receive(connection, IDLE_TIMEOUT).await?;
+            let envelope: PrimaryEnvelope = wire::receive_large(connection, IDLE_TIMEOUT).await?;
+            let is_fenced = envelope.is_fenced;
+            let message = envelope.into_result()?;
             let mut link = self.dr.links.primary();
+            link.is_fenced = is_fenced;
             link.is_connected = sent.is_ok();
             link.last_message_at = wall_time();
             if let PrimaryMessage::Keys(keys) = &message {

@@ -132,6 +132,8 @@ pub(super) struct LinkToPrimary {
     pub(super) node: Addresses,
     pub(super) is_connected: bool,
     pub(super) is_demoted: bool,
+    /// As of its last message.
+    pub(super) is_fenced: bool,
     /// As [`LinkToSecondary::last_message_at`].
     pub(super) last_message_at: UnixMillis,
     /// Since when this cluster has been waiting for changes or keys. `None`: it is storing some.

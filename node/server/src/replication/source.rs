@@ -388,7 +388,11 @@ async fn transfer(
                 Ok(None) => break tokio::time::sleep(LINGER).await,
                 Err(_) => PrimaryMessage::Busy(true),
             };
-            wire::send(&mut sink, PrimaryEnvelope::from(message), IDLE_TIMEOUT).await?;
+            let envelope = PrimaryEnvelope {
+                is_fenced: fence::cause(dr).is_some(),
+                ..PrimaryEnvelope::from(message)
+            };
+            wire::send(&mut sink, envelope, IDLE_TIMEOUT).await?;
         }
         Ok::<_, ReplicationError>(ReplicationError::SessionOver)
     };

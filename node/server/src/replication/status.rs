@@ -129,11 +129,12 @@ pub(super) async fn report(
     let mut primary = PrimaryLink::Disconnected;
     if state.is_secondary() {
         position = Position::load(raft).await?;
-        let is_demoted = link.is_demoted;
+        let (is_demoted, is_fenced) = (link.is_demoted, link.is_fenced);
         add_own_copy(&mut status, &state, link, position.as_ref());
         primary = match status.state {
             DrState::MerkleSync => PrimaryLink::Copying,
             DrState::StreamWals if is_demoted => PrimaryLink::Demoted,
+            DrState::StreamWals if is_fenced => PrimaryLink::Fenced,
             DrState::StreamWals => PrimaryLink::Streaming,
             DrState::Connecting if stream.is_ahead => PrimaryLink::Ahead,
             DrState::Running | DrState::Idle | DrState::Connecting => PrimaryLink::Disconnected,

@@ -184,8 +184,8 @@ pub(super) struct Welcome {
     /// The secondary may have data that the primary lacks.
     #[prost(bool, tag = "3")]
     pub(super) has_diverged: bool,
-    /// The response to [`Purpose::Probe`]: where the primary's history ends. `None`: it serves
-    /// clients.
+    /// The response to [`Purpose::Probe`]: where the primary's history ends. `None`: it is not
+    /// demoted.
     #[prost(message, optional, tag = "4")]
     pub(super) demotion: Option<TimelinePoint>,
     /// With `demotion`: the primary's `superseded_by`. `None` from version 0.2.0.
@@ -340,6 +340,9 @@ pub(super) struct PrimaryEnvelope {
     /// [`ReplicationError::SecondaryAhead`].
     #[prost(bool, tag = "13")]
     pub(super) is_secondary_ahead: bool,
+    /// In a session, after the [`Welcome`]: the primary is fenced. Never set by version 0.2.0.
+    #[prost(bool, tag = "14")]
+    pub(super) is_fenced: bool,
 }
 
 impl PrimaryEnvelope {
@@ -364,6 +367,7 @@ impl From<ReplicationError> for PrimaryEnvelope {
         Self {
             is_secondary_ahead: matches!(error, ReplicationError::SecondaryAhead),
             message: Some(error.into()),
+            is_fenced: false,
         }
     }
 }
@@ -373,6 +377,7 @@ impl From<PrimaryMessage> for PrimaryEnvelope {
         Self {
             message: Some(message),
             is_secondary_ahead: false,
+            is_fenced: false,
         }
     }
 }

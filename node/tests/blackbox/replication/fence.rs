@@ -211,6 +211,7 @@ fn a_primary_that_cannot_store_its_demotion_stops_and_is_drained() {
     let last = wait_fenced(primary, "could not store")["last_wal"].as_u64();
     dr::wait_status(&sites.secondary, "the last write", |status| {
         status["last_remote_wal"].as_u64() >= last
+            && status["problems"].to_string().contains("primary is fenced")
     });
 
     // The report of a promotion has the same effect.
