@@ -14,7 +14,7 @@ use futures_util::StreamExt as _;
 use strongroom_backup::timeline::TimelineId;
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_dr::{Event, Fence, FenceEvent};
-use strongroom_kit::time::UnixMillis;
+use strongroom_kit::{Feature, time::UnixMillis};
 use strongroom_raft::PeerStream;
 use strongroom_seal::{constant_time_eq, keyring::RootKey};
 use tokio::{sync::mpsc, time::timeout};
@@ -286,7 +286,7 @@ async fn replicate(
         && relation == HistoryRelation::Diverged
         && fence::current(dr) != Fence::Lifted
         && (!fence::current(dr).allows_overwriting_secondary()
-            || is_ahead(dr, &active, theirs, fork.as_ref()).await?)
+            || is_ahead(dr, &active, certificate, theirs, fork.as_ref()).await?)
     {
         fence::apply(dr, FenceEvent::SecondaryAhead).await;
         if !fence::current(dr).allows_overwriting_secondary() {
@@ -351,6 +351,7 @@ async fn replicate(
 async fn is_ahead(
     dr: &Replication,
     active: &ActiveCore,
+    certificate: &str,
     theirs: &TimelinePoint,
     fork: Option<&Position>,
 ) -> Result<bool, ReplicationError> {
@@ -359,9 +360,17 @@ async fn is_ahead(
         // Without a hash, the divergence is a guess from the clock, which must not stop clients.
         return Ok(theirs.index > raft.state().applied() || !theirs.log_hash.is_empty());
     }
-    Ok(raft.state().recoveries() > 0
+    // A secondary that had a complete copy of this timeline has since received a later one. Any
+    // other may still have an earlier primary's data. Below this feature level, a stored position
+    // may be that of an incomplete copy.
+    lag::restore_positions(dr, active).await?;
+    let level = dr.key_store.bundle.load().config.level();
+    let has_left_timeline = level >= Feature::ReplicationGuards.level()
+        && dr.links.secondary(certificate, |link| link.confirmed > 0);
+    let is_newly_recovered =
+        raft.state().recoveries() > 0 && !lag::has_replicated(raft, active.core.storage()).await?;
+    Ok((has_left_timeline || is_newly_recovered)
         && fork.is_none_or(|fork| fork.point.timeline != theirs.timeline || fork.is_own)
-        && !lag::has_replicated(raft, active.core.storage()).await?
         && !history::is_in_past(raft, theirs).await.map_err(internal)?)
 }
 

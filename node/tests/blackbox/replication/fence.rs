@@ -44,11 +44,16 @@ fn copy_data(cluster: &Cluster) -> PathBuf {
     copy
 }
 
-/// Starts node 1 in a quorum recovery from `copy`, as if that were a survivor that had been down.
-fn recover_from(cluster: &mut Cluster, copy: &Path) {
+/// Stops node 1, and replaces its data directory with `copy`.
+fn revert_to(cluster: &mut Cluster, copy: &Path) {
     assert!(cluster.terminate(1).success());
     fs::remove_dir_all(cluster.data_dir(1)).unwrap();
     fs::rename(copy, cluster.data_dir(1)).unwrap();
+}
+
+/// Starts node 1 in a quorum recovery from `copy`, as if that were a survivor that had been down.
+fn recover_from(cluster: &mut Cluster, copy: &Path) {
+    revert_to(cluster, copy);
     list_peers(cluster, 1, &[(1, false)]);
     cluster.start_node(1);
 }
@@ -238,10 +243,27 @@ fn a_quorum_recovery_does_not_overwrite_a_secondary_that_has_more() {
     let (mut sites, operator) = with_unlimited_wait(1);
     let root = sites.primary.client(1);
 
+    // The primary stores that the copy is complete while the sites verify it.
+    dr::wait_status(&sites.primary, "a verification", |status| {
+        status["last_verified"] != ""
+    });
+
     // A recovery that loses nothing needs no operator.
     assert!(sites.primary.terminate(1).success());
+    let earlier_timeline = copy_data(&sites.primary);
     list_peers(&sites.primary, 1, &[(1, false)]);
     sites.primary.start_node(1);
+    sites.wait_caught_up();
+
+    // A revert of the disks loses the timeline that a recovery or a restore has started.
+    revert_to(&mut sites.primary, &earlier_timeline);
+    sites.primary.start_node(1);
+    wait_fenced(&sites.primary, "has writes that it has lost");
+    dr::as_root(
+        &sites.primary,
+        "sys/replication/dr/primary/resume",
+        &json!({}),
+    );
     sites.wait_caught_up();
 
     assert!(sites.primary.terminate(1).success());
