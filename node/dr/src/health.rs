@@ -17,7 +17,7 @@ pub struct SecondaryLink<'a> {
     pub id: &'a str,
     /// It has a session.
     pub is_connected: bool,
-    /// It has confirmed a complete copy of the current history.
+    /// It has confirmed a complete copy of the current history, which is not known to differ.
     pub has_copy: bool,
     /// It has confirmed the current recovery keys.
     pub has_recovery_keys: bool,

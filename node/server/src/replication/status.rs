@@ -125,6 +125,15 @@ pub(super) async fn report(
     // Before the position, which must be at least as new as the state that is reported.
     let link = dr.links.primary().clone();
     let stream = link.stream();
+    // A new leader, or one with new credentials, has not loaded the result yet. `None`: unreadable.
+    let is_different = match &state.upstream {
+        Some(upstream) if !link.verification.is_result_known => {
+            Box::pin(verification::has_stored_mismatch(active, upstream))
+                .await
+                .ok()
+        }
+        Some(_) | None => Some(stream.is_different),
+    };
     let mut position = None;
     let mut primary = PrimaryLink::Disconnected;
     if state.is_secondary() {
@@ -148,13 +157,14 @@ pub(super) async fn report(
         role: state.role(),
         fence: fence::current(dr),
         copy: position::local_copy(raft, position.as_ref()),
-        is_different: stream.is_different,
+        is_different: is_different == Some(true),
         has_seal: has_seal(dr),
         primary,
         secondaries: &secondaries,
     };
     let health = observation.health();
     add_health(&mut status, &health);
+    status.promotable &= is_different.is_some();
     Ok(StatusReport {
         status,
         lacks_promotable_copy: health.lacks_promotable_copy,
@@ -181,7 +191,8 @@ fn secondary_links<'s>(
         Some(SecondaryLink {
             id,
             is_connected: peer.connection_status == DrConnection::Connected,
-            has_copy: peer.last_remote_wal > 0,
+            has_copy: peer.last_remote_wal > 0
+                && link.is_none_or(|link| !link.verification.is_different),
             has_recovery_keys: !peer.recovery_keys_unconfirmed,
             is_promoted: link.is_some_and(|link| link.is_promoted(now)),
         })

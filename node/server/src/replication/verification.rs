@@ -57,11 +57,23 @@ const RESULT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct StoredVerification {
-    /// The fingerprint of the secondary's certificate. The record is void after a new activation.
+    /// The fingerprint of the secondary's certificate. See [`Self::for_certificate`].
     certificate: String,
     verified_ms: u64,
     mismatch_ms: u64,
     needs_full_copy: bool,
+}
+
+impl StoredVerification {
+    /// What holds for the activation with this certificate. A new one voids a match, but only a
+    /// full copy repairs a mismatch.
+    fn for_certificate(self, certificate: &str) -> Self {
+        if self.certificate == certificate || self.needs_full_copy {
+            self
+        } else {
+            Self::default()
+        }
+    }
 }
 
 /// Why an operator's request cannot start a verification.
@@ -283,9 +295,7 @@ async fn read_stored(
     if let Some(entry) = active.core.storage().get(PATH, Layer::Barrier).await? {
         let stored: StoredVerification =
             serde_json::from_slice(&entry.value).map_err(|_| StorageError::Malformed(PATH))?;
-        if stored.certificate == fingerprint(&upstream.certificate) {
-            return Ok(stored);
-        }
+        return Ok(stored.for_certificate(&fingerprint(&upstream.certificate)));
     }
     Ok(StoredVerification::default())
 }
@@ -415,5 +425,23 @@ impl Operation {
             return Err(VerificationRefusal::NoneStreaming);
         }
         Ok(active.into_iter().map(|(id, _)| id.clone()).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_credentials_void_a_match_but_not_a_mismatch() {
+        let stored = |needs_full_copy| StoredVerification {
+            certificate: "old".to_owned(),
+            verified_ms: 1,
+            mismatch_ms: 2,
+            needs_full_copy,
+        };
+        assert_eq!(stored(false).for_certificate("old").verified_ms, 1);
+        assert_eq!(stored(false).for_certificate("new").verified_ms, 0);
+        assert!(stored(true).for_certificate("new").needs_full_copy);
     }
 }
