@@ -76,10 +76,17 @@ pub(super) fn revoke_all(state: &mut ReplicationState) {
     revoke(state, |_| true);
 }
 
+/// The stored expiry, but at most [`TTL_MS`] from now: the clock may have been ahead when it was set.
+fn capped_expiry(stored_ms: Option<u64>, now_ms: u64) -> u64 {
+    let latest_ms = now_ms.saturating_add(TTL_MS);
+    stored_ms.map_or(latest_ms, |stored_ms| stored_ms.min(latest_ms))
+}
+
 fn needs_tidy(state: &ReplicationState, now_ms: u64) -> bool {
     state.operation_tokens.iter().any(|hash| {
-        let expires_ms = state.operation_token_expiries.get(hash);
-        expires_ms.is_none_or(|expires_ms| now_ms >= *expires_ms)
+        let stored_ms = state.operation_token_expiries.get(hash).copied();
+        let expires_ms = capped_expiry(stored_ms, now_ms);
+        stored_ms != Some(expires_ms) || now_ms >= expires_ms
     })
 }
 
@@ -88,8 +95,7 @@ fn needs_tidy(state: &ReplicationState, now_ms: u64) -> bool {
 fn tidy(state: &mut ReplicationState, now_ms: u64) {
     let mut expiries = std::mem::take(&mut state.operation_token_expiries);
     state.operation_tokens.retain(|hash| {
-        let expires_ms = expiries.remove(hash);
-        let expires_ms = expires_ms.unwrap_or(now_ms.saturating_add(TTL_MS));
+        let expires_ms = capped_expiry(expiries.remove(hash), now_ms);
         if now_ms < expires_ms {
             let kept = &mut state.operation_token_expiries;
             kept.insert(hash.clone(), expires_ms);
@@ -207,6 +213,17 @@ mod tests {
         tidy(&mut state, 5 + TTL_MS);
         assert_eq!(look_up(&state, "token", 5), None);
         assert!(state.operation_token_expiries.is_empty());
+    }
+
+    #[test]
+    fn a_token_from_a_clock_that_was_ahead_expires_a_day_after_the_correction() {
+        let mut state = secondary();
+        add(&mut state, "token", 365 * TTL_MS, true);
+        assert!(needs_tidy(&state, 5));
+        tidy(&mut state, 5);
+        assert!(!needs_tidy(&state, 5));
+        assert!(look_up(&state, "token", 4 + TTL_MS).is_some());
+        assert_eq!(look_up(&state, "token", 5 + TTL_MS), None);
     }
 
     #[test]
