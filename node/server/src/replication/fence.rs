@@ -18,7 +18,7 @@ use strongroom_base::{
 };
 use strongroom_dr::{Fence, FenceCause, FenceEvent, Mode, VersionedFence};
 
-use super::{links::wall_time, state::Replication};
+use super::state::Replication;
 use crate::net::member_call::{self, MemberCallError};
 
 /// The name of the call between members.
@@ -163,7 +163,7 @@ pub(super) async fn check(dr: &Replication) {
     }
 
     let state = active.keys.replication();
-    let now = wall_time();
+    let now = Instant::now();
     let connected = state.activated().filter(|(_, known)| {
         dr.links
             .secondary(&known.certificate, |link| link.is_following(now))

@@ -4,7 +4,10 @@
 //! The *transit key* is exported from the TLS session and encrypts the keyring that is sent; it is
 //! unrelated to the transit engine.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_kit::{Feature, backoff::backoff_delay};
@@ -15,7 +18,7 @@ use super::{
     error::{ProtocolError, ReplicationError, internal},
     full_copy::FullCopy,
     history,
-    links::{CopyFreshness, LinkToPrimary, wall_time},
+    links::{CopyFreshness, LinkToPrimary, Moment},
     measure,
     position::Position,
     primary_keys::PrimaryKeys,
@@ -190,7 +193,7 @@ impl Follower<'_> {
                         tracing::info!("DR replication has resumed");
                     }
                     link.freshness =
-                        Some(CopyFreshness::new(&reached, clock_offset_ms, wall_time()));
+                        Some(CopyFreshness::new(&reached, clock_offset_ms, Moment::now()));
                     self.has_progressed = true;
                 }
                 PrimaryMessage::Verify(point) => Box::pin(verifier.start_scan(&point)).await,
@@ -247,7 +250,7 @@ impl Follower<'_> {
         connection: &mut Connection,
         index: u64,
     ) -> Result<PrimaryMessage, ReplicationError> {
-        self.dr.links.primary().waiting_since_ms = Some(clock::now_ms());
+        self.dr.links.primary().waiting_since = Some(Instant::now());
         loop {
             dial::check_seal(&self.dr.key_store, self.has_hsm)?;
             // What has arrived may say why the primary has closed the connection.
@@ -255,13 +258,13 @@ impl Follower<'_> {
             let message = dial::receive(connection, IDLE_TIMEOUT).await?;
             let mut link = self.dr.links.primary();
             link.is_connected = sent.is_ok();
-            link.last_message_at = wall_time();
+            link.last_message_at = Some(Moment::now());
             if let PrimaryMessage::Keys(keys) = &message {
                 link.is_demoted = keys.is_demoted;
                 link.verification.is_supported = keys.level >= Feature::ReplicationGuards.level();
             }
             if !matches!(message, PrimaryMessage::Busy(_)) {
-                link.waiting_since_ms = None;
+                link.waiting_since = None;
                 return Ok(message);
             }
         }

@@ -6,7 +6,7 @@ use std::io::Cursor;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _};
 use prost::Message;
-use strongroom_kit::{Secret, time::UnixMillis};
+use strongroom_kit::Secret;
 use strongroom_seal::{
     barrier::term_of,
     keyring::{Keyring, RootKey},
@@ -14,7 +14,7 @@ use strongroom_seal::{
 
 use super::{
     credentials::{ActivationToken, TOKEN_PREFIX},
-    links::LinkToSecondary,
+    links::{LinkToSecondary, Moment},
     position::{self, HistoryRelation},
     seal_strength,
     verification_state::Comparison,
@@ -135,7 +135,7 @@ fn ack_seeds() -> Vec<Vec<u8>> {
 
 fn check_acks(input: &[u8]) -> bool {
     check_stream(input, |ack: Ack| {
-        LinkToSecondary::default().acknowledge(ack.clone(), UnixMillis(point().time_ms));
+        LinkToSecondary::default().acknowledge(ack.clone(), Moment::now());
         let report = ack.verification.unwrap_or_default();
         // The status formats them.
         drop([report.verified_ms, report.mismatch_ms].map(strongroom_base::clock::rfc3339));

@@ -20,7 +20,7 @@ use strongroom_seal::barrier::core_key;
 
 use super::{
     error::{ReplicationError, internal},
-    links::{Backlog, LinkToSecondary, wall_time},
+    links::{Age, Backlog, LinkToSecondary, Moment, wall_time},
     position::Position,
     state::Replication,
 };
@@ -184,9 +184,10 @@ pub(super) async fn update(
         let backlog = match link.backlog {
             _ if !is_leader || after_index >= last => None,
             Some(backlog) if after_index <= backlog.after_index => Some(backlog),
-            Some(_) | None => oldest_change(raft, after_index)
-                .await
-                .map(|since| Backlog { after_index, since }),
+            Some(_) | None => oldest_change(raft, after_index).await.map(|since| Backlog {
+                after_index,
+                age: Age::of(since, Moment::now()),
+            }),
         };
         dr.links
             .secondary(certificate, |link| link.backlog = backlog);

@@ -1,4 +1,6 @@
 //! What a leader knows of the other clusters from its connections. It is in memory only.
+//!
+//! Ages are measured with [`Instant`], so that a step of the wall clock does not change them.
 
 use std::{
     collections::HashMap,
@@ -10,7 +12,7 @@ use strongroom_backup::timeline::TimelineId;
 use strongroom_base::clock;
 use strongroom_core::ports::replication::DrSealProtection;
 use strongroom_dr::{Stream, VersionedFence};
-use strongroom_kit::time::UnixMillis;
+use strongroom_kit::time::{UnixMillis, saturating_millis};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -24,6 +26,47 @@ const RECENT: Duration = Duration::from_secs(10);
 
 pub(super) fn wall_time() -> UnixMillis {
     UnixMillis(clock::now_ms())
+}
+
+/// A reading of both clocks.
+#[derive(Clone, Copy)]
+pub(super) struct Moment {
+    /// Only to display, or to compare with a time from another node.
+    pub(super) wall: UnixMillis,
+    pub(super) instant: Instant,
+}
+
+impl Moment {
+    pub(super) fn now() -> Self {
+        Self {
+            wall: wall_time(),
+            instant: Instant::now(),
+        }
+    }
+}
+
+/// The age of a timestamp, which is compared with the wall clock only once.
+#[derive(Clone, Copy)]
+pub(super) struct Age {
+    initial: Duration,
+    measured_at: Instant,
+}
+
+impl Age {
+    pub(super) fn of(time: UnixMillis, now: Moment) -> Self {
+        Self {
+            initial: now.wall.saturating_duration_since(time),
+            measured_at: now.instant,
+        }
+    }
+
+    pub(super) fn at(self, now: Instant) -> Duration {
+        self.initial + now.saturating_duration_since(self.measured_at)
+    }
+}
+
+fn is_recent(time: Option<Instant>, now: Instant) -> bool {
+    time.is_some_and(|time| now.saturating_duration_since(time) < RECENT)
 }
 
 /// This node's connections to other clusters, and its fence.
@@ -57,12 +100,12 @@ pub(super) struct LinkToSecondary {
     pub(super) seal: DrSealProtection,
     /// Cancelled when the last session has ended, or to end it.
     pub(super) session: Option<CancellationToken>,
-    /// When its last message came; 0: never.
-    pub(super) last_message_at: UnixMillis,
-    /// When it last asked to replicate; 0: never.
-    pub(super) last_request_at: UnixMillis,
-    /// When it last reported that it has been promoted; 0: never.
-    pub(super) promotion_reported_at: UnixMillis,
+    /// When its last message came.
+    pub(super) last_message_at: Option<Moment>,
+    /// When it last asked to replicate.
+    pub(super) last_request_at: Option<Instant>,
+    /// When it last reported that it has been promoted.
+    pub(super) promotion_reported_at: Option<Instant>,
     /// The timeline that `confirmed` and `full_copy_index` belong to.
     pub(super) timeline: TimelineId,
     /// It has all changes through this index; 0: unknown.
@@ -83,8 +126,8 @@ pub(super) struct LinkToSecondary {
 pub(super) struct Backlog {
     /// They follow this log index.
     pub(super) after_index: u64,
-    /// The time of the oldest one.
-    pub(super) since: UnixMillis,
+    /// That of the oldest one.
+    pub(super) age: Age,
 }
 
 impl LinkToSecondary {
@@ -95,22 +138,26 @@ impl LinkToSecondary {
     }
 
     /// Whether it is known to be a secondary still.
-    pub(super) fn is_following(&self, now: UnixMillis) -> bool {
-        let is_recent = |time| now.saturating_duration_since(time) < RECENT;
-        let is_streaming = self.is_connected() && is_recent(self.last_message_at);
-        (is_streaming || is_recent(self.last_request_at)) && !self.is_promoted(now)
+    pub(super) fn is_following(&self, now: Instant) -> bool {
+        let last_message_at = self.last_message_at.map(|at| at.instant);
+        let is_streaming = self.is_connected() && is_recent(last_message_at, now);
+        (is_streaming || is_recent(self.last_request_at, now)) && !self.is_promoted(now)
     }
 
     /// Whether it has recently reported that it has been promoted.
-    pub(super) fn is_promoted(&self, now: UnixMillis) -> bool {
-        now.saturating_duration_since(self.promotion_reported_at) < RECENT
+    pub(super) fn is_promoted(&self, now: Instant) -> bool {
+        is_recent(self.promotion_reported_at, now)
     }
 
-    pub(super) fn acknowledge(&mut self, ack: Ack, now: UnixMillis) {
-        self.last_message_at = now;
+    pub(super) fn has_responded_since(&self, began: Instant) -> bool {
+        self.last_message_at.is_some_and(|at| at.instant > began)
+    }
+
+    pub(super) fn acknowledge(&mut self, ack: Ack, now: Moment) {
+        self.last_message_at = Some(now);
         self.clock_offset_ms = match ack.time_ms {
             0 => 0,
-            theirs => theirs.wrapping_sub(now.0).cast_signed(),
+            theirs => theirs.wrapping_sub(now.wall.0).cast_signed(),
         };
         self.confirmed = self.confirmed.max(ack.index);
         self.verification = ack.verification.unwrap_or_default();
@@ -133,9 +180,9 @@ pub(super) struct LinkToPrimary {
     pub(super) is_connected: bool,
     pub(super) is_demoted: bool,
     /// As [`LinkToSecondary::last_message_at`].
-    pub(super) last_message_at: UnixMillis,
+    pub(super) last_message_at: Option<Moment>,
     /// Since when this cluster has been waiting for changes or keys. `None`: it is storing some.
-    pub(super) waiting_since_ms: Option<u64>,
+    pub(super) waiting_since: Option<Instant>,
     /// The rows so far of a full copy in progress.
     pub(super) copied_rows: Option<u64>,
     /// As of the last changes that were stored. An idle primary sends empty ones.
@@ -146,42 +193,42 @@ pub(super) struct LinkToPrimary {
     pub(super) verification: VerificationState,
 }
 
-/// How current a secondary's copy is, by the secondary's own clock.
+/// How current a secondary's copy is: the age of the time through which it has all changes.
 #[derive(Clone, Copy)]
-pub(super) struct CopyFreshness {
-    /// The copy has all changes through this time.
-    complete_through: UnixMillis,
-    stored_at: UnixMillis,
-}
+pub(super) struct CopyFreshness(Age);
 
 impl CopyFreshness {
     /// For `clock_offset_ms`, see [`LinkToSecondary::clock_offset_ms`].
-    pub(super) fn new(point: &TimelinePoint, clock_offset_ms: i64, stored_at: UnixMillis) -> Self {
+    pub(super) fn new(point: &TimelinePoint, clock_offset_ms: i64, stored_at: Moment) -> Self {
         let time = UnixMillis(point.time_ms.saturating_add_signed(clock_offset_ms));
-        Self {
-            complete_through: time.min(stored_at),
-            stored_at,
-        }
+        Self(Age::of(time, stored_at))
     }
 
     /// Between two messages, the last measurement holds.
-    pub(super) fn lag(self, now: UnixMillis) -> Duration {
-        let is_current = now <= self.stored_at + HEARTBEAT;
-        let measured_at = if is_current { self.stored_at } else { now };
-        measured_at.saturating_duration_since(self.complete_through)
+    pub(super) fn lag(self, now: Instant) -> Duration {
+        if now <= self.0.measured_at + HEARTBEAT {
+            self.0.initial
+        } else {
+            self.0.at(now)
+        }
     }
 }
 
 impl LinkToPrimary {
-    pub(super) fn stream(&self) -> Stream {
+    /// Its times are in milliseconds after `origin`, and 0 if they are earlier.
+    pub(super) fn stream(&self, origin: Instant) -> Stream {
+        let offset = |time: Instant| time.saturating_duration_since(origin);
+        let stored_through = self
+            .freshness
+            .map(|CopyFreshness(age)| offset(age.measured_at).saturating_sub(age.initial));
         Stream {
             is_connected: self.is_connected,
             is_stalled: !self.error.is_empty() || self.copied_rows.is_some(),
             is_ahead: self.is_ahead,
             is_different: self.verification.needs_full_copy,
             will_end: self.is_demoted,
-            stored_through_ms: self.freshness.map(|it| it.complete_through.0),
-            waiting_since_ms: self.waiting_since_ms,
+            stored_through_ms: stored_through.map(saturating_millis),
+            waiting_since_ms: self.waiting_since.map(offset).map(saturating_millis),
         }
     }
 }
@@ -216,9 +263,61 @@ mod tests {
     use super::*;
 
     const PRIMARY_TIME: UnixMillis = UnixMillis(1_800_000_000_000);
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn moment(wall: UnixMillis, instant: Instant) -> Moment {
+        Moment { wall, instant }
+    }
+
+    #[test]
+    fn a_clock_step_does_not_change_whether_a_secondary_has_responded() {
+        let start = Instant::now();
+        let step = Duration::from_secs(60);
+        for wall in [PRIMARY_TIME - step, PRIMARY_TIME + step] {
+            let mut link = LinkToSecondary {
+                session: Some(CancellationToken::new()),
+                ..LinkToSecondary::default()
+            };
+            assert!(!link.has_responded_since(start) && !link.is_following(start));
+            link.acknowledge(Ack::default(), moment(PRIMARY_TIME, start));
+            assert!(!link.has_responded_since(start + SECOND));
+            assert!(link.is_following(start + SECOND) && !link.is_following(start + RECENT));
+
+            link.acknowledge(Ack::default(), moment(wall, start + 2 * SECOND));
+            assert!(link.has_responded_since(start + SECOND));
+            link.promotion_reported_at = Some(start);
+            assert!(link.is_promoted(start + SECOND) && !link.is_following(start + SECOND));
+            assert!(!link.is_promoted(start + RECENT));
+        }
+    }
+
+    #[test]
+    fn a_backlog_ages_after_the_clock_has_stepped_back() {
+        let start = Instant::now();
+        let stepped = moment(PRIMARY_TIME - 3600 * SECOND, start);
+        let age = Age::of(PRIMARY_TIME, stepped);
+        assert_eq!(age.at(start + 11 * SECOND), 11 * SECOND);
+    }
+
+    #[test]
+    fn a_promotion_sees_the_times_of_the_stream_relative_to_its_beginning() {
+        let start = Instant::now();
+        let stored_at = moment(PRIMARY_TIME + SECOND, start + 3 * SECOND);
+        let link = LinkToPrimary {
+            freshness: Some(CopyFreshness(Age::of(PRIMARY_TIME, stored_at))),
+            waiting_since: Some(stored_at.instant),
+            ..LinkToPrimary::default()
+        };
+        for (began, stored, waiting) in [(0, 2000, 3000), (2, 0, 1000), (4, 0, 0)] {
+            let stream = link.stream(start + Duration::from_secs(began));
+            assert_eq!(stream.stored_through_ms, Some(stored));
+            assert_eq!(stream.waiting_since_ms, Some(waiting));
+        }
+    }
 
     #[test]
     fn clock_skew_neither_adds_to_the_lag_nor_hides_it() {
+        let start = Instant::now();
         let skew = Duration::from_secs(3600);
         let delay = Duration::from_secs(7);
         let point = TimelinePoint {
@@ -231,13 +330,13 @@ mod tests {
                 time_ms: own_time.0,
                 ..Ack::default()
             };
-            link.acknowledge(ack, PRIMARY_TIME);
-            let stored_at = own_time + delay;
+            link.acknowledge(ack, moment(PRIMARY_TIME, start));
+            let stored_at = moment(own_time + delay, start);
             let freshness = CopyFreshness::new(&point, link.clock_offset_ms, stored_at);
-            assert_eq!(freshness.lag(stored_at + HEARTBEAT), delay);
-            assert_eq!(freshness.lag(stored_at + delay), 2 * delay);
+            assert_eq!(freshness.lag(start + HEARTBEAT), delay);
+            assert_eq!(freshness.lag(start + delay), 2 * delay);
 
-            link.acknowledge(Ack::default(), PRIMARY_TIME);
+            link.acknowledge(Ack::default(), moment(PRIMARY_TIME, start));
             assert_eq!(link.clock_offset_ms, 0, "version 0.2.0 sends no time");
         }
     }

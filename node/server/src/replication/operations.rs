@@ -21,9 +21,7 @@ use zeroize::Zeroizing;
 use super::{
     credentials::{self, ActivationToken},
     error::{Refusal, ReplicationError},
-    fence,
-    links::wall_time,
-    primary_keys,
+    fence, primary_keys,
     state::Replication,
     takeover,
     transition::{self, EventContext},
@@ -191,7 +189,7 @@ impl Operation {
     /// The ID of a secondary that has recently reported its promotion.
     fn promoted_secondary(&self) -> Option<String> {
         let state = self.active.keys.replication();
-        let now = wall_time();
+        let now = Instant::now();
         let promoted = state.activated().find(|(_, known)| {
             self.dr
                 .links

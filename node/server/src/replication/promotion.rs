@@ -10,18 +10,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_base::clock;
 use strongroom_core::ports::ClusterError;
 use strongroom_dr::{
     Event, LogPosition, Mode, Progress, Promotion, PromotionPlan, PromotionRefusal, PromotionStep,
     Response, RoleError,
 };
-use strongroom_kit::Feature;
+use strongroom_kit::{Feature, time::saturating_millis};
 
 use super::{
     error::{Refusal, ReplicationError},
     fence,
-    links::wall_time,
     operations::{Operation, check_cluster_addr},
     position::{self, Position},
     probe::{self, POLL_INTERVAL, PROBE_TIMEOUT},
@@ -147,7 +145,7 @@ impl Operation {
     /// Waits until nothing more can be expected from the primary.
     async fn drain(&self) -> Result<Drained, ClusterError> {
         let raft = &self.dr.cluster.raft;
-        let began_ms = clock::now_ms();
+        let began = Instant::now();
         let mut until = self.end_of_wait(DRAIN_TIMEOUT);
         let mut promotion = Promotion::default();
         loop {
@@ -159,7 +157,7 @@ impl Operation {
             let position = Position::load(raft).await?;
             let position = position.ok_or(Refusal::Role(RoleError::NoCopy))?;
 
-            let mut stream = link.stream();
+            let mut stream = link.stream(began);
             if !link.verification.is_result_known
                 && let Some(upstream) = &state.upstream
             {
@@ -173,8 +171,8 @@ impl Operation {
                 position: &probe::log_position(&position.point),
                 is_final: position.point.is_final,
                 stream,
-                began_ms,
-                now_ms: clock::now_ms(),
+                began_ms: 0,
+                now_ms: saturating_millis(began.elapsed()),
                 is_overdue: Instant::now() >= until,
             };
 
@@ -233,17 +231,19 @@ impl Operation {
     /// something: an acknowledgment, or the report of its promotion. Returns a warning about those
     /// that have not.
     async fn wait_for_secondaries(&self) -> Option<String> {
-        let began = wall_time();
+        let began = Instant::now();
         let until = self.end_of_wait(PROBE_TIMEOUT);
         loop {
             let state = self.active.keys.replication();
-            let last_message_at = |certificate: &str| {
+            let has_responded = |certificate: &str| {
                 let links = self.dr.links.secondaries();
-                links.get(certificate).map(|link| link.last_message_at)
+                links
+                    .get(certificate)
+                    .is_some_and(|link| link.has_responded_since(began))
             };
             let silent: Vec<_> = state
                 .activated()
-                .filter(|(_, known)| last_message_at(&known.certificate) <= Some(began))
+                .filter(|(_, known)| !has_responded(&known.certificate))
                 .map(|(id, _)| id)
                 .collect();
             if silent.is_empty() || state.superseded_by > state.epoch {

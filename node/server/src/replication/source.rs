@@ -14,7 +14,6 @@ use futures_util::StreamExt as _;
 use strongroom_backup::timeline::TimelineId;
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_dr::{Event, Fence, FenceEvent};
-use strongroom_kit::time::UnixMillis;
 use strongroom_raft::PeerStream;
 use strongroom_seal::{constant_time_eq, keyring::RootKey};
 use tokio::{sync::mpsc, time::timeout};
@@ -25,7 +24,7 @@ use super::{
     dial::own_addresses,
     error::{ProtocolError, Refusal, ReplicationError, internal},
     fence, history, lag,
-    links::wall_time,
+    links::Moment,
     measure,
     operations::Operation,
     position::{self, HistoryRelation, Position},
@@ -105,11 +104,7 @@ async fn respond(
     let state = active.keys.replication();
     let authenticated = authenticate(&state, certificate, purpose, hello);
     if authenticated.is_ok() {
-        let promotion_reported_at = if hello.is_primary {
-            wall_time()
-        } else {
-            UnixMillis(0)
-        };
+        let promotion_reported_at = hello.is_primary.then(Instant::now);
         dr.links.secondary(certificate, |link| {
             link.promotion_reported_at = promotion_reported_at
         });
@@ -293,8 +288,9 @@ async fn replicate(
             return Err(ReplicationError::SecondaryAhead);
         }
     }
-    dr.links
-        .secondary(certificate, |link| link.last_request_at = wall_time());
+    dr.links.secondary(certificate, |link| {
+        link.last_request_at = Some(Instant::now())
+    });
     fence::check(dr).await;
     let after = match relation {
         HistoryRelation::At(index) if !hello.wants_full_copy => Some(index),
@@ -315,7 +311,7 @@ async fn replicate(
     dr.links.secondary(certificate, |link| {
         link.set_timeline(&timeline);
         link.node = hello.node.clone().unwrap_or_default();
-        link.acknowledge(ack, wall_time());
+        link.acknowledge(ack, Moment::now());
         link.confirmed = after.unwrap_or_default();
         link.session
             .replace(session.clone())
@@ -398,7 +394,7 @@ async fn transfer(
             match wire::receive::<Ack>(&mut acks, IDLE_TIMEOUT).await {
                 Ok(ack) => dr
                     .links
-                    .secondary(certificate, |link| link.acknowledge(ack, wall_time())),
+                    .secondary(certificate, |link| link.acknowledge(ack, Moment::now())),
                 Err(why) => return why,
             }
         }

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_core::ports::replication::{DrConnection, DrMode, DrPeer, DrState, DrStatus};
 use strongroom_dr::{Health, Observation, PrimaryLink, Problem, SecondaryLink};
-use strongroom_kit::time::{UnixMillis, format_timestamp, saturating_millis};
+use strongroom_kit::time::{format_timestamp, saturating_millis};
 
 use super::{
     error::{ReplicationError, internal},
     fence, lag,
-    links::{LinkToPrimary, wall_time},
+    links::{LinkToPrimary, Moment},
     operation_tokens,
     position::{self, Position},
     replaced, seal_strength,
@@ -123,7 +123,7 @@ pub(super) async fn report(
 
     // Before the position, which must be at least as new as the state that is reported.
     let link = dr.links.primary().clone();
-    let stream = link.stream();
+    let stream = link.stream(Instant::now());
     let mut position = None;
     let mut primary = PrimaryLink::Disconnected;
     if state.is_secondary() {
@@ -164,7 +164,7 @@ fn secondary_links<'s>(
     state: &'s ReplicationState,
 ) -> Vec<SecondaryLink<'s>> {
     let links = dr.links.secondaries();
-    let now = wall_time();
+    let now = Instant::now();
     let link = |(id, known): (&'s str, &KnownSecondary)| {
         let peer = status.secondaries.iter().find(|peer| peer.node_id == id)?;
         let link = links.get(&known.certificate);
@@ -237,14 +237,14 @@ fn add_verification(status: &mut DrStatus, reports: &[(String, VerificationRepor
     }
 }
 
-fn peer(node: Addresses, is_connected: bool, last_message_at: UnixMillis) -> DrPeer {
+fn peer(node: Addresses, is_connected: bool, last_message_at: Option<Moment>) -> DrPeer {
     let mut peer = DrPeer::default();
     (peer.api_address, peer.cluster_address) = (node.api, node.cluster);
-    if is_connected && wall_time() < last_message_at + MAX_SILENCE {
-        peer.connection_status = DrConnection::Connected;
-    }
-    if last_message_at.0 > 0 {
-        peer.last_heartbeat = clock::rfc3339(last_message_at.0);
+    if let Some(at) = last_message_at {
+        peer.last_heartbeat = clock::rfc3339(at.wall.0);
+        if is_connected && at.instant.elapsed() < MAX_SILENCE {
+            peer.connection_status = DrConnection::Connected;
+        }
     }
     peer
 }
@@ -256,7 +256,7 @@ fn add_secondaries(
     authority: &Authority,
     recovery_key_index: u64,
 ) {
-    let now = wall_time();
+    let now = Moment::now();
     status
         .primary_cluster_addr
         .clone_from(&authority.cluster_addr);
@@ -273,13 +273,13 @@ fn add_secondaries(
         peer.has_weaker_seal = seal_strength::is_weaker(link.seal, status.seal_protection);
         peer.last_remote_wal = link.confirmed;
         if let Some(backlog) = link.backlog {
-            peer.lag_ms = saturating_millis(now.saturating_duration_since(backlog.since));
+            peer.lag_ms = saturating_millis(backlog.age.at(now.instant));
         }
 
         if known.is_active() {
             peer.recovery_keys_unconfirmed = link.confirmed < recovery_key_index;
             status.known_secondaries.push(id.clone());
-        } else if now.0 < known.expires_ms {
+        } else if now.wall.0 < known.expires_ms {
             peer.connection_status = DrConnection::Pending;
         } else {
             continue;
@@ -295,14 +295,14 @@ fn add_primary(
     upstream: &Upstream,
     position: Option<&Position>,
 ) {
-    let now = wall_time();
+    let now = Moment::now();
     let mut peer = peer(link.node, link.is_connected, link.last_message_at);
     let is_connected = peer.connection_status == DrConnection::Connected;
     status.lag_ms = match (link.freshness, position) {
-        (Some(freshness), _) => saturating_millis(freshness.lag(now)),
+        (Some(freshness), _) => saturating_millis(freshness.lag(now.instant)),
         // Before this leader's first session, the offset between the clocks is unknown.
         (None, Some(Position { point, .. })) if point.time_ms > 0 => {
-            now.0.saturating_sub(point.time_ms)
+            now.wall.0.saturating_sub(point.time_ms)
         }
         (None, _) => 0,
     };
