@@ -59,6 +59,7 @@ at "$GENERATE" operation_token
 # Storing an operation token can interrupt the stream.
 follows 4 1
 enter -check
+succeeds "strongroom operator dr switchover -address=$SITE_A -secondary-address=$SITE_B -check -dr-token=$BATCH"; prints 'All checks passed'
 dr 1 '.mode == "primary"'
 follows 4 1
 enter switchover
