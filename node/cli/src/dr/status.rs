@@ -151,7 +151,7 @@ pub(super) fn why_not_promotable(secondary: &DrStatus) -> Option<&'static str> {
     if secondary.superseded {
         Some("another cluster has been promoted, and the secondary does not have its data yet")
     } else if !secondary.promotable {
-        Some("the secondary has no complete copy of the data")
+        Some("the secondary has no complete copy of the data, or cannot use its seal")
     } else {
         None
     }
