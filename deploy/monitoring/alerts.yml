@@ -150,7 +150,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "DR replication is enabled, but no current copy can be promoted"
-          description: "A primary has no secondary, or a secondary has no primary or no complete copy. See docs/operations/disaster-recovery.md."
+          description: "A primary has no secondary, or a secondary has no primary or cannot be promoted. See docs/operations/disaster-recovery.md."
       - alert: StrongroomReplicationFullCopies
         expr: sum by (site) (increase(strongroom_replication_full_copies_total{job="strongroom"}[6h])) > 3.5
         labels: { severity: ticket }

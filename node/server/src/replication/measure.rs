@@ -36,7 +36,7 @@ pub(super) fn describe() {
     );
     describe_gauge!(
         UNPROTECTED,
-        "1 on the leader of a DR primary without a secondary that has a complete copy, or of a DR secondary without a primary or a complete copy"
+        "1 on the leader of a DR primary without a secondary that has a complete copy, or of a DR secondary that has no primary or is not promotable"
     );
     describe_gauge!(
         FENCED,

@@ -209,7 +209,7 @@ pub(super) fn render_promotion_loss(dr: &ReplicationStatus) -> Markup {
     } else if !dr.promotable {
         (
             Severity::Error,
-            html! { "This cluster has no complete copy, so it cannot be promoted." },
+            html! { "This cluster cannot be promoted: it has no complete copy, or cannot use its seal." },
         )
     } else if dr.drained {
         (
