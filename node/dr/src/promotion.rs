@@ -26,8 +26,8 @@ const SILENCE_MS: u64 = 2000;
 pub enum PromotionPlan {
     /// Nothing.
     Forced,
-    /// The site is a demoted primary. Wait for its secondaries to call, in case one has been
-    /// promoted, and [check](PromotionPlan::check_former_primary) its former primary.
+    /// The site is a demoted primary. [Check](PromotionPlan::check_former_primary) its former
+    /// primary, and wait for a message from each of its secondaries, in case one has been promoted.
     Reinstate,
     /// Run a [`Promotion`].
     Drain,
@@ -69,10 +69,11 @@ impl PromotionPlan {
     }
 }
 
-/// The state of the stream from the primary. Times are milliseconds since the Unix epoch.
+/// The state of the stream of changes from the primary. Times are milliseconds on this node's
+/// monotonic clock, from an origin that the caller chooses and also uses for [`Progress`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Stream {
-    /// There is a session.
+    /// There is a session: a connection on which the primary sends its changes to this site.
     pub is_connected: bool,
     /// It has reported an error, or is receiving a full copy.
     pub is_stalled: bool,

@@ -353,7 +353,7 @@ impl DebugCapture {
 }
 
 /// Reads an endpoint and returns the `data` of its response, or the whole response if it has no
-/// envelope.
+/// `data` object.
 fn read_endpoint(api: &mut CliClient, path: &str) -> Result<Value, CliRequestError> {
     // `sys/health` reports a node's state in its HTTP status. These parameters make it return 200
     // in every state.

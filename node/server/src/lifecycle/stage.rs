@@ -68,6 +68,7 @@ pub(crate) enum DataDirectoryError {
     Identity(#[from] IdentityError),
     #[error(transparent)]
     Bundle(#[from] BundleError),
+    /// The feature level could not be written to `node.json`.
     #[error(transparent)]
     RecordLevel(#[from] StartupFileError),
     #[error(transparent)]

@@ -6,9 +6,9 @@
 //!
 //! Invariants
 //! - The cache is never behind or ahead of the database: while a batch is written, its keys are
-//!   read from the database. Otherwise a value cached under its log index could be taken for the
-//!   newest when a newer one is already readable, and a result assembled from several keys under
-//!   one such index could be inconsistent.
+//!   read from the database. Callers validate their own caches by `mod_index`. Given an outdated
+//!   index, they could take a value for the newest when a newer one is already readable, and a
+//!   result assembled from several keys under one such index could be inconsistent.
 //! - A value read from the database is cached only if no batch that touches its shard began or
 //!   ended since the cache miss. Otherwise it could be stale.
 //! - After a failed write, the shards of its keys accept no new values, because the content of the

@@ -259,9 +259,10 @@ impl AclPathPattern {
         self.matches_by(path, |rest, literal| rest.strip_prefix(literal))
     }
 
-    /// The path of an entry of `folder` that the pattern matches, if there is one. If the pattern
-    /// ends with `*`, the name ends with [`UNNAMED`], a character that only a wildcard matches, so
-    /// that no longer pattern matches it.
+    /// The path of the entry of `folder` that is named like the pattern's last segment, if the
+    /// pattern matches it. `None` if that segment is empty or only `*`. A trailing `*` is replaced
+    /// with [`UNNAMED`], a character that only a wildcard matches, so that a pattern with a longer
+    /// name does not match the path.
     pub(super) fn matching_path_in(&self, folder: &str) -> Option<String> {
         let Reverse((_, text)) = &self.text;
         let name = text.rsplit('/').next().filter(|name| !name.is_empty())?;
