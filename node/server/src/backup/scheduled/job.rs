@@ -120,7 +120,9 @@ impl ScheduleJob {
             }
             Err(error @ ScheduleJobError::NotWritten(..)) => {
                 let error = format_chain(&error);
-                Some(match Box::pin(self.prune(None, started)).await {
+                // The attempt is stored with its error, or the next leader would not repeat it.
+                let pruned = self.prune(None, self.outcome.last_start_ms);
+                Some(match Box::pin(pruned).await {
                     Ok(()) => error,
                     Err(not_pruned) => format!("{error}; {}", format_chain(&not_pruned)),
                 })
