@@ -194,16 +194,22 @@ async fn check_may_pause(
 
 /// Whether an earlier restore has paused the cluster. An import that is not activated does not
 /// count.
-pub(super) async fn is_cluster_paused(context: &RestoreContext) -> Result<bool, SnapshotError> {
+pub(super) async fn is_cluster_paused(
+    context: &RestoreContext,
+    options: RestoreOptions,
+) -> Result<bool, SnapshotError> {
     let core = context.serving.core();
     let core = core.ok_or_else(|| unavailable("the node is reloading its data".to_owned()))?;
-    let is_paused = restore_plan::is_paused(&core).await;
-    is_paused.map_err(|error| unavailable(format_chain(&error)))
+    match restore_plan::is_paused(&core).await {
+        // A restore must be able to replace data that cannot be read.
+        Err(_) if options.force => Ok(false),
+        is_paused => is_paused.map_err(|error| unavailable(format_chain(&error))),
+    }
 }
 
 /// A drill uses the original's tokens, so a wrong address would be enough to replace the original.
 async fn require_paused(context: &RestoreContext) -> Result<(), SnapshotError> {
-    if is_cluster_paused(context).await? {
+    if is_cluster_paused(context, RestoreOptions::default()).await? {
         return Ok(());
     }
     Err(bad_snapshot(

@@ -92,12 +92,7 @@ pub(crate) async fn restore(
         creates_cluster: false,
         ..options
     };
-    request.paused |= match checks::is_cluster_paused(context).await {
-        Ok(is_paused) => is_paused,
-        // A restore must be able to replace data that cannot be read.
-        Err(_) if options.force => false,
-        Err(error) => return Err(error),
-    };
+    request.paused |= checks::is_cluster_paused(context, options).await?;
 
     let received = Box::pin(upload::receive(&context.prover, upload, options)).await?;
     let ReceivedUpload::Ready(mut candidate) = received else {
