@@ -11,8 +11,8 @@ use strongroom_dr::Mode;
 use strongroom_kit::Feature;
 
 use super::{
-    credentials::fingerprint, error::Refusal, operations::Operation, state::Replication,
-    transition::change,
+    credentials::fingerprint, error::Refusal, links::Moment, operations::Operation,
+    state::Replication, transition::change,
 };
 use crate::{
     handles::ActiveCore,
@@ -26,6 +26,9 @@ const ACCESSOR_LEN: usize = 24;
 const TIDY_INTERVAL: Duration = Duration::from_secs(1);
 /// A change of the state needs the HSM.
 const TIDY_RETRY_DELAY: Duration = Duration::from_secs(60);
+/// How long an expiry must have been more than [`TTL_MS`] ahead before it is capped. The clock may
+/// be behind for a moment instead, and its correction would then end every token.
+const CAP_DELAY: Duration = Duration::from_secs(15 * 60);
 
 /// Derived from the stored hash, so that every token has one.
 fn accessor(hash: &str) -> String {
@@ -76,10 +79,26 @@ pub(super) fn revoke_all(state: &mut ReplicationState) {
     revoke(state, |_| true);
 }
 
-/// The stored expiry, but at most [`TTL_MS`] from now: the clock may have been ahead when it was set.
+/// The stored expiry, but at most [`TTL_MS`] from now: the clock may have been ahead when it was
+/// set.
 fn capped_expiry(stored_ms: Option<u64>, now_ms: u64) -> u64 {
     let latest_ms = now_ms.saturating_add(TTL_MS);
     stored_ms.map_or(latest_ms, |stored_ms| stored_ms.min(latest_ms))
+}
+
+/// Whether tidying must wait for [`CAP_DELAY`]. `ahead_since` tracks when that wait began.
+fn must_delay_cap(
+    state: &ReplicationState,
+    now: Moment,
+    ahead_since: &mut Option<Instant>,
+) -> bool {
+    let mut expiries = state.operation_token_expiries.values();
+    if expiries.any(|&stored_ms| capped_expiry(Some(stored_ms), now.wall.0) != stored_ms) {
+        now.instant < *ahead_since.get_or_insert(now.instant) + CAP_DELAY
+    } else {
+        *ahead_since = None;
+        false
+    }
 }
 
 fn needs_tidy(state: &ReplicationState, now_ms: u64) -> bool {
@@ -117,10 +136,14 @@ fn add(state: &mut ReplicationState, token: &str, now_ms: u64, can_store_expiry:
 
 /// Runs as long as the node, and [tidies](tidy) the tokens while it leads.
 pub(super) async fn expire(dr: &Replication) {
+    let mut ahead_since = None;
     loop {
         tokio::time::sleep(TIDY_INTERVAL).await;
         let is_due = dr.serving.active_core().is_some_and(|active| {
-            can_store_expiry(&active) && needs_tidy(&active.keys.replication(), clock::now_ms())
+            let state = active.keys.replication();
+            can_store_expiry(&active)
+                && !must_delay_cap(&state, Moment::now(), &mut ahead_since)
+                && needs_tidy(&state, clock::now_ms())
         });
         if !is_due || !dr.cluster.raft.role().is_ready_leader {
             continue;
@@ -187,6 +210,7 @@ impl Operation {
 #[cfg(test)]
 mod tests {
     use strongroom_core::ports::replication::DrMode;
+    use strongroom_kit::time::UnixMillis;
 
     use super::*;
 
@@ -194,6 +218,26 @@ mod tests {
         ReplicationState {
             mode: DrMode::Secondary,
             ..ReplicationState::default()
+        }
+    }
+
+    #[test]
+    fn a_clock_that_is_briefly_behind_shortens_no_token() {
+        let mut state = secondary();
+        add(&mut state, "token", 10 * TTL_MS, true);
+        let start = Instant::now();
+        let mut ahead_since = None;
+        for (elapsed, wall_ms, is_delayed) in [
+            (Duration::ZERO, 0, true),
+            (CAP_DELAY / 2, 10 * TTL_MS, false),
+            (CAP_DELAY, 0, true),
+            (CAP_DELAY * 2, 0, false),
+        ] {
+            let now = Moment {
+                instant: start + elapsed,
+                wall: UnixMillis(wall_ms),
+            };
+            assert_eq!(must_delay_cap(&state, now, &mut ahead_since), is_delayed);
         }
     }
 
