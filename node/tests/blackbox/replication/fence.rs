@@ -247,6 +247,8 @@ fn a_quorum_recovery_does_not_overwrite_a_secondary_that_has_more() {
     dr::wait_status(&sites.primary, "a verification", |status| {
         status["last_verified"] != ""
     });
+    write(&root, "kv/a", "committed after that record");
+    sites.wait_caught_up();
 
     // A recovery that loses nothing needs no operator.
     assert!(sites.primary.terminate(1).success());
