@@ -58,14 +58,15 @@ STAGES = (
     Stage("root-tests", RUST, "Rust tests that cut networks and mount disks; needs root", BUILD, tier="integration", alone=True),
     # Not alone: its tests wait for their servers for about a third of the time.
     Stage("cluster-tests", RUST, "the other Rust tests, all with real clusters", BUILD, tier="integration", required=True),
+    # Longest first, so that the last two stages end at about the same time.
+    Stage("peers", CLIENTS, "the server with slapd, moto and OpenBao", BUILD, tier="integration"),
     Stage("console", CLIENTS, "the console in Chromium, against three nodes behind HAProxy", BUILD, tier="integration"),
     Stage("docs", CLIENTS, 'the commands in docs/; needs root; PAGES="secrets/ssh" selects pages', BUILD, tier="integration"),
+    Stage("operator", FAULTS, "one short random sequence of operator procedures, kills and bit flips", BUILD, tier="integration"),
     Stage("hvac", CLIENTS, "the integration tests of the Python client", BUILD, tier="integration"),
-    Stage("peers", CLIENTS, "the server with slapd, moto and OpenBao", BUILD, tier="integration"),
     Stage("acme", CLIENTS, "certificates by http-01, dns-01 and tls-alpn-01; needs root", BUILD, tier="integration"),
     # Alone, because it adds network interfaces, and Chromium then aborts its requests (ERR_NETWORK_CHANGED).
     Stage("faults", FAULTS, "every workload under kills, pauses, partitions and power loss", BUILD, tier="integration", alone=True),
-    Stage("operator", FAULTS, "one short random sequence of operator procedures, kills and bit flips", BUILD, tier="integration"),
     Stage("dr", FAULTS, "switchovers, promotions and point-in-time restores under faults; needs root", BUILD, tier="integration", alone=True),
     Stage("upgrade", FAULTS, "a short upgrade from the previous release, with a backup and a DR secondary", ONE_BASELINE, tier="integration", alone=True),
     Stage("upgrade-full", FAULTS, "upgrades from both releases, by replacement too, and either DR site first", BOTH_BASELINES, tier="full", alone=True),
