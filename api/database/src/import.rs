@@ -101,8 +101,8 @@ pub struct StaticAccount {
     pub due_ms: u64,
 }
 
-/// Stores the fields of `static-roles/{name}`, which have their exact types, without a first
-/// rotation.
+/// Stores the fields of `static-roles/{name}`, without rotating the password. Unlike a request's
+/// fields, they are not coerced: each must have the JSON type of the stored record.
 pub fn static_role(
     cx: Cx<'_>,
     name: &str,

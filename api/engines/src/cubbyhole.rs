@@ -11,8 +11,8 @@ use strongroom_kit::{
 
 use crate::kv_v1::{self, KvSecretPath, is_secret_path};
 
-/// Vault documents this parameter of a recovery from a loaded snapshot as a field. In a body, it
-/// would replace the secret.
+/// Vault documents `recover_snapshot_id`, which selects a loaded snapshot to recover from, as a
+/// body field. It is rejected there, because the body would be stored and so replace the secret.
 const RECOVERY_FIELDS: &[UnsupportedField] = &[UnsupportedField::refused(
     "recover_snapshot_id",
     "send it in the query or as X-Vault-Recover-Snapshot-Id, not in the body",

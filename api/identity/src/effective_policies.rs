@@ -72,8 +72,8 @@ pub async fn resolve_login_entity(
     })
 }
 
-/// Updates the external groups of an entity when a token is renewed that the mount with this
-/// accessor issued at `issued_ms`. Returns whether they have changed.
+/// Updates an entity's external groups when one of its tokens is renewed. The mount with this
+/// accessor issued that token at `issued_ms`. Returns whether the groups have changed.
 ///
 /// Without `group_aliases` the groups of the login are not known, so the entity only leaves those
 /// whose alias was deleted or has changed since. A changed alias still counts if its name is among

@@ -2,8 +2,8 @@
 //!
 //! Invariants
 //! - Each record has index entries: paths that hold its ID. Only [`save_records`] writes them, by
-//!   comparing a record's old entries with its new ones. Entities and groups have nothing else in
-//!   storage, except the subgroup index of `subgroups.rs`.
+//!   comparing a record's old entries with its new ones. The subgroup index (`subgroups.rs`) and an
+//!   entity's MFA secrets (`mfa/records.rs`) are stored separately, and it does not touch them.
 //! - An entity's record lists its groups, with an index entry for each. So joining a group does not
 //!   rewrite a member list that may be long, and concurrent joins do not conflict.
 //! - An entity may name a deleted group until its next login. IDs are never reused, so this has no

@@ -126,8 +126,8 @@ fn expand_template(
         let value = match parameter_name(segment) {
             Some(name) => match path_parameter(pattern, path, name) {
                 Some(value) => Some(value),
-                // Handlers convert values other than a plain name, so such a value could refer to
-                // any entry.
+                // A handler may coerce a value that is not a plain name, such as a number, so that
+                // value is treated as naming every entry of the folder.
                 None => fields?
                     .get(name)
                     .and_then(Value::as_str)

@@ -1,5 +1,5 @@
-//! The stored list of *zero-address* roles: as if their `cidr_list` were `0.0.0.0/0`, they issue
-//! one-time passwords for any host.
+//! The stored list of *zero-address* roles, which issue one-time passwords for any IP address,
+//! regardless of their `cidr_list` and `exclude_cidr_list`.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

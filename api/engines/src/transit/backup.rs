@@ -608,9 +608,9 @@ impl TransitBackupDocument {
             archived_keys,
         } = self;
         let kind = TransitKeyType::from_backup_type_number(policy.kind, policy.key_size > 0);
-        // Vault Enterprise uses one type number for all ML-DSA parameter sets, which here is that
-        // of `mldsa-87`. So refuse a backup that names another parameter set than its number does
-        // here.
+        // Vault Enterprise uses one type number for all ML-DSA parameter sets, and here that number
+        // means `mldsa-87`. Reject a backup whose `ParameterSet` contradicts the type that its
+        // number has here.
         let kind = kind.filter(|kind| {
             policy.parameter_set.is_empty()
                 || kind

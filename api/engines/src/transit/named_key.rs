@@ -385,9 +385,9 @@ impl LoadedTransitKey {
             .copied()
             .unwrap_or_default();
         let period_ms = key.auto_rotate_period.0.saturating_mul(1000);
-        // `is_import_rehearsal`: the mount belongs to an import from Vault or OpenBao that is not
-        // yet activated. The source would lack the new version, and discarding the import would
-        // destroy it.
+        // `is_import_rehearsal`: an import from Vault or OpenBao, or a paused restore, is not yet
+        // activated. The source would lack the new version, and discarding this data would destroy
+        // it.
         let may_rotate = (!key.imported || key.allow_rotation) && !cx.store.is_import_rehearsal();
         let is_due = period_ms > 0 && cx.request.now_ms >= created_ms.saturating_add(period_ms);
 

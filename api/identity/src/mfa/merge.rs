@@ -9,8 +9,8 @@ use super::{
 use crate::records::Entity;
 
 /// Moves the secrets of `sources` to the entity `target_id`, with their used codes and lockouts.
-/// `force` replaces a secret that the target has. Returns a warning for each secret that was
-/// discarded instead.
+/// Secrets for an ancestor namespace's methods are not moved. `force` replaces a secret that the
+/// target has. Returns a warning for each secret that was discarded instead.
 pub(crate) async fn merge_secrets(
     store: &Transaction<'_>,
     sources: &[Entity],

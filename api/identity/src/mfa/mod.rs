@@ -4,13 +4,14 @@
 //! |---|---|
 //! | `records.rs` | stored methods, keys and attempts |
 //! | `methods.rs` | TOTP methods, and the enrollment of entities |
-//! | `merge.rs` | the secrets of merged entities |
+//! | `merge.rs` | the secrets and enforcements of merged entities |
 //! | `enforcements.rs` | which logins require MFA |
 //! | `logins.rs` | for the rest of the server: the MFA that a login requires, and its validation |
 //! | `import.rs` | stores the records of `operator import` |
 //!
 //! Invariants
-//! - TOTP secrets are seal-wrapped, if the mount has seal wrap.
+//! - TOTP secrets are seal-wrapped regardless of the mount's options, unless `disable_sealwrap`
+//!   suspends seal wrap.
 //! - A code is accepted only once. Too many invalid codes lock the entity out of that MFA method
 //!   for a time, for all logins and on all nodes.
 

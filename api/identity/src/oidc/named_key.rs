@@ -83,8 +83,8 @@ impl NamedKey {
     }
 
     /// Returns the current signing key, after generating or rotating the keys if that is due.
-    /// Existing keys are not rotated while an import from Vault or OpenBao is not yet activated
-    /// (`is_import_rehearsal`).
+    /// Existing keys are not rotated while an import from Vault or OpenBao, or a paused restore, is
+    /// not yet activated (`is_import_rehearsal`).
     pub(crate) async fn rotate_if_due(
         &mut self,
         store: &Transaction<'_>,

@@ -1,8 +1,9 @@
 //! Runs heavy work on borrowed data, which cannot wait in the pool's queues: parsing and auditing
 //! large requests.
 //!
-//! The work runs on separate threads that have the pool's priority. The request's thread blocks,
-//! and the runtime moves its other tasks to another thread.
+//! The work runs on separate threads, which run the pool's `on_start` and so have its low
+//! scheduling priority. The request's thread blocks, and the runtime moves its other tasks to
+//! another thread.
 
 use std::sync::LazyLock;
 

@@ -19,7 +19,7 @@ use crate::{
 /// The node that serves a request: its core, its role, its clock, and forwarding to the leader.
 #[async_trait]
 pub trait LocalNode: NodeParts + Send + Sync + 'static {
-    /// The state that works on decrypted data. `None` while the node is sealed or not initialized.
+    /// The node's mounts, tokens and policies. `None` while it is sealed or not initialized.
     fn core(&self) -> Option<Arc<Core>>;
     /// Like [`LocalNode::core`], but if the core is expected shortly, waits for it until the
     /// deadline `until`. That is the case while the node auto-unseals after its start, or decrypts

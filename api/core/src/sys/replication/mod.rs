@@ -17,8 +17,9 @@ use strongroom_kit::{Endpoint, Failure, Operation, Response, UntypedParams, read
 use super::{Sys, SysContext};
 use crate::ports::replication::{DrMode, DrReplication, DrStatus};
 
-// Vault Community has no replication, so its policies have no exceptions for it. These are its
-// operations with the same effects.
+// Vault Community has no replication, so a policy written for it has no `deny` rule for these
+// endpoints. The lists below name Vault's operations with the same effects, which a policy must
+// also allow if only a wildcard matches the endpoint.
 
 /// The path prefix that `replication` shares with Vault's `rekey`, `remount` and others. A wildcard
 /// rule that goes no further does not name these endpoints.

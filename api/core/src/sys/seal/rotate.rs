@@ -109,7 +109,8 @@ async fn rotate_cluster_ca(cx: SysContext<'_>, _: UntypedParams) -> Result<(), F
 
 async fn rotate_seal_key(cx: SysContext<'_>, _: UntypedParams) -> Result<Response, Failure> {
     let sys = cx.engine;
-    // The keys of an import that is not activated are its own, so it may rotate them.
+    // Only a paused restore is rejected. An import that is not activated shares no seal key with
+    // its source, so it may rotate that key.
     if restore_plan::is_paused(sys.core()?).await? {
         return Err(Failure::bad_request(
             "the cluster was restored into the paused state and may share its seals with the \

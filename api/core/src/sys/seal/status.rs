@@ -606,7 +606,8 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
     let is_audit_failing =
         !status.sealed && node.core().is_some_and(|core| core.audit().is_failing());
 
-    // A node that has restarted alone learns from the others within this time that it may serve.
+    // A node of a DR primary is fenced when it starts. If the other members kept running, one of
+    // them tells it within this time that the fence is lifted.
     let fence_deadline = std::time::Instant::now() + std::time::Duration::from_millis(500);
     let is_fenced = match node.dr() {
         Some(dr) if !has_no_leader => dr.wait_for_fence(fence_deadline).await.is_err(),

@@ -118,7 +118,8 @@ pub(super) async fn create_token(
 ) -> Result<Response, Failure> {
     let sys = cx.engine;
     let parent = sys.caller()?;
-    // Only the path names the role: policies do not see one in the body.
+    // The role comes only from the path: one named in the body would bypass the policies' path
+    // rules.
     let role_name = cx.request.path.strip_prefix("create/").unwrap_or_default();
     let role = match role_name {
         "" => None,
