@@ -100,7 +100,7 @@ pub(crate) struct BarrierTermKey {
     pub(crate) term: u32,
     pub(crate) key: Zeroizing<[u8; 32]>,
     pub(crate) install_time_ms: u64,
-    /// The cluster's write count when the key was installed.
+    /// The cluster's put count when the key was installed.
     pub(crate) puts_at_install: u64,
 }
 
@@ -316,7 +316,7 @@ impl Keyring {
 
     /// Adds a key for the next term and makes it active. Older keys remain for decryption.
     ///
-    /// `puts_at_install` is the cluster's current write count, from which the encryptions of each
+    /// `puts_at_install` is the cluster's current put count, from which the encryptions of each
     /// term are counted.
     ///
     /// # Errors

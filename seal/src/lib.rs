@@ -5,7 +5,7 @@
 //! replication, or writes a file. The one exception is the PIN guard ([`hsm::guard`]), because a
 //! rejected PIN must be recorded on the node that tried it.
 //!
-//! Terms that the glossary of ARCHITECTURE.md lacks
+//! Terms
 //! - *Blob*: a ciphertext of a seal key, with a header that names the key's version and the
 //!   *suite*, its combination of algorithms (`envelope`).
 //! - *Core parameter*: a small, critical value that the seal key encrypts directly, or under a data

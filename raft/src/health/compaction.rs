@@ -251,8 +251,8 @@ impl CompactionTask {
             );
         }
 
-        // After a flush that finds the disk full, RocksDB refuses writes. Its threads are not
-        // simulated.
+        // After a flush that finds the disk full, RocksDB refuses writes. The simulation skips
+        // this, because it does not control RocksDB's threads.
         if has_free_space
             && !IS_SIMULATED
             && self.memtable_sample.taken_at.elapsed() >= QUIET_PERIOD

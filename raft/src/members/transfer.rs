@@ -35,8 +35,8 @@ pub(crate) async fn transfer_leadership(
     requested: &TransferTarget,
     deadline: Instant,
 ) -> Result<(), TransferError> {
-    // The members' responses to heartbeats stop with the first attempt, so all attempts choose from
-    // the view taken before it.
+    // The members' responses to heartbeats stop with the first attempt, after which they would
+    // appear unresponsive. So all attempts choose from the view taken before it.
     let view = members.view().ok_or(TransferError::NotLeader)?;
     let own_id = members.cluster.raft_id;
     let mut tried = Vec::new();

@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //! - No frame is read from a peer before TLS has authenticated it as a node of this cluster.
-//!   Guests, such as DR secondaries (`guest.rs`) never reach Raft.
+//!   Guests, such as DR secondaries (`guest.rs`), never reach Raft.
 //! - Handshakes, connections and calls in flight are bounded; a connection of another protocol
 //!   counts only until its handler has it. Each step of a handshake, and each write of a response,
 //!   has a timeout. Unauthenticated clients hold nothing but handshake permits, which

@@ -370,7 +370,7 @@ pub(crate) struct HealthReply {
     /// How long the log sync in flight has been running, in microseconds; 0 if there is none.
     #[prost(uint64, tag = "3")]
     pub(crate) in_flight_sync_us: u64,
-    /// The node is about to shut down.
+    /// The node is about to shut down. Also set with `damaged`, which version 0.1.0 does not know.
     #[prost(bool, tag = "4")]
     pub(crate) stopping: bool,
     /// The lowest feature level that the node supports. In this field and the next two, 0 (absent)

@@ -26,8 +26,8 @@ impl Raft {
         max_bytes: usize,
     ) -> Result<ChangeStreamBatch, ChangesError> {
         let cluster = &self.0.cluster;
-        // `after` may come from a checkpoint or another node, which can briefly be ahead of this
-        // node's published position.
+        // `after` may come from a checkpoint or another node, which can briefly be ahead of the
+        // applied index that this node has published.
         self.wait_applied(after, now() + cluster.timing.election_max)
             .await
             .map_err(|_| ChangesError::Unavailable)?;

@@ -1,7 +1,7 @@
 //! Keeps the node's role and its directory of members up to date.
 //!
-//! The *directory* maps the members' Raft IDs to their addresses. A leader is *ready* once it has
-//! applied an entry of its own term.
+//! The *directory* maps the members' Raft IDs to their addresses. A leader is *ready* while its
+//! quorum responds, once it has applied an entry of its own term.
 
 use std::{
     collections::BTreeMap,
@@ -51,7 +51,7 @@ impl RoleTracker {
             position.mark_unchanged();
             newest_leader.mark_unchanged();
             let role = self.refresh();
-            // The applied position matters only while a leader waits for its first entry.
+            // The applied index matters only while a leader waits for its first entry.
             let awaits_first_entry =
                 role.leader == Some(self.cluster.raft_id) && !role.is_ready_leader;
 

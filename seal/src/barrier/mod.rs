@@ -10,7 +10,7 @@
 //! - Nonces are random, and do not repeat for different values even if the random generator repeats
 //!   (see `nonce`). In the `fips` build the FIPS module generates them instead.
 //! - One key encrypts at most [`MAX_ENCRYPTIONS`] values across the cluster; after that, encryption
-//!   fails with [`BarrierError::Exhausted`]. The caller supplies the cluster's write count. Source:
+//!   fails with [`BarrierError::Exhausted`]. The caller supplies the cluster's put count. Source:
 //!   NIST SP 800-38D §8.3.
 //! - Stored keys: see `names`.
 
@@ -70,14 +70,14 @@ pub struct ActiveBarrierKey {
     pub term: u32,
     /// When the key was installed, in milliseconds since the Unix epoch.
     pub install_time_ms: u64,
-    /// The cluster's write count when the key was installed. It counts the values ever put, stored
+    /// The cluster's put count when the key was installed. It counts the values ever put, stored
     /// responses, and values encrypted for commands that were never applied (`lost_puts`).
     pub puts_at_install: u64,
 }
 
 impl ActiveBarrierKey {
-    /// Estimates how many values the key has encrypted: the growth of the cluster's write count,
-    /// now `puts`, since the key was installed.
+    /// Estimates how many values the key has encrypted: the growth of the cluster's put count, now
+    /// `puts`, since the key was installed.
     #[must_use]
     pub fn encryptions(&self, puts: u64) -> u64 {
         puts.saturating_sub(self.puts_at_install)
@@ -178,7 +178,7 @@ impl Barrier {
     /// Encrypts `plaintext` for storage at `path` under the active term. The module documentation
     /// describes the output format.
     ///
-    /// `puts` is the cluster's write count, which is monotonic and survives restarts.
+    /// `puts` is the cluster's put count, which is monotonic and survives restarts.
     ///
     /// # Errors
     /// `Exhausted` at [`MAX_ENCRYPTIONS`] under one key; `Path` when the path is not valid;

@@ -125,8 +125,8 @@ pub struct HsmConfig {
     pub generate_key: bool,
     /// Use only read/write sessions, for modules that require them.
     pub force_rw_session: bool,
-    /// Number of worker threads, and thus of concurrent calls. A thread makes about 1 / (3 round
-    /// trips) calls per second.
+    /// Number of worker threads, and thus of concurrent calls. A call takes about three round trips
+    /// to the HSM, which limits the rate of each thread.
     pub max_parallel: usize,
     /// How long a caller waits for one call.
     pub call_deadline: Duration,

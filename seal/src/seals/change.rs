@@ -9,7 +9,8 @@
 //! - A *migration*, in which a cluster leaves all its seals at once, is planned only after
 //!   [`Hsm::allow_migration`], which the server calls when operators have submitted their shares.
 //!
-//! The break-glass *recipient* is the keys with which nodes encrypt for the break-glass key.
+//! The break-glass *recipient* is the keys with which nodes encrypt for the break-glass key. In
+//! *break-glass mode* the node is unsealed with that key.
 
 use std::sync::atomic::Ordering;
 

@@ -307,7 +307,8 @@ impl Hsm {
     }
 
     pub(super) fn search_options(&self, config: &SealConfig, mode: KeySearch) -> KeySearchOptions {
-        // In break-glass mode, a new HSM may have replaced the one that held the active key.
+        // If the node is unsealed with the break-glass key, a new HSM may have replaced the one
+        // that held the active key.
         let allow_missing_active = self.has_break_glass_key(config);
         KeySearchOptions {
             mode,

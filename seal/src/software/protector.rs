@@ -6,8 +6,9 @@
 //! rewrapped.
 //!
 //! Invariants
-//! - The ciphertext of a static or unseal key is bound to [`PROTECTED_KEY_PATH`]; a remote service
-//!   receives only the key. After decrypting a key, the caller also checks its canary.
+//! - A seal key that a static or unseal key encrypts is bound to [`PROTECTED_KEY_PATH`]; a remote
+//!   service receives only the seal key, without associated data. After decrypting a key, the
+//!   caller also checks its canary.
 //! - Setting the key from operators' shares does not verify it. `Hsm::unlock` first checks that it
 //!   decrypts the cluster's seal key ([`is_unseal_key_for`]).
 

@@ -118,8 +118,8 @@ impl SoftwareKeys {
         record: &SealKey,
         key: &[u8],
     ) -> Result<SealKey, HsmError> {
-        // Older keys are wrapped by the active key, except those that were abandoned before they
-        // wrapped anything.
+        // A decrypt-only key needs no rewrapping: either the active key wraps it, or it was
+        // abandoned before it wrapped anything.
         if !record.needs_unseal_keys() || record.state == SealKeyState::DecryptOnly {
             return Ok(record.clone());
         }

@@ -160,8 +160,8 @@ pub(crate) fn is_failed_proof(fault: &HsmFault) -> bool {
                     HsmError::KeyDuplicate { .. } | HsmError::Misconfigured { .. }
                 )
         }
-        // After the canary's failure, the self-test decrypts only what the device has just
-        // encrypted.
+        // A failed decryption here comes from the self-test, which decrypts only what the device
+        // has just encrypted. So it shows an unusable key, not damaged data.
         HsmFault::Module(error) => {
             is_failed_decryption(error)
                 || matches!(

@@ -6,7 +6,7 @@
 //!
 //! | File | Holds | Until |
 //! |---|---|---|
-//! | named after a seal's guard | PINs that only this seal has used, and that never worked for it | the seal logs in, because it may have received a new PIN too early |
+//! | named after a seal's guard | PINs that only this seal has used, and that never worked for it | the seal logs in, because the PIN may have been configured before it was set on the token |
 //! | `lasting` | all others | a reset |
 //!
 //! Invariants
