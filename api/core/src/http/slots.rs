@@ -195,8 +195,8 @@ impl FairSlot {
     }
 
     /// Like [`FairSlot::protect`], if `group` has fewer protected slots than the pool has left for
-    /// all groups. So a group whose requests hang gets half of the pool, the next a quarter, and so
-    /// on.
+    /// all groups. A group is the tenant of the request or, in the root namespace, its mount. So a
+    /// group whose requests hang gets half of the pool, the next a quarter, and so on.
     pub(crate) fn protect_in_group(&self, group: &str) -> Result<(), EvictedError> {
         let mut state = self.pool.lock();
         let remaining = self

@@ -122,7 +122,8 @@ impl HttpServer {
             maybe_applied |= matches!(outcome, Err(ApiError::OutcomeUnknown));
             if self.from_follower {
                 return match outcome {
-                    // "Nothing was written" would be false if an earlier attempt was applied.
+                    // `NotLeader` tells the follower that nothing was written, which would be false
+                    // if an earlier attempt was applied.
                     Err(ApiError::NotLeader) if maybe_applied => Err(ApiError::OutcomeUnknown),
                     outcome => outcome,
                 };
@@ -234,7 +235,8 @@ impl HttpServer {
                 {
                     return Err(ApiError::OutcomeUnknown);
                 }
-                // "Nothing was written" is true of the last step only.
+                // A retryable status tells the client that nothing was written, but an earlier
+                // command of this request was committed.
                 Err(_) if has_written && is_retryable_status(status) => {
                     return Err(ApiError::OutcomeUnknown);
                 }
@@ -292,7 +294,8 @@ fn is_idempotent(core: &Core, request: &ApiRequest, on_arrival: EndpointProperti
 fn should_retry(outcome: &Result<HttpResponse, ApiError>, maybe_applied: bool) -> bool {
     match outcome {
         Err(ApiError::NotLeader | ApiError::NoLeader | ApiError::OutcomeUnknown) => true,
-        // An earlier attempt may have been applied: "nothing was written" is true of this one only.
+        // These errors prove only that this attempt wrote nothing. An earlier one may have been
+        // applied.
         Err(
             ApiError::Unavailable(_)
             | ApiError::Overtaken

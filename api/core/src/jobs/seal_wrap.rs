@@ -1,5 +1,6 @@
 //! Converts a mount's data after its seal wrap is turned on or off, or changes its mode: by a tune,
-//! the cluster's default mode, or `disable_sealwrap`.
+//! by the cluster's default mode, or because `disable_sealwrap` is no longer set. Setting
+//! `disable_sealwrap` affects only new writes, and converts nothing.
 //!
 //! The change applies at once to new writes. The leader converts the existing values, a bounded
 //! number at a time. A new leader scans from the mount's start, which needs no HSM for values that

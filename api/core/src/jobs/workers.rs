@@ -3,9 +3,10 @@
 //!
 //! Invariants
 //! - Each mount has its own periodic task, and each external system its own revocation task, so one
-//!   that hangs or fails holds up no other while slots are free. There are at most [`MAX_TASKS`] at
-//!   a time, and [`MAX_TASKS_PER_TENANT`] of each kind for a *tenant*: a top-level namespace and
-//!   all below it.
+//!   that hangs or fails holds up no other while slots are free. Each running task takes a *slot*.
+//!   There are [`MAX_TASKS`] slots, of which a *tenant* (a top-level namespace and all below it)
+//!   gets at most [`MAX_TASKS_PER_TENANT`] for each kind of task. The root namespace has no such
+//!   limit.
 //! - The remaining work is in storage. The tasks are aborted when leadership is lost, and the next
 //!   leader starts them again.
 
@@ -64,7 +65,7 @@ struct LeaderTaskState {
     task: Option<Id>,
     /// The earliest time of the next run.
     not_before: Option<Instant>,
-    /// Consecutive revocation tasks that did not reach the external system.
+    /// Consecutive revocation tasks that failed or did not reach the external system.
     failures: u32,
 }
 
@@ -102,7 +103,8 @@ impl LeaderTasks {
         let now = Instant::now();
         let clock = RevocationClock::new(now_ms, None);
         let table = core.mount_table().await?;
-        // Until an import is activated, nothing is revoked and no periodic task runs.
+        // Until an import or a paused restore is activated, nothing is revoked and no periodic task
+        // runs.
         let is_paused = table.import_state().is_unactivated();
         // Hash order makes the order of mounts and queues differ each time, so that the same ones
         // do not always miss a slot.

@@ -114,8 +114,8 @@ async fn convert_response(
     let Some(mount) = token.and_then(|token| response_wrapping::origin_mount(table, &token)) else {
         return Ok(());
     };
-    // As for the mount's own values, `disable_sealwrap` removes seal wrap from nothing that is
-    // stored.
+    // `disable_sealwrap` affects only new writes: a stored response keeps its seal wrap, as the
+    // mount's own values do.
     if !mount.is_supported()
         || mount
             .seal_wrap_changed

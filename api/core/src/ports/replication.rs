@@ -270,8 +270,8 @@ pub struct SecondaryTokenRequest {
 /// DR replication. Only the leader can change anything; when an operation returns, this node uses
 /// the result.
 ///
-/// Every operation validates its input, the mode and the feature level itself. Those that return
-/// strings return warnings.
+/// Every operation validates its input, the mode and the feature level itself. A returned list of
+/// strings holds warnings.
 #[async_trait]
 pub trait DrReplication: Send + Sync {
     /// Returns the replication status, on any node. `None` while the node is sealed.

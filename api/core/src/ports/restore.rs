@@ -16,8 +16,8 @@ pub struct RestoreOptions {
     /// Creates a cluster on an uninitialized node. The request was not authenticated, so any other
     /// node must reject it.
     pub creates_cluster: bool,
-    /// Accepts checksums that this cluster's seal key did not encrypt, and members that cannot be
-    /// queried.
+    /// Accepts checksums that this cluster's seal key did not encrypt, members that cannot be
+    /// queried, and the loss of changes that the continuous backup does not have yet.
     pub force: bool,
     /// Runs the checks and changes nothing.
     pub verify_only: bool,

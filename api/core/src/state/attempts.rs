@@ -115,7 +115,8 @@ pub(crate) struct GenerateTokenParams {
     pub(crate) encoding: TokenEncoding,
     /// Whether all other root tokens are revoked.
     pub(crate) revoke_others: bool,
-    /// The generation of the cluster's DR role when the attempt started.
+    /// `DrRole::generation` when the attempt started. It changes with the cluster's replication
+    /// state.
     pub(crate) dr_state_version: u64,
 }
 

@@ -35,7 +35,7 @@ pub struct Core {
     tokens: TokenCache,
     policies: PolicyCache,
     audit: AuditBroker,
-    /// Wakes the background task that cleans up after revoked and expired tokens.
+    /// Wakes the leader's expiry sweep (`jobs/sweep.rs`), which also starts pending revocations.
     sweep_requested: Notify,
     /// Held by a request while it retries after a write conflict.
     conflict_lock: Mutex<()>,
@@ -190,12 +190,12 @@ impl Core {
         &self.audit_budget
     }
 
-    /// Starts the cleanup after revoked and expired tokens now, instead of at its next interval.
+    /// Starts a round of the expiry sweep now, instead of at its next interval.
     pub(crate) fn request_sweep(&self) {
         self.sweep_requested.notify_one();
     }
 
-    /// Waits until an immediate cleanup is requested.
+    /// Waits until an immediate round of the expiry sweep is requested.
     pub async fn wait_for_sweep_request(&self) {
         self.sweep_requested.notified().await;
     }

@@ -34,7 +34,7 @@ pub(crate) struct MountStorage<'a> {
     /// The stored keys of the paths read so far. `Some` only for a request that is expected to
     /// write.
     stored_keys: Option<Mutex<StoredKeyMemo>>,
-    /// Whether there is an import that is not activated.
+    /// Whether there is an import or a paused restore that is not activated.
     is_import_unactivated: bool,
 }
 
@@ -51,8 +51,8 @@ impl<'a> MountStorage<'a> {
         }
     }
 
-    /// Sets whether there is an import that is not activated, which is the result of
-    /// [`StorageView::is_import_rehearsal`].
+    /// Sets whether there is an import or a paused restore that is not activated, which is the
+    /// result of [`StorageView::is_import_rehearsal`].
     pub(crate) fn with_unactivated_import(mut self, is_import_unactivated: bool) -> Self {
         self.is_import_unactivated = is_import_unactivated;
         self

@@ -33,7 +33,7 @@ use crate::{
     storage::{Batch, FolderCursor, Layer, Storage, StorageError},
 };
 
-/// The number of revocations of one mount that run concurrently.
+/// The number of revocations of one queue (a mount and external system) that run concurrently.
 const CONCURRENT_REVOCATIONS: usize = 8;
 /// The maximum number of attempts at a revocation while concurrent changes to the mount's data
 /// interfere.
@@ -69,8 +69,8 @@ pub(crate) async fn attempt_revocation(
     deadline: Instant,
 ) -> Result<RevocationOutcome, ApiError> {
     let storage = core.storage();
-    // Nothing is revoked while an import is not activated. That does not count as a failed attempt,
-    // and must not let a forced revocation drop the record.
+    // Nothing is revoked while an import or a paused restore is not activated. That does not count
+    // as a failed attempt, and must not let a forced revocation drop the record.
     let mounts = core.mounts().current(storage).await?;
     mounts.import_state().require_external_changes_allowed()?;
 

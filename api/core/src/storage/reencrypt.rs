@@ -63,7 +63,7 @@ pub(crate) struct StoredValueInfo {
 
 impl Storage {
     /// Re-encrypts the value under a stored key with the current keys, in the same layers, if it is
-    /// protected by keys other than `keys` or was wrapped while one of several seals was
+    /// protected by keys other than `keys_in_use` or was wrapped while one of several seals was
     /// unavailable. Writes nothing. Returns `None` if there is no such value, or if it is one of
     /// those that are readable before unseal, which the barrier does not encrypt.
     ///
@@ -150,7 +150,7 @@ impl Storage {
         let ciphertext = if is_replicated {
             ciphertext
         } else {
-            // Re-encrypt regardless of the key term, because `keys` may be outdated by now.
+            // Re-encrypt regardless of the key term, because `keys_in_use` may be outdated by now.
             let plaintext = self.decrypt(&path, &ciphertext).await?;
             Bytes::from(self.barrier.encrypt(&path, &plaintext)?)
         };

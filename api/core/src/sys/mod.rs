@@ -52,7 +52,8 @@ fn namespace_endpoints() -> Vec<Endpoint<Sys>> {
     parts.into_iter().flatten().collect()
 }
 
-/// Marks endpoints whose records are stored with the mount table.
+/// Marks endpoints that change the mount table or the settings that are loaded with it, so that the
+/// leader runs their writes one at a time.
 fn mark_changing_mounts(endpoints: Vec<Endpoint<Sys>>) -> Vec<Endpoint<Sys>> {
     let endpoints = endpoints.into_iter();
     endpoints.map(Endpoint::changes_mounts).collect()

@@ -1,9 +1,8 @@
 //! Commits part of a request before it changes an external system, so that the change can be undone
 //! after a crash.
 //!
-//! The part may include a *provisional lease*: a short lease for a
-//! credential that is about to be created. The request's final batch turns it into the issued
-//! lease.
+//! That part may include a *provisional lease*: a short lease for a credential that is about to be
+//! created. The request's final batch turns it into the issued lease.
 //!
 //! Invariants
 //! - Each early commit has a random request ID. A request that is retried, here or on the next

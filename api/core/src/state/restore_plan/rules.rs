@@ -4,7 +4,8 @@
 //! checks it against what the endpoints write.
 //!
 //! *Revived* is what was deleted or revoked after the snapshot, and returns with the restore. The
-//! folder `debt` holds pending revocations.
+//! folder `debt` holds pending revocations. A *finding* here is an entry of the `RestoreImpact`,
+//! the report on what the restore undoes.
 
 use super::snapshot::{MountSummary, strip_folder};
 use crate::{

@@ -9,8 +9,9 @@
 //! - A value is replaced only if it is unchanged since it was read, so no concurrent write is lost.
 //! - Everything written since the keys were replaced is encrypted with the new keys
 //!   ([`KeysInUse::since`]), including the writes of an earlier rewrap. So one rewrap that can read
-//!   everything proves that the old keys protect nothing any more. It still decrypts every value,
-//!   however recent, because a key that is deleted too early is lost forever.
+//!   everything proves that the old keys protect nothing any more. It still checks the keys of
+//!   every value, however recent, and unwraps any seal wrap to do so, because a key that is deleted
+//!   too early is lost forever.
 //! - A *partly wrapped* value, which one of several seals was unavailable for, is committed
 //!   together with a marker ([`PARTLY_WRAPPED`]). A rewrap that began before the last marker is
 //!   followed by another.
@@ -162,7 +163,7 @@ impl RewrapProgress {
 /// The status of the re-encryption of values under old keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RewrapStatus {
-    /// The current or last rewrap. `None` if there never was a second key.
+    /// The current or last rewrap. `None` until the first one has stored its progress.
     pub progress: Option<RewrapProgress>,
     /// Whether a rewrap is in progress or about to begin.
     pub is_running: bool,

@@ -10,8 +10,8 @@
 //! - A value's required layer follows from its path and its mount's settings, never from
 //!   `disable_sealwrap`. Its header decides only where nothing else records the layer: for a
 //!   response that is stored for retries, and for a wrapped response whose mount or token is gone.
-//!   A root token or a core key may be in an envelope (`EnvelopeOnly`) if the seal key cannot
-//!   encrypt it in one call.
+//!   A root token, the root key, the keyring or the recovery key may be in an envelope
+//!   (`EnvelopeOnly`) if the seal key cannot encrypt it in one call.
 
 mod protection;
 mod scan;

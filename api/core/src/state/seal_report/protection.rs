@@ -16,7 +16,8 @@ use crate::{
 
 const SOFTWARE_MECHANISM: &str = "AES-256-GCM";
 /// The seal type of a replaced key that no HSM holds. The active seal key wraps it, so every active
-/// seal can decrypt its values.
+/// seal can decrypt its values. The report counts them as wrapped by each active seal that is not
+/// an HSM.
 const FORMER_SEAL_TYPE: &str = "former";
 
 /// Values of one kind that have the same protection.

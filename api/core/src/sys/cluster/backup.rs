@@ -38,7 +38,8 @@ const CONFIG: &str = "core/backup/config";
 /// A copy of the configuration's revision that is not seal-wrapped.
 const REVISION: &str = "core/backup/revision";
 const STATUS: &str = "core/backup/status";
-/// Empty. A chain whose base snapshot precedes the last write of this key gets a successor.
+/// An empty value, written when an operator requests a new chain. The leader starts one if the
+/// current chain's base snapshot precedes the last write of this key.
 const NEW_CHAIN: &str = "core/backup/new-chain";
 const LOCATIONS: &str = "core/backup/location";
 const USED: &str = "core/backup/used";
@@ -61,8 +62,9 @@ pub struct Config {
     pub base_interval: u64,
     /// The number of chains to retain.
     pub retain: u32,
-    /// A random ID that changes with each write. If `@` and a timeline follow, then while the
-    /// cluster is on that timeline, retention also deletes the chains of earlier ones.
+    /// A random ID that changes with each write. `delete_earlier_timelines` appends `@` and the
+    /// current timeline: while the cluster is on that timeline, retention also deletes the chains
+    /// of earlier ones.
     pub revision: String,
     /// The cluster that wrote it, as in `sys/seal-status`. A restored copy in another cluster must
     /// not use it.

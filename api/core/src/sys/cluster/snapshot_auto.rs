@@ -103,8 +103,8 @@ pub struct SnapshotScheduleStatus {
     /// level 1.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub timeline: String,
-    /// When a restore brought the schedule back. Retention does not delete earlier files, or those
-    /// that name another timeline.
+    /// When the schedule was first run or written after a restore. While this is set, retention
+    /// does not delete earlier files, or those that name another timeline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restored_ms: Option<u64>,
 }

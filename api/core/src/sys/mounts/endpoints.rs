@@ -718,7 +718,8 @@ async fn apply_tuning(cx: SysContext<'_>, path: &str) -> Result<Response, Failur
                 .map_err(|reason| MountError::Refused(reason.to_string()))?;
         }
 
-        // The baseline is the mode that the mount would get from the cluster's default anyway.
+        // The tuned mode is compared with the one that the mount would have without this request,
+        // once it has inherited the cluster's default.
         let mut untuned = Mount::clone(mount);
         untuned.inherit_seal_wrap_mode(default_mode);
         tuned.inherit_seal_wrap_mode(default_mode);

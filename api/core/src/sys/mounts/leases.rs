@@ -150,7 +150,8 @@ struct LeasePrefixRequest {
     sync: Option<bool>,
 }
 
-/// The ID and entry of the token that `lease` belongs to, if that token is valid.
+/// The ID and entry of the token that `lease_id` belongs to, if that token exists and has not
+/// expired. Its ancestors are not checked.
 async fn token_for_lease(
     core: &Core,
     lease_id: &str,
