@@ -5,9 +5,9 @@
 //! machine (IMDS).
 //!
 //! Invariants
-//! - Only the environment of the process names files, or redirects the machine's secrets. Callers
-//!   of [`AzureCredentials::from_host`] must not pass an authority that a mount's settings have
-//!   named.
+//! - Only the environment of the process names files, or the endpoints that the machine's secrets
+//!   are sent to. Callers of [`AzureCredentials::from_host`] must not pass an authority that a
+//!   mount's settings have named.
 //! - If a configured source fails, that is an error: the next source would be a different identity.
 //! - No error holds a secret or a token.
 

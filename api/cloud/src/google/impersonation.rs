@@ -28,8 +28,8 @@ pub struct Impersonation<'a> {
     pub principal: &'a str,
     /// The Workspace user on whose behalf it acts, or empty.
     pub subject: &'a str,
-    /// Replaces the addresses of the IAM Credentials API and of the token endpoint. This server is
-    /// sent an access token of the caller's own credentials.
+    /// Replaces the addresses of the IAM Credentials API and of the token endpoint. The server at
+    /// this URL receives an access token of the caller's own credentials.
     pub base_url: Option<&'a str>,
 }
 

@@ -19,7 +19,7 @@ pub trait ConsoleApi: Send + Sync + 'static {
     /// Derives a key from `salt` that is the same on all nodes of the cluster. It is only for
     /// cookies and form state. `None` while this node is sealed.
     fn cookie_key(&self, salt: &[u8; 16]) -> Option<Zeroizing<[u8; 32]>>;
-    /// The cluster's clock, in milliseconds since the Unix epoch.
+    /// This node's clock, in milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
     /// Whether the cluster's feature level allows sessions to be stored on the server.
     fn stores_sessions(&self) -> bool {

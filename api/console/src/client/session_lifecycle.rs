@@ -1,7 +1,8 @@
 //! The server's side of a session: storing it, checking that it is still open, and closing it.
 //!
-//! Invariant: an error from the server never counts as a confirmation that a session is open, or a
-//! thief of the cookie could exhaust a quota to suppress the response.
+//! Invariant: an error from the server never counts as a confirmation that a session is open.
+//! Otherwise someone with a stolen cookie could keep using a closed session by exhausting a rate
+//! limit quota, so that the lookup fails.
 //!
 //! Two kinds of session have no record on the server, and count as open without a lookup:
 //! [`SessionKind::DedicatedToken`], which a logout ends by revoking its token, and, until the

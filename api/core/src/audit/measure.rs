@@ -12,7 +12,8 @@ pub(super) struct AuditRecordMetrics {
     failures: Counter,
 }
 
-/// Registered together, so that the first failure shows as an increase.
+/// The audit metrics. All are registered up front, so that a counter starts at 0 and the first
+/// failure shows as an increase.
 pub(super) struct AuditMetrics {
     pub(super) request: AuditRecordMetrics,
     pub(super) response: AuditRecordMetrics,

@@ -96,8 +96,8 @@ impl AuditSink {
     pub(super) fn write(&mut self, records: &[&[u8]]) -> (usize, io::Result<()>) {
         let mut written = 0;
         let mut result = Ok(());
-        // Retries once, because a connection may have been closed, or a file moved to where nothing
-        // can be written.
+        // After an error, reopens the target and retries once: the connection may have been closed,
+        // or the open file may have been moved and be no longer writable.
         for _ in 0..2 {
             let (count, outcome) = self.write_once(records.get(written..).unwrap_or_default());
             written += count;

@@ -24,8 +24,8 @@ use crate::{
     state::{core::Core, mounts, namespaces::Namespace, token::AuthenticatedCaller},
 };
 
-/// For a request without a valid token, the size limit of the recorded path, token, error, data,
-/// and all headers together.
+/// For a request without a valid token, the size limit of each of these parts of a record: the
+/// path, the token, the error, the request data, and the sum of all header values.
 const MAX_UNAUTHENTICATED_BYTES: usize = 1024;
 /// Marks the record of a replayed response.
 const REPLAYED_WARNING: &str =

@@ -2,8 +2,10 @@
 //!
 //! `request.recovery()` is set if the request recovers a secret from a loaded snapshot.
 //!
-//! Strict policies are the checks that version 0.2.0 lacked; they apply by configuration, after an
-//! import, or from a feature level on.
+//! Strict policies are two additional checks: merging entities requires `sudo`, and an endpoint
+//! that Vault lacks is also checked against the rules for its equivalents. Unless the node's
+//! configuration decides it, they apply after an import, and from the feature level of
+//! `Feature::StrictPolicies` on.
 
 use strongroom_kit::{AuthRequirement, Capabilities, Operation, Request, Transaction};
 

@@ -190,7 +190,8 @@ impl<'a> Execution<'a> {
         };
 
         let changes = transaction.finish();
-        // The retry of a recovery needs the stored response: the next leader has no snapshot.
+        // The retry of a recovery from a loaded snapshot needs the stored response: the next leader
+        // has not loaded that snapshot.
         let wrote_without_reading = matches!(self.target.table, MountEndpoints::Engine(_))
             && changes.reads.is_empty()
             && request.snapshot.is_none();

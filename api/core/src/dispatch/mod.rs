@@ -1,10 +1,10 @@
 //! The request pipeline: route → authenticate → authorize → audit → handle → commit.
 //!
 //! Each stage takes the type that the one before it returns, and only that stage can construct it.
-//! So a handler, a snapshot stream or a replayed response cannot be reached around a stage, and its
-//! response passes through [`AuditedRequest::finish`]. Three things bypass the stages: the
-//! endpoints that work on a sealed node ([`serve_node_local`]), metrics on a listener that serves
-//! them without a token, and a restore into a node that has no cluster.
+//! So a handler, a snapshot stream or a replayed response cannot be reached without passing every
+//! earlier stage, and its response passes through [`AuditedRequest::finish`]. Three things bypass
+//! the stages: the endpoints that work on a sealed node ([`serve_node_local`]), metrics on a
+//! listener that serves them without a token, and a restore into a node that has no cluster.
 //!
 //! A request that is executed again under its ID, after a conflict or a change of leader, makes
 //! several *attempts*. A *replay* returns the response that an earlier attempt has committed.
@@ -152,7 +152,8 @@ async fn handle_and_commit(
 
     let outcome = match handled {
         Ok(handled) => {
-            // Checking credentials is no part of creating a token.
+            // The metric of token creation excludes the time that an auth method takes to check
+            // credentials.
             if target.mount.is_auth() {
                 issue_started_at = Instant::now();
             }

@@ -39,7 +39,8 @@ impl Execution<'_> {
         }
 
         let origin_mount = match effects.issued_token.as_ref().map(|issued| &issued.entry) {
-            // The token store has no seal wrap, but root tokens always do.
+            // The token store has no seal wrap, but a root token needs it, so its response counts
+            // as one of `sys/`, which is seal-wrapped.
             Some(entry) if entry.is_root() => mounts.route("sys/"),
             // A login that is completed at `sys/mfa/validate` originates from its auth method.
             Some(entry) if mount.kind == "system" => mounts.route(&entry.path),

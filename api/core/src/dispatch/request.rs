@@ -144,6 +144,7 @@ pub(crate) enum DispatchMode<'a> {
     PrepareOnFollower,
     /// Return the response that was committed under its ID.
     Replay(&'a Replay),
-    /// Audit it as refused with this error. Admission has rejected it, so its body was not read.
+    /// Audit it as refused with this error. Either admission has rejected it, so that its body was
+    /// not read, or the cluster is a fenced DR primary.
     Reject(&'a ApiError),
 }

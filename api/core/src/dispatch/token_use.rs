@@ -5,7 +5,8 @@
 //! committed first, under an ID derived from the request's, so that a retry does not take a second
 //! one.
 //!
-//! `Storage::guarded` returns storage whose commits are conditional on what it has read.
+//! `Storage::guarded` returns storage that can commit from any node, on condition that what it has
+//! read is unchanged.
 
 use std::{
     iter,

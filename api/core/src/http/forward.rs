@@ -42,7 +42,8 @@ impl HttpServer {
                 leader_wait_deadline(request.deadline),
             )
             .await?;
-        // A leader that cannot respond now is no better than this node.
+        // The leader is temporarily unable to serve the read, so this node serves it after catching
+        // up.
         if is_retryable_status(response.status) {
             return Err(ApiError::NotLeader);
         }

@@ -73,7 +73,8 @@ impl HttpServer {
         let wants_help = request::wants_help(&query);
         let snapshot =
             snapshot_access::parse(&parts.method, operation, &namespace, &query, &headers)?;
-        // The pipeline refuses the other endpoints, but some of `sys/` bypass it.
+        // The pipeline refuses a loaded snapshot at other endpoints that do not support one, but
+        // some endpoints of `sys/` bypass the pipeline.
         if snapshot.is_some() && (wants_help || path.starts_with("sys/")) {
             return Err(dispatch::snapshot_unsupported_error());
         }

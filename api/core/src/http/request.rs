@@ -1,7 +1,7 @@
 //! Decodes the parts of an HTTP request, with every limit applied.
 //!
 //! Invariants
-//! - Nothing a client sends is indexed or unwrapped; what does not decode is a client error (4xx).
+//! - Nothing that a client sends can cause a panic; what does not decode is a client error (4xx).
 //! - No error text repeats content of a body: it may be a secret.
 
 use std::fmt::Write as _;
@@ -27,7 +27,7 @@ use crate::{
 
 /// Parsed bodies up to this size, which nearly all are, are not counted against the memory limit.
 const MAX_UNCOUNTED_KIB: usize = 16;
-/// `serde_json` takes an object whose first field has this name for a number. A secret with such a
+/// `serde_json` parses an object whose first field has this name as a number. A secret with such a
 /// field would be changed, or could not be parsed again once it is stored.
 const RESERVED_NAME: &str = "$serde_json::private::Number";
 /// Longest path, bytes.

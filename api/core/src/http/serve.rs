@@ -347,7 +347,8 @@ fn effective_consistency(
     Ok(consistency)
 }
 
-/// Whether the request is about an operation that collects recovery shares, or a loaded snapshot.
+/// Whether the request needs state that is only in the leader's memory: an operation that collects
+/// recovery shares, or a loaded snapshot.
 fn needs_leader_memory(request: &ApiRequest) -> bool {
     let sys_path = request.path.strip_prefix("sys/");
     request.snapshot.is_some()

@@ -48,7 +48,7 @@ pub struct CachedAwsCredentials {
 
 impl CachedAwsCredentials {
     /// Like [`AwsCredentials::from_host`]. If an early refresh fails, the cached credentials are
-    /// used until they expire. `now` is Unix time in seconds.
+    /// used until shortly before they expire. `now` is Unix time in seconds.
     ///
     /// # Errors
     /// The source fails, and no valid credentials are cached.

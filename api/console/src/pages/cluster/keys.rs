@@ -23,8 +23,9 @@ use crate::{
 
 const TITLE: &str = "HSM and keys";
 const REWRAP_PATH: &str = "sys/sealwrap/rewrap";
-/// How `blocked_by` (`waits_for` in the API) starts if no key is pending, but a node is down or
-/// configured for other keys. No other field tells that from a pending seal migration.
+/// How `blocked_by` (`waits_for` in the API) starts if a node is down or is configured for other
+/// keys than the active ones, which includes a key change that waits for the other nodes'
+/// configuration. No other field distinguishes that from a pending seal migration.
 const UNCONFIRMED_NODES_PREFIX: &str = "the cluster uses ";
 /// The API path, button label and description of each action. The path is also its value of the
 /// form field `do`.

@@ -448,7 +448,8 @@ pub(super) async fn submit_form(
         return Ok(Redirect::to(&editor_url).into_response());
     }
     if purpose == FormPurpose::Create {
-        // With a slash at its end, the path could be read as a folder and written as the entry.
+        // With a trailing slash, the existence check could read the path as a folder, while the
+        // write would go to the entry.
         target.truncate(target.trim_end_matches('/').len());
     }
 

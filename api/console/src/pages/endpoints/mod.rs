@@ -1,9 +1,9 @@
 //! The API explorer: a page for every endpoint, generated from each engine's OpenAPI document.
 //! `/ui/at/transit/keys/app` is the API's `transit/keys/app`.
 //!
-//! Invariant: a link reads only listings, and the paths that [`PathSpec::is_safe_to_read`] takes
-//! for settings. Any other read needs a form, because it may generate or return a secret. Secrets
-//! among the settings are masked.
+//! Invariant: a GET of a page reads only listings, and the paths that [`PathSpec::is_safe_to_read`]
+//! classifies as settings. Any other read needs a submitted form, because it may generate or return
+//! a secret. Secrets among the settings are masked.
 
 pub(crate) mod form;
 mod input;

@@ -138,7 +138,8 @@ async fn delete_shown_version(
     shown_version: u64,
 ) -> ApiResponse {
     let newest = match shown_version {
-        // Querying the version could read the secret, and there is nothing to compare it with.
+        // There is no version to compare with, and looking up the newest one could read the
+        // secret's values.
         0 => Ok(None),
         _ => read::read_current_version(user, location).await,
     };

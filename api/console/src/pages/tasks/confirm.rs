@@ -26,7 +26,7 @@ pub(super) struct ConfirmationPage<'a> {
 }
 
 impl ConfirmationPage<'_> {
-    /// Shows the question for a link, and executes the action for a submitted form.
+    /// Shows the question for a GET request, and executes the action for a submitted form.
     pub(super) async fn serve(self, task: &TaskRequest) -> PageResult {
         let mut error = None;
         if task.form.is_some() {

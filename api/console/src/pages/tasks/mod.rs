@@ -5,8 +5,8 @@
 //! one function serves both.
 //!
 //! Invariants
-//! - A link reads only names, settings and certificates. Whatever changes state or returns a secret
-//!   needs a submitted form.
+//! - A GET of a page reads only names, settings and certificates. Whatever changes state or returns
+//!   a secret needs a submitted form.
 //! - Creating rejects a name that exists, and editing sends only the fields that the user changed
 //!   ([`resource`]).
 //! - Secret values in a response are masked, and a rejected form does not repeat what was typed

@@ -120,7 +120,7 @@ pub(super) struct TaskRequest {
     /// The item in the section, without a slash; empty for the section itself.
     pub(super) item_name: String,
     pub(super) query: FormParams,
-    /// The submitted form; `None` for a link.
+    /// The submitted form; `None` for a GET request.
     pub(super) form: Option<FormParams>,
 }
 
