@@ -513,8 +513,8 @@ impl PkiPrivateKey {
         self.signature_scheme(0, false)
     }
 
-    /// The signature scheme for this key. `bits` (the hash size, 0 for the default) and `pss` apply
-    /// only to RSA keys.
+    /// The signature scheme for this key. `bits` (the hash size, 0 for the default) and `use_pss`
+    /// apply only to RSA keys.
     pub(crate) fn signature_scheme(&self, bits: u32, use_pss: bool) -> PkiSignatureScheme {
         match self.key_type() {
             PkiKeyType::Rsa(_) => {

@@ -146,7 +146,7 @@ async fn count_revocations(cx: Cx<'_>, crl_id: &str, added: usize) -> Result<usi
     if let Some(size) = state.revocation_count {
         return Ok(usize::try_from(size).unwrap_or(usize::MAX));
     }
-    // A commit cannot be conditional on a listing. But every change of this one also changes the
+    // A commit cannot be conditional on a listing. But every change of this folder also changes the
     // CRL's state, on which this request is conditional.
     let size = cx
         .store

@@ -239,9 +239,9 @@ impl PkiAutoTidyConfig {
         )
     }
 
-    /// How long automatic tidy of a mount waits after this process's first poll, in seconds. A hash
-    /// of the mount's `accessor` selects it from the configured range, which spreads the mounts
-    /// out.
+    /// How long automatic tidy of a mount waits after the periodic task first ran in this process,
+    /// in seconds. A hash of the mount's `accessor` selects it from the configured range, which
+    /// spreads the mounts out.
     pub(crate) fn startup_backoff_secs(&self, accessor: &str) -> u64 {
         if self
             .min_startup_backoff_duration

@@ -17,9 +17,9 @@ use strongroom_kit::{Cx, Failure, Feature, StoredRecord, store::empty_value};
 
 use crate::cpu_work;
 
-/// Changing it loses the stored entries.
+/// The folder of all indexes. Renaming it orphans the stored entries.
 const FOLDER: &str = "expiry";
-/// The low bits of a time that each level of folders leaves out. Changing them loses the stored
+/// The low bits of a time that each level of folders leaves out. Changing them orphans the stored
 /// entries.
 const FORMAT_SHIFTS: [u32; 3] = [20, 12, 4];
 /// The number of records that one command of a backfill indexes.

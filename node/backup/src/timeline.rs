@@ -1,8 +1,9 @@
 //! The names of a timeline: the part of a cluster's history between two restores or quorum
 //! recoveries. Log indexes can be compared only within one timeline.
 //!
-//! Snapshot schedules store another name than backup chains and DR replication do, and neither can
-//! be derived from the other. Each has its own type, so that they cannot be compared.
+//! Backup chains and DR replication store a `TimelineId`, and snapshot schedules a
+//! `ScheduleTimeline`. Neither can be derived from the other. Each has its own type, so that they
+//! cannot be compared.
 
 use std::fmt;
 

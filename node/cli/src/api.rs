@@ -61,8 +61,8 @@ pub struct CliClient {
     address: String,
     token: Option<Zeroizing<String>>,
     headers: HeaderMap,
-    /// Minimum time between two requests, from `VAULT_RATE_LIMIT`. Transfers of files, streams and
-    /// raw bytes ignore it.
+    /// Minimum time between two requests, from `VAULT_RATE_LIMIT`. `download`, `tail`, `upload`,
+    /// `upload_stream` and `post_bytes` ignore it.
     min_request_interval: Duration,
     last_sent_at: Option<Instant>,
     /// Return [`CliRequestError::Preview`] instead of sending requests. `download`, `upload_stream`

@@ -1,4 +1,5 @@
-//! `operator generate-root`: generates a root token, or a DR operation token, from recovery shares.
+//! `operator generate-root`: generates a root token, or a DR operation token, from recovery shares
+//! or unseal keys.
 //!
 //! It uses `sys/generate-root/…`, which every server supports. The token never leaves the server in
 //! plaintext: it is encrypted with a PGP key, or masked with a one-time password that `-decode`

@@ -1,4 +1,7 @@
 //! The `operator raft snapshot save`, `restore` and `inspect` commands.
+//!
+//! A *finding* is an entry in the `impact` of the server's report: one kind of change that the
+//! restore undoes, with the affected names.
 
 use std::{
     fs::{self, File, OpenOptions},

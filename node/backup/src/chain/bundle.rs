@@ -1,4 +1,5 @@
-//! The upload of a point-in-time restore: a base and its change files in one stream.
+//! The upload of a point-in-time restore: a base and its change files in one stream, the *bundle*.
+//! It is unrelated to the seal bundle.
 //!
 //! ```text
 //! "SRBUNDLE" | format u32 | kind of point u8 | point u64 | number of change files u64
@@ -35,8 +36,8 @@ pub fn head(until: RestoreTarget, change_files: u64) -> Vec<u8> {
     head
 }
 
-/// Each file follows as pieces, `piece(len)` and then that many bytes (1 to 1 MiB), ended by
-/// `piece(0)`: first the base, then the change files in order.
+/// Each file follows as pieces, `piece(len)` and then that many bytes (from 1 byte to 1 MiB), ended
+/// by `piece(0)`: first the base, then the change files in order.
 pub fn piece(len: u32) -> [u8; 4] {
     len.to_be_bytes()
 }

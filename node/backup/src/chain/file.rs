@@ -45,14 +45,16 @@ pub struct Header {
     pub through: u64,
     pub term: u64,
     pub put_count: u64,
-    /// Times never decrease along a chain.
+    /// The time range that the file covers. Times never decrease along a chain.
     pub first_ms: u64,
     pub last_ms: u64,
     /// The SHA-256 of the file before it, or of the base.
     pub previous: String,
-    /// The seal keys that this file, the change files before it, or their rows need.
+    /// The seal keys that are needed to decrypt this file, the change files before it, and their
+    /// rows.
     pub keys: Vec<PhysicalKeyName>,
-    /// Opens the body. The base may not know its keys.
+    /// The seal configuration for decrypting the body. It may list keys that are newer than the
+    /// base.
     pub seal: SealConfig,
 }
 

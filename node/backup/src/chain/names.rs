@@ -37,7 +37,8 @@ pub struct ChainLink {
     pub last_ms: u64,
     /// The start of its predecessor's SHA-256.
     pub previous: String,
-    /// The start of its own, so that no leader replaces another's file.
+    /// The start of its own SHA-256. It is in the name, so that no leader overwrites another's
+    /// file.
     pub own: String,
 }
 

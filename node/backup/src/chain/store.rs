@@ -19,7 +19,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub const BASE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const PARALLEL_DELETES: usize = 8;
 
-/// What a listing tells about a file's content.
+/// Identifies a file's content in a listing. It changes when the file is replaced.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ChainFileVersion {
     id: String,

@@ -29,7 +29,7 @@ use super::{
     transport::Transport,
 };
 
-/// Of a multipart upload, and the most that is in memory.
+/// The size of a part of a multipart upload. An upload holds one part in memory at a time.
 const UPLOAD_PART_BYTES: usize = 8 << 20;
 const MAX_PAGES: usize = 1000;
 
@@ -39,7 +39,8 @@ pub(super) struct Bucket {
     /// S3 only: the same bucket, with a checksum on each upload. Object Lock requires one, and some
     /// compatible servers refuse it.
     checksummed: Option<Arc<dyn ObjectStore>>,
-    /// Set for AWS's own endpoints, and once another server has accepted an upload only that way.
+    /// Set for AWS's own endpoints, and once another server has accepted an upload only with a
+    /// checksum.
     uses_checksums: AtomicBool,
 }
 
@@ -255,7 +256,8 @@ async fn next_part(content: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> 
     Ok(part.into())
 }
 
-/// Uploads the first part. If that cannot be the last, returns the multipart upload.
+/// Uploads the first part. A short one is the whole object; a full one starts a multipart upload,
+/// which is returned.
 async fn start_upload(
     store: &dyn ObjectStore,
     path: &Path,

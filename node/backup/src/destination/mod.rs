@@ -49,13 +49,14 @@ pub struct ListedFile {
     pub is_regular: bool,
 }
 
-/// The space that a local directory must leave free if it is on the disk of `data_dir`.
+/// The space that a local directory must leave free if it is on the disk of `data_dir`. `bytes` is
+/// the setting `disk_reserve`; `None` selects the default.
 pub struct DiskReserve {
     pub data_dir: PathBuf,
     pub bytes: Option<u64>,
 }
 
-/// See the module's description. File names contain no slash.
+/// The client for one destination. File names contain no slash.
 pub struct DestinationClient {
     to: Destination,
     /// `None`: a directory.
@@ -147,8 +148,9 @@ impl DestinationClient {
         Ok(bytes.into())
     }
 
-    /// Streams a file to `consume`, on a thread that may block. If the download fails, that is the
-    /// error, so `consume` never passes judgment on a file that it has seen only in part.
+    /// Streams a file to `consume`, on a thread that may block. If the download fails, its error is
+    /// returned and the result of `consume` is discarded, so that a partial download is not
+    /// mistaken for a damaged file.
     pub async fn read_with<T: Send + 'static>(
         &self,
         name: &str,

@@ -1,5 +1,5 @@
 //! The background work on a cluster's chains: reads them back, deletes the superseded ones, and
-//! tells what can be restored.
+//! reports what can be restored.
 //!
 //! Invariants
 //! - A chain supersedes another only after all its files have been read back intact, and it has
@@ -11,7 +11,8 @@
 //!   further.
 //!
 //! A *pass* is one run of this work. A chain is *closed* once it has been listed after a newer one
-//! began, so that all its files are known.
+//! began, so that all its files are known. Here a chain is *superseded* when enough newer ones
+//! exist that retention deletes it.
 
 mod ranges;
 #[cfg(test)]
@@ -34,7 +35,7 @@ use crate::{
     retention::{Ownership, chains::ChainRetention},
 };
 
-/// More than a chain grows between two passes.
+/// The most files of one chain that a pass reads. A chain gains fewer between two passes.
 const MAX_FILES_PER_CHAIN: usize = 1000;
 
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +90,8 @@ impl ChainMaintenance {
         self.has_backlog
     }
 
-    /// Runs one pass. After an error, [`ChainMaintenance::summaries`] has what it got to.
+    /// Runs one pass. After an error, [`ChainMaintenance::summaries`] has the results up to that
+    /// point.
     pub async fn run(&mut self, pass: &MaintenancePass<'_>) -> Result<(), MaintenanceError> {
         self.is_listed = false;
         self.has_backlog = false;

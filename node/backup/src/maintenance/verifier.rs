@@ -4,7 +4,7 @@
 //! Invariants
 //! - An empty file, or a complete download with another digest, is damage. A failed download is an
 //!   error.
-//! - A file counts as damaged until it has been read back intact.
+//! - A file that was found to be damaged counts as such until it has been read back intact.
 
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
@@ -49,7 +49,7 @@ struct ChainFile {
 /// The progress of one chain's verification.
 #[derive(Default)]
 pub(super) struct ChainVerifier {
-    /// Of the base's file, in the last listing.
+    /// The version of the base's file in the last listing.
     pub(super) base_version: ChainFileVersion,
     pub(super) summary: ChainSummary,
     /// It has been listed since it got a successor.
@@ -58,7 +58,7 @@ pub(super) struct ChainVerifier {
     pub(super) last_turn_at: Option<Instant>,
     /// The number of files that were read back intact, the base included.
     verified_files: usize,
-    /// Of the names and versions of those files.
+    /// A hash of the names and versions of those files. If it changes, verification starts over.
     fingerprint: u64,
     started_at: Option<Instant>,
     damaged_file: Option<String>,

@@ -12,7 +12,8 @@ pub enum EarlierTimelines {
     /// They are neither counted nor deleted: the operator may still be looking for the right point
     /// in them.
     Kept,
-    /// The configuration was written with `delete_earlier_timelines` since.
+    /// They count like any other, because the configuration has since been written with
+    /// `delete_earlier_timelines`.
     Counted,
 }
 
@@ -39,7 +40,7 @@ impl ChainRetention {
         }
     }
 
-    /// The chains that `newest` supersedes, oldest first. None if it is not among `all`.
+    /// The chains that `newest` supersedes, oldest first. Empty if it is not among `all`.
     pub fn superseded<'b>(
         &self,
         all: &'b [BaseSnapshot],

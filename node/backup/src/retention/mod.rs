@@ -1,13 +1,14 @@
 //! Decides which snapshots and backup chains may be deleted. Does no I/O.
 //!
-//! [`snapshots`] and [`chains`] establish whose a file is and where it stands in the history.
-//! [`superseded`] is the one rule for both.
+//! [`snapshots`] and [`chains`] determine each file's owner and its order in the history.
+//! [`superseded`] is the one rule for both. Here a file is *superseded* when enough newer ones
+//! exist that it may be deleted.
 //!
 //! Invariants
 //! - A file is deleted only if it is provably the caller's own, and `retain` intact files of its
 //!   own are newer.
-//! - The newest file is never deleted, nor is one with a later state, nor one that a restore has
-//!   left on an earlier timeline.
+//! - The newest file is never deleted, nor is one with a later state. One that a restore has left
+//!   on an earlier timeline is kept until the operator sets `delete_earlier_timelines`.
 
 pub mod chains;
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use super::{Ownership, RetentionCandidate};
 use crate::{snapshot::archive::Meta, timeline::ScheduleTimeline};
 
-/// Of the time in a name, which is in nanoseconds.
+/// The number of digits of the time in a file name, which is in nanoseconds.
 const TIME_DIGITS: usize = 19;
 
 /// A file that is named like the schedule's snapshots.
@@ -100,7 +100,7 @@ impl ScheduleRetention {
         }
     }
 
-    /// The names of the files that may be deleted after `newest` was saved, oldest first. None if
+    /// The names of the files that may be deleted after `newest` was saved, oldest first. Empty if
     /// it is not among `files`.
     pub fn superseded<'f>(&self, files: &'f [SnapshotFile], newest: &str) -> Vec<&'f str> {
         let candidate = |file: &'f SnapshotFile| {
@@ -120,8 +120,9 @@ impl ScheduleRetention {
         expired.into_iter().map(|file| file.name.as_str()).collect()
     }
 
-    /// Like [`Self::superseded`], after a snapshot could not be written: the last own one takes
-    /// its place. A wrong time in a name can only keep more files, because later states stay.
+    /// Like [`Self::superseded`], after a snapshot could not be written: the schedule's own latest
+    /// snapshot takes the place of `newest`. A wrong time in a name can only keep more files,
+    /// because snapshots of a later state are never deleted.
     pub fn superseded_without_new<'f>(&self, files: &'f [SnapshotFile]) -> Vec<&'f str> {
         let is_past = |file: &SnapshotFile| file.name_time_ns / 1_000_000 <= self.now_ms;
         files

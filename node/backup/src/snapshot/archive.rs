@@ -1,15 +1,15 @@
 //! The snapshot file: gzip around a tar of `meta.json`, `state.bin`, `SHA256SUMS` and
 //! `SHA256SUMS.sealed`.
 //!
-//! In: rows of a state and facts about them, or bytes from anywhere. Out: the file, or its rows
-//! once more.
+//! `write` builds the file from the rows of a state and their metadata. `read` parses untrusted
+//! bytes back into rows.
 //!
 //! Invariants
 //! - Memory does not grow with the data: rows are streamed both ways.
-//! - What is read is whole: the gzip checksum, both SHA-256 sums, the rows' own trailer and the end
-//!   of the tar are verified before [`read`] returns.
-//! - Nothing in it is plaintext: rows are ciphertext, `meta.json` holds facts that are plain on
-//!   every disk.
+//! - A file that was read is complete: the gzip checksum, both SHA-256 sums, the rows' own trailer
+//!   and the end of the tar are verified before [`read`] returns.
+//! - It has no secret in plaintext: rows are copied as they are stored, encrypted except for the
+//!   few that are read before unseal, such as the seal configuration. `meta.json` is not encrypted.
 //!
 //! The layout and names are Vault's, so that its tools can save the file; what is in `state.bin` is
 //! our own.
@@ -44,7 +44,7 @@ const LEVEL: Compression = Compression::none();
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Meta {
-    /// Version of this very description, as Raft libraries count.
+    /// The version of the metadata format, as in HashiCorp's Raft library. Always 1.
     pub version: u32,
     /// Names the snapshot.
     #[serde(rename = "ID")]
@@ -53,7 +53,7 @@ pub struct Meta {
     pub index: u64,
     /// Term of that entry.
     pub term: u64,
-    /// Who was in the cluster; for people.
+    /// The cluster's members at that index. Only informational.
     pub configuration: Configuration,
     /// Log index of that configuration.
     pub configuration_index: u64,
@@ -81,7 +81,7 @@ pub struct Server {
     pub address: String,
 }
 
-/// What is our own.
+/// The metadata that Strongroom adds to Vault's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StrongroomMeta {
@@ -93,7 +93,8 @@ pub struct StrongroomMeta {
     pub created: String,
     pub cluster_id: String,
     pub cluster_name: String,
-    /// `pkcs11` or `static`.
+    /// The type of the node's preferred seal, such as `pkcs11` or `shamir`. Empty if the snapshot
+    /// was saved from a stopped node.
     pub seal_type: String,
     /// Labels and fingerprints of the HSM keys, so that one can tell which HSM is needed.
     pub seal_keys: Vec<SealKeyName>,
@@ -103,7 +104,7 @@ pub struct StrongroomMeta {
     /// The schedule that saved it; empty if none did, or below feature level 3.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub schedule: String,
-    /// The timeline in that schedule's outcome.
+    /// The timeline as that schedule records it: a `ScheduleTimeline`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub schedule_timeline: String,
 }
@@ -118,7 +119,7 @@ pub struct SealKeyName {
 }
 
 impl Meta {
-    /// Marks it as of this version.
+    /// Sets the format versions that this software writes.
     pub fn stamp(mut self) -> Self {
         self.version = 1;
         self.strongroom.format = FORMAT;
@@ -168,16 +169,17 @@ pub struct VerifiedArchive {
     pub meta: Meta,
     /// Content of `SHA256SUMS`, which was verified.
     pub sums: Vec<u8>,
-    /// The same, encrypted by the HSM of who wrote the snapshot; not verified here.
+    /// `sums`, encrypted by the seal of the cluster that wrote the snapshot; not verified here.
+    /// Empty if the snapshot was saved from a stopped node.
     pub sealed: Vec<u8>,
     pub rows: RowSum,
 }
 
-/// Takes one row after the other: key, log index of its last write, value.
+/// Receives one row per call: key, log index of its last write, value.
 pub type KeyValueSink<'a> = dyn FnMut(&[u8], u64, &[u8]) -> io::Result<()> + 'a;
 
-/// Writes a snapshot of `size` bytes of rows (see [`rows::Length`]), which `each` hands out one
-/// after the other; `seal` encrypts the sums.
+/// Writes a snapshot of `size` bytes of rows (see [`rows::Length`]), which `each` passes to the
+/// sink in key order; `seal` encrypts the sums.
 pub fn write<W: Write>(
     out: W,
     meta: &Meta,
@@ -188,8 +190,8 @@ pub fn write<W: Write>(
     let meta_json = serde_json::to_vec(meta)?;
     tar.append(&header(META, meta_json.len() as u64)?, &meta_json[..])?;
 
-    // The builder wants to read; rows are written. So the entry is written by hand: header,
-    // content, padding.
+    // The tar builder needs a reader, but rows are pushed to a writer. So the entry is written
+    // directly: header, content, padding.
     tar.get_mut()
         .write_all(header(STATE, meta.size)?.as_bytes())?;
     let (written, state_sum) = write_rows(tar.get_mut(), each)?;
@@ -240,7 +242,7 @@ fn sums(meta: &[u8], state: &[u8]) -> Vec<u8> {
 
 /// Reads a snapshot to its end, calling `each` for every row.
 ///
-/// Rows that `each` has got are worth nothing before this returns.
+/// The rows that `each` receives are unverified until this returns successfully.
 ///
 /// # Errors
 /// See [`ArchiveError`]; `ConsumerIo` for an error of `each`.
@@ -251,7 +253,8 @@ pub fn read(
     let mut input = io::BufReader::with_capacity(256 << 10, input);
     is_gzip(&mut input)?;
     let mut tar = tar::Archive::new(GzDecoder::new(input));
-    // Raw: extensions of the format could claim memory, and nothing we write needs them.
+    // Raw mode ignores tar extensions, which could make the parser allocate without limit. `write`
+    // uses none.
     let mut entries = tar.entries().map_err(ArchiveError::Broken)?.raw(true);
 
     let meta_json = read_metadata_file(&mut entries, META)?;

@@ -6,6 +6,6 @@ pub mod fuzz;
 pub mod needs;
 pub mod rows;
 
-/// The core key of the seal configuration, readable before unseal. Renaming it makes every existing
-/// cluster unreadable.
+/// The storage path of the seal configuration. It is stored in plaintext, to be readable before
+/// unseal. Renaming it makes every existing cluster unreadable.
 pub const SEAL_CONFIG: &str = "core/seal-config";

@@ -65,12 +65,12 @@ impl KeyRequirementsCollector {
 }
 
 impl SnapshotKeyRequirements {
-    /// The keys that open at least one row.
+    /// The seal keys that decrypt at least one row.
     pub fn keys(&self) -> Vec<NeededKey> {
         self.needs.keys(&self.config)
     }
 
-    /// The same for operators.
+    /// Like `keys`, in the form that is shown to operators.
     pub fn report(&self) -> Vec<SnapshotKey> {
         let describe = |needed: NeededKey| SnapshotKey {
             seal: needed.key.seal_name().to_owned(),

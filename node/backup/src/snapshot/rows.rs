@@ -5,13 +5,12 @@
 //! row:     0x01 | key length u32 BE | value length u32 BE | mod_index u64 BE | key | value
 //! trailer: 0x02 | number of rows u64 BE | checksum u32 BE (RowSum)
 //! ```
-//! In and out: opaque keys and bytes. Values and names are ciphertext already; nothing here needs a
-//! key.
+//! Keys and values are opaque bytes, as they are stored; nothing here encrypts or decrypts.
 //!
 //! Invariants
 //! - Keys ascend strictly, so that no key comes twice.
-//! - Without its trailer a stream is cut off, whatever came before.
-//! - Reading takes memory for one row, whatever a stream claims.
+//! - A stream without its trailer is rejected as truncated.
+//! - Reading takes memory for one row, whatever lengths a stream declares.
 
 use std::io::{self, Read, Write};
 
@@ -21,9 +20,9 @@ const MAGIC: &[u8; 8] = b"SRGROWS1";
 const ROW: u8 = 1;
 const TRAILER: u8 = 2;
 const ROW_HEAD: usize = 16;
-/// Far more than a name can be.
+/// The limit of a key in bytes, far above the length of any stored key.
 const MAX_KEY: u32 = 64 << 10;
-/// As much as the log takes in one entry.
+/// The limit of a value in bytes: the largest possible Raft entry.
 const MAX_VALUE: u32 = 4 << 20;
 
 /// One key of the state.
@@ -51,7 +50,7 @@ pub enum RowsError {
 pub struct Length(pub u64);
 
 impl Length {
-    /// Of no row at all.
+    /// The length of a stream without rows: the magic and the trailer.
     pub fn empty() -> Self {
         Self((MAGIC.len() + 1 + 8 + 4) as u64)
     }

@@ -118,8 +118,8 @@ impl SwitchoverChecks {
         is_streaming
     }
 
-    /// Checks that the address of `primary` is that of one node. Behind a load balancer, it could
-    /// not be promoted again.
+    /// Checks that the address of `primary` is that of one node. A load balancer sends no requests
+    /// to a demoted cluster, so a rollback could not promote it again.
     pub(super) fn direct_address(&mut self, primary: &mut SiteClient, token: &str) {
         let response = retry(ELECTION_TIMEOUT, || {
             primary.get(Some(token), site::HA_STATUS)
@@ -379,7 +379,7 @@ impl SwitchoverChecks {
                     ));
                 }
             }
-            // By the token's policies, or below feature level 3.
+            // The token's policies deny the check, or the cluster is below feature level 3.
             Err(error) if error.is_rejected() => self.skipped.push(format!(
                 "the check that the primary reaches the secondary's cluster port was skipped: {error}"
             )),
@@ -406,7 +406,8 @@ impl SwitchoverChecks {
             .collect()
     }
 
-    /// The response to a request that the operator's own token need not allow.
+    /// Returns the response of a check that the token is not required to allow. A denied request is
+    /// recorded as a skipped check, and any other failure as a problem.
     fn optional<T>(&mut self, role: &str, response: Result<T, SiteError>) -> Option<T> {
         match &response {
             Ok(_) => {}

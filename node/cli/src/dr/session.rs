@@ -8,8 +8,8 @@
 //! - `old` is promoted again only if `new` has certainly not been promoted.
 //! - The caller's token goes to `new` only after that has reported that it is the primary of the
 //!   same replication set.
-//! - After the demotion, neither a first signal nor a closed output ends the process: only it has
-//!   the temporary token.
+//! - After the demotion, neither a first signal nor a closed output ends the process, because the
+//!   temporary token exists only in its memory.
 //!
 //! The steps: demote `old`, *drain* (wait until `new` has every write), promote `new`, and *attach*
 //! `old` as its secondary. A *replication set* is a primary and its secondaries; a cluster is
@@ -39,7 +39,8 @@ use super::{
 };
 use crate::CommandContext;
 
-/// How many times a switchover can wait for `-timeout`.
+/// The most waits in one switchover that can each last `-timeout`. Tokens must stay valid for all
+/// of them.
 const MAX_TIMED_WAITS: u32 = 6;
 /// Added to the TTL of the temporary token, for the checks and for requests that hang.
 const TTL_MARGIN: Duration = Duration::from_secs(600);
@@ -362,8 +363,9 @@ impl SwitchoverSession<'_, '_> {
             .ok()
     }
 
-    /// A DR operation token is valid on one cluster only. With that of `old`, the way to a token
-    /// for both is to start over.
+    /// Continues a switchover whose primary is already demoted. A DR operation token is valid on
+    /// one cluster only: if `-dr-token` is that of `old`, this promotes `old` again and starts
+    /// over, to create a batch token that both accept.
     fn resume_after_demotion(&mut self) -> Result<(), String> {
         let stuck = |why: &str, how: String| {
             format!("The primary has been demoted, and no cluster serves clients. {why}\n{how}")

@@ -1,4 +1,5 @@
-//! `operator dr switchover`: the connections to both clusters and signals.
+//! `operator dr switchover`: connects to both clusters, sets up signal handling, and runs the
+//! session.
 //!
 //! `old` is the primary before the switchover, and `new` the one after it. `operator` is the token
 //! for requests to a secondary, and `set_id` the ID that a primary and its secondaries share.

@@ -4,8 +4,8 @@
 //! - Versions keep their numbers, which clients pin. An unreadable version is written empty and
 //!   then destroyed.
 //! - Each version is written with check-and-set, so none is written twice.
-//! - A secret is not modified if the target has a newer version than the source, or lacks the same
-//!   data in a version that both have.
+//! - A secret is not modified if the target has a newer version than the source, or if a version
+//!   that is readable on the source has other data on the target, or was deleted there.
 
 use std::collections::BTreeMap;
 

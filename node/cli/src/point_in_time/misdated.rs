@@ -1,7 +1,8 @@
 //! Refuses a restore to a time that a wrong clock has made ambiguous, or warns of one.
 //!
-//! Times in a backup never decrease. After a clock was ahead, changes keep its time until that is
-//! reached, so a restore to a time in between would omit changes that were made before it.
+//! Times in a backup never decrease. So after a clock was ahead, later changes all get its wrong
+//! time, until the real time catches up. A restore to a time in that interval would omit changes
+//! that were made before the requested time.
 
 use strongroom_backup::chain::names::is_future_dated;
 use strongroom_base::clock::rfc3339;
@@ -47,8 +48,8 @@ pub(super) fn check(
         .first()
         .filter(|next| is_future_dated(next.recorded_ms, UnixMillis(now_ms)));
 
-    // When the clock has reached that time, this remains: a file repeats a time that had not come
-    // when it was stored.
+    // Once the wrong time is no longer in the future, one sign of it remains: a file has the same
+    // time as its predecessor, and the destination stored it well before that time.
     let oldest_ms = files.first().map_or(0, |file| file.recorded_ms);
     let stored_early = || {
         let mut pairs = later.iter().zip(later.iter().skip(1));

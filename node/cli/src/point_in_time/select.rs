@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - An ambiguous point is an error, and so is one that may lie in a gap.
-//! - Only a tail that nothing in the listing refers to can be missing unnoticed.
+//! - Missing files go unnoticed only at the end of the backup, where no later file reveals a gap.
 //!
 //! A *link* is the parsed name of a change file, which holds the changes with log indexes in
 //! `(after, through]`.
@@ -310,7 +310,7 @@ fn select_chain<'a>(
     let reaches_point = |chain: &ListedChain| match until {
         RestoreTarget::End => chain.end_index() >= max_index,
         RestoreTarget::Index(index) => chain.end_index() >= index,
-        // No change that the chain lacks can be that early.
+        // The chain suffices if every change that it lacks is later than `ms`.
         RestoreTarget::TimeMs(ms) => {
             chain.end_ms() > ms
                 || chain.end_index() >= max_index

@@ -1,4 +1,5 @@
-//! Streams the selected files to the server as one bundle.
+//! Streams the selected files to the server as one bundle, in the format of
+//! `strongroom_backup::chain::bundle`.
 //!
 //! Invariants
 //! - Memory use does not depend on the files' sizes.
