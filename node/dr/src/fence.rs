@@ -29,7 +29,8 @@ pub enum Fence {
     Starting,
     /// See [`FenceCause::DemotionNotStored`].
     DemotionNotStored {
-        /// The epoch that was to end. A node with outdated state cannot stop a later one.
+        /// The epoch that the demotion was to end. The fence does not apply to a later epoch, so a
+        /// node with outdated state cannot stop a primary that was promoted again.
         epoch: u64,
     },
     /// See [`FenceCause::SecondaryAhead`].
@@ -79,7 +80,8 @@ pub enum FenceEvent {
         secondaries: usize,
         /// How many of them are replicating from this leader, or have just asked to.
         connected: usize,
-        /// How many of them have just called as a primary, without demoting this site.
+        /// How many of them have recently contacted this site as a promoted primary, without
+        /// demoting this site.
         promoted: usize,
         /// `dr_startup_wait` has passed.
         is_overdue: bool,
@@ -118,7 +120,8 @@ impl Fence {
             (_, FenceEvent::DemotionNotStored { epoch }) => {
                 self.max(Self::DemotionNotStored { epoch })
             }
-            // A primary that has served since may have writes of its own.
+            // Not once the fence is lifted: a primary that has served clients since its start may
+            // have writes of its own.
             (Self::Starting | Self::DemotionNotStored { .. }, FenceEvent::SecondaryAhead)
                 if Safeguard::FenceIfSecondaryAhead.is_enabled() =>
             {
@@ -220,7 +223,8 @@ impl VersionedFence {
     pub fn apply(self, event: FenceEvent, now_ms: u64) -> Self {
         match self.fence.apply(event) {
             fence if fence == self.fence => self,
-            // An old member says nothing about what the others have decided.
+            // A member without a fence is no evidence of what the other members have decided. So
+            // the version is not taken from the clock, and their changes overrule this one.
             fence if event == FenceEvent::MemberWithoutFence => Self {
                 version: self.version.saturating_add(1),
                 fence,

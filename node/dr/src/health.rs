@@ -108,7 +108,7 @@ pub enum Problem<'a> {
     /// The secondary's copy is outdated.
     #[error("the secondary is receiving a full copy")]
     Copying,
-    /// Nothing protects the primary.
+    /// No site could take over from the primary.
     #[error("the primary has no activated secondary")]
     NoSecondary,
     /// See [`SecondaryLink::is_promoted`].
@@ -128,8 +128,8 @@ pub enum Problem<'a> {
     SecondaryWithoutRecoveryKeys(&'a str),
 }
 
-/// The command that resolves a [`Problem`]. A site cannot see through a broken link, so each text
-/// names the condition that the operator must check.
+/// The command that resolves a [`Problem`]. A site does not know the state of one that it cannot
+/// reach, so each text names the condition that the operator must check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
     /// `primary/resume` on this site.
@@ -317,7 +317,7 @@ impl<'a> Observation<'a> {
     fn remedy(&self, problem: Problem<'_>) -> Option<Remedy> {
         match problem {
             Problem::TwoPromoted(..) => Some(Remedy::DemoteOneSecondary),
-            // It could store neither a promotion nor another primary.
+            // Without its seal, a secondary can store neither a promotion nor another primary.
             _ if self.role.mode == Mode::Secondary && !self.has_seal => None,
             Problem::Fenced(FenceCause::SecondaryAhead) => Some(Remedy::PromoteSecondary),
             Problem::SecondaryAhead => Some(Remedy::PromoteSecondaryOrSelf),

@@ -51,7 +51,7 @@ impl PromotionPlan {
     /// Judges the former primary's response to a probe.
     ///
     /// # Errors
-    /// If it has not yielded to a promotion, and so may have taken writes since.
+    /// If it responds and has not been superseded, and so may have accepted writes since.
     pub fn check_former_primary<P>(response: &Response<P>) -> Result<(), PromotionRefusal> {
         match response {
             Response::Accepted
@@ -348,7 +348,7 @@ impl<P> Progress<'_, P> {
 
     /// Whether changes may still arrive, as from the socket's buffer after the primary has crashed.
     fn is_receiving(&self) -> bool {
-        // Not from before the request: this node may have been frozen.
+        // Silence before the request does not count: this node's process may have been suspended.
         let waited_ms = self.stream.waiting_since_ms.map_or(0, |since_ms| {
             self.now_ms.saturating_sub(since_ms.max(self.began_ms))
         });

@@ -42,7 +42,7 @@ struct Disk {
     primary: Option<Credential>,
     former_primary: Option<Credential>,
     data: Writes,
-    /// The data from before it became a primary, which every node that knows of that has.
+    /// Its data when its mode last changed. A quorum recovery that keeps the role keeps this data.
     inherited: Writes,
     /// The timeline of a secondary's copy.
     position: Option<Timeline>,
@@ -246,7 +246,7 @@ impl World {
     }
 }
 
-/// What can be seen.
+/// Queries, which change nothing.
 impl World {
     pub(super) fn ids(&self) -> Range<SiteId> {
         0..self.count
@@ -499,7 +499,8 @@ impl World {
         if self.is_only_primary(id) {
             self.take_over(id, false);
         } else if self.mode(id) == Mode::Primary {
-            // Its next write would be lost to a report that it could have waited for.
+            // The fence was lifted too early if a promoted site can reach this one: that site's
+            // report will demote it, and its next write is lost.
             self.has_lost_write |= self.others(id).any(|other| self.would_depose(other, id));
         }
     }

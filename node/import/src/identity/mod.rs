@@ -132,8 +132,9 @@ fn convert_alias(alias: messages::AliasProto) -> import::ImportedAlias {
     }
 }
 
-/// Returns the key by which Strongroom looks up an alias: the mount's accessor, and the name in the
-/// lower case of stored names (`legacy_lowercase`).
+/// Returns the key by which Strongroom looks up an alias: the mount's accessor, and the name
+/// lowercased as Strongroom's stored names are (`legacy_lowercase`, which differs from Vault's case
+/// folding).
 fn alias_key(alias: &messages::AliasProto) -> String {
     format!("{}/{}", alias.mount_accessor, alias.name.legacy_lowercase())
 }

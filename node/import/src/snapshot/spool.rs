@@ -1,5 +1,5 @@
-//! The *spool*: an unnamed temporary file with the snapshot's values as the source stored them,
-//! which is encrypted for all values behind its barrier.
+//! The *spool*: an unnamed temporary file with the snapshot's values as the source stored them.
+//! Those behind the source's barrier are still encrypted.
 
 use std::{
     fs::File,

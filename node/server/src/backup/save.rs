@@ -48,7 +48,7 @@ use crate::process::options::cluster_uuid;
 pub(crate) const AT_ONCE: usize = 2;
 /// The longest time that a client may read nothing.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Bytes handed over at a time, and how many such chunks may wait.
+/// Bytes sent to the reader at a time, and how many such chunks may wait.
 const CHUNK_BYTES: usize = 128 << 10;
 const MAX_QUEUED_CHUNKS: usize = 4;
 /// Longest pause after a chunk.
@@ -100,8 +100,8 @@ impl Snapshot {
         let taken = tokio::task::spawn_blocking(move || {
             let checkpoint = state.checkpoint().map_err(|error| format_chain(&error))?;
             let meta = snapshot_meta(&checkpoint, facts).map_err(|error| error.to_string())?;
-            // The slot too: a client that goes away meanwhile frees no slot before the checkpoint
-            // is gone.
+            // This task owns the permit, so that a client that disconnects meanwhile does not
+            // release it before the checkpoint is dropped.
             Ok((checkpoint, meta, slot))
         });
         let (checkpoint, meta, slot) = taken
@@ -199,7 +199,7 @@ impl Throttle {
         }
     }
 
-    /// After `bytes` more.
+    /// Counts `bytes`, and sleeps if they complete a chunk.
     fn record(&mut self, bytes: usize) {
         if let Some(pause) = self.pause(bytes, Instant::now()) {
             std::thread::sleep(pause);
@@ -213,7 +213,7 @@ impl Throttle {
             return None;
         }
         self.bytes = 0;
-        // Any longer time was spent waiting for its reader or the disk.
+        // Time beyond `MAX_PAUSE` is assumed to be waiting for the reader or the disk, not work.
         Some((now - self.since).min(MAX_PAUSE))
     }
 }

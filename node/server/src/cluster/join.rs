@@ -47,8 +47,8 @@ const IDENTITY_FILE: &str = "node.json";
 /// The maximum length of `node_id`, the upgrade version and the redundancy zone.
 const MAX_NAME_BYTES: usize = 256;
 
-/// Adds an authenticated joiner as a learner; the leader promotes it when it has caught up. The
-/// returned grant is not signed yet.
+/// Adds an authenticated joiner as a learner; the leader promotes it when it has caught up, unless
+/// it is a non-voter. The returned grant is not signed yet.
 pub(crate) async fn admit_learner(
     raft: &Raft,
     bundle: &SealBundle,

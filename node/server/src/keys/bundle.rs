@@ -1,11 +1,12 @@
 //! The seal bundle, which a node needs to unseal itself: seal configuration, HSM-wrapped root key
 //! and encrypted keyring.
 //!
-//! The cluster's copy is in the replicated state, as *core parameters*: values whose names are not
-//! encrypted, so that they can be read before unseal. Each node also keeps `seal.json` beside its
-//! databases, because a node that just joined has an empty state, and because the state database
-//! may lag behind its log after a crash while the log cannot be replayed before the node is
-//! unsealed.
+//! The cluster's copy is in the replicated state, as *core parameters*, whose names are not
+//! encrypted, so that they can be read before unseal. Here the term also covers the seal
+//! configuration and the intent, which are stored in plaintext. Each node also keeps `seal.json`
+//! beside its databases, because a node that just joined has an empty state, and because the state
+//! database may lag behind its log after a crash while the log cannot be replayed before the node
+//! is unsealed.
 //!
 //! Invariants
 //! - A bundle has no key in the clear. Only the seal configuration and the log indexes are

@@ -1,6 +1,7 @@
 //! Reads and conditionally changes the *core parameters* of the replicated state: the seal
 //! configuration, the wrapped keys, and the intent (a record of the seal key that a rotation is
-//! about to create). Their names are not encrypted.
+//! about to create). Their names are not encrypted. Unlike other core parameters, the configuration
+//! and the intent are stored in plaintext.
 
 use std::{
     collections::HashMap,

@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 const NAME: &str = "replication state";
 
 /// The cluster's role in DR replication, with its credentials. The default is that of a cluster
-/// that does not replicate, and is stored as zero bytes.
+/// that does not replicate, and is stored as an empty byte string.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ReplicationState {
@@ -99,7 +99,8 @@ pub(crate) struct Upstream {
 #[serde(deny_unknown_fields)]
 pub(crate) struct FormerPrimary {
     pub(crate) upstream: Upstream,
-    /// When to stop probing it, once it has confirmed, in milliseconds since the Unix epoch.
+    /// Once it has confirmed: until when this cluster keeps checking that it is still demoted, in
+    /// milliseconds since the Unix epoch.
     pub(crate) until_ms: u64,
     /// It has confirmed that it has stopped serving. Below feature level 3, it is forgotten then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -28,7 +28,7 @@ use super::{attempts::RetryState, tail::ChainTail};
 
 /// The time between passes, unless a new chain starts.
 const PASS_INTERVAL: Duration = Duration::from_secs(300);
-/// The time between passes while files are unread.
+/// The time between passes while the last one has left files unverified.
 const BACKLOG_INTERVAL: Duration = Duration::from_secs(1);
 /// The least age at which the replacement of a damaged chain is itself replaced. It doubles each
 /// time, so that a destination that damages every file is not flooded with base snapshots.
@@ -43,7 +43,7 @@ struct FinishedPass {
 /// The verification and retention for one writer.
 pub(super) struct ChainMaintainer {
     retention: ChainRetention,
-    /// Empty while a pass has it.
+    /// Moved into the task while a pass runs, and empty until that ends.
     maintenance: ChainMaintenance,
     task: JoinSet<FinishedPass>,
     started_at: Option<Instant>,

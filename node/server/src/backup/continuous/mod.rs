@@ -1,4 +1,4 @@
-//! Continuous backup: starts and stops the leader's writer, holds the log on every node, and
+//! Continuous backup: starts and stops the leader's writer, sets the log hold on every node, and
 //! publishes the metrics and the health.
 //!
 //! Invariant: this loop never waits for a destination or the seal.
@@ -59,8 +59,8 @@ struct WriterProgress {
     errors: AtomicU64,
 }
 
-/// Has the changes so far written to the backup, if there is one, and waits a limited time for
-/// that. Only on the leader.
+/// If a backup is configured, asks the writer to upload the changes applied so far, and waits a
+/// limited time for that. Only on the leader.
 pub(crate) async fn flush(backup: &ContinuousBackup) {
     let Some(core) = backup.serving.core() else {
         return;
@@ -165,7 +165,8 @@ pub(crate) fn stamp_commands(raft: &Raft, level: u32) {
     raft.set_command_clock(is_allowed.then_some(now));
 }
 
-/// Starts or stops the writer to match the configuration and this node's role, and holds the log.
+/// Starts or stops the writer to match the configuration and this node's role, and sets the log
+/// hold.
 async fn reconcile(
     backup: &Arc<ContinuousBackup>,
     active: &mut Option<ActiveWriter>,

@@ -77,7 +77,8 @@ impl RetainedChains {
             return result;
         }
 
-        // Before the listing: a file that is written in between is then in it.
+        // `since` is read before the files are listed, so that every change up to it is in a listed
+        // file.
         let config = Box::pin(backup::config(core)).await?;
         let mut since = snapshots.retained.writing_since();
         if config.is_some_and(|config| is_own(&snapshots.cluster, &config)) {

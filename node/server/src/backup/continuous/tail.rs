@@ -32,7 +32,8 @@ use crate::{
     keys::bundle::SealBundle,
 };
 
-/// The newest chain, one that an earlier writer abandoned, and the one that was being extended.
+/// How many of the newest chains a new writer examines. Enough for the newest, one that an earlier
+/// writer abandoned, and the one that was being extended.
 const RESUME_CANDIDATES: usize = 3;
 
 /// The last file of a chain.
@@ -57,7 +58,8 @@ impl ChainTail {
         }
     }
 
-    /// The chain to extend, and the chain that follows once it has reached that one's base.
+    /// Returns the chain to extend now, and a newer one, if any, which takes over when the first
+    /// has reached its base.
     ///
     /// `bases` are oldest first. `usable` runs from the recorded index to the applied one: changes
     /// before it may need a seal key that has been destroyed.

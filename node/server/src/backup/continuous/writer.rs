@@ -87,7 +87,8 @@ pub(super) struct ChainWriter {
     adopted: Instant,
     /// A chain whose base is fully uploaded, and that `tail` has not reached yet.
     next: Option<ChainTail>,
-    /// The chain has caught up at this log index.
+    /// The applied index when `tail` became the current chain, which has caught up once it reaches
+    /// this index. 0 after the backlog was drained.
     caught_up_index: u64,
     uploads: JoinSet<io::Result<ChainTail>>,
     change_attempts: RetryState,
@@ -337,8 +338,8 @@ impl ChainWriter {
         {
             Ok(found) => found,
             Err(ChangesError::Failed(reason)) => {
-                // Only a base that is due anyway gets past it: one for each failure would soon
-                // replace all retained chains.
+                // The unreadable changes are skipped only with a base that was due anyway. A new
+                // base for each failure would soon displace all retained chains.
                 if let Some(next) = &self.next {
                     report_gap(tail.through, next);
                     self.tail = None;
@@ -365,8 +366,8 @@ impl ChainWriter {
         let is_behind = found.through < applied;
         let status_key = backup::status_key(core).map_err(io::Error::other)?;
         let has_data_change = first_data_change(&found.changes, &status_key).is_some();
-        // Without a closing file, a restore could not tell an idle period before the next base from
-        // a gap.
+        // Before the next chain takes over, a last file is written even without a data change.
+        // Otherwise a restore could not tell an idle period before the next base from a gap.
         let is_closing = self.next.is_some();
         let is_required = has_data_change || is_behind || is_closing;
         let is_restoring = self.backup.cluster.raft.state().staged_restore().is_some();

@@ -47,7 +47,7 @@ const BACKUP_DESTINATIONS: &str = "backup-locations.json";
 
 /// By location ID: [`WrittenLocation::url`] and [`WrittenLocation::written_at`].
 type BucketEntries = BTreeMap<String, (String, u64)>;
-/// By location ID: the same with [`WrittenLocation::inode`] in between, once for each inode.
+/// By location ID: the URL, [`WrittenLocation::inode`] and the time, once for each inode.
 type BackupEntries = BTreeMap<String, Vec<(String, Option<u64>, u64)>>;
 
 /// Why it is unknown which files a location holds.
@@ -149,12 +149,12 @@ impl LocationKind {
     }
 }
 
-/// A stored location that this node has written to.
+/// A location of the replicated state that this node has written to.
 pub(super) struct WrittenLocation {
     kind: LocationKind,
     pub(super) id: String,
     url: String,
-    /// Of a directory, when this node wrote there.
+    /// For a directory, its inode when this node wrote there.
     inode: Option<u64>,
     /// When this node last began to write there, in seconds since the Unix epoch.
     written_at: u64,
@@ -199,7 +199,7 @@ impl WrittenLocation {
 pub(super) struct SnapshotDirectory {
     pub(super) path_prefix: String,
     pub(super) file_prefix: String,
-    /// Of the directory when this node wrote there. `None`: it is not compared.
+    /// The directory's inode when this node wrote there. `None`: it is not compared.
     inode: Option<u64>,
 }
 

@@ -42,7 +42,7 @@ pub(crate) struct Retained {
 #[derive(Default)]
 pub(crate) struct RetainedInBuckets(Arc<Mutex<NeededSealKeysCache>>);
 
-/// Exists while a scheduled snapshot is being written.
+/// Exists while a scheduled snapshot, or the base of a backup chain, is being written.
 pub(crate) struct WritingGuard<'r>(&'r Retained, u64);
 
 impl Drop for WritingGuard<'_> {

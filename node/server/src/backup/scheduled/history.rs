@@ -1,5 +1,5 @@
-//! Notices that a schedule came back with a restore or a quorum recovery, from its recorded
-//! outcome. Does no I/O.
+//! Detects whether a restore or a quorum recovery has happened since a schedule's last attempt,
+//! from its `outcome`: the status that this attempt recorded. Does no I/O.
 
 use strongroom_backup::timeline::ScheduleTimeline;
 use strongroom_core::snapshot_auto::SnapshotScheduleStatus;

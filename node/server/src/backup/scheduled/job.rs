@@ -82,7 +82,7 @@ pub(super) struct ScheduleJob {
     pub(super) cache: ContentCache,
     pub(super) name: String,
     pub(super) schedule: SnapshotSchedule,
-    /// The one that `schedule` and `outcome` were read on.
+    /// The timeline on which `schedule` and `outcome` were read.
     pub(super) timeline: ScheduleTimeline,
     pub(super) outcome: SnapshotScheduleStatus,
 }
@@ -120,7 +120,8 @@ impl ScheduleJob {
             }
             Err(error @ ScheduleJobError::NotWritten(..)) => {
                 let error = format_chain(&error);
-                // The attempt is stored with its error, or the next leader would not repeat it.
+                // `prune` commits the previous start time. The new one is stored only together with
+                // its error: without that, the next leader would not retry the attempt.
                 let pruned = self.prune(None, self.outcome.last_start_ms);
                 Some(match Box::pin(pruned).await {
                     Ok(()) => error,
@@ -207,8 +208,8 @@ impl ScheduleJob {
         Ok(url)
     }
 
-    /// Records the timeline, and a restore if there was one. Before a snapshot, so that each one
-    /// contains its timeline.
+    /// Records the timeline, and a restore if there was one. Runs before a snapshot is taken, so
+    /// that each one contains its timeline.
     async fn enter_timeline(
         &mut self,
         files: &ScheduleFiles,
@@ -230,8 +231,8 @@ impl ScheduleJob {
                 let last = file_name(&self.outcome.last_url);
                 let last = taken_at(last, &self.schedule.file_prefix);
                 if !self.timeline.is_first() {
-                    // A restored copy finds the last snapshot that it knows of, or a later one,
-                    // under the original's ID.
+                    // If this cluster was restored from another one, the last recorded snapshot, or
+                    // a later one, has that cluster's ID.
                     let own_cluster_id = cluster_uuid(&self.snapshots.cluster.id);
                     let found = files.inspect(listed).await;
                     let mut since_last =
