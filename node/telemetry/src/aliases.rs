@@ -29,7 +29,8 @@ const fn alias(source: &'static str, name: &'static str, help: &'static str) -> 
     }
 }
 
-/// Vault's summaries for native histograms. All series of the source are merged, without labels.
+/// Vault's summaries, derived from `strongroom.*` histograms. All series of the source are merged,
+/// without labels.
 const SUMMARY_ALIASES: &[MetricAlias] = &[
     alias(
         "strongroom.commit_seconds",
@@ -63,7 +64,8 @@ const SUMMARY_ALIASES: &[MetricAlias] = &[
     ),
 ];
 
-/// Vault's counters for native counters. The included series are summed, without labels.
+/// Vault's counters, derived from `strongroom.*` counters. The included series are summed, without
+/// labels.
 const COUNTER_ALIASES: &[MetricAlias] = &[
     alias(
         "strongroom.role_changes_total",

@@ -122,7 +122,7 @@ pub(super) async fn start_unsealed_node(
     let raft = Raft::start(stores, options, Some(transport))
         .await
         .map_err(|error| fatal(error.into()))?;
-    // Until `LogHold` knows what backup and DR replication need.
+    // Purge no log entries until `LogHold` knows what backup and DR replication need.
     raft.hold_all_changes();
     raft.set_recorded_level(feature_level_on_disk);
     raft.set_scrub_options(config.storage.scrub);

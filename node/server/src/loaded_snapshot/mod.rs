@@ -41,7 +41,7 @@ pub(crate) async fn open(
     upload: BodyStream,
 ) -> Result<OpenedSnapshot, SnapshotError> {
     match Box::pin(receive_and_index(prover, upload)).await {
-        // Its own message recommends a forced restore.
+        // Replace this error, whose message recommends a forced restore: a load cannot be forced.
         Err(SnapshotError::OtherSeal) => Err(bad_snapshot(
             "the snapshot was not sealed by a key of this cluster, so it cannot be loaded; restore \
              it into a new cluster instead",

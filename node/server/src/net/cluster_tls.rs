@@ -166,7 +166,7 @@ impl ClusterTlsMaterial {
     }
 }
 
-/// Generates a key, and issues a certificate for `name` with it.
+/// Generates a key, and issues a certificate for that key and `name` from the cluster CA.
 fn generate_node_certificate(
     keyring: &Keyring,
     name: &str,

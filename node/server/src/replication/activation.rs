@@ -48,8 +48,9 @@ impl Operation {
         Ok(public_key)
     }
 
-    /// Redeems the token at its primary, and adds this cluster's secret to it. `addresses` replace
-    /// its own.
+    /// Generates the secret that authenticates this secondary from now on, and redeems the token
+    /// with it at the primary. Returns the token with that secret. `addresses`, unless empty,
+    /// replace the token's.
     async fn redeem(
         &self,
         mut token: ActivationToken,
@@ -79,8 +80,8 @@ impl Operation {
         }
     }
 
-    /// Has the primary of a redeemed token prove that it has this cluster's data and replication
-    /// set. `None`: this cluster already follows it.
+    /// Asks the primary of a redeemed token to prove that it has this cluster's data and belongs to
+    /// its replication set. Returns `None` if this cluster already follows that primary.
     async fn request_proof(
         &self,
         upstream: &Upstream,
@@ -94,7 +95,7 @@ impl Operation {
         let position = position?;
         let purpose = Purpose::Replicate;
         let mut hello = Hello {
-            // Without it, the primary would start a full copy.
+            // Without a position, the primary would start a full copy.
             position: position.map(|position| position.point),
             ..dial::hello(&self.dr, upstream, purpose, state.epoch)
         };
@@ -119,7 +120,8 @@ impl Operation {
         )))
     }
 
-    /// Decodes the token for a cluster in `mode`, and adds this cluster's key to it if it has none.
+    /// Decodes the token for a cluster in `mode`, and adds this cluster's `pending_key` if the
+    /// token has no private key.
     fn decode_token(&self, text: &str, mode: Mode) -> Result<ActivationToken, Refusal> {
         let state = self.active.keys.replication();
         state.role().require(mode)?;
@@ -202,8 +204,9 @@ impl Operation {
         Ok(())
     }
 
-    /// The operations that let the new primary continue from a final position. Any other position
-    /// may be advancing, and must not be a condition.
+    /// Returns the operations that clear the position's `is_final`, so that replication from the
+    /// new primary can continue there. Returns none if the position is not final: it may be
+    /// advancing, so the command must not be conditional on it.
     async fn clear_final_flag_ops(&self) -> Result<Vec<Op>, ReplicationError> {
         let raft = &self.dr.cluster.raft;
         let Some(position) = Position::load(raft).await?.filter(|it| it.point.is_final) else {
@@ -232,7 +235,8 @@ impl Operation {
             return Err(Refusal::NothingToUpdate.into());
         }
 
-        // The current session would hide a wrong address until the next one, or a promotion.
+        // Test the addresses now: the open session would hide a wrong one until the next session or
+        // a promotion.
         if update == PrimaryUpdate::Checked {
             let upstream = Upstream {
                 addresses: addresses.to_vec(),

@@ -103,7 +103,8 @@ impl<'a> ChangeApplier<'a> {
         let through = changes.through.ok_or(ProtocolError::MissingPosition)?;
         let active = Arc::clone(&self.active);
         active.keys.catch_up().await.map_err(internal)?;
-        // Before the state is read and anything is wrapped.
+        // Read before the replication state is checked and anything is wrapped. The commands are
+        // conditional on this keyring, so they fail if it changes afterwards.
         let in_use = active.keys.in_use();
         if !active.keys.replication().follows(self.upstream) {
             return Err(ReplicationError::NotFollowing);
@@ -134,8 +135,8 @@ impl<'a> ChangeApplier<'a> {
             .any(|row| row.form == i32::from(RowForm::Direct));
         let mut effects = match layers.wrap_all(rows, in_use.seal_key).await {
             Ok(effects) => effects.into_iter(),
-            // The primary's log keeps the value in this form, even after its mount has been
-            // converted.
+            // This cluster's seal cannot do direct seal wrap. The primary's log keeps the value in
+            // that layer even after its mount has been converted, so only a full copy gets past it.
             Err(error) if has_direct && layers.wrapper.direct_refusal().is_some() => {
                 return Err(FullCopyReason::DirectSealWrap(error.into()).into());
             }
@@ -220,7 +221,8 @@ impl<'a> ChangeApplier<'a> {
         Ok(())
     }
 
-    /// Forgets the barrier keys that the primary had retired when it was at `reached`.
+    /// Removes from the keyring the barrier keys that the primary had retired by the point
+    /// `reached`, once this cluster's own rewrap is complete.
     async fn retire(&self, reached: &TimelinePoint) -> Result<(), ReplicationError> {
         let Some(keys) = self
             .keys

@@ -42,7 +42,8 @@ const SECRET_LEN: usize = 43;
 pub(super) struct ActivationToken {
     pub(super) set_id: String,
     pub(super) epoch: u64,
-    /// Without a secret, and without a key if the secondary has generated that.
+    /// In an encoded token, `secret` is empty: the secondary generates it at activation. The
+    /// private key is empty too if the secondary has generated its own key pair.
     pub(super) upstream: Upstream,
 }
 

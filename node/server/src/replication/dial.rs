@@ -32,7 +32,7 @@ use crate::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The primary may have to change its keyring first.
+/// Long, because the primary may first have to commit its replication state, as for an activation.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) const MAX_ADDRESSES: usize = 64;
 
@@ -75,8 +75,9 @@ pub(super) fn hello(dr: &Replication, upstream: &Upstream, purpose: Purpose, epo
     }
 }
 
-/// Tries all addresses at once; only the leader welcomes or refuses, except a probe and the report
-/// of a promotion.
+/// Sends `hello` to all of the primary's addresses at once, and returns the first `Welcome` or
+/// permanent error. Only the leader handles a hello, except that any node handles the purposes
+/// `Probe` and `Promoted`.
 pub(super) async fn dial(
     upstream: &Upstream,
     hello: &Hello,

@@ -5,10 +5,11 @@
 //!
 //! Invariants
 //! - A value that cannot be read or unwrapped fails the scan; none is skipped.
-//! - So does a seal that is unavailable, even if the data keys of all values are cached.
+//! - An unavailable seal fails the scan too, even if the data keys of all values are cached.
 //! - Memory does not grow with the data.
 //!
-//! `Layers::open` removes a value's seal wrap.
+//! `Layers::open` removes a value's seal wrap. A *local value* describes only its own cluster, such
+//! as its backup configuration, and is not replicated (`LOCAL_PATHS`).
 
 use std::{io, sync::Arc};
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A node lifts the fence only as the leader, and otherwise adopts it from a member. A change is
-//!   sent to all members at once, and a fenced node keeps exchanging its own.
+//!   sent to all members at once, and a fenced node keeps exchanging its fence with them.
 //! - Nothing here needs the seal or a quorum, except the leader's check.
 
 use std::{
@@ -59,7 +59,7 @@ pub(crate) async fn wait(dr: &Replication, deadline: Instant) -> Option<FenceCau
         let until = deadline.min(since.unwrap_or_else(Instant::now) + HOLD);
         let mut changes = dr.links.fence.current.subscribe();
         let changed = changes.wait_for(|it| it.fence() != Fence::Starting);
-        // The fence shows the result.
+        // A timeout needs no handling: `cause` reads the fence again.
         drop(tokio::time::timeout_at(until.into(), changed).await);
     }
     cause(dr)
@@ -81,7 +81,7 @@ pub(crate) fn exchange(dr: &Replication, theirs: VersionedFence) -> VersionedFen
 /// Returns whether the fence has changed.
 fn update(dr: &Replication, next: impl FnOnce(VersionedFence) -> VersionedFence) -> bool {
     let dir = &dr.host.config.storage.path;
-    // Before any change, because a member may call before `run` has started.
+    // Load the stored fence before any change, because a member may call before `run` has started.
     dr.links.fence.load_once.get_or_init(|| {
         dr.links.fence.current.send_replace(load(dir));
     });
@@ -116,7 +116,8 @@ fn store(dir: &Path, fence: VersionedFence) {
     }
 }
 
-/// The fence in [`FILE`]. One that cannot be read still fences, but yields to any later change.
+/// The fence in [`FILE`]. An unreadable file counts as `SecondaryAhead` with the time 0, so it
+/// fences the node until any later change replaces it.
 fn load(dir: &Path) -> VersionedFence {
     let stored = match fs::read(dir.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Some(VersionedFence::default()),
@@ -204,7 +205,8 @@ pub(super) async fn run(dr: &Replication) {
             if has_ca && dr.cluster.raft.has_leader() {
                 dr.links.fence.waiting_since.get_or_init(Instant::now);
             }
-            // First: a leader that has restarted alone must not overrule the others.
+            // Exchange before the check: a leader that has restarted alone must not lift a fence
+            // that the other members hold.
             Box::pin(exchange_with_members(dr)).await;
             check(dr).await;
             let since = dr.links.fence.waiting_since.get();

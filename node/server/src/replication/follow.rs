@@ -253,7 +253,8 @@ impl Follower<'_> {
         self.dr.links.primary().waiting_since = Some(Instant::now());
         loop {
             dial::check_seal(&self.dr.key_store, self.has_hsm)?;
-            // What has arrived may say why the primary has closed the connection.
+            // Read even if the send fails: a message that has already arrived may say why the
+            // primary has closed the connection.
             let sent = wire::send(connection, self.ack(index), IDLE_TIMEOUT).await;
             let envelope: PrimaryEnvelope = wire::receive_large(connection, IDLE_TIMEOUT).await?;
             let is_fenced = envelope.is_fenced;

@@ -9,7 +9,8 @@
 //! - Memory does not grow with the data.
 //!
 //! `Layers` removes (`open`) and adds this cluster's seal wrap. A value is *partly wrapped* if only
-//! some of several seals have wrapped it.
+//! some of several seals have wrapped it. A *local value* describes only its own cluster, such as
+//! its backup configuration, and is not replicated (`LOCAL_PATHS`).
 
 use std::sync::Arc;
 
@@ -52,7 +53,7 @@ const MAX_LOCAL_VALUES: usize = 10_000;
 /// Attempts to commit while the cluster's own keys or settings change.
 const COMMIT_ATTEMPTS: usize = 8;
 
-/// A copy in progress. If it is dropped, the leader's cleanup forgets what was staged.
+/// A copy in progress. If it is dropped, `clean_up_interrupted_restores` discards the staged data.
 pub(super) struct FullCopy<'c> {
     dr: &'c Replication,
     active: Arc<ActiveCore>,
@@ -189,7 +190,8 @@ impl<'c> FullCopy<'c> {
         Err(ReplicationError::KeysChanging)
     }
 
-    /// The core parameters of the new data, on the condition that the current ones stay.
+    /// Returns the operations that write the new data's core parameters and position, with
+    /// preconditions that the current core parameters are unchanged.
     async fn core_parameters(&self, at: &TimelinePoint) -> Result<Vec<Op>, ReplicationError> {
         let dr = self.dr;
         // Read first, so that the command fails if any of them changes during the later reads.
@@ -218,7 +220,7 @@ impl<'c> FullCopy<'c> {
         self.keys.update(&mut state)?;
         let keyring = self.keys.keyring()?;
         if is_first || is_rekeyed || !keyring.has_same_origin(&own) {
-            // The shares of the replaced data have generated them.
+            // The DR operation tokens were authorized by the recovery shares of the replaced data.
             operation_tokens::revoke_all(&mut state);
         }
 
@@ -246,7 +248,8 @@ impl<'c> FullCopy<'c> {
         Ok(ops)
     }
 
-    /// The cluster's local values under the primary's keys, on the condition that they stay.
+    /// Returns the operations that write this cluster's local values, re-encrypted with the
+    /// primary's keys, with preconditions that the current values are unchanged.
     async fn local_values(&self) -> Result<Vec<Op>, ReplicationError> {
         let raft = &self.dr.cluster.raft;
         let restores = self.active.restores;

@@ -2,8 +2,8 @@
 //! disk snapshot, keeps its timeline and uses the same indexes again.
 //!
 //! A [`TimelinePoint`] therefore carries a hash of the log at its index. A point from version
-//! 0.2.0, or one that was stored below feature level 3, has none, and only the times of the changes
-//! can tell.
+//! 0.2.0, or one that was stored below feature level 3, has none, so a rewritten log is then
+//! detected only by the timestamps of the changes.
 //!
 //! Invariant: a log that cannot be read is an error, never a match.
 
@@ -24,7 +24,7 @@ pub(super) async fn add_hash(raft: &Raft, point: &mut TimelinePoint) -> Result<(
     Ok(())
 }
 
-/// Empty if it is unknown.
+/// The log's hash at `index`, in hex; empty if it is unknown.
 async fn hash_at(raft: &Raft, index: u64) -> Result<String, ChangesError> {
     let hash = raft.log_hash(index).await?;
     Ok(hash.map(hex::encode).unwrap_or_default())
@@ -64,7 +64,8 @@ fn log_covers(
         Ok(timeline) => point.is_on(&timeline),
         // The next entry starts a timeline.
         Err(ChangesError::Forked) => true,
-        // A quorum recovery purges nothing, so this cluster has many later entries.
+        // The entry is purged. A quorum recovery purges nothing, so this cluster has many entries
+        // after the point.
         Err(ChangesError::Unavailable) => return Ok(true),
         Err(error @ ChangesError::Failed(_)) => return Err(error),
     };

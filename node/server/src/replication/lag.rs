@@ -1,7 +1,11 @@
 //! How far a primary's secondaries are behind, and how much of its log they need.
 //!
 //! The leader stores their positions periodically, so that every node holds the log for a secondary
-//! that is disconnected, and the next leader knows whether it has a copy and the recovery keys.
+//! that is disconnected, and the next leader knows whether that secondary has a complete copy and
+//! the current recovery key.
+//!
+//! The *fork* is the last point of the former primary that this cluster had when it was promoted. A
+//! *link* is what this node knows in memory about one secondary.
 
 use std::{
     collections::BTreeMap,

@@ -126,7 +126,7 @@ pub(super) struct LinkToSecondary {
 pub(super) struct Backlog {
     /// They follow this log index.
     pub(super) after_index: u64,
-    /// That of the oldest one.
+    /// The age of the oldest of these changes.
     pub(super) age: Age,
 }
 
@@ -217,7 +217,8 @@ impl CopyFreshness {
 }
 
 impl LinkToPrimary {
-    /// Its times are in milliseconds after `origin`, and 0 if they are earlier.
+    /// Describes this link for `strongroom_dr`. Times in the result are milliseconds after
+    /// `origin`, or 0 if they are earlier.
     pub(super) fn stream(&self, origin: Instant) -> Stream {
         let offset = |time: Instant| time.saturating_duration_since(origin);
         let stored_through = self

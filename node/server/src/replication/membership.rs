@@ -25,7 +25,7 @@ use crate::keys::{
 /// What a primary has sent on one TLS session.
 pub(super) struct MembershipProof {
     keyring: Keyring,
-    /// Empty from version 0.2.0.
+    /// The ID of the primary's replication set; empty if the primary runs version 0.2.0.
     set_id: String,
 }
 

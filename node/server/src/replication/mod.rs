@@ -10,7 +10,8 @@
 //! Invariants
 //! - A secondary's replicated values equal the primary's at its [`position`], which is written in
 //!   the same command.
-//! - Every command of a secondary is conditional on its keyring, so none follows a promotion.
+//! - Every command of a secondary is conditional on its keyring, so no replicated change is applied
+//!   after a promotion.
 //! - A primary waits for a secondary only when it starts: see [`fence`].
 
 mod activation;
@@ -101,7 +102,7 @@ fn reap(tasks: &mut JoinSet<()>) {
     }
 }
 
-/// Runs as long as the node.
+/// Runs while the node is unsealed.
 pub(crate) async fn run(dr: Arc<Replication>) {
     measure::describe();
     let (dr_connections, incoming) = mpsc::channel(MAX_SESSIONS);

@@ -21,10 +21,10 @@ use crate::{
 
 const TTL_MS: u64 = 24 * 3600 * 1000;
 const MAX_TOKENS: usize = 16;
-/// As that of other tokens.
+/// The same length as the accessors of ordinary tokens.
 const ACCESSOR_LEN: usize = 24;
 const TIDY_INTERVAL: Duration = Duration::from_secs(1);
-/// A change of the state needs the HSM.
+/// Long, because each attempt to change the replication state calls the HSM.
 const TIDY_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// How long an expiry must have been more than [`TTL_MS`] ahead before it is capped. The clock may
 /// be behind for a moment instead, and its correction would then end every token.
@@ -74,7 +74,7 @@ fn revoke(state: &mut ReplicationState, is_revoked: impl Fn(&str) -> bool) -> us
     before - state.operation_tokens.len()
 }
 
-/// Revokes all tokens, because the keys that generated them have been replaced.
+/// Revokes all tokens, because the recovery shares that authorized them have been replaced.
 pub(super) fn revoke_all(state: &mut ReplicationState) {
     revoke(state, |_| true);
 }
@@ -134,7 +134,7 @@ fn add(state: &mut ReplicationState, token: &str, now_ms: u64, can_store_expiry:
     }
 }
 
-/// Runs as long as the node, and [tidies](tidy) the tokens while it leads.
+/// Runs while the node is unsealed, and [tidies](tidy) the tokens while it leads.
 pub(super) async fn expire(dr: &Replication) {
     let mut ahead_since = None;
     loop {

@@ -1,4 +1,4 @@
-//! The operators' commands; see
+//! Executes operators' DR replication requests; see
 //! [`strongroom_core::ports::replication::DrReplication`].
 //!
 //! A secondary's [`activation`](super::activation) and [`promotion`](super::promotion) have their
@@ -32,7 +32,7 @@ use crate::{
     process::options::cluster_uuid,
 };
 
-/// The keyring holds them all.
+/// Limited, because the record of every secondary is stored in the keyring.
 pub(super) const MAX_SECONDARIES: usize = 16;
 const MAX_SECONDARY_ID_BYTES: usize = 128;
 
@@ -93,8 +93,8 @@ impl Operation {
         Ok(self.active.keys.replication().role().require(mode)?)
     }
 
-    /// For requests that remove secondaries. A fence waits for those, so it would be lifted, and
-    /// the next start would not wait either.
+    /// Rejects a request that removes secondaries while this primary is fenced. The fence waits for
+    /// the secondaries, so their removal would lift it, and the next start would not wait either.
     async fn require_unfenced(&self) -> Result<(), Refusal> {
         match fence::wait(&self.dr, self.deadline).await {
             Some(cause) => Err(Refusal::Fenced(cause)),
@@ -111,7 +111,8 @@ impl Operation {
         Box::pin(transition::commit(&self.dr, self.deadline, event, context)).await
     }
 
-    /// Changes the credentials of a cluster that is in `mode`.
+    /// Commits the change that `decide` makes to the replication state or the keyring. Fails unless
+    /// the cluster is in `mode`.
     pub(super) async fn change(
         &self,
         mode: Mode,
@@ -174,7 +175,7 @@ impl Operation {
     pub(crate) async fn resume(&self) -> Result<(), ClusterError> {
         self.require_mode(Mode::Primary)?;
         if let Some(cause) = fence::cause(&self.dr) {
-            // Its next call would fence this cluster again.
+            // The promoted secondary's next report would fence this cluster again.
             if cause == FenceCause::DemotionNotStored
                 && let Some(id) = self.promoted_secondary()
             {

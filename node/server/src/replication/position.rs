@@ -1,8 +1,9 @@
 //! The point in a primary's history that this cluster's data equals.
 //!
-//! It is a core parameter, so no rewrap writes it again. Its own log index therefore keeps its
-//! meaning: the data at that index was the primary's at that point. After a promotion it is the
-//! fork, at which other clusters can continue.
+//! It is stored in plaintext, outside the barrier, so no rewrap writes it again. Its `mod_index`
+//! therefore keeps its meaning: this cluster's data at that index equaled the primary's at that
+//! point. After a promotion the position is the *fork*: where this cluster's history leaves the
+//! former primary's. A cluster at the same point can follow this one without a full copy.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -29,8 +30,8 @@ struct StoredPosition {
     index: Option<u64>,
     time_ms: u64,
     is_final: bool,
-    /// ID of the restore that the row was written with or after. A row that comes with a snapshot
-    /// has another one, and is void.
+    /// ID of the restore that the row was written with or after. A row that comes from a restored
+    /// snapshot has another ID, and is ignored.
     restore: String,
     /// See [`TimelinePoint::log_hash`]. Empty below feature level 3, and for the cluster's own
     /// demotion.
@@ -112,7 +113,8 @@ pub(super) fn local_copy(raft: &Raft, position: Option<&Position>) -> LocalCopy 
     }
 }
 
-/// Stores `point` in the data that `restore` has brought, in the format of feature level `level`.
+/// Returns the operation that stores `point`, in the format of feature level `level`. `restore` is
+/// the ID of the restore or full copy that produced the data.
 pub(super) fn put(
     point: &TimelinePoint,
     restore: Option<[u8; 16]>,
@@ -166,7 +168,8 @@ pub(super) enum HistoryRelation {
     Diverged,
 }
 
-/// `head`: the last point of this cluster's log. `fork`: its own position.
+/// Compares a secondary's position `theirs` with this cluster's history. `head` is the last point
+/// of this cluster's log, and `fork` is this cluster's stored position.
 pub(super) fn relate(
     theirs: Option<&TimelinePoint>,
     head: &TimelinePoint,

@@ -1,8 +1,8 @@
 //! The keys that a primary shares: barrier keys, the recovery key, and with them its epoch and
 //! addresses.
 //!
-//! Seal keys, the root key and the CAs never leave a cluster. Neither does an unseal key: a Shamir
-//! primary sends a digest of it.
+//! Seal keys, the root key and the CAs' private keys never leave a cluster. Neither does an unseal
+//! key: a Shamir primary sends a digest of it.
 //!
 //! The *transit key* is exported from the TLS session and encrypts the keyring that is sent; it is
 //! unrelated to the transit engine. `kept.by` is the key protector of a seal key, and *pinned*
@@ -171,8 +171,9 @@ impl PrimaryKeys {
         Ok(has_changed)
     }
 
-    /// The core parameters that make the primary's shares this cluster's; none if they are, if the
-    /// primary has none, or if its own shares unseal it.
+    /// Returns the core parameters to write so that the primary's recovery shares are valid on this
+    /// cluster. Empty if they already are, if the primary has no shares, or if this cluster's own
+    /// shares unseal it.
     pub(super) async fn recovery_key_puts(
         &self,
         key_store: &KeyStore,

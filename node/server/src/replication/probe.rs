@@ -32,8 +32,9 @@ pub(super) fn log_position(point: &TimelinePoint) -> LogPosition {
     }
 }
 
-/// The hello of a [`request`]. The primary ignores the position, but without one it would take a
-/// probe for the promotion of version 0.2.0, and a request to step aside for a report.
+/// The hello of a [`request`]. The primary only checks that a position is present. Without one, it
+/// would treat a probe as coming from a secondary of version 0.2.0 that is about to promote itself,
+/// and a request to step aside as a report.
 pub(super) fn hello(dr: &Replication, upstream: &Upstream, purpose: Purpose, epoch: u64) -> Hello {
     Hello {
         position: Some(TimelinePoint::default()),

@@ -30,8 +30,8 @@ use super::{
 use crate::{keys::replication::ReplicationState, rotation};
 
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Once the primary has been asked to step aside: its backlog may have taken [`DRAIN_TIMEOUT`] to
-/// build up.
+/// The drain timeout once the primary has been asked to step aside. It is longer, because the
+/// primary's backlog may have grown for all of [`DRAIN_TIMEOUT`].
 const STEP_ASIDE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Whether the primary has confirmed that this cluster has all its writes.
@@ -129,15 +129,16 @@ impl Operation {
         Ok(vec![warning.to_owned()])
     }
 
-    /// Promotes a copy of the keyring, so that an unavailable seal fails before the primary has
-    /// stopped.
+    /// Applies the promotion to a decrypted copy of the keyring, and stores nothing. So an
+    /// unavailable seal fails the request before the primary is asked to stop serving.
     async fn rehearse(&self, context: &EventContext<'_>) -> Result<(), ReplicationError> {
         let dr = &self.dr;
         let _guard = dr.key_store.update_lock.lock().await;
         let (_, _, mut keyring) =
             rotation::decrypt_stored_keys(&dr.cluster.raft, &dr.host.hsm).await?;
         let mut state = ReplicationState::of(&keyring)?;
-        // The cluster may be superseded only until the drain has fetched the primary's data.
+        // Forced, because a cluster that is superseded now may no longer be once the drain has
+        // fetched the primary's data.
         let event = Event::Promote { force: true };
         transition::apply(dr, &mut state, &mut keyring, event, context).map(drop)
     }
@@ -151,7 +152,8 @@ impl Operation {
         loop {
             let state = self.secondary_state(until).await?;
             let probe = self.request(&state, Purpose::Probe, PROBE_TIMEOUT).await;
-            // Before the position, which must include what the link has stored.
+            // Read the link before the position, so that the position includes everything that the
+            // link reports as stored.
             let link = self.dr.links.primary().clone();
             let state = self.secondary_state(until).await?;
             let position = Position::load(raft).await?;
@@ -265,8 +267,8 @@ impl Operation {
         now + limit.min(self.deadline.saturating_duration_since(now) / 2)
     }
 
-    /// The current state, while this node leads a secondary. Waits `until` then for the keys of a
-    /// full copy that has just ended.
+    /// The current state, while this node leads a secondary. If a full copy has just ended, waits
+    /// for its keys to be decrypted, at most until `until`.
     async fn secondary_state(&self, until: Instant) -> Result<Arc<ReplicationState>, ClusterError> {
         let is_leader = || self.dr.cluster.raft.role().is_ready_leader;
         while is_leader() && self.dr.serving.active_core().is_none() && Instant::now() < until {
@@ -290,7 +292,7 @@ impl Operation {
     }
 }
 
-/// `last_error` is the stream's.
+/// `last_error` is the last error of the replication session; empty if there is none.
 fn refused(refusal: &PromotionRefusal, last_error: &str) -> ClusterError {
     ClusterError::Refused(match last_error {
         "" => refusal.to_string(),

@@ -204,7 +204,7 @@ pub(super) fn key_of(effect: &KeyEffect) -> &[u8] {
     key
 }
 
-/// Bytes that it adds to a command, about.
+/// The approximate number of bytes that `effect` adds to a command.
 pub(super) fn size_of(effect: &KeyEffect) -> usize {
     const FRAMING: usize = 16;
     match effect {

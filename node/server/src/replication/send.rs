@@ -3,8 +3,8 @@
 //! Invariants
 //! - The secondary's authorization and the cluster's mode are checked after data is read, and
 //!   before it is sent.
-//! - Keys are sent before the values that need them. A value whose key is gone ends the changes; a
-//!   full copy does not need it.
+//! - Keys are sent before the values that need them. If a logged value needs a key that is gone,
+//!   the stream of changes ends and the secondary takes a full copy, which has only current values.
 //! - A demoted primary sends nothing past its demotion.
 //! - A point's time is not before that of its last change; see [`history`].
 //!
@@ -61,7 +61,7 @@ pub(super) fn head(timeline: &TimelineId, index: u64) -> TimelinePoint {
 struct KeyVersions {
     keyring_at: Option<u64>,
     recovery_key_index: Option<u64>,
-    /// It has the feature level.
+    /// The seal configuration holds the feature level, which is sent with the keys.
     seal_config_index: Option<u64>,
     addresses: Vec<String>,
 }
@@ -112,7 +112,7 @@ impl<'s> Sender<'s> {
             None => self.full_copy().await,
         };
         if let Err(error) = ended {
-            // Nobody is left to tell if it fails.
+            // If this send fails, the session is already over.
             let _ = self.queue.send(error.into()).await;
         }
     }
@@ -200,7 +200,7 @@ impl<'s> Sender<'s> {
                 Ok(read) if TimelineId::from(read.timeline) == self.timeline => read,
                 Err(error @ ChangesError::Failed(_)) => return Err(internal(error)),
                 Ok(_) | Err(ChangesError::Unavailable | ChangesError::Forked) => match &demotion {
-                    // It has everything, however long ago that was.
+                    // The secondary has everything through the demotion, so it needs no log.
                     Some(demotion) if after >= demotion.mod_index => {
                         self.send_keys().await?;
                         self.send_changes(Vec::new(), final_point(demotion, now_ms))
@@ -250,7 +250,8 @@ impl<'s> Sender<'s> {
         }
     }
 
-    /// At every feature level: a secondary that was finalized first stores the hash already.
+    /// Adds the log's hash to `point`, whatever this cluster's feature level: a secondary whose
+    /// upgrade was finalized first already stores it.
     async fn add_hash(&self, point: &mut TimelinePoint) -> Result<(), ReplicationError> {
         history::add_hash(&self.dr.cluster.raft, point)
             .await

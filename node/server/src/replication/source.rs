@@ -130,10 +130,11 @@ async fn respond(
     let role = state.role();
     let deadline = Instant::now() + STEP_TIMEOUT;
     match purpose {
-        // The response to its first attempt was lost.
+        // A retry: the secondary is already activated, but the response was lost.
         Purpose::Activate if known.is_active() => {}
         Purpose::Activate => activate(dr, (id, certificate), hello, deadline).await?,
-        // Never a refusal, which version 0.2.0 would take for a confirmation.
+        // `internal` keeps an error from becoming a refusal, which version 0.2.0 would take for a
+        // confirmation.
         Purpose::Promoted if is_report => takeover::handle_report(dr, role, hello.epoch, deadline)
             .await
             .map_err(internal)?,
@@ -148,7 +149,7 @@ async fn respond(
         }
         Purpose::Probe => {
             if hello.is_primary {
-                // The response shows the result.
+                // An error is ignored: the response shows whether this cluster is demoted.
                 let _ = takeover::handle_report(dr, role, hello.epoch, deadline).await;
             }
             return probe(dr, &active, certificate, hello).await.map(Some);
@@ -304,7 +305,7 @@ async fn replicate(
         ..Welcome::default()
     });
     wire::send(connection, PrimaryEnvelope::from(welcome), STEP_TIMEOUT).await?;
-    // It disconnects instead if it has to save its data first.
+    // The secondary disconnects instead if it must first save a snapshot of its data.
     let ack = wire::receive::<Ack>(connection, STEP_TIMEOUT).await?;
 
     let session = CancellationToken::new();

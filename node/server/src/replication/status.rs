@@ -122,7 +122,8 @@ pub(super) async fn report(
     }
     add_verification(&mut status, &verification::reports(dr, &state));
 
-    // Before the position, which must be at least as new as the state that is reported.
+    // Read the link before the position, so that the position is at least as new as the reported
+    // link state.
     let link = dr.links.primary().clone();
     let stream = link.stream(Instant::now());
     // A new leader, or one with new credentials, has not loaded the result yet. `None`: unreadable.
@@ -171,7 +172,8 @@ pub(super) async fn report(
     })
 }
 
-/// As for the transfer of leadership, a seal that operators unlock does not count as lost.
+/// Whether this node's seal works. As in `seal_failover`, a seal that waits for unseal keys does
+/// not count as lost.
 fn has_seal(dr: &Replication) -> bool {
     let health = dr.key_store.seal_health();
     matches!(health, SealHealth::Ok | SealHealth::Locked)

@@ -31,7 +31,8 @@ use crate::{
 /// The name of the call between members.
 pub(crate) const CALL: &str = "dr-promoted";
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Shorter than a demoted primary waits for its secondaries before it is promoted again.
+/// Must be shorter than the time that a demoted primary waits to hear from its secondaries before
+/// it is promoted again (`wait_for_secondaries`).
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// On the promoted cluster's leader. Runs until it is dropped.
@@ -119,14 +120,15 @@ pub(super) async fn handle_report(
     stored
 }
 
-/// After `event` could not be stored: stops the primary in memory, if the event would have.
+/// Call it after `event` could not be stored. Fences the primary if the event would have demoted
+/// it.
 pub(super) async fn fence_if_demoted_by(dr: &Replication, role: Role, event: Event) {
     if let Some(event) = FenceEvent::after_failure_to_store(role, event) {
         fence::apply(dr, event).await;
     }
 }
 
-/// On any node of the former primary: has its leader [`supersede`] it.
+/// On any node of the former primary: makes its leader run [`supersede`].
 pub(super) async fn supersede_on_leader(
     dr: &Replication,
     epoch: u64,

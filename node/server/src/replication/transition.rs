@@ -54,7 +54,8 @@ pub(super) async fn commit(
     event: Event,
     context: EventContext<'_>,
 ) -> Result<bool, ReplicationError> {
-    // Reports of a promotion are repeated, and a change of the keyring fails every write in flight.
+    // Store nothing if nothing changes: reports of a promotion are repeated, and each change of the
+    // keyring fails every write in flight.
     if dr.cluster.raft.role().is_ready_leader {
         let active = active_core(&dr.serving)?;
         active.keys.catch_up().await?;
@@ -121,7 +122,7 @@ pub(super) fn apply(
                 state.operation_token_expiries.clear();
                 state.pending_key = Secret::default();
             }
-            // It is not stored.
+            // The fence is not part of the replicated state; `commit` lifts it.
             Effect::LiftFence => {}
         }
     }
@@ -136,8 +137,9 @@ pub(super) fn apply(
     Ok(ops)
 }
 
-/// Has `decide` change the stored state and keyring, in one command with the operations that it
-/// returns. Only the leader can. When it returns, this node uses the new state.
+/// Commits the changes that `decide` makes to the replication state and the keyring, in one command
+/// with the operations that it returns. Works only on the leader. On success, this node uses the
+/// new state.
 pub(super) async fn change(
     dr: &Replication,
     deadline: Instant,

@@ -47,7 +47,7 @@ use crate::{
     },
 };
 
-/// A local value, which a full copy removes.
+/// Where the last result is stored. This path is not replicated, and a full copy removes it.
 const PATH: &str = "core/replication/verification";
 /// How long an operator's request waits for the result.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -65,8 +65,8 @@ struct StoredVerification {
 }
 
 impl StoredVerification {
-    /// What holds for the activation with this certificate. A new one voids a match, but only a
-    /// full copy repairs a mismatch.
+    /// Returns the result that applies to the activation with this certificate. A new activation
+    /// discards a match, but keeps a mismatch, which only a full copy repairs.
     fn for_certificate(self, certificate: &str) -> Self {
         if self.certificate == certificate || self.needs_full_copy {
             self
@@ -208,7 +208,8 @@ impl<'v> SecondaryVerifier<'v> {
         }
         let comparison = match (self.primary.as_ref()?, &self.own) {
             (primary, Some(own)) => Comparison::of(primary, own),
-            // There is nothing to wait for, and this cluster may have no scan.
+            // The primary's scan has failed, so do not wait for this cluster's, which may never
+            // have started.
             (primary, None) if !primary.error.is_empty() => Comparison::of(primary, primary),
             (_, None) => return None,
         };

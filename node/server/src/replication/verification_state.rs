@@ -11,7 +11,7 @@ use strongroom_kit::backoff::backoff_delay;
 use super::wire::{DataDigest, VerificationReport};
 
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// After a failure. It doubles with each further one, up to [`INTERVAL`].
+/// The delay after a failed verification. It doubles with each further one, up to [`INTERVAL`].
 const FIRST_RETRY_DELAY: Duration = Duration::from_secs(30);
 const DIGEST_LEN: usize = 32;
 
@@ -98,7 +98,8 @@ impl VerificationState {
             }
             Comparison::Different => {
                 (report.mismatch_ms, self.needs_full_copy) = (now_ms, true);
-                // If a full copy has not helped, one after another would only fill `replaced/`.
+                // If a full copy has not removed the difference, repeating it at once would only
+                // fill `replaced/` with snapshots.
                 if std::mem::replace(&mut report.is_different, true) {
                     INTERVAL
                 } else {

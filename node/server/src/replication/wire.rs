@@ -31,7 +31,8 @@ pub(super) const ALPN: &str = "strongroom-dr/1";
 const KEY_LABEL: &[u8] = b"EXPORTER-strongroom-dr-keyring";
 /// A primary sends something this often.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
-/// Bytes of log or of values in a message, about. One command or value may be larger.
+/// The approximate size of the log entries or values in a message. One command or value may be
+/// larger.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
 /// Twice the largest Raft entry.
 const MAX_MESSAGE: usize = 8 << 20;
@@ -43,8 +44,8 @@ pub(super) enum Purpose {
     Replicate = 0,
     /// To redeem an activation token.
     Activate = 1,
-    /// To report its promotion. With a position, and at the primary's own epoch: to have the
-    /// primary step aside before it.
+    /// To report its promotion. With a position, and at the primary's own epoch, it instead asks
+    /// the primary to step aside for a promotion that is about to happen.
     Promoted = 2,
     /// To ask whether the primary is demoted. Version 0.2.0 sends no position with it.
     Probe = 3,
@@ -60,8 +61,8 @@ pub(super) struct TimelinePoint {
     pub(super) timeline: String,
     #[prost(uint64, tag = "2")]
     pub(super) index: u64,
-    /// The primary's clock when its data was last as at this point, milliseconds since the Unix
-    /// epoch.
+    /// The last time, by the primary's clock, at which its data was still at this point, in
+    /// milliseconds since the Unix epoch.
     #[prost(uint64, tag = "3")]
     pub(super) time_ms: u64,
     /// The primary was demoted at this point.
@@ -109,7 +110,7 @@ pub(super) struct Hello {
     pub(super) position: Option<TimelinePoint>,
     #[prost(bool, tag = "8")]
     pub(super) wants_full_copy: bool,
-    /// Takes precedence over `has_hsm`. `None` from version 0.2.0.
+    /// Takes precedence over `has_hsm`. `None` if the sender runs version 0.2.0.
     #[prost(bool, optional, tag = "9")]
     pub(super) has_hsm_and_break_glass: Option<bool>,
     /// The caller has been promoted and is a primary, so a probe counts as a report too.
@@ -123,10 +124,11 @@ pub(super) struct Ack {
     /// It has stored all changes through this index; 0: none in this session.
     #[prost(uint64, tag = "1")]
     pub(super) index: u64,
-    /// `None` from version 0.2.0.
+    /// `None` if the sender runs version 0.2.0.
     #[prost(message, optional, tag = "2")]
     pub(super) verification: Option<VerificationReport>,
-    /// The secondary's clock, in milliseconds since the Unix epoch. 0 from version 0.2.0.
+    /// The secondary's clock, in milliseconds since the Unix epoch. 0 if the sender runs version
+    /// 0.2.0.
     #[prost(uint64, tag = "3")]
     pub(super) time_ms: u64,
 }
@@ -188,12 +190,13 @@ pub(super) struct Welcome {
     /// demoted.
     #[prost(message, optional, tag = "4")]
     pub(super) demotion: Option<TimelinePoint>,
-    /// With `demotion`: the primary's `superseded_by`. `None` from version 0.2.0.
+    /// With `demotion`: the primary's `superseded_by`. `None` if the sender runs version 0.2.0.
     #[prost(uint64, optional, tag = "5")]
     pub(super) superseded_by: Option<u64>,
 }
 
-/// What a secondary takes over besides values. It is at least as new as the values that follow it.
+/// The primary's keys and settings that a secondary adopts. The message is at least as new as the
+/// values that follow it.
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub(super) struct KeysMessage {
@@ -215,13 +218,13 @@ pub(super) struct KeysMessage {
     pub(super) superseded_by: u64,
     #[prost(string, repeated, tag = "8")]
     pub(super) addresses: Vec<String>,
-    /// From this log index on, the primary's values need no other terms.
+    /// From this log index on, the primary's values need only the barrier keys in `keyring`.
     #[prost(uint64, tag = "9")]
     pub(super) index: u64,
     /// The primary's changes will end with a final point.
     #[prost(bool, tag = "10")]
     pub(super) is_demoted: bool,
-    /// The primary's replication set. Empty from version 0.2.0.
+    /// The primary's replication set. Empty if the sender runs version 0.2.0.
     #[prost(string, tag = "11")]
     pub(super) set_id: String,
 }
@@ -274,7 +277,8 @@ pub(super) struct Changes {
     /// An operator of the primary has requested a verification.
     #[prost(bool, tag = "3")]
     pub(super) wants_verification: bool,
-    /// The secondary's clock minus the primary's, as of the last [`Ack`]. 0 from version 0.2.0.
+    /// The secondary's clock minus the primary's, as of the last [`Ack`]. 0 if the sender runs
+    /// version 0.2.0.
     #[prost(sint64, tag = "4")]
     pub(super) clock_offset_ms: i64,
 }

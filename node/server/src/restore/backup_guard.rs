@@ -9,11 +9,11 @@ use crate::{
     cluster::snapshot_error::bad_snapshot,
 };
 
-/// How often a restore waits for a backup that is behind but not failing, as it is while it uploads
-/// its first base snapshot.
+/// How many flushes a restore awaits before staging, from a backup that is behind but not failing,
+/// as it is while it uploads its first base snapshot.
 pub(super) const FLUSHES_BEFORE_STAGING: usize = 3;
-/// More, because the backup must now read past the staged snapshot in the log. Otherwise a large
-/// snapshot would be rejected at every attempt.
+/// The same limit before the commit. It is higher, because the backup must now read past the staged
+/// snapshot in the log. Otherwise a large snapshot would be rejected at every attempt.
 pub(super) const FLUSHES_BEFORE_COMMIT: usize = 30;
 
 /// Waits up to `flushes` times for the backup to catch up. If it does not, rejects the restore.

@@ -207,7 +207,8 @@ pub(super) async fn is_cluster_paused(
     }
 }
 
-/// A drill uses the original's tokens, so a wrong address would be enough to replace the original.
+/// Fails unless the cluster is already paused. A cluster restored for a drill accepts the original
+/// cluster's tokens, so a wrong address would be enough to replace the original's data.
 async fn require_paused(context: &RestoreContext) -> Result<(), SnapshotError> {
     if is_cluster_paused(context, RestoreOptions::default()).await? {
         return Ok(());

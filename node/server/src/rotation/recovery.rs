@@ -1,9 +1,10 @@
 //! Verifies operators' shares of the recovery key, replaces that key, and rotates the root key.
 //!
 //! Invariants
-//! - A node does not keep the recovery key: it is decrypted for each check of shares, and the
-//!   comparison takes constant time. Only a seal key rotation also decrypts it, to wrap it again or
-//!   to use it as the unseal key.
+//! - The recovery key is decrypted anew for each check of shares, and the comparison takes constant
+//!   time. It is otherwise decrypted only by a seal key rotation, to wrap it again or to use it as
+//!   the unseal key, and by DR replication, which sends it to the secondaries. A secondary's leader
+//!   holds the primary's key in memory during a session.
 //! - The wrapped key and its share configuration are written by one command, on the condition that
 //!   neither has changed. So either the old shares or the new ones are valid.
 

@@ -1,8 +1,8 @@
 //! A hash that identifies a log's history through one index.
 //!
-//! A term and an index do not: storage that is reverted to an earlier copy uses both again. A
-//! command does, because it has its proposer's time and random bytes. So the hash covers the
-//! entries back to the last command.
+//! A term and an index do not identify it: storage that is reverted to an earlier copy uses both
+//! again. A command is unique, because it has its proposer's time and random bytes. So the hash
+//! covers the entries back to the last command.
 
 use std::io;
 

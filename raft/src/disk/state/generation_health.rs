@@ -7,7 +7,7 @@
 //!   one step.
 //! - A state that may hold wrong data, because it did not open or has *diverged* from the
 //!   majority's, is *withheld*: it is neither read nor written. A failed checksum cannot yield a
-//!   wrong value, so such a state serves what it can read.
+//!   wrong value, so a state with only that kind of damage serves what it can read.
 
 use std::{
     fs, io,
