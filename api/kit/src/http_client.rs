@@ -1,4 +1,5 @@
-//! The safe base of every HTTP client. `clippy.toml` forbids the other ways to create one.
+//! The builder from which every `reqwest` client is created, with safe defaults. `clippy.toml`
+//! forbids the other ways to create one.
 
 use reqwest::{Client, ClientBuilder, redirect, retry};
 use rustls::ClientConfig;

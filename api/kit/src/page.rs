@@ -7,7 +7,7 @@
 //!   work.
 //! - A page is in byte order, whatever the order of the whole list.
 //!
-//! `take` decodes request fields into a struct.
+//! `Params::take` decodes request fields into a struct.
 
 use std::collections::BTreeSet;
 

@@ -79,7 +79,7 @@ impl Capabilities {
     pub const SUDO: Self = Self(1 << 6);
     /// `patch`: a partial update of an existing object.
     pub const PATCH: Self = Self(1 << 7);
-    /// Every capability except `deny`.
+    /// Every capability above except `deny`. It lacks `recover`, which only the core knows.
     pub const ROOT: Self = Self(0b1111_1110);
 
     /// Whether the set includes all of `required`.

@@ -101,7 +101,7 @@ pub struct Row {
     /// [`Endpoint::changes_mounts`](crate::Endpoint::changes_mounts).
     pub changes_mounts: bool,
     /// Whether the endpoint changes credentials in an external system or rotates a key, and so is
-    /// rejected while an import is not yet activated: see
+    /// rejected while an import or a paused restore awaits activation: see
     /// [`Endpoint::changes_external_system`](crate::Endpoint::changes_external_system).
     pub changes_other_system: bool,
     /// Whether a write requires `create` instead of `update` if its object does not exist: see

@@ -13,8 +13,8 @@ pub const UNSUPPORTED: &[UnsupportedField] = &[UnsupportedField::refused(
 )];
 
 /// Converts policy names to lower case, sorts them and removes duplicates, as Vault does for fields
-/// named `policies`. A name is ambiguous, and keeps its case, if Vault and version 0.2.0 lowercase
-/// it differently.
+/// named `policies`. A name keeps its case if Vault and version 0.2.0 lowercase it differently,
+/// which they do only for `İ` and a final `Σ`.
 pub fn normalize_policies(policies: &mut Vec<String>) {
     for name in policies.iter_mut() {
         *name = name.fold_if_unambiguous();

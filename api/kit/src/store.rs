@@ -142,9 +142,9 @@ pub trait StorageView: Send + Sync {
         true
     }
 
-    /// Whether the data belongs to an import that is not yet activated (a "rehearsal"), while the
-    /// source server is still in use. No key may be rotated then: the source lacks the new version,
-    /// and discarding the import destroys it.
+    /// Whether an import (a "rehearsal") or a paused restore is not yet activated, so that the
+    /// cluster that the data came from may still be in use. No key may be rotated then: that
+    /// cluster lacks the new version, and discarding an import destroys it.
     fn is_import_rehearsal(&self) -> bool {
         false
     }

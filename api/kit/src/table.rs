@@ -164,8 +164,9 @@ impl<E: Sync + 'static> Endpoint<E> {
     /// see [`equivalent`](crate::equivalent).
     ///
     /// `shared_prefix` is the prefix of the pattern that a policy rule for Vault's paths can also
-    /// start with: `issue` for `issuers`, because of `issue/{role}`. A policy rule counts as
-    /// explicit for this endpoint if it spells out the next character.
+    /// start with: `issue` for `issuers`, because of `issue/{role}`. A rule that has a literal
+    /// character after that prefix names this endpoint, and grants it by itself. A rule with a
+    /// wildcard there, such as `issue*`, grants it only if `operations` are allowed too.
     ///
     /// In the path of an operation, `{name}` is a path parameter or, as the last segment, a request
     /// field. A final `+` stands for every entry of the folder. A final `?name` is a flag that the
@@ -221,7 +222,7 @@ impl<E: Sync + 'static> Endpoint<E> {
     }
 
     /// Declares that the handler creates or rotates credentials in an external system. The endpoint
-    /// is rejected while the data is that of an import that is not yet activated.
+    /// is rejected while an import or a paused restore awaits activation.
     #[must_use]
     pub fn changes_external_system(mut self) -> Self {
         self.row.changes_other_system = true;
@@ -229,8 +230,8 @@ impl<E: Sync + 'static> Endpoint<E> {
     }
 
     /// Declares that the handler adds a version to a key. Like one that [changes an external
-    /// system](Endpoint::changes_external_system), the endpoint is rejected while an import is not
-    /// yet activated.
+    /// system](Endpoint::changes_external_system), the endpoint is rejected while an import or a
+    /// paused restore awaits activation.
     #[must_use]
     pub fn rotates_key(self) -> Self {
         self.changes_external_system()
@@ -253,9 +254,9 @@ impl<E: Sync + 'static> Endpoint<E> {
         self
     }
 
-    /// Declares that a read operation creates a credential, also in an external system. The
-    /// endpoint is not read-only, runs on the leader, and has [side
-    /// effects](Endpoint::with_side_effects). It still requires only the `read` capability.
+    /// Declares that a read operation creates a credential, such as a database user. The endpoint
+    /// is not read-only, runs on the leader, and has [side effects](Endpoint::with_side_effects).
+    /// It still requires only the `read` capability.
     #[must_use]
     pub fn issues_credentials(mut self) -> Self {
         self.row.only_reads = false;

@@ -1,10 +1,12 @@
 //! Lets `strongroom operator import` store what no endpoint can: IDs, hashes, times, and settings
 //! whose endpoint calls another system.
 //!
-//! Invariant: nothing here calls another system. Each `fields` parameter holds the endpoint's
-//! request fields, and must pass its other checks.
+//! Invariant: nothing here calls another system. A `fields` parameter holds the request fields of
+//! the corresponding write endpoint, and is validated as there, except for the checks that need
+//! such a call, or the host's files or credentials.
 //!
-//! `take` decodes request fields into a handler's parameters, and collects the unknown names.
+//! `Params::take` decodes request fields into a handler's parameters, and collects the unknown
+//! names.
 
 use strongroom_kit::{
     Failure, Params, PartialUpdate, RequestFields, case::Case as _, fields::RawField,

@@ -249,7 +249,7 @@ struct PkiKeySecret {
 
 impl StoredRecord for PkiKeySecret {
     const FOLDER: &str = "secret";
-    /// The record is seal-wrapped.
+    /// Seal-wrapped, if the mount has seal wrap.
     const WRAPPED: bool = true;
 }
 

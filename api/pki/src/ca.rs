@@ -26,8 +26,8 @@ use crate::{
     x509::{self, VerifiedCsr},
 };
 
-/// Like `certificate_request_type!`, and adds the subject and signature fields. A leaf certificate takes these
-/// from its role, a CA from the request.
+/// Like `certificate_request_type!`, and adds the subject and signature fields. A leaf certificate
+/// takes these from its role, a CA from the request.
 macro_rules! ca_request_type {
     (
         $(#[$attribute:meta])*

@@ -1,6 +1,7 @@
 //! `config/…`: reads and updates a mount's URLs, its CRL settings, and its default issuer and key.
 //!
-//! A CRL rebuild is only recorded here: the CRL is signed when it is next requested.
+//! These handlers sign no CRL. They record that it must be rebuilt, and it is signed when it is
+//! next requested.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

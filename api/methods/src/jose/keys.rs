@@ -144,7 +144,7 @@ pub(crate) async fn discover_provider(
 }
 
 /// Returns why the keys cannot be fetched now, or `None` if they can. `ages` applies only to the
-/// key sets: a cached discovery document is always used.
+/// key sets: the discovery document is cached with `DEFAULT_CACHE_AGES`.
 pub(crate) async fn key_fetch_error(
     source: &JwtKeySource<'_>,
     ages: CacheMaxAges,

@@ -201,8 +201,8 @@ impl LdapAuthConfig {
     }
 
     /// The names under which a mapping for `name` can be stored, in the order in which they are
-    /// tried: lowercase as in version 0.2.0, lowercase as in Vault, and the form that both have in
-    /// common.
+    /// tried: lowercase as in version 0.2.0, lowercase as in Vault, and `case_insensitive_key`,
+    /// which maps both of these to the same string.
     pub(super) fn mapping_name_forms(&self, name: &str) -> Vec<String> {
         if self.case_sensitive_names {
             return vec![name.to_owned()];

@@ -44,8 +44,8 @@ pub(super) struct LdapLoginRequest {
     password: Secret,
 }
 
-/// Marks a name that has logged in before. If users cannot be searched for, only this distinguishes
-/// them from names that clients invent, which share their lockout counters.
+/// Marks a name that has logged in before, so that it has its own lockout counter. Unknown names
+/// share counters, and if users cannot be searched for, only this marker shows that a name exists.
 #[derive(Serialize, Deserialize)]
 struct KnownLdapUser {}
 

@@ -23,7 +23,7 @@ pub(super) struct AcmeEabKey {
 
 impl StoredRecord for AcmeEabKey {
     const FOLDER: &str = "secret/acme-bindings";
-    /// The record is seal-wrapped.
+    /// Seal-wrapped, if the mount has seal wrap.
     const WRAPPED: bool = true;
 }
 

@@ -23,7 +23,7 @@ struct AcmeNonceKey {
 
 impl StoredRecord for AcmeNonceKey {
     const FOLDER: &str = "secret/acme-nonces";
-    /// The record is seal-wrapped.
+    /// Seal-wrapped, if the mount has seal wrap.
     const WRAPPED: bool = true;
 }
 
@@ -33,8 +33,8 @@ const NONCE_TTL_SECS: u64 = 3600;
 const NONCE_BUCKET_SECS: u64 = 3600;
 const USED_NONCES_FOLDER: &str = "acme/used";
 
-/// Generates the nonce key if the mount has none. Such a mount has never served ACME, so it has no
-/// older records to index either.
+/// Generates the nonce key if the mount has none. Such a mount has never served ACME, so this also
+/// skips the backfill, which adds existing ACME records to the indexes that tidy uses.
 pub(super) async fn ensure_nonce_key(cx: Cx<'_>) -> Result<(), Failure> {
     if cx.store.get::<AcmeNonceKey>("").await?.is_none() {
         let key = encode_base64url(&*random::bytes(32)?).into();

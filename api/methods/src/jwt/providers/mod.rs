@@ -6,7 +6,8 @@
 //! - A list of groups is complete, or the login fails: a missing group may have a policy that
 //!   denies.
 //!
-//! `take` decodes the keys as it does request fields, and collects the unknown ones.
+//! `Params::take`, the decoder of request fields, also decodes the keys of `provider_config` and
+//! collects the unknown ones.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -74,7 +75,8 @@ fn invalid_provider_config(reason: impl std::fmt::Display) -> Failure {
     Failure::BadRequest(format!("invalid provider_config: {reason}"))
 }
 
-/// Validates a `provider_config` that is about to be stored, and returns a warning if it has one.
+/// Validates a `provider_config` that is about to be stored. Returns a warning if any of its keys
+/// are ignored.
 pub(super) async fn validate(
     cx: Cx<'_>,
     config: &Map<String, Value>,
