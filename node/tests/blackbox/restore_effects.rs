@@ -5,7 +5,7 @@ use std::{fs, path::Path, time::Duration};
 use serde_json::{Value, json};
 use strongroom_jepsen_tests::{
     Cluster, Output,
-    cluster::{read, write},
+    cluster::{Options, read, write},
     machine::wait_for,
 };
 
@@ -81,7 +81,12 @@ fn lose_the_node(cluster: &mut Cluster) {
 
 #[test]
 fn a_restore_reports_what_it_undoes_and_crl_numbers_increase() {
-    let mut cluster = Cluster::initialized(1, BINARY);
+    let mut cluster = Cluster::prepare(&Options {
+        binary: BINARY.into(),
+        nodes: 1,
+        key_made_before: false,
+    });
+    cluster.bring_up();
     cluster.mount_kv("kv", true);
     write(&cluster.client(1), "kv/private-name", "old");
     for kind in ["transit", "pki"] {
