@@ -178,14 +178,15 @@ fn a_node_killed_and_started_at_once_costs_nobody_a_request() {
     let mut cluster = Cluster::initialized(3, BINARY);
     cluster.mount_kv("kv", false);
     let mut haproxy = Haproxy::start(&cluster);
-    let clients: Vec<Client> = (0..16)
+    let clients: Vec<Client> = (0..8)
         .map(|_| {
             haproxy
                 .client(&cluster)
                 .with_timeout(Duration::from_secs(10))
         })
         .collect();
-    let load = OpenLoop::start(clients, "kv", Duration::from_millis(50));
+    // A light load: HAProxy marks a node as down if a TLS handshake takes half a second.
+    let load = OpenLoop::start(clients, "kv", Duration::from_millis(100));
     load.wait_requests(20);
     let mut held = 0.0;
     for (round, node) in [1, 2, 3].into_iter().cycle().enumerate() {
