@@ -64,8 +64,8 @@ pub enum Failure {
     /// The request cannot be served at the moment. Nothing was written.
     #[error("{0}")]
     Unavailable(String),
-    /// An external system, such as a database, rejected or failed this call. The message is for the
-    /// client and must not be logged.
+    /// An external system, such as a database, rejected or failed this call, or the server could
+    /// not complete it. The message is for the client and must not be logged.
     #[error("{0}")]
     Refused(String),
     /// An external system is unreachable, so every call to it fails. The message is for the client

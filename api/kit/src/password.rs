@@ -293,7 +293,7 @@ mod tests {
         }
     }
 
-    /// 30,000 characters of three: more than 10 % from a third would be 14 standard deviations.
+    /// Each of three characters is expected 10,000 times; 10 % is 12 standard deviations.
     #[test]
     fn no_character_is_likelier_than_another() {
         let mut counts = BTreeMap::<char, u32>::new();

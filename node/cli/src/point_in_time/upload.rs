@@ -35,7 +35,8 @@ pub(super) struct UploadFile {
     pub(super) name: String,
     /// The start of the file's SHA-256, in hexadecimal.
     pub(super) digest: String,
-    /// The last index that does not need this file. The files that it needs may be damaged too.
+    /// The latest index that can be restored if this file is damaged and the earlier ones are
+    /// intact. `None`: the timeline has no earlier base snapshot.
     pub(super) fallback_index: Option<u64>,
 }
 

@@ -26,7 +26,8 @@ const MAX_PATH_BYTES: usize = 512;
 const MAX_ENTRIES: usize = 256;
 /// First path segments that mounts may not use.
 const RESERVED_SEGMENTS: [&str; 5] = ["sys", "auth", "cubbyhole", "identity", "audit"];
-/// Singleton engines, which are created at initialization.
+/// Types of built-in mounts, which clients cannot enable. `ns_system` is Vault's type for the
+/// `sys/` of a namespace.
 const NOT_MOUNTABLE: [&str; 5] = ["system", "cubbyhole", "identity", "token", "ns_system"];
 
 type RawMountFields = Map<String, Value>;
