@@ -74,7 +74,8 @@ fn wait_for_chain(cluster: &Cluster) {
 }
 
 fn lose_the_node(cluster: &mut Cluster) {
-    cluster.kill9(1);
+    // Not `kill9`, which discards the keys that the node has generated in its HSM.
+    assert!(cluster.terminate(1).success());
     cluster.wipe(1);
     cluster.start_node(1);
 }
