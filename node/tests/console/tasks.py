@@ -1,5 +1,6 @@
 """Steps that the tests of the task pages share."""
 
+from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -47,8 +48,21 @@ def reveal(browser, label):
 def download(browser, label):
     """The name and text of the file that this button saves."""
     with TemporaryDirectory() as folder:
-        browser.cdp("Browser.setDownloadBehavior", behavior="allow", downloadPath=folder)
-        next(button for button in browser.all("main button") if button.text == label).click()
-        wait_for(lambda: list(Path(folder).glob("*.pem")))
-        [file] = Path(folder).glob("*.pem")
+        file = save_download(browser, next(button for button in browser.all("main button") if button.text == label), Path(folder))
         return file.name, file.read_text()
+
+
+def save_download(browser, button, folder):
+    """Clicks the button, and returns the complete file in `folder`, which must be empty."""
+
+    def is_complete():
+        # Chromium reserves the name with an empty file, and later renames the partial download to it.
+        with suppress(FileNotFoundError, ValueError):
+            [file] = folder.iterdir()
+            return not file.name.startswith(".") and file.suffix != ".crdownload" and file.stat().st_size
+
+    browser.cdp("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(folder))
+    button.click()
+    wait_for(is_complete)
+    [file] = folder.iterdir()
+    return file

@@ -6,6 +6,7 @@ import subprocess
 
 import pytest
 from servers import wait_for
+from tasks import save_download
 
 
 @pytest.mark.scripts
@@ -119,14 +120,13 @@ def test_rotate_the_cluster_ca(admin):
     assert "Started" in admin.go("/ui/cluster/keys").press("Rotate the cluster CA").press("Rotate").text
 
 
-def test_snapshots(admin, server, tmp_path):
+def test_snapshots(admin, server, tmp_path, tmp_path_factory):
     admin.go("/ui/cluster/snapshots").press("New schedule").fill(name="often", interval="1s", storage_type="local", path_prefix=str(tmp_path))
     admin.press("Create").finds("/ui/cluster/snapshots", "Healthy").press("often").press("Delete").press("Delete")
     assert "often" not in admin.text
-    admin.cdp("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
-    admin.one("button.primary").click()
-    wait_for(lambda: any(file.stat().st_size for file in tmp_path.glob("strongroom-*.snap")))
-    subprocess.run([os.environ["STRONGROOM_BIN"], "operator", "raft", "snapshot", "inspect", *tmp_path.glob("strongroom-*.snap")], check=True)
+    file = save_download(admin, admin.one("button.primary"), tmp_path_factory.mktemp("downloads"))
+    assert file.match("strongroom-*.snap")
+    subprocess.run([os.environ["STRONGROOM_BIN"], "operator", "raft", "snapshot", "inspect", file], check=True)
 
 
 def test_an_audit_device_has_what_was_shown(admin, server):
