@@ -1,13 +1,33 @@
-//! Newtypes for numbers that stand next to another `u64`, so that swapping the two does not
-//! compile.
+//! Newtypes for numbers that must not be swapped with another `u64`.
 //!
-//! The public interface, openraft's types and prost messages use plain `u64`. So does code that
-//! handles only one kind of number.
+//! The released interface, openraft's types and prost messages use plain `u64`.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
 
 /// A position in the Raft log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LogIndex(pub(crate) u64);
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+#[serde(transparent)]
+pub struct LogIndex(pub u64);
+
+impl fmt::Display for LogIndex {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
 
 /// A node's number in the Raft log; not the operator's `node_id`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RaftId(pub(crate) u64);
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+#[serde(transparent)]
+pub struct RaftId(pub u64);
+
+impl fmt::Display for RaftId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
