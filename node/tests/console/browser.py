@@ -99,10 +99,13 @@ class Browser:
         """Follows the link, or presses the button, whose text begins so, and waits for what comes."""
         found = self.js(
             f"""const one = {VISIBLE}.find(one => one.innerText.replace(/\\s+/g, ' ').startsWith(arguments[1]));
+            const leaves = one?.matches('a, form button');
+            // An update of a live page would move or replace the target during the click.
+            if (leaves) [...document.querySelectorAll('.pause')].find(pause => pause.textContent == 'Pause updates')?.click();
             one?.scrollIntoView({{block: 'center'}});
             document.wasPressed = true;
             const box = one?.getClientRects()[0];
-            return one && [box.x + box.width / 2, box.y + box.height / 2, one.matches('a, form button'), one.form?.getAttribute('method') == 'post']""",
+            return one && [box.x + box.width / 2, box.y + box.height / 2, leaves, one.form?.getAttribute('method') == 'post']""",
             css, label,
         )
         assert found, f"nothing to press says {label!r} at {self.path}: {self.text}"

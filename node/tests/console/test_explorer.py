@@ -191,7 +191,11 @@ def test_secrets_in_responses_are_masked(admin, server):
 def test_a_masked_value_is_copied_without_being_shown(admin, server):
     admin.cdp("Browser.grantPermissions", permissions=["clipboardReadWrite", "clipboardSanitizedWrite"])
     server.write("auth/x-apps/role/copied")
-    admin.go("/ui/at/auth/x-apps/role/copied/secret-id?do=post").press("Generate").press("Copy", ".masked button").shows("Copied")
+    admin.go("/ui/at/auth/x-apps/role/copied/secret-id?do=post").press("Generate")
+    # The label reverts after two seconds, so polling can miss it.
+    watch = "new MutationObserver(() => window.wasCopied ||= document.body.innerText.includes('Copied'))"
+    admin.js(watch + ".observe(document.body, {childList: true, subtree: true})")
+    admin.press("Copy", ".masked button").until(lambda: admin.js("return window.wasCopied"))
     secret_id = admin.js("return navigator.clipboard.readText()")
     assert secret_id not in admin.text and server.write("auth/x-apps/role/copied/secret-id/lookup", secret_id=secret_id)["data"]
 

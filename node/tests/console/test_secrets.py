@@ -127,7 +127,8 @@ def test_new_secret_and_find_it(admin, server):
     assert admin.path.startswith("/ui/secrets/secret/deep/er/Needle")
     assert server.ask("GET", "secret/data/deep/er/Needle")["data"]["data"] == {"a": "b", "c": "d"}
     admin.go("/ui/secrets/secret/").field("find", "needle").press("Search")
-    admin.press("deep/er/Needle")
+    # A search stops at a time limit, with the results that it has.
+    admin.finds(admin.path, "deep/er/Needle").press("deep/er/Needle")
     assert admin.one("h1").text == "Needle"
     # Not over what is there.
     admin.go("/ui/secrets/secret/deep/er/?new").field("secret", "Needle").field("name", "a").press("Save")

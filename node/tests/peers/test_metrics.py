@@ -119,8 +119,9 @@ def test_tokens_are_counted_by_namespace_until_they_expire(server):
     assert grown("vault_token_creation", namespace="team", auth_method="token", mount_point="auth/token/", creation_ttl="1h") == 2
     wait_for(lambda: value(server, "vault_expire_lease_expiration", namespace="team") == 1)
     wait_for(lambda: value(server, "vault_token_count", namespace="team") == 2)
+    # Leases are counted after tokens, and not atomically with them.
+    wait_for(lambda: value(server, "vault_expire_num_leases") == 3)
     metrics = Metrics(server)
-    assert metrics.sum("vault_expire_num_leases") == 3
     assert metrics.sum("vault_identity_num_entities") == metrics.sum("vault_identity_entity_count", namespace="team") == 1
 
 
@@ -293,7 +294,8 @@ def test_tokens_by_auth_method_policy_and_ttl(tmp_path):
         server.ask("DELETE", "sys/policies/acl/app")
         wait_for(lambda: by(server, "vault_token_count_by_policy", "policy", namespace="root") == {"root": 1, "default": 1})
         assert by(server, "vault_token_count_by_auth", "auth_method", namespace="root") == {"token": 2}
-        assert value(server, "vault_identity_entity_alias_count") is None
+        # That count may have read the mount table before the deletion.
+        wait_for(lambda: value(server, "vault_identity_entity_alias_count") is None)
 
 
 def test_counts_span_several_pages_and_do_not_use_the_seal(tmp_path):

@@ -169,7 +169,7 @@ def test_a_schedule_goes_on_after_a_clock_step(stepping, tmp_path, by):
         for offset in [by, by, 0, 0]:
             step(offset)
             url = schedule.wait(lambda now, last=url: now["last_snapshot_url"] != last)["last_snapshot_url"]
-        schedule.update(interval="24h")
+        # The schedule keeps running: a change of it would cancel the retention of an attempt in flight.
         wait_for(lambda: [f"file://{file}" for file in tmp_path.glob("*.snap")] == [vault.read(f"{AUTO}/status/{schedule.name}")["last_snapshot_url"]])
 
 

@@ -286,8 +286,7 @@ def test_a_snapshot_in_a_bucket_keeps_a_seal_key_from_being_destroyed(aws, bucke
             key = schedule.saved()
             kms(aws, "UpdateAlias", AliasName="alias/seal", TargetKeyId=new.rpartition("/")[2])
             vault.write("sys/rotate/seal")
-            wait_for(lambda: {reason["code"] for reason in reasons()} == {"snapshot"})
-            assert key in str(reasons())
+            wait_for(lambda: (now := reasons()) and {reason["code"] for reason in now} == {"snapshot"} and key in str(now))
             assert keys(vault)[old] == ("awskms", "decrypt-only", False)
             # Retention replaces it with a snapshot that needs only the new key.
             schedule.update(interval="2s")

@@ -17,10 +17,13 @@ if may_destroy; then die 'the key is still in use'; fi
 relabel() { enter sys/health strongroom-1 "$NODE"; }
 on_nodes '1 2 3' relabel
 wait_for may_destroy
-enter sealwrap/rewrap
-[ "$(value fully_wrapped)" = true ]
+# Both answers are negative whenever a node reports its keys late.
+is_fully_wrapped() { attempt "$COMMAND" && [ "$(value fully_wrapped)" = true ]; }
+take sealwrap/rewrap
+wait_for is_fully_wrapped
 enter 'seal keys'; prints strongroom-seal-b
-enter may-destroy
+take may-destroy
+wait_for attempt "$COMMAND"
 
 # Every node unseals without the old key.
 on_nodes '1 2 3' enter --delete-object

@@ -19,7 +19,8 @@ systemctl() {
       kill "${SERVICE[$HOST]}" && wait "${SERVICE[$HOST]}" && systemctl enable --now strongroom ;;
     'restart haproxy')
       background haproxy bash -ac '. /etc/default/haproxy; exec haproxy -db -f /etc/haproxy/haproxy.cfg'
-      wait_for listens 8200 127.0.0.10 ;;
+      # It listens before its first health checks, and one slow check at startup marks a node as down.
+      wait_for curl -fsS --cacert ca.pem 'https://strongroom.example.com:8200/v1/sys/health?standbyok=true' ;;
     *) return 1 ;;
   esac
 }
