@@ -19,6 +19,27 @@ fn run(cluster: &Cluster, node: usize, command: &str) -> Output {
     cluster.strongroom(node, &command.split(' ').collect::<Vec<_>>())
 }
 
+/// Like [`run`], but returns `None` if a change of leader has discarded the loaded snapshot.
+fn run_loaded(cluster: &Cluster, node: usize, command: &str) -> Option<Output> {
+    let output = run(cluster, node, command);
+    let shown = output.all();
+    if shown.contains("load it again") {
+        wait_for("a former leader to unload the snapshot", TIMEOUT, || {
+            let reason = "unloaded a snapshot: leadership has changed";
+            (1..=cluster.len()).find(|node| cluster.log_text(*node).contains(reason))
+        });
+        return None;
+    }
+    (!shown.contains("not loaded, because leadership has changed")).then_some(output)
+}
+
+/// Runs `kv recover` until one leader has both loaded the snapshot and handled the recovery.
+fn recover(cluster: &Cluster, node: usize, arguments: &str) -> Output {
+    wait_for("a recovery under one leader", TIMEOUT, || {
+        run_loaded(cluster, node, &format!("kv recover {arguments}"))
+    })
+}
+
 fn save(cluster: &Cluster) -> String {
     let file = cluster.dir().join("cluster.snap").display().to_string();
     let _ = run(cluster, 1, &format!("operator raft snapshot save {file}")).ok();
@@ -67,11 +88,8 @@ fn secrets_are_recovered_through_a_follower_until_the_leader_changes() {
     let _ = run(&cluster, node, "kv put v2/app value=mistake").ok();
     let _ = client.delete("v2/metadata/app").expect(204);
     wait_for_backup();
-    let command = format!(
-        "kv recover -from={} -until={index} v2/app",
-        backup.display()
-    );
-    let _ = run(&cluster, node, &command).ok();
+    let arguments = format!("-from={} -until={index} v2/app", backup.display());
+    let _ = recover(&cluster, node, &arguments).ok();
     assert_eq!(data(&client, "v2/data/app")["data"]["value"], "wanted");
 
     // A snapshot with an older barrier key. The command unloads it even if the recovery fails.
@@ -80,26 +98,30 @@ fn secrets_are_recovered_through_a_follower_until_the_leader_changes() {
     let rotated = client.put("sys/rotate", &json!({}));
     assert!(matches!(rotated.status, 200 | 204), "{}", rotated.text());
     write(&client, "kv/a", "new");
-    let command = format!("kv recover -snapshot={file}");
-    let refused = run(&cluster, node, &format!("{command} kv/a")).expect(2);
+    let refused = recover(&cluster, node, &format!("-snapshot={file} kv/a")).expect(2);
     assert!(
         refused.all().contains("a secret exists"),
         "{}",
         refused.all()
     );
-    let _ = run(&cluster, node, &format!("{command} -to=kv/b kv/a")).ok();
+    let _ = recover(&cluster, node, &format!("-snapshot={file} -to=kv/b kv/a")).ok();
     assert_eq!(read(&client, "kv/a").as_deref(), Some("new"));
     assert_eq!(read(&client, "kv/b").as_deref(), Some("old"));
     let _ = client.get(&format!("{LOAD}?list=true")).expect(404);
 
     // Vault's commands.
     let load = format!("operator raft snapshot load -field=snapshot_id {file}");
-    let id = run(&cluster, node, &load).ok().stdout.trim().to_owned();
-    for node in 1..=3 {
-        let command = format!("read -snapshot-id={id} -field=value kv/a");
-        assert_eq!(run(&cluster, node, &command).ok().stdout.trim(), "old");
-    }
-    let _ = run(&cluster, node, &format!("recover -snapshot-id={id} kv/a")).ok();
+    let id = wait_for("the commands to run under one leader", TIMEOUT, || {
+        let loaded = run_loaded(&cluster, node, &load)?.ok();
+        let id = loaded.stdout.trim().to_owned();
+        for node in 1..=3 {
+            let command = format!("read -snapshot-id={id} -field=value kv/a");
+            let value = run_loaded(&cluster, node, &command)?.ok();
+            assert_eq!(value.stdout.trim(), "old");
+        }
+        let _ = run_loaded(&cluster, node, &format!("recover -snapshot-id={id} kv/a"))?.ok();
+        Some(id)
+    });
     assert_eq!(read(&client, "kv/a").as_deref(), Some("old"));
 
     let leader = cluster.leader();

@@ -9,7 +9,7 @@ use strongroom_jepsen_tests::{
     machine::wait_for,
 };
 
-use crate::{BINARY, feature_level::at_level_one};
+use crate::{BINARY, feature_level::at_level_one, seals::wait_fully_wrapped};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const BACKUP: &str = "sys/storage/raft/backup";
@@ -104,6 +104,7 @@ fn a_restore_reports_what_it_undoes_and_crl_numbers_increase() {
     put(&cluster, "transit/keys/payments/rotate", &json!({}));
     // This rotates the barrier key too.
     put(&cluster, "sys/rotate/seal", &json!({}));
+    wait_fully_wrapped(&cluster, 2);
     let rotated = cluster.dir().join("rotated.snap").display().to_string();
     let _ = snapshot(&cluster, &["save", &rotated]).ok();
     let audit_log = cluster.dir().join("audit.log");

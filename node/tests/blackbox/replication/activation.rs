@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use strongroom_jepsen_tests::{
     Cluster, Response,
     cluster::{read, write},
@@ -219,6 +219,12 @@ fn rekey_shamir_secondary(secondary: &mut Cluster) {
         progress = ok(operator.put("sys/rekey/update", &body));
     }
     assert_eq!(operator.get("sys/storage/raft/configuration").status, 403);
+    // The response waits only a few seconds for this file, which the next start unseals from.
+    wait_for("the node to store the new unseal keys", TIMEOUT, || {
+        let stored = fs::read(secondary.data_dir(1).join("seal.json")).unwrap();
+        let stored: Value = serde_json::from_slice(&stored).unwrap();
+        stored["config"]["rekeys"].as_u64()
+    });
     let init = json!({ "keys": progress["keys"], "root_token": secondary.root_token() });
     secondary.keep_init(&init);
 }

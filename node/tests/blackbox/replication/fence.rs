@@ -30,6 +30,13 @@ fn assert_refuses_clients(client: &Client) {
 }
 
 #[track_caller]
+fn wait_fenced_health(cluster: &Cluster, node: usize) {
+    wait_for("the health of a fenced node", TIMEOUT, || {
+        (cluster.health(node) == 472).then_some(())
+    });
+}
+
+#[track_caller]
 fn wait_fenced(cluster: &Cluster, cause: &str) -> Value {
     dr::wait_status(cluster, "the fence", |status| {
         status["fenced"] == true && status["problems"][0].to_string().contains(cause)
@@ -102,7 +109,7 @@ fn a_restarted_primary_neither_serves_nor_rotates_before_its_secondary_has_calle
     let fenced = wait_fenced(&sites.primary, "waits for its secondaries");
     assert!(text(&fenced["recommended_action"]).contains("primary/resume"));
     assert_refuses_clients(&root);
-    assert_eq!(sites.primary.health(1), 472);
+    wait_fenced_health(&sites.primary, 1);
     // This is logged several sweeps after the election.
     wait_for("the warning", TIMEOUT, || {
         let log = sites.primary.log_text(1);
@@ -151,9 +158,7 @@ fn only_a_start_of_the_whole_cluster_fences_it() {
     (1..=3).for_each(|node| primary.start_node(node));
     wait_fenced(primary, "waits for its secondaries");
     for node in 1..=3 {
-        wait_for("the health of a fenced node", TIMEOUT, || {
-            (primary.health(node) == 472).then_some(())
-        });
+        wait_fenced_health(primary, node);
         assert_refuses_clients(&primary.client(node));
     }
     let follower = primary.follower();
